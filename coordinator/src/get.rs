@@ -47,6 +47,9 @@ pub struct ReadRequest {
     pub quorum: QuorumKind,
     /// A context that the answer must cover.
     pub at_least: Option<CausalContext>,
+    /// What is left of that context without the writes that every owner has seen. An owner's reply stands for those, also
+    /// if its row is gone.
+    pub unsettled: Option<Box<CausalContext>>,
     /// The time by which the client is answered.
     pub deadline: Now,
 }
@@ -257,7 +260,7 @@ impl Read {
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         self.count_votes();
         if !self.answered {
-            let reached = self.request.at_least.as_ref().is_none_or(|context| self.merged.covers(context));
+            let reached = self.request.at_least.as_ref().is_none_or(|context| self.has_reached(context));
             match self.plan.quorum.decision() {
                 Decision::Satisfied if reached && self.found_nothing() => {
                     self.answer(Err(self.plan.quorum.unavailable(Outcome::NotApplied)), actions);

@@ -186,6 +186,7 @@ impl Run<'_> {
                     r: ConsistencyLevel::Count(self.trial.r as u8),
                     quorum: QuorumKind::Strict,
                     at_least: None,
+                    unsettled: None,
                     deadline: DEADLINE,
                 };
                 let cluster = self.cluster;

@@ -2,6 +2,7 @@
 
 use rondo_ring::{Liveness, NodeId};
 use rondo_simulation::reached;
+use rondo_storage::versions::CausalContext;
 
 use super::repair::Held;
 use super::{FetchMode, Read, Replica};
@@ -14,6 +15,17 @@ impl Read {
     /// hold.
     pub(super) fn found_nothing(&self) -> bool {
         self.plan.quorum.counts_fallbacks() && self.plan.quorum.acked_by_owners() == 0 && self.merged.is_empty()
+    }
+
+    /// Whether the replies have all that the client has seen, or what has replaced it.
+    pub(super) fn has_reached(&self, context: &CausalContext) -> bool {
+        // A client reads a value that all owners have. Then they are cut off, and a fallback takes another client's write. That hint
+        // lacks the value, so alone it would show the first client a state without it.
+        let has_owner = || self.replicas.iter().any(|r| !r.is_fallback && self.merged.accounts_for(r.holds));
+        match &self.request.unsettled {
+            Some(unsettled) if has_owner() => self.merged.covers(unsettled),
+            _ => self.merged.covers(context),
+        }
     }
 
     /// Asks fallbacks in place of failed owners until the quorum can be met again. Returns true if it can. Strict

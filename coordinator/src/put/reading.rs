@@ -44,8 +44,15 @@ impl Write {
 
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
         let (write, r, plan) = (&self.request, ConsistencyLevel::Quorum, self.plan.anew(self.votes_to_read()));
-        let request =
-            ReadRequest { key: write.key.clone(), n: write.n, r, quorum: QuorumKind::Strict, at_least, deadline };
+        let request = ReadRequest {
+            key: write.key.clone(),
+            n: write.n,
+            r,
+            quorum: QuorumKind::Strict,
+            at_least,
+            unsettled: None,
+            deadline,
+        };
         Read::new(request, plan, Fallbacks::default(), |_| None, &self.timers.options, now)
     }
 

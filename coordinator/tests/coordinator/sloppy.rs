@@ -22,7 +22,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::MemoryEngine;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{BlindPut, Change, Condition, IoMode, Store, StoreError, Stored, WallClock};
-use rondo_storage::versions::{ActorId, CausalContext, Conflict, Metadata, Object};
+use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object};
 
 use crate::clusters::view_of;
 use crate::driven::DrivenWrite;
@@ -228,7 +228,10 @@ impl World {
         at_least: Option<CausalContext>,
     ) -> Result<ReadAnswer, Failure> {
         let (r, deadline) = (ConsistencyLevel::Count(r), Duration::from_secs(5));
-        let request = ReadRequest { key: key(), n: n(), r, quorum, at_least, deadline };
+        self.run_read(node, ReadRequest { key: key(), n: n(), r, quorum, at_least, unsettled: None, deadline })
+    }
+
+    fn run_read(&self, node: NodeId, request: ReadRequest) -> Result<ReadAnswer, Failure> {
         let options = CoordinatorOptions::default();
         let (mut read, actions) = Read::start(request, &self.view(node), |_| None, &options, Now::ZERO);
         let mut answer = None;
@@ -443,6 +446,28 @@ fn a_context_is_found_where_it_is_kept() {
     assert_eq!(world.held(owners[1]), ["new"], "C7: owners that lack the write get it");
     let strict = world.get_at_least(owners[0], 2, STRICT, context).unwrap();
     assert_eq!(texts(&strict.object), ["new"], "the owners have it after the repair");
+}
+
+/// Every owner has seen all that the context names. A fallback has not.
+#[test]
+fn only_an_owner_stands_for_the_settled_part_of_a_context() {
+    let mut world = World::new(5);
+    let (owners, fallbacks) = (world.owners(), world.fallbacks());
+    let read = |world: &World, context: &CausalContext| {
+        let (r, deadline) = (ConsistencyLevel::Count(1), Duration::from_secs(5));
+        let (at_least, unsettled) = (Some(context.clone()), Some(Box::default()));
+        let request = ReadRequest { key: key(), n: n(), r, quorum: SLOPPY, at_least, unsettled, deadline };
+        world.run_read(fallbacks[0], request).map(|answer| texts(&answer.object))
+    };
+    let seen = world.put(owners[0], 3, STRICT, "seen").unwrap().context;
+    let mut with_reaped = seen.clone();
+    with_reaped.insert(Dot { actor: ActorId(99), counter: 1 });
+    assert_eq!(read(&world, &with_reaped).unwrap(), ["seen"]);
+
+    world.lose(&owners);
+    let hinted = world.put(fallbacks[0], 1, SLOPPY, "hinted").unwrap().context;
+    assert!(matches!(read(&world, &seen), Err(Failure::ContextNotReached)));
+    assert_eq!(read(&world, &hinted).unwrap(), ["hinted"], "a hint that has all of a context needs no owner");
 }
 
 /// If a fallback cannot be reached, the next one is asked.

@@ -138,6 +138,7 @@ pub(crate) fn take(reply: &ReplicaReply) {
         r: ConsistencyLevel::All,
         quorum,
         at_least: Some(object().context),
+        unsettled: None,
         deadline: DEADLINE,
     };
     let (mut read, actions) = Read::start(request, view(), |_| None, &options, Now::ZERO);

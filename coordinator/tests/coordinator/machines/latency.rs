@@ -25,7 +25,8 @@ impl Surroundings {
     /// Returns the latency of a read, which has to succeed.
     fn read(&mut self, view: &Arc<View>, r: u8) -> Now {
         let (began, r, quorum) = (self.now, ConsistencyLevel::Count(r), QuorumKind::Strict);
-        let request = ReadRequest { key: key(), n: n(), r, quorum, at_least: None, deadline: began + DEADLINE };
+        let request =
+            ReadRequest { key: key(), n: n(), r, quorum, at_least: None, unsettled: None, deadline: began + DEADLINE };
         let read_p95 = |node| Some(self.read_p95.get(&node).copied().unwrap_or(ms(5)));
         let (mut read, actions) = Read::start(request, view, read_p95, &CoordinatorOptions::default(), began);
         self.budget.earn();

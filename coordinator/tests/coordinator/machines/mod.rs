@@ -148,7 +148,7 @@ fn client() -> Origin {
 
 fn get(view: &Arc<View>, r: u8, at_least: Option<CausalContext>) -> (Read, Actions) {
     let (r, quorum) = (ConsistencyLevel::Count(r), QuorumKind::Strict);
-    let request = ReadRequest { key: key(), n: n(), r, quorum, at_least, deadline: DEADLINE };
+    let request = ReadRequest { key: key(), n: n(), r, quorum, at_least, unsettled: None, deadline: DEADLINE };
     Read::start(request, view, |_| None, &CoordinatorOptions::default(), Now::ZERO)
 }
 
@@ -157,7 +157,15 @@ fn get_knowing(view: &Arc<View>, times: [Option<u64>; 2], now: Now) -> (Read, Ac
     let owners = view.owners(key().token(), n());
     let known = |node| owners.iter().position(|&owner| owner == node).and_then(|place| times[place - 1]).map(ms);
     let r = ConsistencyLevel::Count(2);
-    let request = ReadRequest { key: key(), n: n(), r, quorum: QuorumKind::Strict, at_least: None, deadline: DEADLINE };
+    let request = ReadRequest {
+        key: key(),
+        n: n(),
+        r,
+        quorum: QuorumKind::Strict,
+        at_least: None,
+        unsettled: None,
+        deadline: DEADLINE,
+    };
     let known = |node| if node == view.this() { None } else { known(node) };
     Read::start(request, view, known, &CoordinatorOptions::default(), now)
 }

@@ -77,7 +77,15 @@ impl Side<'_> {
 
     fn read(&self, node: NodeId, r: u8) -> (Now, Result<Vec<String>, Failure>) {
         let (r, options) = (ConsistencyLevel::Count(r), CoordinatorOptions::default());
-        let request = ReadRequest { key: key(), n: n(), r, quorum: SLOPPY, at_least: None, deadline: 5 * SECOND };
+        let request = ReadRequest {
+            key: key(),
+            n: n(),
+            r,
+            quorum: SLOPPY,
+            at_least: None,
+            unsettled: None,
+            deadline: 5 * SECOND,
+        };
         let (mut read, actions) = Read::start(request, &self.world.view(node), |_| None, &options, Now::ZERO);
         let ran = self.run(node, Now::ZERO, actions, |_, event, now| read.on_event(event, now));
         let (at, Action::AnswerRead(result)) = ran else { unreachable!() };

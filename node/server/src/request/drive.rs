@@ -165,8 +165,10 @@ impl Driver {
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
-        request.at_least =
-            request.at_least.map(|context| self.local.store().stability().unsettled(&request.key, context));
+        if let Some(context) = &request.at_least {
+            let left = request.unsettled.take().map_or_else(|| context.clone(), |left| *left);
+            request.unsettled = Some(Box::new(self.local.store().stability().unsettled(&request.key, left)));
+        }
         self.hedges.earn();
         let read_p95 = |node| self.replicas.read_p95(node);
         let now = self.clock.now();

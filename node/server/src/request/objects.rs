@@ -91,5 +91,5 @@ async fn read_unsettled(
     let limit = request.deadline.saturating_sub(shared.clock.now());
     let Ok(Some(left)) = tokio::time::timeout(limit, asking).await else { return first };
     let Some(view) = shared.membership.now().view.clone() else { return Failure::Busy.into() };
-    driver.read(ReadRequest { at_least: Some(left), ..request }, &view, None).await
+    driver.read(ReadRequest { unsettled: Some(Box::new(left)), ..request }, &view, None).await
 }

@@ -24,6 +24,16 @@ pub(crate) fn fallbacks(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Flap], Rates::default())
 }
 
+/// Like [`fallbacks`], with cuts that last long enough for reads at a fallback alone.
+pub(crate) fn lonely_fallbacks(seed: u64) -> Setup {
+    let buckets = vec![BucketPlan::new("fruit", 1, 24)];
+    with_faults(
+        Setup { buckets, clients: 12, think: ms(400), ..fallbacks(seed) },
+        &[Fault::Partition],
+        Rates::default(),
+    )
+}
+
 pub(crate) fn resizes(seed: u64) -> Setup {
     let mut setup = Setup { clients: 2, ..quiet(seed, 3, (3, 12), 36) };
     setup.buckets[0].resizes = (1..24).map(|step| (ms(1_500 * step), [3, 1, 3, 2][step as usize % 4])).collect();

@@ -94,6 +94,11 @@ fn no_write_is_lost_behind_a_stand_in() {
 }
 
 #[test]
+fn a_fallback_alone_honours_the_context_of_a_read() {
+    run_these([first(dense::lonely_fallbacks, 3)]).check(&["reads with a context", "writes without any owner"]);
+}
+
+#[test]
 fn every_invariant_holds_while_members_change() {
     run_these([
         first(kinds::moving, 2),

@@ -112,6 +112,7 @@ fn fetch_object(
         r: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.r),
         quorum: asked.options.quorum,
         at_least: asked.context.clone(),
+        unsettled: None,
         deadline: asked.deadline,
     };
     tracing::trace!(target: "rondo::step", "read {:?}", request.key);
