@@ -15,6 +15,7 @@ use crate::Now;
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::plan::Plan;
+use crate::sites::shares_its_mark;
 
 /// The decisions that steer a write.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +95,7 @@ impl Kind {
         // Only a read or a second round with a majority puts the write after all that were acknowledged before. With W=1, a PUT on
         // one side of a network partition could hide a later one of the other side.
         let may_hide = needs_majority || mutant("overwrites without a majority");
-        let mark = if may_hide { Mark::of(change, rivals, reach, version) } else { Mark::None };
+        let mark = if may_hide { Mark::of(change, rivals, reach, plan) } else { Mark::None };
         let finds_receipts = reads_first && needs_majority && version >= ClusterVersion::EXACT_WRITES;
         let may_begin_late = finds_receipts && is_stopped_by_receipt(change);
         Self { reach, needs_majority, first_read, rivals, mark, is_repeatable: is_repeatable(change), may_begin_late }
@@ -131,7 +132,8 @@ impl Rivals {
 }
 
 impl Mark {
-    fn of(change: &Change, rivals: Rivals, reach: Reach, version: ClusterVersion) -> Self {
+    fn of(change: &Change, rivals: Rivals, reach: Reach, plan: &Plan) -> Self {
+        let (view, version) = (&plan.scope.view, plan.scope.view.cluster_version());
         let replaces_rivals = matches!(rivals, Rivals::ReplacedAfterRead | Rivals::ReplacedInSecondRound);
         // Readers never get a tombstone, and with last writer wins they get one version anyway.
         let could_be_sibling = change.value.is_some() && change.conflict == Conflict::Siblings;
@@ -139,6 +141,8 @@ impl Mark {
             return Self::None;
         }
         match reach {
+            // The mark would hide the concurrent overwrites of the other site, whose clients expect siblings.
+            Reach::Site if shares_its_mark(view.topology(), plan.scope.entry) => Self::None,
             Reach::Site if version >= ClusterVersion::REGIONS && !mutant("marks no local overwrite") => {
                 Self::OverwriteOfSite
             }

@@ -19,8 +19,12 @@ fn six() -> ReplicationFactor {
 
 impl Regions {
     fn new() -> Self {
+        Self::named(["eu", "us"])
+    }
+
+    fn named(names: [&str; 2]) -> Self {
         let member = |id: u128| {
-            let zone = format!("{}/z{id}", ["eu", "us"][id as usize % 2]);
+            let zone = format!("{}/z{id}", names[id as usize % 2]);
             TopologyMember { id: NodeId(id), name: id.to_string(), zone, weight: 1, role: Role::Normal }
         };
         let topology = Arc::new(founded((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six()));
@@ -95,6 +99,16 @@ fn a_write_with_a_key_reads_its_region_and_the_store_is_told_so() {
     let actions = write.on_event(Event::Updated(Err(StoreError::Behind(CausalContext::default()))), ms(1));
     let (asked, change) = catch_up(&mut write, actions);
     assert_eq!((asked.len(), change.findings.is_local), (5, false), "a key that is full needs all regions");
+}
+
+#[test]
+fn a_local_overwrite_is_not_marked_if_another_site_has_the_same_mark() {
+    assert_eq!(Metadata::mark_of("r29165"), Metadata::mark_of("r83413"));
+    for (other, is_marked) in [("r83413", false), ("r83414", true)] {
+        let regions @ Regions { us, .. } = &Regions::named([other, "r29165"]);
+        let (_, actions) = start(&regions.view(us[0], &[]), |_| {});
+        assert_eq!(change_here(&actions).unwrap().metadata.is_overwrite, is_marked, "beside {other}");
+    }
 }
 
 /// A mark without its site would hide the overwrites of the other region, which this write has not seen.
