@@ -273,6 +273,8 @@ const IN_SERIES: u8 = 32;
 const RESENT: u8 = 16;
 /// In the same byte: the change has the receipts that its context cites.
 const CITING: u8 = 8;
+/// In the same byte: the fingerprint of the request comes last.
+const FINGERPRINTED: u8 = 4;
 
 fn second_flags(change: &Change) -> u8 {
     let attempt = &change.attempt;
@@ -282,6 +284,7 @@ fn second_flags(change: &Change) -> u8 {
         (IN_SERIES, attempt.series.is_some()),
         (RESENT, attempt.is_resent),
         (CITING, !attempt.citations.is_empty()),
+        (FINGERPRINTED, attempt.fingerprint.is_some()),
     ];
     flags.iter().filter(|(_, is_set)| *is_set).fold(durability_code(change.durability), |all, (flag, _)| all | flag)
 }
@@ -359,7 +362,7 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let take_edit = || edit::take_edit(input, value.as_deref().unwrap_or_default()).map(Box::new);
     let edit = (second & HAS_EDIT != 0).then(take_edit).transpose()?;
     let attempt = edit::take_attempt(input, second)?;
-    let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | CITING | IN_SERIES))?;
+    let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | CITING | IN_SERIES | FINGERPRINTED))?;
     Ok(Change {
         edit,
         context,

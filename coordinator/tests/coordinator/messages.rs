@@ -59,14 +59,14 @@ fn metadata() -> impl Strategy<Value = Metadata> {
 }
 
 fn attempt() -> impl Strategy<Value = Attempt> {
-    any::<(Option<u64>, bool, Option<u64>, Option<[u8; 24]>)>().prop_map(|(since_us, is_resent, series, cited)| {
-        Attempt {
-            is_repeated: since_us.is_some(),
-            is_resent,
-            since_us: since_us.unwrap_or(0),
-            series: series.and_then(Series::from_bits),
-            citations: cited.into_iter().flatten().collect(),
-        }
+    let parts = any::<(Option<u64>, bool, Option<u64>, Option<[u8; 24]>, Option<u64>)>();
+    parts.prop_map(|(since_us, is_resent, series, cited, fingerprint)| Attempt {
+        is_repeated: since_us.is_some(),
+        is_resent,
+        since_us: since_us.unwrap_or(0),
+        series: series.and_then(Series::from_bits),
+        citations: cited.into_iter().flatten().collect(),
+        fingerprint: fingerprint.and_then(std::num::NonZeroU64::new),
     })
 }
 

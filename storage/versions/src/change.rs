@@ -1,5 +1,6 @@
 //! The input and the results of writes to the store.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -65,6 +66,8 @@ pub struct Attempt {
     pub series: Option<Series>,
     /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
     pub citations: Bytes,
+    /// The [fingerprint](crate::Receipt::fingerprint) of the request. Only from cluster version 9 on.
+    pub fingerprint: Option<NonZeroU64>,
 }
 
 /// What the coordinator has found out before it asks its store to write. The default is that of a write that reads nothing.

@@ -13,6 +13,8 @@ mod citations;
 mod encoding;
 mod series;
 
+use std::num::NonZeroU64;
+
 pub use citations::Citations;
 pub use series::Series;
 
@@ -41,6 +43,9 @@ pub struct Receipt {
     pub is_superseded: bool,
     /// The series of the request, if its client has named one.
     pub series: Option<Series>,
+    /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The id has only 47 bits of the one and 16 of the
+    /// other, which is too little to skip a write.
+    pub fingerprint: Option<NonZeroU64>,
 }
 
 impl Receipt {
@@ -59,6 +64,7 @@ impl Receipt {
             is_resent: false,
             is_superseded: false,
             series: None,
+            fingerprint: None,
         }
     }
 
@@ -242,7 +248,9 @@ impl Receipts {
         let is_repeated = has_twin || attempts.iter().any(|attempt| attempt.is_repeated);
         let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
         // An instance carries out a request again only to replace its own earlier version. A cited receipt lacks its series.
-        attempts.sort_unstable_by_key(|it| std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series)));
+        attempts.sort_unstable_by_key(|it| {
+            std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series, it.fingerprint))
+        });
         attempts.dedup_by_key(|attempt| attempt.dot.actor);
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
         let attempts = attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, is_resent, ..attempt });

@@ -225,3 +225,28 @@ fn every_context_lets_a_write_replace_the_attempt_on_an_owner_that_is_cut_off() 
         assert_eq!(ask(&cluster[0], "GET", key, "r=1").send().text(), "later", "{key}");
     }
 }
+
+/// The id of a write has 47 bits of its key's hash and 16 of its content's. They are equal for each pair here.
+#[test]
+fn a_write_with_the_id_of_another_is_not_taken_for_its_repetition() {
+    let cluster = super::documents::cluster();
+    let same_key = [("once", r#"{"n":418}"#), ("once", r#"{"n":467}"#)];
+    let same_content = [("order-5902391", r#"{"n":1}"#), ("order-7329003", r#"{"n":1}"#)];
+    for (bucket, method) in [("plain", "PUT"), ("docs", "PUT"), ("docs", "PATCH"), ("exact", "PATCH")] {
+        for (case, [first, second]) in [same_key, same_content].into_iter().enumerate() {
+            let path = format!("{bucket}/same-id-{method}-{case}");
+            let write = |node, (key, body): (&str, &str)| {
+                let request = at(node, method, &path).header("Content-Type", "application/json");
+                request.header("Idempotency-Key", key).body(body).send()
+            };
+            write(&cluster[0], first).expect(204);
+            write(&cluster[0], ("later", r#"{"n":0}"#)).expect(204);
+            // One of the nodes is no owner, and forwards the writes.
+            for node in cluster.nodes() {
+                write(node, second).expect(422);
+                write(node, first).expect(204);
+            }
+            assert_eq!(super::documents::get(&cluster[0], &path).json(), json!({"n": 0}), "{path}");
+        }
+    }
+}

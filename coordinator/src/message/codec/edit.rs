@@ -1,11 +1,13 @@
 //! Encoding of what a change has beside its value: its condition, its edit of a document, and its attempt.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use rondo_storage::store::{Attempt, Condition};
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Mismatch, Path};
 use rondo_storage::versions::{ContextTokens, ETag, Series};
 
-use super::{CITING, IN_SERIES, REPEATED, RESENT};
+use super::{CITING, FINGERPRINTED, IN_SERIES, REPEATED, RESENT};
 use crate::wire::{
     TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
 };
@@ -138,13 +140,14 @@ pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
     etag.ok_or(WireError::Value("ETag"))
 }
 
-/// A first attempt without a series and citations takes no byte, so earlier releases can read it.
+/// A first attempt without a series, citations and a fingerprint takes no byte, so earlier releases can read it.
 pub(super) fn put_attempt(out: &mut Vec<u8>, attempt: &Attempt) {
     if attempt.is_repeated {
         out.extend_from_slice(&attempt.since_us.to_le_bytes());
     }
     put_citations(out, &attempt.citations);
     attempt.series.iter().for_each(|series| out.extend_from_slice(&series.to_bits().to_le_bytes()));
+    attempt.fingerprint.iter().for_each(|fingerprint| out.extend_from_slice(&fingerprint.get().to_le_bytes()));
 }
 
 pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, WireError> {
@@ -153,7 +156,9 @@ pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, Wire
     let citations = take_citations(input, flags & CITING != 0)?;
     let series =
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
-    Ok(Attempt { is_repeated, is_resent, since_us, series, citations })
+    let take_fingerprint = || NonZeroU64::new(take_u64(input)?).ok_or(WireError::Value("fingerprint"));
+    let fingerprint = (flags & FINGERPRINTED != 0).then(take_fingerprint).transpose()?;
+    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, fingerprint })
 }
 
 /// Without citations this takes no byte, so earlier releases can read the message. A flag says whether there are any.

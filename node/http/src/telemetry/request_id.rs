@@ -93,9 +93,9 @@ impl IdempotencyKey {
         Self(xxh3_64(format!("{self}-{index}").as_bytes()), self.1, self.2)
     }
 
-    /// The id of a renewal with this key. It does not depend on the value that an attempt finds, and is not taken for
+    /// The name of a renewal with this key. It does not depend on the value that an attempt finds, and is not taken for
     /// another write with the same key.
-    pub(crate) fn of_renewal(self) -> NonZeroU64 {
+    pub(crate) fn of_renewal(self) -> WriteName {
         Self(!self.0, None, None).of(None, &Metadata::default())
     }
 
@@ -109,10 +109,10 @@ impl IdempotencyKey {
         self.1.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
     }
 
-    /// The id of a write with this key. Versions with the same id count as one, so a client that repeats a write after
+    /// The name of a write with this key. Versions with the same id count as one, so a client that repeats a write after
     /// a lost response leaves one version. A part of the id comes from the content, so that the same key with another
     /// value is detected.
-    pub(crate) fn of(self, value: Option<&Bytes>, metadata: &Metadata) -> NonZeroU64 {
+    pub(crate) fn of(self, value: Option<&Bytes>, metadata: &Metadata) -> WriteName {
         let mut content = Xxh3::new();
         let mut add = |part: &[u8]| {
             content.update(&(part.len() as u64).to_le_bytes());
@@ -125,9 +125,20 @@ impl IdempotencyKey {
         }
         value.into_iter().for_each(|value| add(value));
         let content_mask = (1 << Metadata::CONTENT_BITS) - 1;
-        let id = (self.0 & !content_mask) | (content.digest() & content_mask);
-        NonZeroU64::new(id | IDEMPOTENT).unwrap_or(NonZeroU64::MIN)
+        let content = content.digest();
+        let id = (self.0 & !content_mask) | (content & content_mask) | IDEMPOTENT;
+        let fingerprint = xxh3_64([self.0, content].map(u64::to_le_bytes).as_flattened());
+        let [id, fingerprint] = [id, fingerprint].map(|hash| NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN));
+        WriteName { id, fingerprint }
     }
+}
+
+/// What tells a write with an `Idempotency-Key` from others.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WriteName {
+    pub(crate) id: NonZeroU64,
+    /// See [`Receipt::fingerprint`](rondo_storage::versions::Receipt::fingerprint).
+    pub(crate) fingerprint: NonZeroU64,
 }
 
 impl fmt::Display for IdempotencyKey {
@@ -186,13 +197,13 @@ mod tests {
         let (one, other) = (IdempotencyKey(7 << 16, None, None), IdempotencyKey(8 << 16, None, None));
         let text = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
         let (red, green) = (Bytes::from_static(b"red"), Bytes::from_static(b"green"));
-        let id = one.of(Some(&red), &text);
-        assert_eq!(id, one.of(Some(&red), &text.clone()));
+        let id = one.of(Some(&red), &text).id;
+        assert_eq!(id, one.of(Some(&red), &text.clone()).id);
         let others = [one.of(Some(&green), &text), one.of(Some(&red), &Metadata::default()), one.of(None, &text)];
-        for same_name in others {
+        for same_name in others.map(|name| name.id) {
             assert!(same_name != id && Metadata::is_same_request(same_name.get(), id.get()));
         }
-        assert!(!Metadata::is_same_request(other.of(Some(&red), &text).get(), id.get()));
+        assert!(!Metadata::is_same_request(other.of(Some(&red), &text).id.get(), id.get()));
     }
 
     #[test]

@@ -2,12 +2,14 @@
 //!
 //! An object keeps them encoded, so an operation that does not need them does not pay for them.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Horizon, Receipt, Receipts, Series};
 use crate::wire::{Reader, Sink, from_zigzag, zigzag};
-use crate::{ActorId, Dot, EnvelopeError, Object};
+use crate::{ActorId, Dot, EnvelopeError, Metadata, Object};
 
 const REPEATED: u64 = 1;
 const SUPERSEDED: u64 = 2;
@@ -44,7 +46,7 @@ fn base(actor: ActorId, at_us: u64, counter_before: u64) -> u64 {
 
 impl Receipts {
     fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(80 + 16 * self.kept.len());
+        let mut out = Vec::with_capacity(80 + 24 * self.kept.len());
         self.forgotten.iter().flat_map(|it| [it.at_us, it.counter]).for_each(|number| out.put_varint(number));
         out.put_varint(self.settled_us);
         out.put_varint(self.kept.len() as u64);
@@ -79,11 +81,18 @@ impl Receipts {
             }
             before = (at_us, dot.counter);
         }
-        if self.answered_us != 0 || self.iter().any(|receipt| receipt.series.is_some()) {
+        let with_keys = || self.iter().filter(|receipt| Metadata::is_chosen_by_client(receipt.id));
+        let has_fingerprints = with_keys().any(|receipt| receipt.fingerprint.is_some());
+        let has_series = self.answered_us != 0 || self.iter().any(|receipt| receipt.series.is_some());
+        // Only their position tells the two optional parts apart.
+        if has_series || has_fingerprints {
             out.put_varint(self.answered_us);
             for Receipt { series, .. } in &self.kept {
                 out.put_varint(series.map_or(0, Series::to_bits));
             }
+        }
+        if has_fingerprints {
+            with_keys().for_each(|receipt| out.put_u64(receipt.fingerprint.map_or(0, NonZeroU64::get)));
         }
         out.into()
     }
@@ -120,6 +129,7 @@ impl Receipts {
                 is_resent: flags & RESENT != 0,
                 is_superseded: flags & SUPERSEDED != 0,
                 series: None,
+                fingerprint: None,
             });
         }
         let mut answered_us = 0;
@@ -127,6 +137,11 @@ impl Receipts {
             answered_us = reader.varint()?;
             for receipt in &mut kept {
                 receipt.series = Series::from_bits(reader.varint()?);
+            }
+        }
+        if reader.remaining() > 0 {
+            for receipt in kept.iter_mut().filter(|receipt| Metadata::is_chosen_by_client(receipt.id)) {
+                receipt.fingerprint = NonZeroU64::new(reader.u64()?);
             }
         }
         reader.end().map(|()| Self { kept, forgotten, settled_us, answered_us })

@@ -43,6 +43,12 @@ impl Memory {
         let Some(id) = change.request_id().filter(|_| !mutant("recalls no request")) else { return Ok(None) };
         let Attempt { is_repeated, since_us, series, .. } = change.attempt;
         let earlier = self.receipts.of(id);
+        // Two different requests have the same id, because its short hashes of the key and the content happen to be equal. The
+        // second one would get the answer of the first, and its increment or its value would be lost.
+        let fingerprints = earlier.and_then(|earlier| earlier.fingerprint).zip(change.attempt.fingerprint);
+        if fingerprints.is_some_and(|(its, own)| its != own) {
+            return Err(Refusal::IdempotencyKeyReused);
+        }
         // An attempt waits in a frozen node. Its client gets the answer of another one, and goes on with its series, which lets
         // the receipt go. The late attempt would undo what the client has written since.
         if earlier.is_none() && series.is_some_and(|series| self.receipts.has_passed(series)) {
@@ -84,8 +90,14 @@ impl Memory {
         let Some(id) = change.request_id() else { return };
         assert_eq!(receipt.id, id, "invariant: a write leaves its own receipt");
         self.receipts.supersede(id, receipt.dot);
-        let Attempt { is_repeated, is_resent, series, .. } = change.attempt;
-        self.receipts.add(Receipt { is_repeated: is_repeated || receipt.is_repeated, is_resent, series, ..receipt });
+        let Attempt { is_repeated, is_resent, series, fingerprint, .. } = change.attempt;
+        self.receipts.add(Receipt {
+            is_repeated: is_repeated || receipt.is_repeated,
+            is_resent,
+            series,
+            fingerprint,
+            ..receipt
+        });
     }
 
     /// Notes that a request has come again. A further attempt may be on an owner that is away, or wait in a frozen node.

@@ -1,8 +1,6 @@
 //! A write of one key, checked and ready to be carried out. Single requests, lines of a batch, deletes of many keys and
 //! Terraform all build one, so the same rules apply to them.
 
-use std::num::NonZeroU64;
-
 use bytes::Bytes;
 use rondo_coordinator::Outcome;
 use rondo_lines::batch::Addition;
@@ -16,6 +14,7 @@ use crate::problem::{Kind, Problem};
 use crate::request::conditions::PreferredReturn;
 use crate::routes::kv::objects::{JSON, ObjectRequest};
 use crate::state::HttpState;
+use crate::telemetry::request_id::WriteName;
 
 /// The buckets in which a write can build on the stored value, for messages.
 const EDITING_BUCKETS: &str = "a linearizable bucket, or one with conflict=merge";
@@ -102,8 +101,8 @@ impl<'a> Write<'a> {
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })
     }
 
-    /// The id that all attempts of the write share, if it has an `Idempotency-Key`.
-    pub(crate) fn id(&self) -> Option<NonZeroU64> {
+    /// The name that all attempts of the write share, if it has an `Idempotency-Key`.
+    pub(crate) fn name(&self) -> Option<WriteName> {
         self.asked.idempotency_key.map(|name| match self.kind {
             WriteKind::Renew => name.of_renewal(),
             _ => name.of(self.change.value.as_ref(), &self.change.metadata),

@@ -110,7 +110,8 @@ async fn attempt(
     write: Write<'_>,
     timing: &mut RequestTiming,
 ) -> Result<Result<Written, Failure>, Problem> {
-    let named = write.id();
+    let name = write.name();
+    let named = name.map(|name| name.id);
     let Write { asked, kind, mut change, preferred } = write;
     let bytes = change.value.as_ref().map_or(0, Bytes::len);
     let turn = state.admit(Class::Write(bytes), &asked.client)?;
@@ -118,7 +119,9 @@ async fn attempt(
     let content = (preferred == PreferredReturn::Representation)
         .then(|| Box::new((change.value.clone(), change.metadata.clone())));
     if let Some(attempt) = keyed_attempt(state, asked) {
-        change.attempt = attempt;
+        let has_fingerprints = state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::LONG_HASHES);
+        let fingerprint = name.filter(|_| has_fingerprints).map(|name| name.fingerprint);
+        change.attempt = Attempt { fingerprint, ..attempt };
     }
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
@@ -185,7 +188,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
             }
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         };
-        let earlier = idempotency_key.and_then(|name| read.object.receipts().of(name.of_renewal().get()));
+        let earlier = idempotency_key.and_then(|name| read.object.receipts().of(name.of_renewal().id.get()));
         let version = match judge(&asked, &read, write.change.condition.as_ref(), state.service().wall_us()) {
             Ok(version) => version,
             Err(problem) => return recall_renewal(state, &asked, &read)?.ok_or(problem),
@@ -234,7 +237,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
 fn recall_renewal(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer) -> Result<Option<Written>, Problem> {
     let repetition = keyed_attempt(state, asked).filter(|attempt| attempt.is_repeated);
     let Some((name, Attempt { since_us, .. })) = asked.idempotency_key.zip(repetition) else { return Ok(None) };
-    let (id, receipts) = (name.of_renewal().get(), read.object.receipts());
+    let (id, receipts) = (name.of_renewal().id.get(), read.object.receipts());
     let may_be_reaped = since_us.saturating_add(Receipt::window_us(id)) < state.service().wall_us();
     match receipts.of(id) {
         None if may_be_reaped || receipts.may_lack_since(id, since_us) => {

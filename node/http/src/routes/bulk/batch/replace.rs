@@ -1,7 +1,5 @@
 //! A line with `siblings`: all versions of a key, which replace everything that the key had.
 
-use std::num::NonZeroU64;
-
 use http::HeaderValue;
 use rondo_coordinator::{Bucket, Outcome};
 use rondo_lines::batch::{Content, SIBLINGS_MAX, Version};
@@ -41,7 +39,7 @@ pub(super) async fn replace(
     }
     let mut ids = Vec::new();
     for index in 0..line.versions.len() {
-        ids.extend(line.write(state, &mut asked, index)?.id().map(NonZeroU64::get));
+        ids.extend(line.write(state, &mut asked, index)?.name().map(|name| name.id.get()));
     }
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.bucket.w);
     let read = get::fetch(state, &asked, timing).await;
