@@ -42,6 +42,12 @@ fn build(directory: &Path) {
     let mut command = Command::new(cargo);
     command.args(["build", "--quiet", "--workspace", "--bin", "rondo", "--profile", profile]);
     command.current_dir(workspace()).env("CARGO_TARGET_DIR", target);
+    // Cargo has described the package of this test in these variables. The build script of `ring` depends on them, so with
+    // them this build would compile that library and all its users again, and so would the next `cargo test`.
+    let is_of_test = |name: &str| ["CARGO_MANIFEST_", "CARGO_PKG_", "OUT_DIR"].iter().any(|it| name.starts_with(it));
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_test)) {
+        command.env_remove(name);
+    }
     let status = command.status().expect("cargo runs the tests, so it can be started");
     assert!(status.success(), "the binary under test does not build");
 }
