@@ -55,7 +55,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_ring::{Epoch, PartitionCount, PartitionId, Token};
+use rondo_ring::{ClusterVersion, Epoch, PartitionCount, PartitionId, Token};
 
 pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
@@ -224,9 +224,20 @@ impl Store {
         Ok(store)
     }
 
-    /// Creates a store over an engine without a data directory. It serves at once, and its reads count. For simulations
-    /// and tests. A simulated restart must pass an actor that was never used.
+    /// Creates a store over an engine without a data directory, for tests. It serves at once, at the highest cluster version,
+    /// and its reads count. A restart must pass an actor that was never used.
     pub fn over(
+        engine: Arc<dyn Engine>,
+        clock: Arc<dyn WallClock>,
+        actor: ActorId,
+        partitions: PartitionCount,
+    ) -> Self {
+        Self::over_at(ClusterVersion::HIGHEST, engine, clock, actor, partitions)
+    }
+
+    /// Like [`over`](Self::over), in a cluster that is held at this version.
+    pub fn over_at(
+        version: ClusterVersion,
         engine: Arc<dyn Engine>,
         clock: Arc<dyn WallClock>,
         actor: ActorId,
@@ -234,7 +245,7 @@ impl Store {
     ) -> Self {
         let mut starts = StartHistory::default();
         starts.count(actor);
-        let store = Self::over_distrusting(engine, clock, starts, partitions, &[]);
+        let store = Self::without_directory(version, engine, clock, starts, partitions, &[]);
         store.registers().follow_leases([]);
         store
     }
@@ -242,6 +253,17 @@ impl Store {
     /// Like [`over`](Self::over), with the knowledge that a data directory would provide: the node's starts, including
     /// this one, and the sorted partitions in which the engine may lack writes. Their reads count after a refill.
     pub fn over_distrusting(
+        engine: Arc<dyn Engine>,
+        clock: Arc<dyn WallClock>,
+        starts: StartHistory,
+        partitions: PartitionCount,
+        distrusted: &[PartitionId],
+    ) -> Self {
+        Self::without_directory(ClusterVersion::HIGHEST, engine, clock, starts, partitions, distrusted)
+    }
+
+    fn without_directory(
+        version: ClusterVersion,
         engine: Arc<dyn Engine>,
         clock: Arc<dyn WallClock>,
         starts: StartHistory,
@@ -262,6 +284,7 @@ impl Store {
         trusting.unwrap_or_else(|never| match never {});
         let serving = store.inner.serving.get().expect("invariant: the store serves");
         distrusted.iter().for_each(|partition| serving.stable.suspend(*partition));
+        store.follow_cluster_version(version);
         store
     }
 

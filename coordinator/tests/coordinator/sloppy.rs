@@ -17,7 +17,7 @@ use rondo_coordinator::{
     ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Want, Write,
     WriteAnswer, WriteRequest,
 };
-use rondo_ring::{ClusterVersion, Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
+use rondo_ring::{Epoch, Layout, Liveness, Member, NodeId, PartitionCount, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::MemoryEngine;
 use rondo_storage::engine::{Durability, EngineError};
@@ -55,7 +55,6 @@ impl World {
         let layout = Arc::new(Layout::found(members, q, n()).unwrap());
         let store = |i| Store::over(Arc::new(MemoryEngine::new()), Arc::new(FixedClock), ActorId(i), q);
         let stores: Vec<_> = (1..=nodes as u64).map(store).collect();
-        stores.iter().for_each(|store| store.follow_cluster_version(ClusterVersion::HIGHEST));
         Self { layout, stores, unreachable: BTreeSet::new(), down: BTreeSet::new(), puts: Cell::new(0) }
     }
 

@@ -62,10 +62,10 @@ impl Cluster {
         let layout = Arc::new(Layout::found(members, q, n).unwrap());
         // The clocks are a second apart.
         let clocks: Vec<_> = (1..=3).map(|i| Arc::new(Ticks(Mutex::new(1_000_000 * i)))).collect();
-        let store =
-            |(clock, i): (&Arc<Ticks>, u64)| Store::over(Arc::new(MemoryEngine::new()), clock.clone(), ActorId(i), q);
+        let store = |(clock, i): (&Arc<Ticks>, u64)| {
+            Store::over_at(version, Arc::new(MemoryEngine::new()), clock.clone(), ActorId(i), q)
+        };
         let stores: Vec<_> = clocks.iter().zip(1..).map(store).collect();
-        stores.iter().for_each(|store| store.follow_cluster_version(version));
         Self { layout, version, stores, clocks, away: None }
     }
 

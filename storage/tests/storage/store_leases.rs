@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine_hooks::{Hooks, hooked};
-use crate::store_support::{ANY, NOW_US, TestClock, WriteResults, key, put, q, store_at, upgraded};
+use crate::store_support::{ANY, NOW_US, TestClock, WriteResults, key, put, q, store_at};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::ReplicationFactor;
@@ -165,7 +165,7 @@ fn a_stopped_leader_looks_at_the_clock_after_it_has_the_value() {
     let stopped_read = |stop| {
         let (clock, engine) = (TestClock::at(NOW_US), MemoryEngine::new());
         let process = Arc::new(Stopping { clock, engine, steps: Mutex::default(), stop: Mutex::default() });
-        let store = upgraded(Store::over(hooked(process.clone()), process.clone(), ActorId(1), q(8)));
+        let store = Store::over(hooked(process.clone()), process.clone(), ActorId(1), q(8));
         lead(&store, &process.clock);
         write(&store, &key("pear"), "a");
         process.steps.lock().clear();
@@ -202,7 +202,7 @@ fn an_owner_that_lacks_rows_grants_no_lease() {
     let mut starts = StartHistory::default();
     starts.count(ActorId(1));
     let partition = group(&leader(&clock)).partition;
-    let store = upgraded(Store::over_distrusting(Arc::<MemoryEngine>::default(), clock, starts, q(8), &[partition]));
+    let store = Store::over_distrusting(Arc::<MemoryEngine>::default(), clock, starts, q(8), &[partition]);
     store.registers().follow_leases([n()]);
     promise(&store, 1, Candidacy::Elected).unwrap();
     assert!(matches!(store.registers().grant_lease(group(&store), Round(1), ANY), Err(StoreError::Distrusted)));

@@ -1,7 +1,7 @@
 //! X1 to X3: the pages of a search give what GETs from the same two owners would, however these differ. The owners are real
 //! stores, and send pages of a few rows.
 
-use rondo_ring::{ClusterVersion, Epoch};
+use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::index::{Bound, IndexFields, Literal, Range, Search};
@@ -40,7 +40,6 @@ fn owners(conflict: Conflict) -> World {
     let store = |id: u64| {
         let partitions = PartitionCount::new(16).unwrap();
         let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(Stopped), ActorId(id), partitions);
-        store.follow_cluster_version(ClusterVersion::HIGHEST);
         let rule = BucketRule { holds_documents: conflict == Conflict::Merge, ..BucketRule::default() };
         store.buckets().follow(BucketRules { by_bucket: [(BUCKET.into(), rule)].into(), are_decided: true });
         (NodeId(id.into()), store)

@@ -76,7 +76,7 @@ pub(crate) fn store_at(engine: &Arc<MemoryEngine>, clock: &Arc<TestClock>, actor
 }
 
 pub(crate) fn store_on(engine: Arc<dyn Engine>, clock: Arc<TestClock>, actor: u64) -> Store {
-    upgraded(Store::over(engine, clock, ActorId(actor), q(8)))
+    Store::over(engine, clock, ActorId(actor), q(8))
 }
 
 /// The store at the cluster version that users have. Every test runs at it, unless it names another one.
@@ -87,9 +87,7 @@ pub(crate) fn upgraded(store: Store) -> Store {
 
 /// A store in a cluster that is held at this version.
 pub(crate) fn store_held_at(version: ClusterVersion, engine: &Arc<MemoryEngine>, clock: &Arc<TestClock>) -> Store {
-    let store = Store::over(engine.clone(), clock.clone(), ActorId(1), q(8));
-    store.follow_cluster_version(version);
-    store
+    Store::over_at(version, engine.clone(), clock.clone(), ActorId(1), q(8))
 }
 
 /// A blind overwrite. The functions below change one field each.
