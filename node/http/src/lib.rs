@@ -7,8 +7,8 @@
 //!
 //! - **H1** Every response is a success of the contract or `application/problem+json`. The only exceptions are errors
 //!   that hyper answers itself.
-//! - **H2** A request is carried out as it was sent, or refused with the name of the part that is wrong. No parameter,
-//!   no body and no `Rondo-…` header is ignored.
+//! - **H2** A request is carried out as it was sent, or refused with the name of the part that is wrong. No parameter
+//!   and no `Rondo-…` header is ignored.
 //! - **H3** Everything that a client can make the node hold or wait for has a limit in
 //!   [`HttpLimits`](rondo_config::HttpLimits).
 //! - **H4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.

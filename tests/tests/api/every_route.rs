@@ -55,16 +55,18 @@ fn a_node_that_is_not_admitted_answers_only_for_its_probes_pages_and_log() {
 }
 
 #[test]
-fn no_route_ignores_a_body() {
+fn a_body_is_refused_where_it_would_be_meant_to_change_the_request() {
     let (cluster, bucket) = (cluster(), "bodies");
     let node = &cluster[0];
     cluster.make_linearizable(bucket);
     at(node, "PUT", "bodies/k").body("5").send().expect(204);
-    for route in routes(node, bucket).iter().filter(|route| route.path.starts_with("/v1/") && !route.has_body) {
+    let is_unambiguous =
+        |route: &Route| route.method == "GET" || route.method == "DELETE" && route.path.ends_with("/k");
+    let refusing = Vec::from_iter(routes(node, bucket).into_iter().filter(|it| !it.has_body && !is_unambiguous(it)));
+    assert!(refusing.len() >= 3, "{refusing:?}");
+    for route in refusing {
         let send = || request(&route.method, &node.url(&route.path));
-        // The client library leaves out the body of a GET unless it knows the length.
-        let short = if route.method == "GET" { send().body("1") } else { send().chunked(&b"1"[..]) };
-        for request in [send().body(r#"{"buyer":"ann","keys":["a"]}"#), short] {
+        for request in [send().body(r#"{"buyer":"ann","keys":["a"]}"#), send().chunked(&b"1"[..])] {
             let problem = request.send().problem(400);
             assert!(problem["detail"].as_str().unwrap().contains("takes no body"), "{route:?}: {problem}");
         }
@@ -73,6 +75,9 @@ fn no_route_ignores_a_body() {
         at(node, "POST", "bodies/k?add=1").body(nothing).send().expect(200);
     }
     assert_eq!(get(node, "bodies/k").text(), "8");
+    // Earlier releases have carried these out as they were meant.
+    assert_eq!(at(node, "GET", "bodies/k").body("unused").send().expect(200).text(), "8");
+    at(node, "DELETE", "bodies/k").body("unused").send().expect(204);
 }
 
 #[test]

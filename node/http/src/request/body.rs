@@ -133,7 +133,7 @@ pub(crate) async fn refuse<B: Upload>(body: &mut B, stall: Duration) -> Result<(
 }
 
 /// Refuses a body that would be ignored. Some libraries send `{}` or `null` if their caller gives them none.
-pub(crate) fn check_unused(body: &[u8]) -> Result<(), Problem> {
+fn check_unused(body: &[u8]) -> Result<(), Problem> {
     if matches!(body.trim_ascii(), b"" | b"{}" | b"null") { Ok(()) } else { Err(unused()) }
 }
 

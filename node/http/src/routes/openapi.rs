@@ -233,14 +233,17 @@ mod tests {
     }
 
     #[test]
-    fn a_route_has_a_body_or_refuses_one() {
+    fn a_write_has_a_body_or_refuses_one() {
         let document = parsed();
         for path in PATHS {
+            let names_one_thing = |route: &Route| {
+                route.method == "DELETE" && ["{key}", "{name}"].iter().any(|it| path.template.ends_with(it))
+            };
             // Terraform's handler decides by the name.
-            let is_checked = |route: &&Route| route.need != Need::Nothing && !path.template.contains("terraform");
+            let is_checked = |route: &&Route| route.method != "GET" && !path.template.contains("terraform");
             for route in path.routes.iter().filter(is_checked) {
                 let body = &document["paths"][path.template][route.method.to_lowercase()]["requestBody"];
-                assert_eq!(body.is_null(), route.refuses_body(), "{route:?}");
+                assert_eq!(body.is_null() && !names_one_thing(route), route.refuses_body(), "{route:?}");
             }
         }
     }

@@ -32,14 +32,10 @@ impl Route {
         !is_log && !matches!(self.need, Need::Nothing | Need::Metrics)
     }
 
-    /// Whether the router refuses a body, because the handler would ignore it. Probes and pages answer whatever comes.
+    /// Whether the router refuses a body. Its sender would mean it to change or narrow what these requests do, and the handler would
+    /// ignore it. A read, or the DELETE of one named thing, does what was meant in any case, and programs may rely on that.
     pub(crate) fn refuses_body(&self) -> bool {
-        match self.handler {
-            Handler::addToObject => true,
-            // The DELETE of a lock has a body.
-            Handler::deleteState => false,
-            _ => matches!(self.method, "GET" | "DELETE") && self.need != Need::Nothing,
-        }
+        matches!(self.handler, Handler::addToObject | Handler::deleteObjects | Handler::deleteBucket)
     }
 }
 

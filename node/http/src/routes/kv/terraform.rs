@@ -78,10 +78,7 @@ pub(crate) async fn change(Call { state: http, parts, incoming, rest, timing, ..
             return Err(Problem::new(Kind::BadRequest, "the state is empty; DELETE deletes it"));
         }
         Operation::Upload => request.replace(Some(body), query.get("ID")).await?,
-        Operation::Delete => {
-            body::check_unused(&body)?;
-            request.replace(None, query.get("ID")).await?;
-        }
+        Operation::Delete => request.replace(None, query.get("ID")).await?,
         Operation::Lock => request.lock(body).await?,
         Operation::Unlock => request.unlock(&body).await?,
     }
