@@ -270,6 +270,8 @@ impl Inner {
                 }
                 inner.sync_progress.on_synced(sync_point, inner.engine.published());
             }
+            // The caller may drop the store next. Only with the last handle does that wait for the engine's threads.
+            drop(inner);
             done(result);
         });
         let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
