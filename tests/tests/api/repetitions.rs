@@ -250,3 +250,20 @@ fn a_write_with_the_id_of_another_is_not_taken_for_its_repetition() {
         }
     }
 }
+
+#[test]
+fn a_put_and_a_patch_with_the_same_key_and_body_are_different_writes() {
+    let cluster = super::documents::cluster();
+    for bucket in ["docs", "exact"] {
+        for [first, second] in [["PUT", "PATCH"], ["PATCH", "PUT"]] {
+            let path = format!("{bucket}/same-body-{first}");
+            let write = |method| {
+                let request = at(&cluster[0], method, &path).header("Content-Type", "application/json");
+                request.header("Idempotency-Key", "once").body(r#"{"a":5}"#).send()
+            };
+            write(first).expect(204);
+            write(second).expect(422);
+            write(first).expect(204);
+        }
+    }
+}

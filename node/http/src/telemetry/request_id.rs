@@ -141,6 +141,17 @@ pub(crate) struct WriteName {
     pub(crate) fingerprint: NonZeroU64,
 }
 
+impl WriteName {
+    /// This name for one kind of write. A PUT and a patch with the same body differ in nothing else. The id stays, because a
+    /// first attempt may have gone to an earlier release.
+    pub(crate) fn of_kind(self, kind: u8) -> Self {
+        Self {
+            fingerprint: NonZeroU64::new(self.fingerprint.get() ^ u64::from(kind)).unwrap_or(self.fingerprint),
+            ..self
+        }
+    }
+}
+
 impl fmt::Display for IdempotencyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

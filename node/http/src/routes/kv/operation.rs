@@ -103,10 +103,16 @@ impl<'a> Write<'a> {
 
     /// The name that all attempts of the write share, if it has an `Idempotency-Key`.
     pub(crate) fn name(&self) -> Option<WriteName> {
-        self.asked.idempotency_key.map(|name| match self.kind {
-            WriteKind::Renew => name.of_renewal(),
-            _ => name.of(self.change.value.as_ref(), &self.change.metadata),
-        })
+        let key = self.asked.idempotency_key?;
+        // Receipts on disk depend on these numbers.
+        let kind = match self.kind {
+            WriteKind::Renew => return Some(key.of_renewal()),
+            WriteKind::Put => 0,
+            WriteKind::Patch => 1,
+            WriteKind::Add(..) => 2,
+            WriteKind::Delete => 3,
+        };
+        Some(key.of(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
     }
 }
 
