@@ -90,7 +90,7 @@ impl Proxy {
     /// The context of a document has a hash for each value and a note for each counter.
     fn check_large_documents(&self) {
         self.cluster[0].set_bucket("docs", &json!({"conflict": "merge"})).expect(200);
-        for (values, counters, metadata) in [(256, 0, 1), (2_000, 0, 2_000), (150, 100, 1)] {
+        for (values, counters, metadata) in [(256, 0, 1), (2_000, 0, 2_000), (64, 0, 2_950), (150, 100, 1)] {
             let ask = |method, query: &str| request(method, &self.url(&format!("/v1/kv/docs/{values}{query}")));
             let put = |document: &Value| {
                 let with_metadata = ask("PUT", "?ttl=1h").header("Rondo-Meta-note", "m".repeat(metadata));

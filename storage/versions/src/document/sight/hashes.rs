@@ -13,7 +13,7 @@ use crate::wire::{Reader, Sink};
 /// The most hashes in a sight. If a document has more values, each hash stands for a group of them.
 pub(super) const HASHES_MAX: usize = 256;
 /// How many long hashes a sight may have even if there is no room for them. Larger groups would refuse too many writes.
-const HASHES_MIN: usize = 64;
+const HASHES_MIN: usize = 32;
 /// The most values of one group among which the unchanged ones are found by trying.
 const DOUBTS_MAX: usize = 6;
 
