@@ -107,6 +107,7 @@ pub struct Write {
 
 impl Write {
     /// Starts a write. If too many owners are known to be down for W, it fails at once and nothing is written anywhere.
+    #[inline]
     pub fn start(request: WriteRequest, view: &Arc<View>, options: &CoordinatorOptions, now: Now) -> (Self, Actions) {
         let (token, n) = (request.key.token(), view.replication(request.key.bucket(), request.n));
         let plan = Plan::for_client_of(request.locality.entry(view), view, token, n, Purpose::Write(request.w));

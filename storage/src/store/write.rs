@@ -259,8 +259,12 @@ impl Inner {
             batch.extend(entries);
         }
         index.write(&row, &mut batch);
-        batch.extend(kept.into_iter().flatten());
-        batch.extend(is_large.then(|| troubled_keys::mark(&row, after)));
+        if let Some(kept) = kept {
+            batch.extend(kept);
+        }
+        if is_large {
+            batch.push(troubled_keys::mark(&row, after));
+        }
         let hints = self.push_hints(&stripe, session, hints, durability, &mut batch);
         let undo = hints.clone();
         let counters = index.after.counters;

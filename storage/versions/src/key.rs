@@ -64,6 +64,7 @@ impl Key {
     }
 
     /// The row key: token ‖ bucket ‖ 0 ‖ key.
+    #[inline]
     pub fn row(&self) -> &Bytes {
         &self.row
     }
@@ -74,6 +75,7 @@ impl Key {
     }
 
     /// The name of the bucket.
+    #[inline]
     pub fn bucket(&self) -> &str {
         let end = 8 + usize::from(self.bucket_len);
         std::str::from_utf8(&self.row[8..end]).expect("a checked bucket is ASCII")
@@ -86,6 +88,7 @@ impl Key {
     }
 
     /// The position of the key on the ring.
+    #[inline]
     pub fn token(&self) -> Token {
         Token(u64::from_be_bytes(self.row[..8].try_into().expect("a row key starts with the token's 8 bytes")))
     }

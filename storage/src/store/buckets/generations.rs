@@ -146,6 +146,7 @@ impl Inner {
 
     /// Locks a key for a write that its bucket allows, and reads its state. A row whose generation has ended is removed
     /// first. For `writer` and `sent`, see [`Gate::check`].
+    #[inline]
     pub(in crate::store) fn admit(
         self: &Arc<Self>,
         key: &Key,

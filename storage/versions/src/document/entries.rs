@@ -238,7 +238,11 @@ impl Entries {
                 (Some(_), None) => Ordering::Less,
                 (None, Some(_)) => Ordering::Greater,
             };
-            Some((own.next_if(|_| order.is_le()), theirs.next_if(|_| order.is_ge())))
+            Some(match order {
+                Ordering::Less => (own.next(), None),
+                Ordering::Equal => (own.next(), theirs.next()),
+                Ordering::Greater => (None, theirs.next()),
+            })
         })
     }
 
