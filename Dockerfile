@@ -11,7 +11,7 @@ WORKDIR /src
 COPY . .
 # The commit that `rondo --version` names. It may be left out.
 ARG BUILD_COMMIT
-# Without LLVM's tools, the script says so and builds a slower program.
+# Without LLVM's tools, or if the training fails, the script says so and builds a slower program.
 RUN rustup component add llvm-tools; bash config/package/optimise.sh \
     && mkdir -p /image/empty \
     && cp target/dist/rondo /image/rondo

@@ -3,14 +3,14 @@
 .PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
 	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
 	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: bench-indexes bench-instructions quick mutants mutants-quarter io-sample book settings package portable macos shop
+.PHONY: bench-costs bench-groups bench-indexes bench-instructions quick mutants mutants-quarter io-sample book settings package portable macos shop
 
 TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 
 # The suite starts the binary. If that were built together with the tests, it would have the hooks of the simulator.
-# PROFILE=release builds sooner, and is slower.
+# PROFILE=release builds sooner, and is slower. BENCH_RONDO=path/to/rondo measures that binary, and builds none.
 BENCH_PROFILE = --profile $(or $(PROFILE),dist) --quiet
-BENCH_SUITE = cargo build $(BENCH_PROFILE) -p rondo-node --bin rondo && \
+BENCH_SUITE = $(if $(BENCH_RONDO),,cargo build $(BENCH_PROFILE) -p rondo-node --bin rondo &&) \
 	cargo run $(BENCH_PROFILE) -p rondo-bench --bin bench_suite --
 
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
@@ -105,8 +105,11 @@ bench-instructions: ## counts the instructions of a GET, a PUT and a patch, by l
 	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_hyper
 	$(BENCH_SUITE) instructions
 
-bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server)
+bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server; BENCH_ROWS=headline: only etcd)
 	$(BENCH_SUITE) peers
+
+bench-costs: ## the CPU time of keyed, patching and linearizable writes against a plain PUT, and of R=1 against R=2
+	$(BENCH_SUITE) costs
 
 bench-growth: ## compares 10 million keys with 10,000 (BENCH_KEYS_MANY, BENCH_KEYS)
 	$(BENCH_SUITE) growth
@@ -123,7 +126,10 @@ bench-folders: ## pages of folders and ranges among a million keys, against a bu
 bench-listing: ## lists a million keys through one node: time and memory (BENCH_OBJECTS)
 	$(BENCH_SUITE) listing
 
-bench-indexes: ## queries among a million keys against 100,000, a build, and PUTs with an index (BENCH_OBJECTS)
+bench-groups: ## the latest 50 of a group: 12 nodes against 3, a million keys against 1,000 (BENCH_OBJECTS, BENCH_GROUPS, BENCH_GROUP_KEYS)
+	$(BENCH_SUITE) groups
+
+bench-indexes: ## queries among a million keys against 100,000, a build, and PUTs with an index (BENCH_OBJECTS, BENCH_ROWS=builds)
 	$(BENCH_SUITE) indexes
 
 bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES)

@@ -1,9 +1,13 @@
 # Three nodes on one machine, each with its own volume: docs/guides/docker.md.
 #   docker compose up --detach --wait     then: docker compose exec n1 rondo status
 #   docker compose down                   keeps the data; with --volumes it deletes it
-x-node: &node
+
+# Only the service `secret` builds or pulls the image. Some versions of Compose fail if several services build the same tag.
+x-image: &image
   image: ${RONDO_IMAGE:-rondo}
-  build: .
+  pull_policy: never
+
+x-node: &node
   restart: unless-stopped
   # A drain takes up to 30 s.
   stop_grace_period: 40s
@@ -27,8 +31,6 @@ x-settings: &settings
   RONDO_CA_FILE: /etc/rondo/ca.pem
 
 x-job: &job
-  image: ${RONDO_IMAGE:-rondo}
-  build: .
   read_only: true
   network_mode: none
   cap_drop: [ALL]
@@ -42,32 +44,34 @@ services:
   # Creates the secret that the nodes share. Later runs keep it.
   secret:
     <<: *job
+    image: ${RONDO_IMAGE:-rondo}
+    build: .
     command: [config, secret, /etc/rondo/secret]
 
   # Creates an authority, and one certificate for all nodes. Later runs keep the authority, and renew the certificate.
   certificates:
-    <<: *job
+    <<: [*image, *job]
     command: [cert, --dir, /etc/rondo, "localhost,127.0.0.1,n1,n2,n3"]
     depends_on:
       secret:
         condition: service_completed_successfully
 
   n1:
-    <<: *node
+    <<: [*image, *node]
     hostname: n1
     environment: {<<: *settings, RONDO_NAME: n1, RONDO_ADVERTISE: "n1:7701", RONDO_ADVERTISE_CLIENT: "n1:7700"}
     ports: ["127.0.0.1:${RONDO_PORT_N1:-7700}:7700"]
     volumes: ["n1:/var/lib/rondo", "secret:/etc/rondo:ro"]
 
   n2:
-    <<: *node
+    <<: [*image, *node]
     hostname: n2
     environment: {<<: *settings, RONDO_NAME: n2, RONDO_ADVERTISE: "n2:7701", RONDO_ADVERTISE_CLIENT: "n2:7700"}
     ports: ["127.0.0.1:${RONDO_PORT_N2:-7710}:7700"]
     volumes: ["n2:/var/lib/rondo", "secret:/etc/rondo:ro"]
 
   n3:
-    <<: *node
+    <<: [*image, *node]
     hostname: n3
     environment: {<<: *settings, RONDO_NAME: n3, RONDO_ADVERTISE: "n3:7701", RONDO_ADVERTISE_CLIENT: "n3:7700"}
     ports: ["127.0.0.1:${RONDO_PORT_N3:-7720}:7700"]

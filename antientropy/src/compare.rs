@@ -1,9 +1,12 @@
 //! What can be compared with another node, and the digests for the comparison.
 
-use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View};
+use rondo_ring::{
+    Epoch, FirstN, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Placement, ReplicationFactor, View,
+};
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::store::Store;
+use rondo_storage::versions::Object;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::question::{Answer, DIGESTS_MAX, Group, packed, unpacked};
@@ -17,7 +20,7 @@ pub struct Pair<'a> {
     /// The other node.
     pub peer: NodeId,
     /// Returns the N with which a bucket began.
-    pub n: &'a (dyn Fn(&str) -> ReplicationFactor + Send + Sync),
+    pub n: &'a (dyn Fn(&str) -> FirstN + Send + Sync),
     /// The largest N of any bucket.
     pub n_max: ReplicationFactor,
     /// A number that changes with the N of any bucket.
@@ -45,10 +48,12 @@ impl Pair<'_> {
         set
     }
 
+    /// An owner may copy only some buckets. A repair that overtook the copy would make their rows count as changes.
     fn is_being_copied(&self, partition: PartitionId) -> bool {
-        let placement = self.view.placement_of(partition, self.n_max);
-        let owners = placement.read_set();
-        placement.phase == Phase::Filling && !(owners.contains(&self.peer) && owners.contains(&self.view.this()))
+        let (placement, pair) = (self.view.placement_of(partition, self.n_max), [self.peer, self.view.this()]);
+        let has_receiver = || self.view.topology().handovers(partition).iter().any(|it| pair.contains(&it.receiver));
+        placement.phase == Phase::Filling
+            && (has_receiver() || !pair.iter().all(|node| placement.read_set().contains(node)))
     }
 
     /// Whether both nodes may own keys of the partition.
@@ -83,6 +88,11 @@ impl Pair<'_> {
             let is_needed = owners.may_fill_old_owners() || !owners.read_set().contains(&self.peer);
             is_needed && owners.takes_writes(self.peer) && owners.takes_writes(self.view.this())
         })
+    }
+
+    /// Whether a dead row stays here for the kept changes of its bucket.
+    pub(crate) fn keeps_row(&self, row: &[u8], object: &Object) -> bool {
+        Key::from_row(bytes::Bytes::copy_from_slice(row)).is_ok_and(|key| self.store.kept().keeps_row(&key, object))
     }
 
     /// The configuration that this node follows.

@@ -12,7 +12,8 @@
 //!
 //! The invariants:
 //!
-//! - **A1** A partition is trusted again only after a complete round with every other node that may own keys of it.
+//! - **A1** A partition is trusted again only after a complete round with every other node that may own keys of it. While a
+//!   later region is away, it is trusted for the buckets whose owners have all had their round.
 //! - **A2** Data that arrives is merged. Nothing is removed, except partitions that this node does not own (A7, A9).
 //! - **A3** Everything is bounded. A round has one outstanding question, and its answer is at most half a mebibyte and
 //!   one object more. A pair of nodes has one exchange at a time, and a refill has a few rounds beside it. A partition
@@ -23,7 +24,8 @@
 //! - **A7** A new owner begins with nothing, and then keeps what it acknowledges. It removes what it holds of a
 //!   partition before it installs the topology in which it begins to receive it, and never after that.
 //! - **A8** A copy is complete when the receiver has, durably, everything that each source held after the source had
-//!   installed the topology in which the copy began.
+//!   installed the topology in which the copy began. If sources of a later region do not answer, the receiver distrusts the
+//!   partition instead, durably, and the copy is complete once it is trusted for the buckets without owners there.
 //! - **A9** A node removes a partition that it owns no longer only after an owner has acknowledged all that it lacked.
 //! - **A10** A refusal, or what cannot be read, never counts as "nothing". A row that a node has seen and does not show
 //!   counts as deleted, so the other owners would remove their copies.

@@ -97,10 +97,12 @@ impl Listing {
     }
 }
 
-/// Whether the object is dead and every owner has seen it. Then its row goes soon, and may be gone on the other node.
+/// Whether the object is dead and every owner has seen it. Then its row goes soon, and may be gone on the other node,
+/// unless it stays for kept changes.
 fn is_about_to_go(pair: &Pair<'_>, row: &[u8], envelope: &Bytes) -> bool {
     let stable = pair.store.stability().context(pair.view.partition_of(token_of(row)));
-    !stable.seen.is_empty() && Object::decode_verified(envelope).is_ok_and(|object| stable.can_reap(&object))
+    let goes = |object: Object| stable.can_reap(&object) && !pair.keeps_row(row, &object);
+    !stable.seen.is_empty() && Object::decode_verified(envelope).is_ok_and(goes)
 }
 
 /// The token at the beginning of a row key. Returns the first token if the key is too short.

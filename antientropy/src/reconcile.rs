@@ -166,7 +166,7 @@ impl Reconciliation {
             Ok(None) | Err(StoreError::Damaged) => return Ok(None),
             Err(error) => return Err(error),
         };
-        Ok(theirs.cover_replaced(&held, &stable.seen).then(|| theirs.encode()))
+        Ok((!pair.keeps_row(row, &held) && theirs.cover_replaced(&held, &stable.seen)).then(|| theirs.encode()))
     }
 
     fn advance(&mut self, pair: &Pair<'_>) -> Step {

@@ -3,14 +3,15 @@
 //!
 //! The rounds are those of [`crate::round`] and only move what differs. A round that fails keeps what it has merged,
 //! and the next one continues from there. This state machine decides which round is due and which partitions are done.
-//! Near sources come first, so that far ones have little left to send.
+//! Near sources come first, so that far ones have little left to send. While a later region is away, the buckets without owners
+//! there are trusted ahead of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use rondo_ring::topology::Role;
 use rondo_ring::view::Distances;
-use rondo_ring::{NodeId, PartitionId, ReplicationFactor, View};
+use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, View};
 use rondo_storage::store::{PartitionSyncStatus, Store};
 
 use crate::round::LEAVES_MAX;
@@ -28,6 +29,9 @@ pub enum NextStep {
     /// Trust these partitions again, because there was a round with every source. The [`PartitionSyncStatus`] is the
     /// worst that any source reported about its own data.
     Trust(Vec<PartitionId>, PartitionSyncStatus),
+    /// Trust these partitions for the buckets with up to this N, because there was a round with each of their owners.
+    /// [`Refill::follow_store`] must follow.
+    TrustPartly(Vec<PartitionId>, ReplicationFactor),
     /// Wait until a round ends, or until this time.
     Wait(Duration),
     /// Every partition is trusted again.
@@ -47,6 +51,10 @@ struct UntrustedPartition {
     /// A source has not read all of its own disk yet. It may be another partition that is affected, so the next round
     /// is about this partition alone.
     needs_own_round: bool,
+    /// For the end of each region but the last: its place, and the other owners up to there.
+    regions: Vec<(ReplicationFactor, Vec<NodeId>)>,
+    /// The greatest N for which it is trusted already.
+    n_trusted: Option<ReplicationFactor>,
 }
 
 impl UntrustedPartition {
@@ -57,7 +65,16 @@ impl UntrustedPartition {
             done: BTreeMap::new(),
             sync_status: PartitionSyncStatus::Complete,
             needs_own_round: false,
+            regions: Vec::new(),
+            n_trusted: None,
         }
+    }
+
+    /// The greatest N whose other owners have all sent their data, and lack nothing themselves.
+    fn n_refilled(&self) -> Option<ReplicationFactor> {
+        let has_sent = |owner: &NodeId| self.done.contains_key(owner);
+        let done = self.regions.iter().filter(|(_, owners)| !owners.is_empty() && owners.iter().all(has_sent));
+        done.map(|(n, _)| *n).max().filter(|_| self.sync_status == PartitionSyncStatus::Complete)
     }
 
     /// Notes a round that has succeeded. A source that lacks writes may have brought values that were deleted long ago. Only
@@ -87,6 +104,8 @@ pub struct Refill {
     /// Sources whose last round failed, and when to ask them again. Only one round at a time does so.
     paused: BTreeMap<NodeId, Duration>,
     distances: Distances,
+    /// The members of other regions that are down. A round with one would only keep its partitions from the near sources.
+    away: BTreeSet<NodeId>,
 }
 
 impl Refill {
@@ -112,6 +131,9 @@ impl Refill {
     /// during a refill, and a node that owns it no longer refuses every further round.
     pub fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
         self.distances.clone_from(view.distances());
+        let is_away =
+            |node: &NodeId| view.liveness(*node) == Liveness::Down && view.region(*node) != view.region(view.this());
+        self.away = view.topology().members().iter().map(|member| member.id).filter(is_away).collect();
         let is_lost = |node: NodeId| view.topology().member(node).is_none_or(|member| member.role == Role::Lost);
         for entry in &mut self.untrusted {
             let placement = view.placement_of(entry.partition, n_max);
@@ -123,7 +145,22 @@ impl Refill {
             let is_missing = |node: &NodeId| *node != view.this() && !entry.done.contains_key(node);
             let takes_writes = placement.takes_writes(view.this());
             entry.sources = owners.into_iter().filter(|node| takes_writes && is_missing(node)).collect();
+            let row = placement.read_set();
+            let others =
+                |end: usize| row[..end].iter().copied().filter(|&it| it != view.this() && !is_lost(it)).collect();
+            let ends = (1..row.len()).filter(|&end| view.region(row[end - 1]) != view.region(row[end]));
+            // In a resize, the store does not know which N a bucket has in each partition.
+            let ends = ends.filter(|_| !view.topology().is_resizing());
+            entry.regions =
+                ends.filter_map(|end| Some((ReplicationFactor::new(end as u8).ok()?, others(end)))).collect();
         }
+    }
+
+    /// Drops the partitions whose partial trust the store has refused or withdrawn. They may have lost rows since their rounds, so
+    /// [`take_up`](Self::take_up) begins them again. `partly`: those that the store trusts in part.
+    pub fn follow_store(&mut self, partly: &BTreeMap<PartitionId, u8>) {
+        let holds = |entry: &UntrustedPartition, n: ReplicationFactor| partly.get(&entry.partition) >= Some(&n.get());
+        self.untrusted.retain(|entry| entry.n_trusted.is_none_or(|n| holds(entry, n)));
     }
 
     fn of(partitions: impl IntoIterator<Item = (PartitionId, Vec<NodeId>)>, partitions_per_round: usize) -> Self {
@@ -137,6 +174,7 @@ impl Refill {
             running: 0,
             paused: BTreeMap::new(),
             distances: Distances::new(),
+            away: BTreeSet::new(),
         }
     }
 
@@ -153,6 +191,9 @@ impl Refill {
         if self.untrusted.is_empty() {
             return NextStep::Finished;
         }
+        if let Some(step) = self.trust_partly() {
+            return step;
+        }
         let due = if self.running < ROUNDS_MAX { self.due(now) } else { None };
         due.map_or(NextStep::Wait(now + RETRY_AFTER), |(first, source)| self.begin(first, source, now))
     }
@@ -164,6 +205,20 @@ impl Refill {
         NextStep::Trust(done, sync_status)
     }
 
+    /// Trusts what is refilled of the partitions that wait for a source which does not answer.
+    fn trust_partly(&mut self) -> Option<NextStep> {
+        let is_silent = |source: &NodeId| self.away.contains(source) || self.paused.contains_key(source);
+        let due = |entry: &UntrustedPartition| {
+            entry.n_refilled().filter(|n| Some(*n) > entry.n_trusted && entry.sources.iter().any(is_silent))
+        };
+        let (n, mut partitions) = (self.untrusted.iter().find_map(due)?, Vec::new());
+        for entry in self.untrusted.iter_mut().filter(|entry| due(entry) == Some(n)) {
+            entry.n_trusted = Some(n);
+            partitions.push(entry.partition);
+        }
+        Some(NextStep::TrustPartly(partitions, n))
+    }
+
     /// The first partition that waits for a source that may be asked now, with that source.
     fn due(&self, now: Duration) -> Option<(usize, NodeId)> {
         let waiting = self.untrusted.iter().enumerate().filter(|(_, entry)| !self.in_rounds.contains(&entry.partition));
@@ -173,7 +228,8 @@ impl Refill {
 
     /// The nearest source of a partition that may be asked now.
     fn nearest(&self, entry: &UntrustedPartition, now: Duration) -> Option<NodeId> {
-        let may_be_asked = |node: &NodeId| self.paused.get(node).is_none_or(|&until| until <= now);
+        let may_be_asked =
+            |node: &NodeId| !self.away.contains(node) && self.paused.get(node).is_none_or(|&until| until <= now);
         entry.sources.iter().copied().filter(may_be_asked).min_by_key(|node| self.distances.get(node))
     }
 
@@ -230,159 +286,4 @@ impl Refill {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use rondo_ring::{Layout, Liveness, Member, PartitionCount, ReplicationFactor};
-    use rondo_storage::engine::MemoryEngine;
-    use rondo_storage::store::StartHistory;
-    use rondo_storage::versions::ActorId;
-
-    use super::*;
-
-    const A: NodeId = NodeId(1);
-    const B: NodeId = NodeId(2);
-    const MS: Duration = Duration::from_millis(1);
-
-    fn refill(partitions: u16, together: usize) -> Refill {
-        Refill::of((0..partitions).map(|p| (PartitionId(p), vec![A, B])), together)
-    }
-
-    /// Returns the rounds that are started at this time.
-    fn rounds(refill: &mut Refill, now: Duration) -> Vec<(NodeId, Vec<PartitionId>)> {
-        let next = || {
-            if let NextStep::Round(source, partitions) = refill.next(now) { Some((source, partitions)) } else { None }
-        };
-        std::iter::from_fn(next).collect()
-    }
-
-    fn of(partitions: std::ops::Range<u16>) -> Vec<PartitionId> {
-        partitions.map(PartitionId).collect()
-    }
-
-    #[test]
-    fn a_partition_is_trusted_after_a_round_with_each_source_by_the_worst_of_them() {
-        let mut refill = refill(3, 2);
-        assert_eq!(rounds(&mut refill, MS), [(A, of(0..2)), (A, of(2..3))], "never two rounds about one partition");
-        refill.on_round_ended(A, &of(0..2), Some(PartitionSyncStatus::Recovered), MS);
-        assert_eq!(refill.next(MS), NextStep::Round(B, of(0..2)));
-        refill.on_round_ended(B, &of(0..2), Some(PartitionSyncStatus::Complete), MS);
-        assert_eq!(refill.next(MS), NextStep::Trust(of(0..2), PartitionSyncStatus::Recovered));
-        refill.on_round_ended(A, &of(2..3), Some(PartitionSyncStatus::Complete), MS);
-        assert_eq!(refill.next(MS), NextStep::Round(B, of(2..3)));
-        refill.on_round_ended(B, &of(2..3), Some(PartitionSyncStatus::Complete), MS);
-        assert_eq!(
-            (refill.remaining(), refill.next(MS)),
-            (1, NextStep::Trust(of(2..3), PartitionSyncStatus::Complete))
-        );
-        assert_eq!(refill.next(MS), NextStep::Finished);
-    }
-
-    /// A source that does not answer takes up one round at a time, and does not delay rounds with other sources.
-    #[test]
-    fn a_silent_source_is_left_alone_for_a_while() {
-        let mut refill = refill(8, 1);
-        let begun = rounds(&mut refill, MS);
-        assert_eq!((begun.len(), begun[0].0), (ROUNDS_MAX, A));
-        begun.iter().for_each(|(source, partitions)| refill.on_round_ended(*source, partitions, None, MS));
-        assert!(rounds(&mut refill, 2 * MS).iter().all(|(source, _)| *source == B));
-        (4..8).for_each(|p| refill.on_round_ended(B, &of(p..p + 1), Some(PartitionSyncStatus::Complete), 3 * MS));
-        let asked: Vec<NodeId> = rounds(&mut refill, RETRY_AFTER + MS).into_iter().map(|(source, _)| source).collect();
-        assert_eq!(asked.iter().filter(|source| **source == A).count(), 1);
-    }
-
-    #[test]
-    fn a_source_that_has_not_read_its_own_disk_is_waited_for() {
-        let mut refill = Refill::of((0..4).map(|p| (PartitionId(p), vec![A])), 4);
-        assert_eq!(rounds(&mut refill, MS), [(A, of(0..4))]);
-        refill.on_round_ended(A, &of(0..4), Some(PartitionSyncStatus::Recovering), MS);
-        assert!(matches!(refill.next(MS), NextStep::Wait(_)));
-        let later = MS + RETRY_AFTER;
-        assert_eq!(rounds(&mut refill, later), [(A, of(0..1))], "the other partitions may not be affected");
-        refill.on_round_ended(A, &of(0..1), Some(PartitionSyncStatus::Complete), later);
-        assert_eq!(refill.next(later), NextStep::Trust(of(0..1), PartitionSyncStatus::Complete));
-        assert_eq!(rounds(&mut refill, later).len(), 3);
-    }
-
-    #[test]
-    fn a_source_with_all_its_data_is_asked_after_one_with_an_old_disk() {
-        let mut refill = refill(1, 1);
-        let (complete, old) = (PartitionSyncStatus::Complete, PartitionSyncStatus::Recovered);
-        for (source, status) in [(A, complete), (B, old), (A, complete)] {
-            assert_eq!(refill.next(MS), NextStep::Round(source, of(0..1)));
-            refill.on_round_ended(source, &of(0..1), Some(status), MS);
-        }
-        assert_eq!(refill.next(MS), NextStep::Trust(of(0..1), old));
-    }
-
-    #[test]
-    fn a_partition_that_loses_rows_later_does_not_wait_for_an_earlier_one() {
-        let (partitions, n) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(2).unwrap());
-        let members = [A, B].map(|id| Member { id, zone: "z".into(), weight: 1 }).to_vec();
-        let view = View::of_layout(A, Arc::new(Layout::found(members, partitions, n).unwrap()), |_| Liveness::Up);
-        let mut refill = Refill::of([(PartitionId(0), vec![B])], 2);
-        assert_eq!(rounds(&mut refill, MS), [(B, of(0..1))]);
-        refill.take_up(of(0..2), &view, n);
-        assert_eq!((refill.remaining(), rounds(&mut refill, MS)), (2, vec![(B, of(1..2))]));
-    }
-
-    #[test]
-    fn a_far_source_is_asked_about_a_partition_after_the_near_ones() {
-        let mut refill = Refill::of([(PartitionId(0), vec![A]), (PartitionId(1), vec![A, B])], 2);
-        refill.distances.insert(A, 150 * MS);
-        assert_eq!(rounds(&mut refill, MS), [(A, of(0..1)), (B, of(1..2))]);
-        refill.on_round_ended(B, &of(1..2), Some(PartitionSyncStatus::Complete), MS);
-        assert_eq!(rounds(&mut refill, MS), [(A, of(1..2))]);
-    }
-
-    struct FixedClock;
-
-    impl rondo_storage::store::WallClock for FixedClock {
-        fn now_us(&self) -> u64 {
-            43_200_000_000
-        }
-    }
-
-    /// An engine that was moved aside may have the missing data. No other node has it.
-    #[test]
-    fn a_lone_owner_has_nothing_better_than_its_own_disk() {
-        let (partitions, one) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(1).unwrap());
-        let layout = Layout::found(vec![Member { id: A, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
-        let view = View::of_layout(A, Arc::new(layout), |_| Liveness::Up);
-        let (engine, mut starts) = (Arc::new(MemoryEngine::new()), StartHistory::default());
-        starts.count(ActorId(1));
-        let store = Store::over_distrusting(engine, Arc::new(FixedClock), starts, partitions, &of(0..2));
-        assert_eq!(Refill::new(&store, &view, one).next(MS), NextStep::Trust(of(0..2), PartitionSyncStatus::Recovered));
-    }
-
-    /// Nodes 1, 2 and 3 own everything. Node 2 leaves, and node 4 takes over from it.
-    #[test]
-    fn a_source_that_gives_a_partition_up_is_not_waited_for() {
-        let (partitions, n) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(3).unwrap());
-        let view = |ids: [u128; 3]| {
-            let member = |id| Member { id: NodeId(id), zone: "z".into(), weight: 1 };
-            let layout = Layout::found(ids.map(member).to_vec(), partitions, n).unwrap();
-            View::of_layout(A, Arc::new(layout), |_| Liveness::Up)
-        };
-        let (before, after) = (view([1, 2, 3]), view([1, 3, 4]));
-        let mut refill = Refill::of([(PartitionId(0), vec![])], 1);
-        refill.follow(&before, n);
-        let NextStep::Round(first, _) = refill.next(MS) else { panic!("a round is due") };
-        refill.on_round_ended(first, &of(0..1), Some(PartitionSyncStatus::Complete), MS);
-        refill.follow(&after, n);
-        let mut asked = std::collections::BTreeSet::from([first]);
-        while let NextStep::Round(source, partitions) = refill.next(MS) {
-            assert!(asked.insert(source) && source != B, "{source}");
-            refill.on_round_ended(source, &partitions, Some(PartitionSyncStatus::Complete), MS);
-        }
-        assert!(asked.contains(&NodeId(3)) && asked.contains(&NodeId(4)), "{asked:?}");
-        assert_eq!(refill.next(MS), NextStep::Finished);
-    }
-
-    #[test]
-    fn a_partition_without_other_owners_needs_no_refill() {
-        let mut lonely = Refill::of([(PartitionId(3), vec![])], 4);
-        assert_eq!(lonely.next(MS), NextStep::Trust(of(3..4), PartitionSyncStatus::Complete));
-        assert_eq!((lonely.next(MS), Refill::of([], 4).next(MS)), (NextStep::Finished, NextStep::Finished));
-    }
-}
+mod tests;

@@ -44,7 +44,7 @@ pub use exchange::{Action, Event, Exchange};
 use leftover::{Leftover, Stage};
 use progress::Arrived;
 pub use progress::{Obstacle, PartitionProgress, Progress};
-use receiving::Receiving;
+use receiving::{Receiving, Rest};
 use shedding::Shedding;
 
 /// Maximum number of partitions that a node copies at a time.
@@ -65,6 +65,9 @@ pub enum Step {
     Remove(PartitionId),
     /// Like [`Remove`](Self::Remove), for the rows of these buckets only.
     Shed(PartitionId, ForeignBuckets),
+    /// Distrust these partitions durably, because sources were skipped. Repeat it after an error. [`Transfers::on_distrusted`] must
+    /// follow.
+    Distrust(Vec<(PartitionId, Epoch)>),
     /// Run this exchange until it ends. [`Transfers::on_step`] must follow each of its steps.
     Run(Box<Exchange>),
 }
@@ -190,6 +193,7 @@ impl Transfers {
         if std::mem::replace(&mut self.planned, self.installed) != self.installed {
             self.plan_copies(topology);
         }
+        self.receiving.values_mut().for_each(|receiving| receiving.skip_absent(view));
         self.shedding.follow(store, topology, self.this, self.n_min.unwrap_or(n_max));
         self.find_leftovers(store, view, n_max);
         // A removal reads all rows again, and causes merges of tables. That slows down the copies. A member that leaves is in a
@@ -208,7 +212,11 @@ impl Transfers {
                 let handover = topology.handovers(partition).into_iter().find(|h| h.receiver == self.this);
                 let receiving = handover.map(|mut handover| {
                     handover.sources.sort_by_key(|source| self.distances.get(source));
-                    Receiving::new(placement.since, handover.sources.to_vec())
+                    Receiving::new(
+                        placement.since,
+                        handover.sources.to_vec(),
+                        topology.later_sources(partition, &handover),
+                    )
                 });
                 self.receiving.extend(receiving.map(|receiving| (partition, receiving)));
             }
@@ -258,6 +266,7 @@ impl Transfers {
     /// Returns what to do next. `None`: wait until something has ended, or until the next [`update`](Self::update).
     pub fn next(&mut self, now: Duration) -> Option<Step> {
         self.next_leftover()
+            .or_else(|| self.next_distrust())
             .or_else(|| self.next_copy())
             .or_else(|| self.next_leaving(now))
             .or_else(|| self.next_shedding(now))
@@ -277,6 +286,22 @@ impl Transfers {
         let (&partition, buckets) = self.preparation.left.iter().find(|(p, _)| !self.removing.contains(p))?;
         self.removing.insert(partition);
         Some(buckets.clone().map_or(Step::Remove(partition), |buckets| Step::Shed(partition, buckets)))
+    }
+
+    fn next_distrust(&mut self) -> Option<Step> {
+        let skipped = self.receiving.iter_mut().filter(|(_, receiving)| receiving.rest == Rest::Skipped);
+        let begin = |(partition, receiving): (&PartitionId, &mut Receiving)| {
+            receiving.rest = Rest::Distrusting;
+            (*partition, receiving.since)
+        };
+        Some(Vec::from_iter(skipped.map(begin))).filter(|copies| !copies.is_empty()).map(Step::Distrust)
+    }
+
+    /// Notes that the partitions of a [`Step::Distrust`] are distrusted.
+    pub fn on_distrusted(&mut self, copies: &[(PartitionId, Epoch)]) {
+        let due = self.receiving.iter_mut().filter(|(_, receiving)| receiving.rest == Rest::Distrusting);
+        due.filter(|(partition, it)| copies.contains(&(**partition, it.since)))
+            .for_each(|(_, it)| it.rest = Rest::LeftToRefill);
     }
 
     fn next_copy(&mut self) -> Option<Step> {
@@ -381,8 +406,9 @@ impl Transfers {
     /// The complete copies, for the voters. Report them until the topology has moved on. A partition that has lost rows
     /// since is left out until it is refilled.
     pub fn copied(&self, store: &Store) -> Vec<Copied> {
-        let untrusted = store.recovery().untrusted();
-        let complete = self.receiving.iter().filter(|(p, r)| r.source().is_none() && !untrusted.contains(p));
+        let (untrusted, partly) = (store.recovery().untrusted(), store.recovery().partly_trusted());
+        let n_trusted = |p: &PartitionId| if untrusted.contains(p) { partly.get(p).map_or(0, |n| *n) } else { u8::MAX };
+        let complete = self.receiving.iter().filter(|(p, receiving)| receiving.is_complete(n_trusted(p)));
         complete.map(|(&partition, r)| Copied { receiver: self.this, partition, since: r.since }).collect()
     }
 

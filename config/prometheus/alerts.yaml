@@ -7,7 +7,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} partitions are below their quorum: requests for their keys fail"
+          summary: "{{ $value }} {{ if eq $value 1.0 }}partition is{{ else }}partitions are{{ end }} below quorum: requests for such keys fail"
           description: "More than half of the owners of some keys are away. Quorum reads and writes of these keys get a 503. Other keys work."
           runbook: docs/guides/alerts.md#rondobelowquorum
       - alert: RondoNodeDown
@@ -15,7 +15,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} members are down"
+          summary: "{{ $value }} {{ if eq $value 1.0 }}member is{{ else }}members are{{ end }} down"
           description: "The other nodes do not reach a member. With three owners, every request still works, and writes for it are kept as hints."
           runbook: docs/guides/alerts.md#rondonodedown
       - alert: RondoNoMetrics
@@ -93,7 +93,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} may lack writes in {{ $value }} partitions"
+          summary: "{{ $labels.instance }} may lack writes in {{ $value }} partition{{ if ne $value 1.0 }}s{{ end }}"
           description: "After an unclean end, or with an old copy of its disk, a node compares its data with the other owners before its reads count. This takes too long."
           runbook: docs/guides/alerts.md#rondoincomplete
       - alert: RondoHintsRefused
@@ -108,7 +108,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has differed from {{ $value }} members for an hour"
+          summary: "{{ $labels.instance }} has differed from {{ $value }} member{{ if ne $value 1.0 }}s{{ end }} for an hour"
           description: "Replicas should agree within seconds."
           runbook: docs/guides/alerts.md#rondodiffering
       - alert: RondoReapingDelayed
@@ -116,7 +116,7 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: "Deleted objects stay on the disks, because of {{ $value }} members"
+          summary: "Deleted objects stay on the disks, because of {{ $value }} member{{ if ne $value 1.0 }}s{{ end }}"
           description: "Rows of deleted and expired objects can only go once all members have answered."
           runbook: docs/guides/alerts.md#rondoreapingdelayed
       - alert: RondoBucketUnavailable
@@ -143,6 +143,14 @@ groups:
           summary: "Keys have fewer copies than their N"
           description: "The cluster has fewer members than the N of a bucket."
           runbook: docs/guides/alerts.md#rondotoofewmembers
+      - alert: RondoRegionUnused
+        expr: 'min by (namespace, job) (rondo_check_failing{check="regions"}) == 1'
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "A region has no copies of some buckets"
+          description: "Buckets are in the first region only, or a region has members but no places."
+          runbook: docs/guides/alerts.md#rondoregionunused
       - alert: RondoDiskAlmostFull
         expr: 'min by (namespace, job) (rondo_check_failing{check="space"}) == 1'
         for: 30m
@@ -175,6 +183,14 @@ groups:
           summary: "{{ $labels.instance }} cannot deliver its hints"
           description: "A member is up, but does not take the writes that it has missed."
           runbook: docs/guides/alerts.md#rondohintsstuck
+      - alert: RondoIntentsStuck
+        expr: 'rondo_check_failing{check="intents"} == 1'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has keys that wait for a transaction"
+          description: "A transaction can be neither completed nor undone, so requests on its keys fail."
+          runbook: docs/guides/alerts.md#rondointentsstuck
       - alert: RondoKeyNeedsWrite
         expr: 'rondo_check_failing{check="keys"} == 1'
         for: 15m
@@ -247,6 +263,22 @@ groups:
           summary: "{{ $labels.instance }} has been building an index for six hours"
           description: "Queries of that index use the other owners, and fail if too few of them have finished."
           runbook: docs/guides/alerts.md#rondoindexunfinished
+      - alert: RondoGroupLarge
+        expr: rondo_check_failing{check="group"} == 1
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.instance }} has a group of keys that is far larger than its share"
+          description: "A group never splits, so its data and its requests fall on the owners of one partition."
+          runbook: docs/guides/alerts.md#rondogrouplarge
+      - alert: RondoDataSetAside
+        expr: rondo_check_failing{check="aside"} == 1
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.instance }} keeps the data of a member that was given up"
+          description: "It takes space, and may have the only copies of some writes."
+          runbook: docs/guides/alerts.md#rondodatasetaside
       - alert: RondoVersionsDiffer
         expr: count by (namespace, job) (count by (namespace, job, version) (rondo_build_info)) > 1
         for: 1d

@@ -157,7 +157,7 @@ pub struct Settings {
     pub allowed_hosts: Vec<String>,
     /// Q, the number of partitions: a power of two up to 16,384. It is fixed when the cluster is formed.
     pub partitions: PartitionCount,
-    /// N of the buckets whose properties were never set, 1 to 7. It must be the same on all nodes that form the
+    /// N of the buckets whose properties were never set, 1 to 9. It must be the same on all nodes that form the
     /// cluster.
     pub n: ReplicationFactor,
     /// Threads that serve requests, 1 to 256. Default: one per core.
@@ -218,7 +218,7 @@ impl Default for Settings {
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
             partitions: PartitionCount::new(1_024).expect("1,024 is a power of two in range"),
-            n: ReplicationFactor::new(3).expect("3 is from 1 to 7"),
+            n: ReplicationFactor::new(3).expect("3 is from 1 to 9"),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().min(256) as u16),
             log: LogOptions::default(),
             traces: TraceOptions::default(),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rondo_storage::versions::document::DocumentError;
+use rondo_storage::versions::intent::Lock;
 use rondo_storage::versions::{CausalContext, Citations, Dot, ETag, Generation, Object};
 
 use crate::owners::MovedOwners;
@@ -163,6 +164,10 @@ pub enum Failure {
     IdempotencyKeyReused,
     /// The key may have forgotten an earlier attempt of the request, so this one was not carried out (503).
     OutcomeForgotten,
+    /// A later line of the same batch has taken effect on the key (409). Nothing was written.
+    Overtaken,
+    /// The key has the intent of a transaction. A client learns that only once its deadline has passed (504). Nothing was written.
+    Locked(Box<Lock>),
     /// The value is not a whole number, or the sum would be out of range (409). Nothing was written.
     NotANumber,
     /// The JSON cannot be changed as the request says. Nothing was written.

@@ -5,7 +5,7 @@
 
 mod indexes;
 
-use rondo_ring::ReplicationFactor;
+use rondo_ring::{FirstN, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::kept::KeptSince;
 use rondo_storage::store::{BlindPut, Ttl, TtlError};
@@ -54,7 +54,7 @@ pub enum Conditions {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Bucket {
-    /// Owners of each key, 1 to 7. In a cluster with fewer nodes every node is an owner.
+    /// Owners of each key, 1 to 9. In a cluster with fewer nodes every node is an owner.
     pub n: ReplicationFactor,
     /// R of a read that does not set it.
     pub r: ConsistencyLevel,
@@ -97,7 +97,16 @@ pub struct BucketState {
     /// Whether a client has set properties since the last reset. The other fields outlast a reset.
     #[serde(skip)]
     pub has_properties: bool,
-    /// N that the bucket had when `n` first changed while it held data. From then on, only a resize changes its owners.
+    /// Whether its N stays when the default changes.
+    #[serde(skip)]
+    pub has_own_n: bool,
+    /// The same for R and W. They are a pair, because a read must meet the writes.
+    #[serde(skip)]
+    pub has_own_levels: bool,
+    /// If the bucket began with the default N: the N with which the cluster was founded.
+    #[serde(skip)]
+    pub first_default: Option<ReplicationFactor>,
+    /// The first N of the bucket, once `n` has changed while it held data. From then on, only a resize changes its owners.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<ReplicationFactor>,
     /// The present generation.
@@ -109,6 +118,14 @@ pub struct BucketState {
     /// Since when its changes are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_since: Option<KeptSince>,
+    /// The last [loss](rondo_ring::Topology::last_loss) that does not close the bucket: an operator has accepted it, or the
+    /// bucket became linearizable after it.
+    #[serde(skip_serializing_if = "is_none_yet")]
+    pub accepted_loss: u16,
+}
+
+fn is_none_yet(loss: &u16) -> bool {
+    *loss == 0
 }
 
 fn is_first(generation: &Generation) -> bool {
@@ -118,7 +135,7 @@ fn is_first(generation: &Generation) -> bool {
 impl Default for Bucket {
     fn default() -> Self {
         Self {
-            n: ReplicationFactor::new(3).expect("3 is from 1 to 7"),
+            n: ReplicationFactor::new(3).expect("3 is from 1 to 9"),
             r: ConsistencyLevel::Quorum,
             w: ConsistencyLevel::Quorum,
             quorum: QuorumKind::Strict,
@@ -275,8 +292,8 @@ impl Bucket {
 
     /// The N with which the bucket began. Requests carry it, and [`Topology::replication`](rondo_ring::Topology::replication)
     /// returns the N in force.
-    pub fn first_n(&self) -> ReplicationFactor {
-        self.state.resized_from.unwrap_or(self.n)
+    pub fn first_n(&self) -> FirstN {
+        self.state.first_default.map_or(FirstN::Own(self.state.resized_from.unwrap_or(self.n)), FirstN::Default)
     }
 
     /// Whether requests go to the bucket's keys as registers.
@@ -284,9 +301,24 @@ impl Bucket {
         self.mode == Mode::Linearizable
     }
 
+    /// Whether the bucket refuses requests, because a recovery has given up most copies of some registers. Their counters
+    /// could go back, and their locks could seem to be free.
+    pub fn is_lost(&self, topology: &Topology) -> bool {
+        self.is_linearizable() && topology.last_loss(self.n) > self.state.accepted_loss
+    }
+
     /// Whether reads and writes stay in their client's site, unless they set their own R or W.
     pub fn is_local(&self) -> bool {
         [self.r, self.w] == [ConsistencyLevel::LocalQuorum; 2]
+    }
+
+    /// The owners that must have a state of a key before a follower of the kept changes gets it: a majority, of the follower's
+    /// site if the bucket's requests need no other.
+    pub fn follower_quorum(&self) -> ConsistencyLevel {
+        match self.r.at_least_quorum(self.n, self.w) {
+            ConsistencyLevel::LocalQuorum if !self.is_linearizable() => ConsistencyLevel::LocalQuorum,
+            _ => ConsistencyLevel::Quorum,
+        }
     }
 
     /// Whether the values are documents.
@@ -349,7 +381,7 @@ fn boolean(value: &Value) -> Option<bool> {
 }
 
 fn replicas(n: u16) -> Result<ReplicationFactor, String> {
-    u8::try_from(n).ok().and_then(|n| ReplicationFactor::new(n).ok()).ok_or_else(|| "1 to 7".into())
+    u8::try_from(n).ok().and_then(|n| ReplicationFactor::new(n).ok()).ok_or_else(|| "1 to 9".into())
 }
 
 /// Reads a choice that is valid for some N. The caller checks it against this bucket's N once all fields are known.

@@ -143,12 +143,12 @@ impl ConsistencyLevel {
 impl FromStr for ConsistencyLevel {
     type Err = ConsistencyLevelError;
 
-    /// Parses a word, or a number from 1 to 7 without a sign.
+    /// Parses a word, or a number from 1 to 9 without a sign.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let typed = rondo_text::word(text);
         let level = Self::NAMES.iter().find(|(word, _)| *word == typed).map(|(_, level)| *level);
         let number = || match typed.as_bytes() {
-            [digit @ b'1'..=b'7'] => Some(Self::Count(digit - b'0')),
+            [digit @ b'1'..=b'9'] => Some(Self::Count(digit - b'0')),
             _ => None,
         };
         level.or_else(number).ok_or_else(|| {
@@ -197,7 +197,7 @@ impl Visitor<'_> for LevelVisitor {
     type Value = ConsistencyLevel;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a number from 1 to 7, one, quorum, all, local-quorum or each-quorum")
+        f.write_str("a number from 1 to 9, one, quorum, all, local-quorum or each-quorum")
     }
 
     fn visit_u64<E: de::Error>(self, number: u64) -> Result<ConsistencyLevel, E> {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn words_and_numbers_come_back_as_they_were_given() {
-        for text in ["1", "7", "one", "quorum", "all", "local-quorum", "each-quorum"] {
+        for text in ["1", "9", "one", "quorum", "all", "local-quorum", "each-quorum"] {
             let level: ConsistencyLevel = text.parse().unwrap();
             assert_eq!(level.to_string(), text);
             assert_eq!(ConsistencyLevel::from_code(level.code()), Some(level));
@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn anything_else_is_refused_with_what_is_allowed() {
-        for text in ["", "0", "8", "-1", "+1", "01", "Quorums", "two", "1 1"] {
+        for text in ["", "0", "10", "-1", "+1", "01", "Quorums", "two", "1 1"] {
             assert!(text.parse::<ConsistencyLevel>().is_err(), "{text:?}");
         }
         let error = ConsistencyLevel::parse("4", n(3), LevelUse::Write).unwrap_err();
@@ -281,6 +281,6 @@ mod tests {
         );
         let error = ConsistencyLevel::parse("each-quorum", n(1), LevelUse::Read).unwrap_err();
         assert_eq!(error.allowed, "1, one, quorum, all, local-quorum");
-        assert!((0..=255).filter_map(ConsistencyLevel::from_code).count() == 12);
+        assert!((0..=255).filter_map(ConsistencyLevel::from_code).count() == 14);
     }
 }

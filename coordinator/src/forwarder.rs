@@ -2,14 +2,24 @@
 //!
 //! A node must begin within the time that it is given, or refuse. So only the node that was asked last can still begin, and only
 //! until it replies or that time is over. What the replies mean differs between the two kinds of requests.
+//!
+//! A leader, and the judge of a condition, must be the same for all nodes. Such a *common* node keeps its turn for as long as the
+//! [pace](crate::pace) of the other owners explains its delay. If its time to begin was too short, it is asked again.
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{NodeId, View};
+use rondo_ring::{Liveness, NodeId, View};
+use rondo_simulation::mutant;
+use rondo_storage::Key;
 use smallvec::SmallVec;
 
 use crate::Now;
 use crate::message::{ReplicaError, ReplicaReply};
-use crate::timers::Timers;
+use crate::pace::{Awaited, Measure};
+use crate::plan::Plan;
+use crate::timers::{CLIENT_PATIENCE_MIN, Timers};
+
+/// How often a common node is asked in a row.
+const ASKS_MAX: u8 = 4;
 
 /// The nodes that were asked to carry out a request, and those that are left.
 #[derive(Debug, Default)]
@@ -24,6 +34,35 @@ pub(crate) struct Forwarder {
     pub(crate) next_ask_at: Now,
     /// The node that may begin the request until then.
     may_begin: Option<NodeId>,
+    /// When the next node would be asked if the other owners were quick.
+    due_at: Now,
+    /// Whether all nodes must choose the same one.
+    pub(crate) seeks_common_node: bool,
+    /// The common node that was asked last.
+    turn: Option<Turn>,
+}
+
+/// The time in which one common node has the request.
+#[derive(Clone, Copy, Debug)]
+struct Turn {
+    node: NodeId,
+    began: Now,
+    asks: u8,
+    /// How long the turn lasts if the other owners are quick.
+    patience: Now,
+    /// How long a request takes at the pace of the other owners.
+    excused: Now,
+    compare_at: Now,
+    interval: Now,
+}
+
+/// How a node has failed a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setback {
+    /// The request has come too late. After a stall of either node, it only seems so.
+    Expired,
+    /// The node has not got its votes, or its store was not ready in time.
+    Unfinished,
 }
 
 /// The times that a forwarded request carries. Both count from when it is sent.
@@ -38,6 +77,7 @@ impl Forwarder {
     pub(crate) fn begin(&mut self, candidates: NodeList) {
         self.asked.clear();
         self.waiting.clear();
+        self.turn = None;
         self.replace_candidates(candidates);
     }
 
@@ -48,10 +88,18 @@ impl Forwarder {
 
     /// Notes that the request is sent to a node now, and gives it time according to its distance.
     pub(crate) fn ask(&mut self, to: NodeId, view: &View, timers: &Timers, now: Now, deadline: Now) -> Limits {
-        let patience = timers.reaching(view.distance(to)).forward_patience();
+        let mut patience = timers.reaching(view.distance(to)).forward_patience();
+        if self.seeks_common_node {
+            let (compare_at, interval) = (now + patience / 2, timers.comparison_interval());
+            let new = Turn { node: to, began: now, asks: 0, patience, excused: Now::ZERO, compare_at, interval };
+            let turn = self.turn.filter(|turn| turn.node == to).unwrap_or(new);
+            self.turn = Some(Turn { asks: turn.asks + 1, compare_at, ..turn });
+            // Not at first: if the node hangs, no other one can be asked before this time is over.
+            patience = patience.max(turn.excused.min(CLIENT_PATIENCE_MIN));
+        }
         self.asked.push(to);
         self.waiting.push(to);
-        (self.may_begin, self.next_ask_at) = (Some(to), now + patience);
+        (self.may_begin, self.due_at, self.next_ask_at) = (Some(to), now + patience, now + patience);
         let remaining = deadline.saturating_sub(now);
         let ms = |time: Now| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         Limits { remaining_ms: ms(remaining), start_within_ms: ms(remaining.min(patience)) }
@@ -61,17 +109,56 @@ impl Forwarder {
     pub(crate) fn take_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>) -> bool {
         let Some(index) = self.waiting.iter().position(|&node| node == from) else { return false };
         self.waiting.remove(index);
+        if self.may_begin == Some(from) {
+            self.next_ask_at = self.due_at;
+        }
         self.may_begin.take_if(|node| *node == from && matches!(result, Ok(_) | Err(ReplicaError::NotSent)));
         true
     }
 
     /// Sets when the next node is asked. One that may still begin keeps all of its time.
     pub(crate) fn wait_until(&mut self, at: Now) {
-        self.next_ask_at = if self.may_begin() { at.max(self.next_ask_at) } else { at };
+        (self.due_at, self.next_ask_at) =
+            if self.may_begin() { (at.max(self.due_at), at.max(self.next_ask_at)) } else { (at, at) };
+    }
+
+    /// The turn of a common node whose reply is outstanding, and which was not passed over.
+    fn open_turn(&self) -> Option<Turn> {
+        self.turn.filter(|turn| self.may_begin == Some(turn.node) && self.waiting.contains(&turn.node))
+    }
+
+    /// When [`compare`](Self::compare) is to be called next. [`Now::MAX`] if there is no need.
+    pub(crate) fn compare_at(&self) -> Now {
+        self.open_turn().map_or(Now::MAX, |turn| turn.compare_at)
+    }
+
+    /// Lets a late common node keep its turn if the other owners are slow too. Call it before [`advance`](Self::advance).
+    pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: Measure<'_>, now: Now) {
+        let Some(turn) = self.open_turn() else { return };
+        let owners = plan.read_set.iter().filter(|owner| owner.liveness != Liveness::Down).map(|owner| owner.node);
+        let others: NodeList = owners.filter(|node| ![turn.node, plan.this].contains(node)).collect();
+        let excused = Awaited::Request.limit(measure(key, turn.node, &others));
+        self.turn = Some(Turn { excused, ..turn });
+        self.next_ask_at = self.due_at.max(turn.began + excused).max(now.min(self.next_ask_at));
+    }
+
+    /// Makes a common node that has just replied the next candidate again, if another owner would do no better. Returns whether
+    /// it has.
+    pub(crate) fn ask_again(&mut self, from: NodeId, setback: Setback, now: Now) -> bool {
+        let is_due = |turn: &Turn| match setback {
+            Setback::Expired => now < turn.began + turn.patience.max(turn.excused) && !mutant("takes slow for silent"),
+            Setback::Unfinished => turn.excused > turn.patience && now < turn.began + turn.excused,
+        };
+        let is_again = self.turn.is_some_and(|turn| turn.node == from && turn.asks < ASKS_MAX && is_due(&turn));
+        self.candidates.extend(is_again.then_some(from));
+        is_again
     }
 
     /// Advances the time. Returns whether that of the last node is over.
     pub(crate) fn advance(&mut self, now: Now) -> bool {
+        if let Some(turn) = self.turn.as_mut().filter(|turn| now >= turn.compare_at) {
+            turn.compare_at = now + turn.interval;
+        }
         let is_over = now >= self.next_ask_at;
         self.may_begin.take_if(|_| is_over);
         is_over

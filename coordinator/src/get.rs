@@ -7,15 +7,17 @@
 //! An owner is late once it takes longer than the 95th percentile of its own reads, or of those of an owner that could
 //! replace it. Then one more owner is asked, within a budget (C9). An owner that is always slow is asked last.
 
+mod before_write;
 mod busy;
 mod moves;
 mod repair;
 mod replica;
+mod settled;
 mod sloppy;
 mod slow;
 
 use replica::{Pending, Replica};
-use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
+use rondo_ring::{FirstN, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::versions::CausalContext;
@@ -28,11 +30,13 @@ use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want};
 use crate::options::CoordinatorOptions;
-use crate::plan::{Fallbacks, Owner, Plan, Purpose};
+use crate::plan::{Fallbacks, Plan, Purpose};
 use crate::quorum::Decision;
 use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now, StepNumber};
+pub(crate) use before_write::Asks;
 use repair::{Held, MergedReplies};
+pub use settled::SettledRead;
 
 /// A client's read.
 #[derive(Clone, Debug)]
@@ -40,7 +44,7 @@ pub struct ReadRequest {
     /// The key to read.
     pub key: Key,
     /// The N with which the bucket began. The topology has it once it was resized.
-    pub n: ReplicationFactor,
+    pub n: FirstN,
     /// R of the request.
     pub r: ConsistencyLevel,
     /// The nodes that count towards R.
@@ -77,7 +81,8 @@ pub struct Read {
     began: Now,
     store_took: Option<Duration>,
     answered: bool,
-    precedes_write: bool,
+    /// Set if the read is the first step of a write.
+    before_write: Option<Asks>,
 }
 
 /// Whether to wait for an object that is on its way.
@@ -99,8 +104,8 @@ impl Read {
         let n = view.replication(request.key.bucket(), request.n);
         let plan = Plan::new(view, request.key.token(), n, Purpose::Read(request.r));
         let fallbacks = Fallbacks::new(view, request.key.token(), n, request.quorum);
-        let mut read = Self::new(request, plan, fallbacks, read_p95, options, now);
-        let actions = read.begin(now);
+        let mut read = Self::new(request, plan, fallbacks, options, now);
+        let actions = read.begin(read_p95, now);
         (read, actions)
     }
 
@@ -108,16 +113,11 @@ impl Read {
         request: ReadRequest,
         plan: Plan,
         fallbacks: Fallbacks,
-        read_p95: impl Fn(NodeId) -> Option<Duration>,
         options: &CoordinatorOptions,
         now: Now,
     ) -> Self {
-        let replica = |owner: &Owner| Replica::new(owner.node, owner.liveness, read_p95(owner.node));
-        let mut replicas: SmallVec<[Replica; 3]> = plan.read_set.iter().map(replica).collect();
+        let replicas = plan.read_set.iter().map(|owner| Replica::new(owner.node, owner.liveness, None)).collect();
         let timers = Timers::new(options, plan.reach());
-        if !slow::is_probe_read(now) {
-            slow::move_last(plan.this, &mut replicas, &timers);
-        }
         Self {
             plan,
             replicas,
@@ -131,15 +131,9 @@ impl Read {
             began: now,
             store_took: None,
             answered: false,
-            precedes_write: false,
+            before_write: None,
             request,
         }
-    }
-
-    /// Makes this the first step of a write. Like a write, it asks all owners at once, so a slow one delays nothing. It repairs
-    /// none, because the write takes the merged object to all of them.
-    pub(crate) fn before_write(self) -> Self {
-        Self { precedes_write: true, ..self }
     }
 
     /// Lets the first requests of a read ask for objects instead of digests. While a key is being written, its owners mostly
@@ -152,9 +146,15 @@ impl Read {
         }
     }
 
-    /// Asks the first owners.
-    pub fn begin(&mut self, now: Now) -> Actions {
+    /// Asks the first owners. See [`start`](Self::start) for `read_p95`.
+    pub fn begin(&mut self, read_p95: impl Fn(NodeId) -> Option<Duration>, now: Now) -> Actions {
         tracing::trace!(target: "rondo::step", "ask the owners of {:?}", self.request.key);
+        self.replicas.iter_mut().for_each(|replica| replica.read_p95 = read_p95(replica.node));
+        if self.before_write.is_some() {
+            self.put_fastest_first();
+        } else if !slow::is_probe_read(now) {
+            slow::move_last(self.plan.this, &mut self.replicas, &self.timers);
+        }
         let mut actions = Actions::new();
         self.advance(now, FetchMode::Wait, &mut actions);
         self.schedule_wake(&mut actions);
@@ -280,7 +280,7 @@ impl Read {
                 }
             }
         }
-        if self.answered && !self.precedes_write {
+        if self.answered && self.before_write.is_none() {
             self.merged.merge_untrusted();
             self.fetch(now, FetchMode::Wait, actions);
             self.repair(now, actions);
@@ -302,8 +302,7 @@ impl Read {
     fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
         for index in 0..self.replicas.len() {
             let replica = self.replicas[index];
-            let is_spare = self.precedes_write && self.plan.quorum.could_use(replica.node);
-            if is_spare || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
+            if self.is_spare(&replica) || self.plan.quorum.wants(replica.node) || replica.is_refused_fallback() {
                 self.ask(index, self.next_want(), now, actions);
             }
         }
@@ -319,8 +318,10 @@ impl Read {
             replica.late_at = next;
             late = late.or(Some(replica.node));
         }
-        if let Some(late) = late.filter(|_| self.can_hedge()) {
-            actions.push(Action::MayHedge { late });
+        match late {
+            Some(_) if self.before_write == Some(Asks::Fastest) => self.widen(),
+            Some(late) if self.can_hedge() => actions.push(Action::MayHedge { late }),
+            _ => {}
         }
     }
 

@@ -19,10 +19,11 @@
 //! - **C6** Every request is answered exactly once, by its deadline.
 //! - **C7** A read sends every replica that it found behind what that replica lacks. The answer does not wait for it.
 //! - **C8** A listing is in byte order, without duplicates, and complete. It decides on a key only after R owners of
-//!   the key's partition have reported what they hold of it ([`list::List`]).
+//!   the key's partition have reported what they hold of it ([`list::List`]). Within a group, a sloppy quorum counts
+//!   fallbacks as in C4. One vote is always an owner's, because a listing says that all other keys have no value.
 //! - **C9** A read asks another owner once a slow one takes longer than the other owners do. At most one read in
 //!   twenty, and a few more, may do so. Reads that avoid an owner that answers no requests at all do not count towards
-//!   this limit.
+//!   this limit, and neither do those before a write without a condition.
 //! - **C10** A hint is kept for every owner that misses a write which is durable here, on this node or on a fallback.
 //!   An owner misses a write if it is down or does not acknowledge it in the write's time.
 //! - **C11** An owner that has no room for a write, or does not know yet that it is to take it, is asked again until the
@@ -30,7 +31,7 @@
 //! - **C12** A blind write replaces every write that W owners acknowledged before it, if W is a majority. It never
 //!   replaces a write that was requested after this one was answered.
 //! - **C13** While the nodes agree on which nodes are up, and on who owns a key, one owner judges every condition on the
-//!   key, against what a quorum holds.
+//!   key, against what a quorum holds. It is not passed over for being as slow as the other owners ([`pace`]).
 //! - **C14** While a partition changes hands, a write needs W acknowledgements of its old and W of its new owners. Only
 //!   owners that reads ask coordinate writes and judge conditions.
 //! - **C15** A partition that changes hands fails no request. A request that was planned for other owners continues with
@@ -55,6 +56,7 @@ pub mod list;
 pub mod message;
 pub mod options;
 mod owners;
+pub mod pace;
 mod plan;
 pub mod put;
 pub mod quorum;
@@ -65,6 +67,7 @@ mod step;
 mod timers;
 pub mod trace;
 mod traffic_limits;
+pub mod transaction;
 mod visibility;
 pub mod wire;
 
@@ -73,7 +76,7 @@ pub use bucket::{Bucket, BucketState, Conditions, FieldError, Indexes, Mode, Quo
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
-pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest};
+pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes};
 pub use message::{
     ForwardedWrite, ListQuery, MovedOwners, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want,
     ZonedNode,
@@ -88,7 +91,7 @@ pub use visibility::Visibility;
 pub use wire::WireError;
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, NodeId, ReplicationFactor};
+use rondo_ring::{Epoch, FirstN, NodeId};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{Change, StoreError, Stored, Updated};
@@ -116,7 +119,7 @@ pub enum Action {
         /// The client's write.
         change: Box<Change>,
         /// The N that the write was planned for. If the bucket has got another one, the event is [`Event::OtherN`].
-        n: ReplicationFactor,
+        n: FirstN,
         /// Owners that are down. A hint for each is kept here, in the same batch. Mostly empty.
         hint_for: SmallVec<[NodeId; 1]>,
         /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
@@ -246,7 +249,7 @@ pub enum Event {
     /// partition has these owners now. Nothing was done.
     Moved(Box<MovedOwners>),
     /// `UpdateHere` was refused, because the bucket was empty and has got this N meanwhile. Nothing was done.
-    OtherN(ReplicationFactor),
+    OtherN(FirstN),
     /// The time of `WakeAt` has come.
     Wake,
     /// The answer to `MayHedge`.
@@ -279,6 +282,13 @@ pub trait Replicas {
 
     /// Returns true if the node currently seems to answer none of this node's requests.
     fn is_silent(&self, node: NodeId) -> bool;
+
+    /// Returns the [pace] of this node and of the owners `others`, for a request that waits for the owner `awaited`. Zero if that
+    /// one is silent. Nodes that were not measured lately get a probe, whose time counts in later calls.
+    fn pace_beside(&self, key: &Key, awaited: NodeId, others: &[NodeId]) -> Duration;
+
+    /// Returns the [pace] of this node and of its peers.
+    fn pace(&self) -> Duration;
 }
 
 /// The callback that takes a reply.

@@ -18,18 +18,25 @@
 //! A search of an index is the same listing over positions in that index instead of keys. An owner that reports nothing at a
 //! position may hold the key with another value, so it is asked in the same way (docs/decisions/0091-indexes.md).
 //!
+//! A listing within a group of keys covers only its partition. Its pages can have the values too, so that a dump needs no
+//! further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback are the stream of an owner that
+//! fails or stays silent.
+//!
 //! A replica refuses a page if one of its partitions has other owners than the listing knows. The listing then continues
 //! with the owners of the newest topology, after the last key that is decided (C15).
 
+mod asking;
 mod cover;
+mod digests;
 mod position;
 mod request;
 mod stream;
 
 use std::sync::Arc;
 
-use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
-use rondo_storage::store::{IndexState, ListPage, ListRange, Selection};
+use bytes::Bytes;
+use rondo_ring::{Epoch, NodeId, View};
+use rondo_storage::store::{IndexState, ListPage, Selection};
 use smallvec::SmallVec;
 
 use crate::Now;
@@ -37,26 +44,25 @@ use crate::answer::{Failure, Outcome};
 use crate::message::ListQuery;
 use crate::options::CoordinatorOptions;
 use crate::quorum::{Decision, Quorum};
-use crate::timers::Timers;
-use cover::{Cover, GroupId, NodeGroups};
+use asking::asked_of_replicas;
+use cover::{Cover, GroupId};
+use digests::Comparison;
 use position::Position;
-pub use request::{ListAnswer, ListItem, ListRequest};
-use stream::{PendingPage, ReplicaStream};
+pub use request::{ListAnswer, ListItem, ListRequest, ListVotes};
+use stream::{ReplicaStream, Row};
 
-/// The maximum number of rows requested from a replica at once.
-const ROWS_MAX: usize = 2_048;
-/// Rows requested beyond the expected number, because keys are spread over the partitions at random.
-const ROWS_SPARE: usize = 16;
 /// The pause before a page is requested again, if this node does not know yet that the partitions have other owners.
 const PAUSE: Now = Now::from_millis(20);
 /// The maximum number of rows read for one answer, including those of deleted keys. After that the answer may be short.
 const KEYS_MAX: usize = 50_000;
+/// The size of the envelopes at which an answer is full.
+const ENVELOPES_BYTES_MAX: usize = 2 << 20;
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
 pub enum ListAction {
     /// Request a page of the keys that a node holds. The node can be this one. Answered with exactly one
-    /// [`ListEvent::Page`] or [`ListEvent::Moved`].
+    /// [`ListEvent::Page`], [`ListEvent::Digest`] or [`ListEvent::Moved`].
     Ask {
         /// The node to ask.
         from: NodeId,
@@ -83,6 +89,13 @@ pub enum ListEvent {
         /// The page, or `None` if the node refused, failed or did not answer.
         page: Option<Box<ListPage>>,
     },
+    /// `Ask` finished, and it was for a digest.
+    Digest {
+        /// The index of the stream, as given in `Ask`.
+        stream: usize,
+        /// The [digest](ListPage::digest) of the page.
+        digest: u64,
+    },
     /// `Ask` finished: the node refused the page, because it knows other owners of a partition.
     Moved {
         /// The index of the stream, as given in `Ask`.
@@ -106,6 +119,7 @@ pub struct List {
     view: Arc<View>,
     cover: Cover,
     streams: Vec<ReplicaStream>,
+    comparison: Option<Comparison>,
     /// Every key up to here is decided.
     decided: Position,
     /// What the replicas are asked for. It can select more than the request.
@@ -114,9 +128,12 @@ pub struct List {
     found: ListAnswer,
     /// Whether more have been found than fit into the answer.
     is_full: bool,
+    envelopes_bytes: usize,
     keys: usize,
     /// The lowest percentage that an owner has built of the index, if one has not finished.
     built: Option<u8>,
+    /// Whether a fallback has sent a page.
+    is_sloppy: bool,
     answered: bool,
 }
 
@@ -129,14 +146,17 @@ impl List {
         now: Now,
     ) -> (Self, ListActions) {
         let mut list = Self {
-            cover: Cover::new(view, view.replication(&request.bucket, request.n), request.r),
+            cover: Cover::new(view, &request),
             streams: Vec::new(),
+            comparison: None,
             decided: beginning(&request),
             asked: asked_of_replicas(&request, view),
             found: ListAnswer::default(),
             is_full: false,
+            envelopes_bytes: 0,
             keys: 0,
             built: None,
+            is_sloppy: false,
             answered: false,
             options: options.clone(),
             view: view.clone(),
@@ -144,6 +164,7 @@ impl List {
         };
         let mut actions = ListActions::new();
         list.advance(now, &mut actions);
+        list.ask_for_digests(&mut actions);
         (list, actions)
     }
 
@@ -154,11 +175,16 @@ impl List {
             return actions;
         }
         match event {
-            ListEvent::Page { stream, page } => self.on_page(stream, page),
+            ListEvent::Page { stream, page } => {
+                self.keep_for_digests(stream, page.as_deref());
+                self.on_page(stream, page.map(|page| *page));
+            }
+            ListEvent::Digest { stream, digest } => self.on_digest(stream, digest),
             ListEvent::Moved { stream, view } => self.on_moved(stream, &view, now),
             ListEvent::Wake if now >= self.request.deadline => self.time_out(&mut actions),
             ListEvent::Wake => self.hedge(now),
         }
+        self.compare_digests();
         self.advance(now, &mut actions);
         actions
     }
@@ -174,7 +200,7 @@ impl List {
         self.answered
     }
 
-    fn on_page(&mut self, index: usize, page: Option<Box<ListPage>>) {
+    fn on_page(&mut self, index: usize, page: Option<ListPage>) {
         let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
         let rows = page.as_ref().map_or(0, |page| page.rows.len());
         match page.as_ref().and_then(|page| page.index) {
@@ -182,7 +208,7 @@ impl List {
             Some(IndexState::Ready { has_skipped }) => self.found.has_skipped |= has_skipped,
             None => {}
         }
-        match page.and_then(|page| stream.on_page(*page, &self.request.bucket, &self.request.selection)) {
+        match page.and_then(|page| stream.on_page(page, &self.request.bucket, &self.request.selection)) {
             None => {
                 stream.fail();
                 self.cover.fail(stream.node, &stream.groups);
@@ -190,6 +216,7 @@ impl List {
             Some(lost) => {
                 stream.skip(&self.decided);
                 self.keys += rows;
+                self.is_sloppy |= stream.is_fallback;
                 if !lost.is_empty() {
                     self.drop_partitions(index, &lost);
                 }
@@ -197,13 +224,14 @@ impl List {
         }
     }
 
-    /// Covers all partitions anew if this node knows a newer topology by now. Otherwise the page is requested again after
+    /// Covers the partitions anew if this node knows a newer topology by now. Otherwise the page is requested again after
     /// a pause.
     fn on_moved(&mut self, index: usize, view: &Arc<View>, now: Now) {
+        self.keep_for_digests(index, None);
         let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
         if view.topology().epoch() > self.cover.epoch() {
             self.streams.iter_mut().for_each(ReplicaStream::fail);
-            self.cover = Cover::new(view, view.replication(&self.request.bucket, self.request.n), self.request.r);
+            self.cover = Cover::new(view, &self.request);
         } else {
             (stream.pending, stream.ask_from) = (None, now + PAUSE);
         }
@@ -222,22 +250,15 @@ impl List {
         }
     }
 
-    fn hedge(&mut self, now: Now) {
-        for index in 0..self.streams.len() {
-            let ReplicaStream { pending: waiting, groups, .. } = &mut self.streams[index];
-            let Some(waiting) = waiting.as_mut().filter(|waiting| waiting.late_at.is_some_and(|at| at <= now)) else {
-                continue;
-            };
-            waiting.late_at = None;
-            let asked = self.cover.ask_one_more(groups);
-            self.open(asked);
-        }
-    }
-
     /// Decides as many keys as possible, then answers or asks for more.
     fn advance(&mut self, now: Now, actions: &mut ListActions) {
         if self.answered {
             return;
+        }
+        // An owner that is still building the index would answer a read, so no fallback takes its place.
+        if self.built.is_none() {
+            let fallbacks = self.cover.replace_failed();
+            self.open(fallbacks);
         }
         if let Some(group) = self.cover.lost() {
             let failure = self.built.map_or_else(|| self.unavailable(group), Failure::IndexBuilding);
@@ -250,14 +271,10 @@ impl List {
             _ if self.is_full => self.page(self.found.next.clone(), actions),
             (_, Position::End) => self.page(None, actions),
             (Some(through), _) if self.keys >= KEYS_MAX => self.page(Some(through.to_owned()), actions),
-            _ => self.ask(now, actions),
-        }
-    }
-
-    fn open(&mut self, asked: NodeGroups) {
-        for (node, groups) in asked {
-            let partitions = self.cover.partitions(&groups);
-            self.streams.push(ReplicaStream::new(node, groups, partitions, self.request.selection.order));
+            _ => {
+                self.pass_over_silent();
+                self.ask(now, actions);
+            }
         }
     }
 
@@ -280,19 +297,33 @@ impl List {
                 safe = self.decidable();
                 continue;
             }
-            let held = self.streams.iter_mut().filter_map(|stream| stream.pop(&key)).collect();
-            let majority = usize::from(self.request.n.get()).min(self.view.topology().members().len()) / 2 + 1;
-            let through = match self.request.judge(&key, held, majority) {
-                Some((item, is_unsettled)) => self.add(key, item, is_unsettled),
+            let without_hint = self.streams.iter().filter(|stream| stream.has_no_hint_of(&key)).count();
+            let rows: SmallVec<[Row; 3]> = self.streams.iter_mut().filter_map(|stream| stream.pop(&key)).collect();
+            if rows.iter().any(|row| row.summary.intent().is_some()) {
+                self.found.locked = Some(key.clone());
+            }
+            let (envelope, held) =
+                (self.agreed_envelope(&rows, without_hint), rows.into_iter().map(|row| row.summary).collect());
+            let through = match self.request.judge(&key, held, self.cover.majority()) {
+                Some((item, is_unsettled)) => self.add(key, (item, envelope), is_unsettled),
                 None => key,
             };
             self.pass(Position::after(through, order));
         }
     }
 
+    /// The envelope of a key, if enough owners have sent the same one. Otherwise a read must merge and repair them.
+    /// Fallbacks `without_hint` agree with anything.
+    fn agreed_envelope(&self, rows: &[Row], without_hint: usize) -> Option<Bytes> {
+        let first = rows.first().filter(|row| row.envelope.is_some())?;
+        let is_agreed = rows.iter().all(|row| row.envelope == first.envelope);
+        let has_quorum = rows.len() + without_hint >= self.cover.votes_for(&first.summary);
+        first.envelope.clone().filter(|_| is_agreed && has_quorum)
+    }
+
     /// Adds a key to the answer, or its folder, if there is room. Returns the last key that is decided by this.
-    fn add(&mut self, position: String, item: ListItem, is_unsettled: bool) -> String {
-        self.is_full = self.found.entries() >= self.request.limit;
+    fn add(&mut self, position: String, (item, envelope): (ListItem, Option<Bytes>), is_unsettled: bool) -> String {
+        self.is_full = self.found.entries() >= self.request.limit || self.envelopes_bytes >= ENVELOPES_BYTES_MAX;
         if self.is_full {
             return position;
         }
@@ -301,7 +332,11 @@ impl List {
         let through = folder.map_or(position, |folder| self.request.selection.last_in(folder));
         match folder {
             Some(folder) => self.found.folders.push(folder.to_owned()),
-            None => self.found.items.push(item),
+            None => {
+                self.envelopes_bytes += envelope.as_ref().map_or(0, Bytes::len);
+                self.found.envelopes.extend(envelope.map(|envelope| (item.key.clone(), envelope)));
+                self.found.items.push(item);
+            }
         }
         self.found.next.get_or_insert_default().clone_from(&through);
         through
@@ -321,8 +356,10 @@ impl List {
         let ListRequest { bucket, selection, now_us, .. } = &self.request;
         // In a search every row counts: one owner may have the field of a document, and another its renewal.
         let now_us = Some(*now_us).filter(|_| selection.search.is_none());
-        let may_have =
-            |stream: &ReplicaStream, key: &str| stream.may_have_deleted(key, selection.token_of(bucket, key));
+        let may_have = |stream: &ReplicaStream, key: &str| {
+            let sends_tombstones = stream.is_fallback && selection.search.is_none();
+            !sends_tombstones && stream.may_have_deleted(key, selection.token_of(bucket, key))
+        };
         let is_live = self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(key));
         if !is_live || !self.streams.iter().any(|stream| may_have(stream, key)) {
             return false;
@@ -346,6 +383,7 @@ impl List {
     /// first. The stream that completes the last group sets the point.
     fn decidable(&self) -> Position {
         let mut tallies: Vec<Option<Quorum>> = (0..self.cover.len()).map(|group| self.cover.tally(group)).collect();
+        let mut has_owner = vec![false; tallies.len()];
         let mut undecided = tallies.iter().flatten().count();
         let alive = self.streams.iter().filter(|stream| stream.is_alive());
         let mut voters: Vec<_> = alive.map(|stream| (stream.votes_through(&self.decided), stream)).collect();
@@ -354,7 +392,8 @@ impl List {
             for &group in &stream.groups {
                 let Some(tally) = &mut tallies[group] else { continue };
                 tally.ack(stream.node);
-                if tally.decision() == Decision::Satisfied {
+                has_owner[group] |= !stream.is_fallback;
+                if tally.decision() == Decision::Satisfied && has_owner[group] {
                     tallies[group] = None;
                     undecided -= 1;
                 }
@@ -366,47 +405,11 @@ impl List {
         Position::Start
     }
 
-    /// Requests the next page of every stream that is used up.
-    fn ask(&mut self, now: Now, actions: &mut ListActions) {
-        for (index, stream) in self.streams.iter_mut().enumerate() {
-            if !stream.needs_page() || now < stream.ask_from {
-                continue;
-            }
-            let after = stream.reported.clone().max(self.decided.clone());
-            let timers = Timers::new(&self.options, self.view.distance(stream.node));
-            let deadline = match self.cover.is_down(stream.node) {
-                true => self.request.deadline.min(now + timers.down_patience()),
-                false => self.request.deadline,
-            };
-            let missing = self.request.limit + 1 - self.found.entries();
-            // A large folder has keys in every partition.
-            let share = match self.asked.delimiter.is_empty() {
-                true => missing * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get()),
-                false => missing,
-            };
-            // Few keys have siblings, so the pages grow while none is found.
-            let share = if self.request.only_siblings { share.max(self.keys) } else { share };
-            let rows_max = (share + ROWS_SPARE).min(ROWS_MAX) as u32;
-            let (keys, late_at) = (stream.unclear.clone(), Some(now + timers.page_patience()));
-            let range = ListRange {
-                bucket: self.request.bucket.clone(),
-                selection: self.asked.clone(),
-                after: after.key().map(str::to_owned),
-                partitions: stream.partitions.clone(),
-                keys: keys.clone(),
-            };
-            let query = Box::new(ListQuery { range, rows_max });
-            actions.push(ListAction::Ask { from: stream.node, stream: index, query, deadline });
-            stream.pending = Some(PendingPage { after, late_at, keys });
-        }
-        let late = self.streams.iter().filter_map(|stream| stream.pending.as_ref()?.late_at);
-        let paused = self.streams.iter().filter(|stream| stream.needs_page()).map(|stream| stream.ask_from);
-        actions.push(ListAction::WakeAt(late.chain(paused).fold(self.request.deadline, Now::min)));
-    }
-
     fn page(&mut self, next: Option<String>, actions: &mut ListActions) {
         let found = std::mem::take(&mut self.found);
-        self.answer(Ok(ListAnswer { next, has_met_values: self.keys > 0, ..found }), actions);
+        let quorum = self.request.group().map(|_| self.cover.quorum(0));
+        let votes = quorum.map(|it| ListVotes { acks: it.required(), n: it.n(), sloppy: self.is_sloppy });
+        self.answer(Ok(ListAnswer { next, has_met_values: self.keys > 0, votes, ..found }), actions);
     }
 
     /// Answers at the deadline. A short page is better than none, because the client makes progress with each one.
@@ -436,7 +439,7 @@ impl List {
             stream.is_alive() && stream.groups.contains(&group) && *stream.votes_through(&self.decided) > self.decided
         };
         self.streams.iter().filter(ahead).for_each(|stream| tally.ack(stream.node));
-        (tally.acked(), tally)
+        (tally.acked_by_owners(), tally)
     }
 
     /// Answers the client, exactly once (C6).
@@ -449,14 +452,4 @@ impl List {
 
 fn beginning(request: &ListRequest) -> Position {
     request.after.clone().map_or(Position::Start, |key| Position::after(key, request.selection.order))
-}
-
-/// Returns the part of the selection that replicas apply. The listing applies all of it again.
-fn asked_of_replicas(request: &ListRequest, view: &View) -> Selection {
-    let selection = request.selection.clone();
-    if view.cluster_version() < ClusterVersion::SELECTIONS {
-        return Selection { delimiter: String::new(), end: None, ..selection };
-    }
-    // No replica knows which keys have siblings, because others may have further versions.
-    if request.only_siblings { Selection { delimiter: String::new(), ..selection } } else { selection }
 }

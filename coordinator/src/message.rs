@@ -80,14 +80,14 @@ impl ReplicaRequest {
     }
 }
 
-/// What a `Read` returns.
+/// What a `Read` or a `List` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Want {
-    /// The envelope.
+    /// The envelope, or the page.
     Object,
-    /// The digest of the envelope.
+    /// Its digest, as a [`ReplicaValue::Digest`].
     Digest,
-    /// The envelope of the hints that the node keeps of the key for other nodes.
+    /// The same as `Object`, of the hints that the node keeps for other nodes.
     Hinted,
 }
 
@@ -98,6 +98,8 @@ pub struct ListQuery {
     pub range: ListRange,
     /// The maximum number of rows. A replica may return fewer.
     pub rows_max: u32,
+    /// Only the listing of a group asks for a digest or for hints. That needs cluster version 9.
+    pub want: Want,
 }
 
 impl ListQuery {

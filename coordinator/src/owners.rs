@@ -1,6 +1,6 @@
 //! The owners that a replica names when it refuses an operation.
 
-use rondo_ring::{Epoch, NodeId, Phase, Replication, ReplicationFactor, Token, View};
+use rondo_ring::{Epoch, FirstN, NodeId, Phase, Replication, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 
 /// The present owners of a partition. A replica sends them if it refuses an operation because the partition has changed
@@ -48,9 +48,9 @@ impl MovedOwners {
         }
     }
 
-    /// Like [`new`](Self::new), for a key whose bucket may have been resized.
-    pub fn of_key(view: &View, key: &Key, refused: Epoch) -> Self {
-        let n = view.topology().resized(key.bucket()).map(|n| view.placement(key.token(), n).n);
+    /// Like [`new`](Self::new), for a key whose bucket began with `first`, and may have been resized.
+    pub fn of_key(view: &View, key: &Key, first: FirstN, refused: Epoch) -> Self {
+        let n = view.topology().resize_of(key.bucket(), first).map(|n| view.placement(key.token(), n).n);
         Self { n, ..Self::new(view, key.token(), refused) }
     }
 }

@@ -231,7 +231,8 @@ impl Write {
             // Other nodes.
             (Task::Merge | Task::Hint, Event::Reply { result, .. }) => self.on_reply(step, &result, now, actions),
             (Task::Forward, Event::Reply { from, result }) => self.on_forward_reply(from, result, now, actions),
-            (Task::Probe, Event::Reply { .. }) => {}
+            (Task::Probe, Event::Reply { result: Ok(_), .. }) => {}
+            (Task::Probe, Event::Reply { from, result: Err(_) }) => self.on_probe_failed(from),
 
             // The read before the write.
             (Task::Read, Event::CaughtUp(read)) => self.on_read(*read, now, actions),

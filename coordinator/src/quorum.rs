@@ -48,7 +48,7 @@ pub enum Decision {
 #[derive(Clone, Copy, Debug)]
 struct RequiredVotes {
     /// A bit for each owner, in the order of `Quorum::owners`.
-    of: u16,
+    of: u32,
     votes: u8,
 }
 
@@ -71,9 +71,9 @@ pub struct Quorum {
     owners: SmallVec<[Owner; 3]>,
     needs: SmallVec<[RequiredVotes; 3]>,
     /// The first set of owners, as bits. The answer to the client reports its votes.
-    reported: u16,
+    reported: u32,
     /// The owners that are in every set, as bits.
-    common: u16,
+    common: u32,
     /// The votes needed from the first set.
     required: u8,
     /// Fallbacks that were asked. Empty unless an owner is missing in a sloppy quorum.
@@ -97,7 +97,7 @@ impl Quorum {
             owners: owned,
             needs,
             reported: 0,
-            common: u16::MAX,
+            common: u32::MAX,
             required: 0,
             fallbacks: Vec::new(),
         };
@@ -134,7 +134,7 @@ impl Quorum {
         self.needs.iter().any(|need| need.of & owner != 0)
     }
 
-    /// Adds a set of owners whose votes are needed as well. Both sets together have at most 14 owners. In a resize
+    /// Adds a set of owners whose votes are needed as well. Both sets together have at most 18 owners. In a resize
     /// they have different N, and a number that is meant for the larger one counts as all of the smaller one.
     pub fn add_set<'a>(
         &mut self,
@@ -152,7 +152,7 @@ impl Quorum {
         let all = self.set_of(|node| owners.contains(&node));
         self.common &= all;
         let in_site = |site: &str| self.set_of(|node| owners.contains(&node) && site_of(node) == site);
-        let majority_of = |of: u16| RequiredVotes { of, votes: of.count_ones() as u8 / 2 + 1 };
+        let majority_of = |of: u32| RequiredVotes { of, votes: of.count_ones() as u8 / 2 + 1 };
         let counted = |votes| RequiredVotes { of: all, votes };
         let (most, n) = (n.get(), (owners.len() as u8).clamp(1, n.get()));
         match level {
@@ -164,15 +164,15 @@ impl Quorum {
             }
             ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => self.needs.push(counted(n / 2 + 1)),
             ConsistencyLevel::EachQuorum => {
-                let sites: SmallVec<[u16; 7]> = owners.iter().map(|&node| in_site(site_of(node))).collect();
-                let first_of_site = |(index, site): &(usize, &u16)| !sites[..*index].contains(site);
+                let sites: SmallVec<[u32; 7]> = owners.iter().map(|&node| in_site(site_of(node))).collect();
+                let first_of_site = |(index, site): &(usize, &u32)| !sites[..*index].contains(site);
                 self.needs.extend(sites.iter().enumerate().filter(first_of_site).map(|(_, &site)| majority_of(site)));
             }
         }
     }
 
     /// Returns the owners for which the predicate is true, as bits.
-    fn set_of(&self, is_member: impl Fn(NodeId) -> bool) -> u16 {
+    fn set_of(&self, is_member: impl Fn(NodeId) -> bool) -> u32 {
         let bits = self.owners.iter().enumerate().filter(|(_, owner)| is_member(owner.node));
         bits.fold(0, |bits, (index, _)| bits | 1 << index)
     }
@@ -332,7 +332,7 @@ impl Quorum {
     }
 
     /// Returns how many owners of a set have one of these votes.
-    fn count(&self, of: u16, votes: &[Vote]) -> u8 {
+    fn count(&self, of: u32, votes: &[Vote]) -> u8 {
         let counted = |(index, owner): &(usize, &Owner)| of & 1 << index != 0 && votes.contains(&owner.vote);
         self.owners.iter().enumerate().filter(counted).count() as u8
     }

@@ -23,6 +23,7 @@
 //!   apart depose each other for ever, because an election is quicker than a request.
 //! - **L7** An owner follows one leader in each round. Owners with old disks can elect a second one, whose versions may be lower
 //!   than those of the first. An owner that served both would acknowledge such a version, and not keep it.
+//! - **L8** A leader is replaced if it is silent or far slower than the other owners, and not if all are slow ([`pace`](crate::pace)).
 
 mod agreement;
 mod election;
@@ -269,6 +270,11 @@ impl Register {
         self.plan.epoch
     }
 
+    /// Gives the request back, for another try after an intent is resolved.
+    pub fn into_request(self) -> RegisterRequest {
+        self.request
+    }
+
     /// Handles a wake-up. `view` is the newest view of this node.
     pub fn on_wake(&mut self, view: &Arc<View>, now: Now) -> RegisterActions {
         self.on_event(self.number, RegisterEvent::Wake, view, now)
@@ -345,6 +351,19 @@ impl Register {
     fn retry(&mut self, now: Now, actions: &mut RegisterActions) {
         self.retries += 1;
         self.pause(now, self.retries, actions);
+    }
+
+    /// Answers that the key may have forgotten an earlier attempt. Every other leader would say the same, so none takes over. A
+    /// client that has not repeated its request learns only that the outcome is unknown.
+    fn answer_forgotten(&mut self, actions: &mut RegisterActions) {
+        let (required, acked, n) = self.votes();
+        let failure = match self.request.origin {
+            Origin::Client { .. } if !self.request.operation.is_marked() => {
+                Failure::Unavailable { required, acked, n, outcome: Outcome::Unknown }
+            }
+            Origin::Client { .. } | Origin::Peer { .. } => Failure::OutcomeForgotten,
+        };
+        self.answer(Err(failure), actions);
     }
 
     fn time_out(&mut self, actions: &mut RegisterActions) {

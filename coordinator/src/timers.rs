@@ -38,6 +38,11 @@ impl Timers {
         (set + STEPS_MAX * self.reach).min(CLIENT_PATIENCE_MIN.max(set))
     }
 
+    /// Returns how often a request compares a late leader or judge with the other owners.
+    pub(crate) fn comparison_interval(&self) -> Duration {
+        ms(self.options.forward_patience_ms) / 8
+    }
+
     /// Returns how long a sloppy request waits for a fallback before it asks the next one too.
     pub(crate) fn fallback_patience(&self) -> Duration {
         ms(self.options.forward_patience_ms) / 8 + self.reach

@@ -4,7 +4,7 @@ use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
 
 use crate::bucket::Bucket;
-use crate::consistency_level::ConsistencyLevel;
+use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::quorum::Quorum;
 use crate::sites::site;
 
@@ -22,7 +22,8 @@ pub enum Visibility {
 
 impl Visibility {
     /// The visibility of a write that the `holders` have. While the partition moves, it is the lower one of its old and its
-    /// new owners, because reads change from these to those.
+    /// new owners, because reads change from these to those. If the bucket keeps its changes, a write that one lost disk could
+    /// take back stays partial.
     pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
         let placement = view.placement(key.token(), view.replication(key.bucket(), bucket.first_n()));
         let r = match bucket.r {
@@ -31,6 +32,13 @@ impl Visibility {
             r => r.for_any_n(bucket.n),
         };
         let (read_n, other_n) = placement.n.in_phase(placement.phase);
+        let settled = || {
+            let (topology, level) = (view.topology(), (LevelUse::Read, bucket.follower_quorum()));
+            Quorum::of(topology, &placement, level, site(topology, view.this()))
+        };
+        if bucket.keep_changes.is_some() && !settled().is_met_by(|owner| holders.contains(&owner)) {
+            return Self::Partial;
+        }
         let among = |n, owners| Self::among(view, (n, r), owners, holders);
         among(read_n, placement.read_set()).min(among(other_n, placement.other_set().unwrap_or_default()))
     }

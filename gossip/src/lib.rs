@@ -24,7 +24,7 @@
 //! - **G9** A pause of this node is not silence of the other nodes: time that it did not observe is not counted.
 //! - **G10** An empty node becomes a member by a decision of the voters. It takes the place of another member only if that
 //!   one has the same name and is down.
-//! - **G11** Of several processes with one node id, the one with the newest start is the member. The others exit. A process
+//! - **G11** Of several processes with one node id, the one with the newest start is the member. The others end. A process
 //!   that reaches a living one with its id does not start at all (`node/server/src/lifecycle/copies.rs`).
 //!
 //! [`decisions`] has the chain of decisions that changes the topology of a cluster:

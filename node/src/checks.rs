@@ -1,15 +1,22 @@
-//! Checks of what belongs to the process and not to its server: certificates, traces and the log.
+//! Checks of what belongs to the process and not to its server: certificates, traces, the log, and folders that were set aside.
 
 use std::cell::Cell;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use rondo_api::Check;
 use rondo_metrics::Metrics;
 use rondo_server::Server;
+use rondo_storage::store::folders_set_aside;
 use rondo_tls::TlsIdentity;
 
 use crate::log::STDERR;
+
+/// Interval at which a node looks whether a folder that was set aside is still there.
+const ASIDE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Checks that traces and the log reach their readers. `name` is that of this node.
 pub(crate) fn add_exports(server: &Server, metrics: &Metrics, name: &str) {
@@ -57,4 +64,26 @@ pub(crate) fn add_certificates(
         }
         Some(Check::Certificate.advice(problem, "Renew it, for example with rondo cert. The node needs no restart"))
     });
+}
+
+/// Reports the folders of earlier nodes that were given up with their data, until an operator removes them. Only a start sets
+/// one aside.
+pub(crate) fn add_set_aside(server: &Server, name: &str, data_dir: &Path) {
+    for folder in folders_set_aside(data_dir).unwrap_or_default() {
+        let shown = folder.file_name().unwrap_or_default().display();
+        let advice = Check::Aside.advice(
+            format!("the data directory of {name} has the folder {shown}, with the data of a member that was given up"),
+            "If that had the only copies of writes, rondo restore --disks brings them back. Then delete the folder",
+        );
+        let is_there = Arc::new(AtomicBool::new(true));
+        let checked = is_there.clone();
+        server.add_check(move || checked.load(Ordering::Relaxed).then(|| advice.clone()));
+        // A check must not wait for the disk.
+        std::thread::spawn(move || {
+            while folder.try_exists().unwrap_or(true) {
+                std::thread::sleep(ASIDE_INTERVAL);
+            }
+            is_there.store(false, Ordering::Relaxed);
+        });
+    }
 }

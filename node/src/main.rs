@@ -21,11 +21,14 @@ static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 static IS_NODE: AtomicBool = AtomicBool::new(false);
 
 fn main() -> ExitCode {
+    // The parser of the command line would touch several huge pages. Other commands run programs, which would inherit the choice.
+    if std::env::args_os().nth(1).is_some_and(|command| command == "server") {
+        memory::avoid_huge_pages();
+    }
     limit_panic_reports();
     panics::end_unless_contained(end_after_panic);
     rondo_cli::main(env!("VERSION_WITH_COMMIT"), rondo_server::fork, |settings| {
         IS_NODE.store(true, Ordering::Relaxed);
-        memory::fit_pages_to_workers(settings.worker_threads);
         std::thread::Builder::new().name("memory".into()).spawn(|| memory::watch(allocator::give_back_memory))?;
         let ended = node::run(settings);
         if !log::STDERR.finish() && ended.is_err() {

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use crate::checks;
 use crate::pod::{self, Follower};
 use crate::stop::{Drain, OpenConnections, StopSignals, drain_node};
-use crate::workers::{Socket, Worker, Workers};
+use crate::workers::Workers;
 
 /// Runs a node until it receives a signal to stop or has left its cluster. Returns `Ok` after the drain.
 pub(crate) fn run(mut settings: Settings) -> Result<(), Box<dyn Error>> {
@@ -73,11 +73,17 @@ impl Node {
         let (latencies, requests) = (Box::new(move || measured.latencies()), Box::new(move || counted.requests()));
         crate::migration::run(&premises, &settings, &http, tls.as_deref()).await?;
         let (name, warning_days) = (settings.name.clone(), settings.certificate_warning_days);
+        let data_dir = settings.data_dir.clone();
         let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
+        checks::add_set_aside(&server, &name, &data_dir);
         checks::add_exports(&server, &metrics, &name);
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
         let drain = Drain::default();
-        let workers = Workers::start(threads, worker(&server, &http, &tls, &drain))?;
+        let (make, shared) = (server.worker(), http.clone());
+        let workers = Workers::start(threads, tls.clone(), &drain, move || {
+            let (service, peers) = make();
+            (Http::new(Arc::new(service), shared.clone()), peers)
+        })?;
         let follower = pod.map(|pod| Follower::start(pod, &server, authorities));
         Ok(Self { server, ports, http, tls, workers, drain, follower })
     }
@@ -89,7 +95,7 @@ impl Node {
         tokio::spawn(accept_peers(ports.peer, workers.clone(), open.clone(), drain.peers.subscribe()));
         let (dealing, entering, closed) = (workers.clone(), open.clone(), drain.listeners.subscribe());
         tokio::spawn(async move {
-            let deal = |stream, permit| dealing.dispatch(Socket::Client(stream, permit, entering.count_one()));
+            let deal = |stream, permit| dealing.serve_client(stream, permit, entering.count_one());
             rondo_http::accept(ports.client, &http, closed, deal).await;
         });
         let mut membership = pin!(server.join());
@@ -98,6 +104,7 @@ impl Node {
             ended = &mut membership => match ended? {
                 MembershipEnd::Left => false,
                 MembershipEnd::Removed => return Err(server.begin_again()),
+                MembershipEnd::Outdated => return Err(server.start_again()),
             },
         };
         let leaving = async {
@@ -125,22 +132,6 @@ impl Node {
     }
 }
 
-/// Returns the function with which each worker thread creates its state.
-fn worker(
-    server: &Server,
-    http: &Arc<SharedHttpState>,
-    tls: &Option<Arc<TlsIdentity>>,
-    drain: &Drain,
-) -> impl Fn() -> Worker + Send + Sync + 'static + use<> {
-    let (make, http, tls) = (server.worker(), http.clone(), tls.clone());
-    let (clients, others) = (drain.clients.subscribe(), drain.peers.subscribe());
-    move || {
-        let (service, peers) = make();
-        let http = Http::new(Arc::new(service), http.clone());
-        Worker { peers, http, tls: tls.clone(), drain_clients: clients.clone(), drain_peers: others.clone() }
-    }
-}
-
 /// Distributes the connections of peers to the workers, until `closed` becomes true.
 async fn accept_peers(
     listener: TcpListener,
@@ -155,7 +146,7 @@ async fn accept_peers(
             accepted = listener.accept() => accepted,
         };
         match accepted.and_then(|(stream, _)| stream.into_std()) {
-            Ok(stream) => workers.dispatch(Socket::Peer(stream, open.count_one())),
+            Ok(stream) => workers.serve_peer(stream, open.count_one()),
             Err(error) => {
                 // The process is most likely out of file descriptors. An immediate retry would only waste CPU time.
                 tracing::warn!(%error, "the peer port could not accept a connection");

@@ -1,94 +1,99 @@
-//! Worker threads: one `current_thread` runtime per core, each with its own connections to clients and peers. Accepted
-//! sockets are distributed to them in turn. Requests on different workers share only the store.
+//! Worker threads: one `current_thread` runtime per core, each with its own connections to peers. Accepted connections are shared
+//! among as many of them as the load needs. Requests on different workers share only the store.
+
+mod placement;
+mod spread;
 
 use std::net::TcpStream;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 
+use rondo_host::workers::{self, PerWorker};
 use rondo_http::{ConnectionPermit, Http};
 use rondo_peers::PeerServer;
 use rondo_server::panics::contained;
 use rondo_tls::TlsIdentity;
-use tokio::sync::{mpsc, watch};
+use tokio::runtime::Builder;
+use tokio::sync::watch;
 
-use crate::stop::CountedConnection;
+use crate::stop::{CountedConnection, Drain};
+use placement::Placement;
 
-/// An accepted connection on its way to a worker.
-pub(crate) enum Socket {
-    /// From the client port, with the permit that counts towards the connection limit.
-    Client(TcpStream, ConnectionPermit, CountedConnection),
-    /// From the peer port.
-    Peer(TcpStream, CountedConnection),
-}
-
-/// Threads that serve connections until the last handle is dropped. Open connections end with them.
+/// Threads that serve connections until this is dropped. Open connections end with them.
 pub(crate) struct Workers {
-    inboxes: Vec<mpsc::UnboundedSender<Socket>>,
-    next: std::sync::atomic::AtomicUsize,
-}
-
-/// Serves the sockets of one worker thread. It is created on that thread, inside its runtime.
-pub(crate) struct Worker {
-    pub(crate) peers: Arc<PeerServer>,
-    pub(crate) http: Arc<Http>,
-    pub(crate) tls: Option<Arc<TlsIdentity>>,
+    placement: Arc<Placement>,
+    http: Arc<PerWorker<Arc<Http>>>,
+    /// Each has limits of its own, so connections go to all of them in turn, whichever worker serves them.
+    peers: Vec<Arc<PeerServer>>,
+    tls: Option<Arc<TlsIdentity>>,
     /// Whether the connections of clients have to end.
-    pub(crate) drain_clients: watch::Receiver<bool>,
+    drain_clients: watch::Receiver<bool>,
     /// Whether the connections of peers have to end.
-    pub(crate) drain_peers: watch::Receiver<bool>,
-}
-
-impl Worker {
-    /// Begins to serve a socket. Must not block.
-    fn serve(&self, socket: Socket) {
-        match socket {
-            Socket::Client(stream, permit, entered) => {
-                let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
-                let (tls, http, drain) = (self.tls.clone(), self.http.clone(), self.drain_clients.clone());
-                tokio::spawn(async move {
-                    let _ =
-                        contained("a connection", rondo_http::serve_connection(stream, tls, permit, http, drain)).await;
-                    drop(entered);
-                });
-            }
-            Socket::Peer(stream, entered) => {
-                let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
-                let (peers, drain) = (self.peers.clone(), self.drain_peers.clone());
-                tokio::spawn(async move {
-                    peers.serve_connection(stream, drain).await;
-                    drop(entered);
-                });
-            }
-        }
-    }
+    drain_peers: watch::Receiver<bool>,
+    next: AtomicUsize,
+    _alive: watch::Sender<()>,
 }
 
 impl Workers {
-    /// Starts `count` threads, at least one. Each of them calls `make` once.
-    pub(crate) fn start(count: usize, make: impl Fn() -> Worker + Send + Sync + 'static) -> std::io::Result<Arc<Self>> {
-        let make = Arc::new(make);
-        let mut inboxes = Vec::new();
-        for index in 0..count.max(1) {
-            // The connection limit bounds the number of client sockets in this channel.
-            let (sender, mut inbox) = mpsc::unbounded_channel();
-            let make = make.clone();
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    /// Starts `count` threads, at least one. Each of them calls `make` once, inside its runtime, before this returns.
+    pub(crate) fn start(
+        count: usize,
+        tls: Option<Arc<TlsIdentity>>,
+        drain: &Drain,
+        make: impl Fn() -> (Arc<Http>, Arc<PeerServer>) + Send + Sync + 'static,
+    ) -> std::io::Result<Arc<Self>> {
+        let runtimes = (0..count).map(|_| Builder::new_current_thread().enable_all().build());
+        let runtimes = runtimes.collect::<Result<Vec<_>, _>>()?;
+        let placement = Placement::new(runtimes.iter().map(|runtime| runtime.handle().clone()).collect());
+        let (make, http, alive) = (Arc::new(make), Arc::new(PerWorker::new(count)), watch::Sender::new(()));
+        let (started, peers) = mpsc::channel();
+        for (index, runtime) in runtimes.into_iter().enumerate() {
+            let (make, http, placement) = (make.clone(), http.clone(), placement.clone());
+            let (started, mut alive) = (started.clone(), alive.subscribe());
             std::thread::Builder::new().name(format!("worker-{index}")).spawn(move || {
+                workers::enter(index);
                 runtime.block_on(async move {
-                    let server = make();
-                    while let Some(socket) = inbox.recv().await {
-                        server.serve(socket);
+                    let (for_clients, for_peers) = make();
+                    http.set(for_clients);
+                    let _ = started.send(for_peers);
+                    tokio::select! {
+                        biased;
+                        () = placement.keep_measuring() => {}
+                        _ = alive.changed() => {}
                     }
                 });
             })?;
-            inboxes.push(sender);
         }
-        Ok(Arc::new(Self { inboxes, next: 0.into() }))
+        Ok(Arc::new(Self {
+            placement,
+            http,
+            peers: peers.iter().take(count).collect(),
+            tls,
+            drain_clients: drain.clients.subscribe(),
+            drain_peers: drain.peers.subscribe(),
+            next: 0.into(),
+            _alive: alive,
+        }))
     }
 
-    /// Passes a socket to the next worker.
-    pub(crate) fn dispatch(&self, socket: Socket) {
-        let turn = self.next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        // A worker ends only with the process. A socket that is sent during the shutdown is closed.
-        let _ = self.inboxes[turn % self.inboxes.len()].send(socket);
+    /// Begins to serve a connection to the client port. Its permit counts towards the connection limit.
+    pub(crate) fn serve_client(&self, stream: TcpStream, permit: ConnectionPermit, counted: CountedConnection) {
+        let (tls, http, drain) = (self.tls.clone(), self.http.clone(), self.drain_clients.clone());
+        self.placement.serve(self.next.fetch_add(1, Ordering::Relaxed), async move {
+            let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
+            let _ = contained("a connection", rondo_http::serve_connection(stream, tls, permit, http, drain)).await;
+            drop(counted);
+        });
+    }
+
+    /// Begins to serve a connection to the peer port.
+    pub(crate) fn serve_peer(&self, stream: TcpStream, counted: CountedConnection) {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let (peers, drain) = (self.peers[number % self.peers.len()].clone(), self.drain_peers.clone());
+        self.placement.serve(number, async move {
+            let Ok(stream) = tokio::net::TcpStream::from_std(stream) else { return };
+            peers.serve_connection(stream, drain).await;
+            drop(counted);
+        });
     }
 }

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ReplicationFactor;
+
 /// The formats and features that every member of a cluster knows. The voters raise it.
 ///
 /// Code that sends or stores something that the previous release cannot read adds a constant here, makes it the
@@ -41,8 +43,37 @@ impl ClusterVersion {
     pub const ENDED_TOKENS: Self = Self(8);
     /// Release 0.3.0: members have regions, and a topology has their places.
     pub const REGIONS: Self = Self(8);
+    /// Release 0.4.0: the entries of an array in an index name their neighbours, and expired documents have no entries.
+    pub const LEAN_INDEXES: Self = Self(9);
+    /// Release 0.4.0: an index can have options, and begin with the group of a key.
+    pub const INDEX_OPTIONS: Self = Self(9);
+    /// Release 0.4.0: replacements and backups go on without a region that is away.
+    pub const ABSENT_REGIONS: Self = Self(9);
+    /// Release 0.4.0: a topology remembers the recoveries that gave up most copies of a partition.
+    pub const LOSSES: Self = Self(9);
+    /// Release 0.4.0: a row that moves keeps its place among the kept changes.
+    pub const ORIGINS: Self = Self(9);
+    /// Release 0.4.0: a watch can go on between the changes of one stamp, and from the field `resume` of an event.
+    pub const EXACT_PLACES: Self = Self(9);
     /// Release 0.4.0: hashes that decide whether a write changes anything have 64 bits.
     pub const LONG_HASHES: Self = Self(9);
+    /// Release 0.4.0: receipts name the places of lines in their batch, and one write can store several versions.
+    pub const EXACT_BATCHES: Self = Self(9);
+    /// Release 0.4.0: a store notes on disk up to when it has removed receipts with their rows.
+    pub const REMOVED_RECEIPTS: Self = Self(9);
+    /// Release 0.4.0: owners confirm a version of a register without getting it again, and show how quick their disks are. A
+    /// forwarded request on a register says when it began.
+    pub const CONFIRMATIONS: Self = Self(9);
+    /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
+    pub const RICH_UPDATES: Self = Self(9);
+    /// Release 0.4.0: a key can have nine owners, and the regions nine places.
+    pub const NINE_COPIES: Self = Self(9);
+    /// Release 0.4.0: the catalogue has the default N, R and W, and a resize can change that N.
+    pub const CHANGING_DEFAULTS: Self = Self(9);
+    /// Release 0.4.0: registers can have the intents of transactions.
+    pub const TRANSACTIONS: Self = Self(9);
+    /// Release 0.4.0: buckets can have [groups](crate::KeyGroup). Earlier releases take their rows for damaged.
+    pub const GROUPS: Self = Self(9);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;
@@ -54,6 +85,11 @@ impl ClusterVersion {
     /// Whether messages and files leave this version out.
     pub fn is_first(&self) -> bool {
         *self == Self::FIRST
+    }
+
+    /// The most owners that a key can have.
+    pub fn owners_max(self) -> u8 {
+        if self >= Self::NINE_COPIES { ReplicationFactor::MAX } else { ReplicationFactor::EARLIER_MAX }
     }
 
     /// The format of a data directory in which this version may be used. Earlier releases refuse such a directory.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::key_group::KeyGroup;
 use crate::layout::LayoutError;
 
 /// Identity of a node, created once with its data directory and independent of its address. Shown as 32 hex digits.
@@ -59,8 +60,21 @@ impl<'de> Deserialize<'de> for NodeId {
 pub struct Token(pub u64);
 
 impl Token {
-    /// The token of a key in a bucket.
+    /// The bits that select the partition, for every Q.
+    const PLACING_BITS: u64 = !(u64::MAX >> PartitionCount::MAX.trailing_zeros());
+
+    /// The token of a key in a bucket. If the key has a [group](KeyGroup), the upper 14 bits come from the hash of that. The
+    /// others keep the keys of the group apart in locks, Merkle leaves and the pages of backups.
     pub fn of(bucket: &[u8], key: &[u8]) -> Self {
+        let own = Self::hash(bucket, key);
+        if !bucket.ends_with(KeyGroup::SUFFIX.as_bytes()) {
+            return own;
+        }
+        let Some(end) = key.iter().position(|&byte| char::from(byte) == KeyGroup::SEPARATOR) else { return own };
+        Self(Self::hash(bucket, &key[..end]).0 & Self::PLACING_BITS | own.0 & !Self::PLACING_BITS)
+    }
+
+    fn hash(bucket: &[u8], key: &[u8]) -> Self {
         let mut hasher = Xxh3::new();
         hasher.update(bucket);
         hasher.update(&[0]);
@@ -97,7 +111,7 @@ impl PartitionCount {
     }
 
     /// All partitions, in ascending order.
-    pub(crate) fn all(self) -> impl Iterator<Item = PartitionId> + use<> {
+    pub fn all(self) -> impl Iterator<Item = PartitionId> + use<> {
         (0..self.0).map(PartitionId)
     }
 
@@ -130,16 +144,18 @@ impl From<PartitionCount> for u16 {
     }
 }
 
-/// N, the number of owners of a key: 1 to 7.
+/// N, the number of owners of a key: 1 to 9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Hash)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct ReplicationFactor(u8);
 
 impl ReplicationFactor {
     /// The maximum N.
-    pub const MAX: u8 = 7;
+    pub const MAX: u8 = 9;
+    /// The maximum N below the cluster version [`NINE_COPIES`](crate::ClusterVersion::NINE_COPIES).
+    pub const EARLIER_MAX: u8 = 7;
 
-    /// Returns an error unless `n` is 1 to 7.
+    /// Returns an error unless `n` is 1 to 9.
     pub fn new(n: u8) -> Result<Self, LayoutError> {
         if (1..=Self::MAX).contains(&n) { Ok(Self(n)) } else { Err(LayoutError::ReplicationFactor(n)) }
     }

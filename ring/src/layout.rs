@@ -55,7 +55,7 @@ pub enum LayoutError {
     #[error("{0} partitions: a power of two from 1 to 16,384 is allowed")]
     PartitionCount(u16),
     /// N is out of range.
-    #[error("{0} replicas: 1 to 7 are allowed")]
+    #[error("{0} replicas: 1 to 9 are allowed")]
     ReplicationFactor(u8),
     /// There are no members, or more than are allowed.
     #[error("{0} members: 1 to 1,000 are allowed")]

@@ -11,7 +11,7 @@
 //! [`Random`] has nothing to do with placement. It is here because every crate uses this one.
 //!
 //! # Invariants
-//! They hold for every layout, founding or successor, and for every N from 1 to 7:
+//! They hold for every layout, founding or successor, and for every N from 1 to 9:
 //!
 //! - **R1** Each partition has min(N, members) owners, all distinct nodes.
 //! - **R2** Owners are in distinct zones if there are at least N zones (or as many zones as owners, while there are
@@ -36,12 +36,13 @@
 //!   zone that is least represented in the list so far.
 //! - **R9** With regions, a row has the first N [`Places`] for which there are members. R1 to R7 hold within each region, and
 //!   a change in one region moves nothing in another while all places are filled. Fallbacks come in turn from the regions of the row.
+//! - **R10** The keys of a [`KeyGroup`] are in one partition, for every Q.
 //!
 //! The following hold for every topology:
 //!
 //! - **T1** 1, 3 or 5 normal members are voters, in as many zones as possible. A voter that leaves or is lost is
 //!   replaced by the same decision. One that is only down stays. Of two regions, the first has all voters if it has three
-//!   members. Of more regions, none has a majority.
+//!   members. Of more regions, none has a majority. While data moves between regions, the voters stay in theirs.
 //! - **T2** With R + W > N, a read finds every acknowledged write, in buckets of every N, also while partitions move
 //!   and nodes use topologies of different ages. The owners that a read asks are always a set that writes need, both
 //!   in its own topology and in the ones before and after. Replicas refuse operations that were planned with a topology
@@ -59,15 +60,21 @@
 //!   Only a recovery gives up a majority of the owners of a partition.
 //! - **T9** A resize changes the N of a bucket through the same phases. Whenever the number of owners changes, every
 //!   receiver copies from every old owner. The next resize begins after the former owners have removed their rows. A resize
-//!   can be taken back until a partition is `Filled`.
+//!   can be taken back until a partition is `Filled`. That of the default N moves every bucket that began with the default, known
+//!   or not, unless the topology names it.
 //! - **T10** All members have a region, or none. A region with places has a normal member. T2 also holds for majorities within a
 //!   region, whatever happens to the places.
+//! - **T11** The replacement of a lost member waits for a later region only in the buckets that have owners there. Its reads of
+//!   those do not count until then.
+//! - **T12** From cluster version 9 on, the decision that gives up a majority of a partition's owners also records that loss,
+//!   for each N. So no node can use their successors without knowing of it.
 
 mod assign;
 mod balance;
 mod blocks;
 pub mod cluster_version;
 pub mod ids;
+mod key_group;
 pub mod layout;
 mod order;
 mod partition_set;
@@ -80,9 +87,10 @@ pub mod view;
 
 pub use cluster_version::ClusterVersion;
 pub use ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
+pub use key_group::KeyGroup;
 pub use layout::{Layout, LayoutError, Member, Move};
 pub use partition_set::PartitionSet;
 pub use regions::Places;
 pub use rondo_simulation::{self as simulation, Random};
-pub use topology::{Phase, Placement, Replication, Topology, TopologyMember};
+pub use topology::{FirstN, Phase, Placement, Replication, Topology, TopologyMember};
 pub use view::{Liveness, View};

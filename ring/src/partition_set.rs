@@ -1,6 +1,7 @@
 //! A set of partitions.
 
 use crate::ids::{PartitionCount, PartitionId, Token};
+use crate::key_group::KeyGroup;
 
 /// A set of partitions, with one bit for each of the Q partitions. Looking up a token takes a few nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,6 +14,16 @@ impl PartitionSet {
     /// Creates an empty set.
     pub fn empty(of: PartitionCount) -> Self {
         Self { of, words: vec![0; usize::from(of.get()).div_ceil(64)] }
+    }
+
+    /// The partitions that can have keys of a group. Without a group, all.
+    pub fn of_group(of: PartitionCount, group: Option<KeyGroup<'_>>) -> Self {
+        let mut set = Self::empty(of);
+        match group {
+            Some(group) => set.insert(group.partition(of)),
+            None => of.all().for_each(|partition| set.insert(partition)),
+        }
+        set
     }
 
     /// Q, the number of partitions.
@@ -56,7 +67,9 @@ impl PartitionSet {
 
     /// The partitions in the set, in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        (0..self.of.get()).map(PartitionId).filter(|partition| self.contains(*partition))
+        let used = self.words.iter().zip(0_u16..).filter(|(word, _)| **word != 0);
+        let candidates = used.flat_map(|(_, place)| 64 * place..64 * (place + 1));
+        candidates.map(PartitionId).filter(|partition| self.contains(*partition))
     }
 
     /// The bits, 64 in a word, beginning with partition 0.

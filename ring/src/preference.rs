@@ -11,7 +11,7 @@ use crate::layout::Member;
 use crate::regions::region_of;
 use crate::table::Owners;
 
-/// The maximum length of a preference list: up to seven owners, then fallbacks.
+/// The maximum length of a preference list: up to nine owners, then fallbacks.
 const PREFERENCE_LIST_MAX: usize = 12;
 
 /// The preference lists of a table.

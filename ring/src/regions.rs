@@ -45,13 +45,13 @@ pub struct Places(Vec<(String, u8)>);
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PlacesError {
     /// A word has no name, or no number in range.
-    #[error("{0:?}: the name of a region and 1 to 7 places are needed, such as eu=3")]
+    #[error("{0:?}: the name of a region and 1 to 9 places are needed, such as eu=3")]
     Entry(String),
     /// A region is named twice.
     #[error("the region {0} is named twice")]
     Repeated(String),
     /// There are more places than a key can have owners.
-    #[error("{0} places: a key has 7 owners at most")]
+    #[error("{0} places: a key has 9 owners at most")]
     TooMany(usize),
 }
 
@@ -104,7 +104,8 @@ impl Places {
         let wanted: usize = sizes.values().map(|&size| size.min(each)).sum();
         let mut regions = Vec::from_iter(sizes.into_iter().map(|(region, size)| (region, size, 0_u8)));
         regions.sort_by_key(|&(_, size, _)| Reverse(size));
-        for _ in 0..wanted.clamp(n.get().into(), ReplicationFactor::MAX.into()) {
+        // Founders of all releases must deal alike, so only N asks for more than seven places.
+        for _ in 0..wanted.min(ReplicationFactor::EARLIER_MAX.into()).max(n.get().into()) {
             let next = regions.iter_mut().min_by_key(|(_, size, count)| (usize::from(*count) >= *size, *count));
             next.into_iter().for_each(|(_, _, count)| *count += 1);
         }
@@ -131,9 +132,21 @@ impl Places {
         self.position(region).map_or(0, |index| self.0[index].1)
     }
 
-    /// The number of all places, at most 7.
+    /// The number of all places, at most 9.
     pub fn total(&self) -> usize {
         self.iter().map(|(_, count)| usize::from(count)).sum()
+    }
+
+    /// The first `n` places: how many copies a bucket with this N has in each region.
+    #[must_use]
+    pub fn of_bucket(&self, n: ReplicationFactor) -> Self {
+        let mut left = n.get();
+        let taken = self.iter().map(|(region, count)| {
+            let count = count.min(left);
+            left -= count;
+            (region.to_owned(), count)
+        });
+        Self(taken.filter(|(_, count)| *count > 0).collect())
     }
 
     /// How many regions come before this one. `None` if it has no places.

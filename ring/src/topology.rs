@@ -4,6 +4,8 @@ mod advance;
 mod changes;
 mod foreign;
 mod former;
+mod later_regions;
+mod losses;
 mod placement;
 mod plan;
 mod recover;
@@ -12,7 +14,7 @@ mod resize;
 mod stored;
 mod voters;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -21,11 +23,13 @@ pub use advance::{Copied, Facts};
 pub use changes::{Change, ChangeRefused};
 pub use foreign::ForeignBuckets;
 pub use former::FormerMembers;
+pub use later_regions::LaterSources;
+pub use losses::Losses;
 pub use placement::{Handover, Placement};
 pub use plan::{NodePlan, Plan};
 pub use recover::Recovery;
 pub use regions::RegionRefused;
-pub use resize::Replication;
+pub use resize::{FirstN, Replication};
 pub use stored::TopologyError;
 
 use crate::ClusterVersion;
@@ -110,6 +114,8 @@ pub struct Topology {
     next: Option<Arc<Layout>>,
     /// The phase of each partition. Empty while nothing moves.
     phases: Vec<Phase>,
+    /// Partitions in `Filled` that are `New` for buckets with up to this N (T11).
+    ahead: BTreeMap<PartitionId, ReplicationFactor>,
     /// For each partition, the epoch that last changed who serves it.
     since: Vec<Epoch>,
     /// Who requested the change of the members that this decision made. Empty if it made none.
@@ -118,6 +124,7 @@ pub struct Topology {
     version: ClusterVersion,
     former: FormerMembers,
     places: Places,
+    losses: Losses,
 }
 
 impl Topology {
@@ -162,12 +169,14 @@ impl Topology {
             n: layout.n(),
             next: None,
             phases: Vec::new(),
+            ahead: BTreeMap::new(),
             since: vec![Epoch(1); layout.partitions().get().into()],
             current: layout,
             requested_by: String::new(),
             resizes: Resizes::default(),
             version: ClusterVersion::FIRST,
             former: FormerMembers::new(),
+            losses: Losses::new(),
         };
         first.choose_voters(&BTreeSet::new());
         first
@@ -256,6 +265,15 @@ impl Topology {
 
     fn phase(&self, partition: PartitionId) -> Phase {
         self.phases.get(usize::from(partition.0)).copied().unwrap_or(Phase::Old)
+    }
+
+    /// The phase for the buckets with this N.
+    fn phase_for(&self, partition: PartitionId, n: Replication) -> Phase {
+        let is_ahead = || self.ahead.get(&partition).is_some_and(|most| n.before.max(n.after) <= *most);
+        match self.phase(partition) {
+            Phase::Filled if is_ahead() => Phase::New,
+            phase => phase,
+        }
     }
 
     /// The owners before and after the move, in the order of the tables. Both are equal if the partition stays.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use crate::ClusterVersion;
-use crate::ids::{NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
+use crate::ids::{NodeId, PartitionCount, PartitionId, Token};
 use crate::layout::Layout;
-use crate::topology::{Phase, Placement, Replication, Topology};
+use crate::topology::{FirstN, Phase, Placement, Replication, Topology};
 
 /// What this node believes about another node at the moment. Nodes may disagree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +35,7 @@ pub struct View {
 /// The measured round trip to each member that is far away. Empty within a data centre.
 pub type Distances = BTreeMap<NodeId, Duration>;
 
-/// A list of nodes. It does not allocate for up to seven nodes, the maximum N.
+/// A list of nodes. It does not allocate for up to seven nodes.
 pub type NodeList = SmallVec<[NodeId; 7]>;
 
 impl View {
@@ -116,7 +116,7 @@ impl View {
     }
 
     /// The N of a bucket that began with the N `first`.
-    pub fn replication(&self, bucket: &str, first: ReplicationFactor) -> Replication {
+    pub fn replication(&self, bucket: &str, first: impl Into<FirstN>) -> Replication {
         self.topology.replication(bucket, first)
     }
 

@@ -8,7 +8,7 @@
 //! - **S3** Damaged data is *unknown*: never a value, and never "missing".
 //! - **S4** No call except [`Partitions::install`] waits for the writer. [`Store::try_read`], and [`Store::update`] and
 //!   [`Store::merge`] with [`IoMode::NonBlocking`], also never wait for the disk, or for a lock whose holder waits for
-//!   the disk. The other calls may.
+//!   the disk, and read no large JSON. The other calls may.
 //! - **S5** Once [`Partitions::install`] has returned, a write that the new fences refuse is either done or never will be. A
 //!   read that they refuse returns nothing that was read after they were raised.
 //! - **S6** A removed partition leaves no row, no name and nothing in its Merkle tree. No later dot covers a write that
@@ -32,6 +32,7 @@ mod error;
 mod facts;
 mod hints;
 mod indexes;
+mod intents;
 pub mod kept;
 mod list;
 mod merge;
@@ -61,10 +62,11 @@ pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
+pub use directory::old_disks::{OldDisks, OldObjects};
 pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, judge_start};
-pub use directory::{DataDirectory, FORMAT, SEEDS_FILE};
+pub use directory::{DataDirectory, FORMAT, SEEDS_FILE, folders_set_aside};
 pub use error::{DirectoryError, StoreError};
-pub use hints::{Hint, HintCount, HintPage, KeyHints};
+pub use hints::{Hint, HintCount, HintPage, KeyHints, Omission};
 pub use indexes::IndexId;
 pub use list::{IndexState, ListPage, ListRange, Listed, Selection};
 pub use options::StoreOptions;
@@ -98,6 +100,7 @@ use directory::disk_space;
 use directory::lifecycle::Lifecycle;
 use partitions::merkle::Trees;
 use partitions::{fence, stable};
+use reclaim::removed_receipts::RemovedReceipts;
 use reclaim::sweep::Sweep;
 use recovery::read_eligibility::{ReadEligibility, UntrustedPartitions};
 use recovery::{backoff, peer_disks, rebuild, troubled_keys};
@@ -160,6 +163,7 @@ struct Inner {
     agreed_us: AtomicU64,
     /// Whether rows may have the formats of cluster version 8.
     has_exact_writes: AtomicBool,
+    removed_receipts: RemovedReceipts,
     seconds: backoff::SecondsClock,
     eligibility: ReadEligibility,
     guard: disk_space::DiskGuard,
@@ -318,6 +322,7 @@ impl Store {
             // A store without a directory has no members to agree with.
             agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
             has_exact_writes: AtomicBool::new(false),
+            removed_receipts: RemovedReceipts::default(),
             seconds: backoff::SecondsClock::default(),
             eligibility: ReadEligibility::new(untrusted),
             guard,

@@ -36,6 +36,16 @@ def free_ports(count):
     return ports
 
 
+def free_base() -> int:
+    """The first port of `rondo dev`, such that those of all three nodes are free."""
+    while True:
+        [base] = free_ports(1)
+        with contextlib.suppress(OSError):
+            for offset in (1, 10, 11, 20, 21):
+                socket.create_server(("127.0.0.1", base + offset)).close()
+            return base
+
+
 class Answer:
     def __init__(self, response):
         self.status, self.headers, self.body = response.status, response.headers, response.read()

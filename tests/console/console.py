@@ -11,6 +11,7 @@ import traceback
 
 from playwright.sync_api import Error, expect, sync_playwright
 
+import of_buckets
 import of_data
 import of_large_cluster
 import of_members
@@ -25,11 +26,13 @@ from cluster import Cluster
 OPEN = [
     of_pages.first_load, of_data.browsing, of_data.types, of_data.writing, of_data.editing,
     of_data.hostile_pages, of_data.siblings, of_data.merges, of_data.folders, of_data.documents,
-    of_queries.previews, of_queries.queries,
+    of_data.odd_items,
+    of_queries.previews, of_queries.columns, of_queries.queries,
+    of_buckets.indexes, of_buckets.defaults, of_buckets.kinds, of_buckets.groups,
     of_proxy.page_in_pieces, of_proxy.under_a_path, of_proxy.caching,
     of_pages.ring, of_pages.backups, of_pages.live_numbers, of_pages.tradeoffs, of_pages.properties, of_pages.keyboard,
     of_pages.narrow_screen, of_pages.backup_progress, of_large_cluster.speed,
-    of_pages.regions, of_members.drain, of_members.weight, of_members.failure,
+    of_pages.regions, of_pages.far_regions, of_members.drain, of_members.weight, of_members.failure,
 ]
 SECURE = [of_tokens.tokens, of_tokens.failure_with_tls, of_members.lost_quorum]
 

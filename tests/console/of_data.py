@@ -111,7 +111,7 @@ def writing(tab, cluster):
 
     with tab.refused(404):
         tab.visit("data?bucket=files&key=upload")
-    tab.click("Write a value")
+        tab.click("Write a value")
     tab.field("Or upload a file").set_input_files({"name": "dot.png", "mimeType": "image/png", "buffer": PNG})
     tab.confirm("Store")
     assert (stored("files/upload").body, stored("files/upload").headers["Content-Type"]) == (PNG, "image/png")
@@ -258,3 +258,23 @@ def documents(tab, cluster):
     tab.confirm("Store")
     assert cluster.get("/v1/kv/baskets/c1") == {"tea": 2, "egg": 6, "colour": "green"}
     expect(tab.page.locator(".value-view")).to_have_count(1)
+
+
+def odd_items(tab, cluster):
+    """None of them keeps the console from showing the others."""
+    for depth in (3_000, 15_000):
+        cluster.put(f"odd/deep-{depth}", "[" * depth + "7" + "]" * depth, "application/json")
+    for key in ("a%00b", "a%0D%0Ab", "-" * 1024):
+        cluster.put(f"odd/{key}", b"\xff\0", "\xff/\xfe", Rondo_Meta_Odd="\xff")
+    cluster.put("odd/false-gzip", "[1]", "application/json", Content_Encoding="gzip")
+    cluster.put("odd/plain", "neighbour")
+    tab.visit("data?bucket=odd")
+    tab.shows("neighbour")
+    expect(tab.page.locator("tbody code", has_text="[ [ [")).to_have_count(2)
+    links = tab.page.get_by_role("group", name="Keys").get_by_role("link")
+    expect(links).to_have_count(7)
+    for address in [link.get_attribute("href") for link in links.all()]:
+        tab.visit(address.removeprefix("#"))
+        expect(tab.page.locator(".value-view").first).to_be_visible()
+        expect(tab.page.locator("main")).not_to_contain_text("[object")
+    cluster.send("DELETE", "/v1/kv/odd?prefix=")

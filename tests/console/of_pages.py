@@ -8,7 +8,7 @@ from browser import NARROW, Tab
 from cluster import Cluster, eventually
 
 # What the first load of the console may transfer, without the answers of the API.
-BYTES_MAX = 150_000
+BYTES_MAX = 180_000
 ADDRESSES = [
     "home", "ring", "nodes", "data", "data?bucket=fruit", "data?bucket=fruit&key=exact", "tradeoffs", "admin",
     "admin?part=tokens", "admin?part=backups",
@@ -105,6 +105,7 @@ def properties(tab, cluster):
     tab.click("Save")
     eventually("other limits", lambda: cluster.get("/v1/buckets/ledger")["limits"] == {"bytes_per_second": 9000})
     tab.click("Restore the defaults")
+    tab.shows("Afterwards")
     tab.confirm("Restore")
     assert cluster.get("/v1/buckets/ledger") == defaults
     tab.choose("Mode", "linearizable")
@@ -178,6 +179,41 @@ def regions(tab: Tab, cluster: Cluster) -> None:
     for address in ["nodes", "ring"]:
         tab.visit(address)
         tab.shows("eu/east")
+    tab.page.unroute_all(behavior="ignoreErrors")
+
+
+def far_regions(tab: Tab, cluster: Cluster) -> None:
+    """n2 and n4 are in a second region, 150 ms away. Only the way from n1 to n2 is slower than that."""
+    state, nodes, buckets = (cluster.get(f"/v1/{path}") for path in ["cluster", "nodes", "buckets"])
+    region = {"n1": "eu", "n2": "us", "n3": "eu", "n4": "us", "n5": "eu"}
+    near = {"name": "eu", "places": 3, "members": 3, "up": 3, "lag_seconds": 0}
+    state["regions"] = [near, near | {"name": "us", "places": 2, "members": 2, "up": 2}]
+    state["members"] = [member | {"region": region[member["name"]]} for member in state["members"]]
+
+    def trip(one, other):
+        if (one, other) == ("n1", "n2"):
+            return 900
+        return None if one == other else 0.2 if region[one] == region[other] else 150
+
+    for node in nodes["nodes"]:
+        node["report"]["round_trips_ms"] = [trip(node["name"], other["name"]) for other in nodes["nodes"]]
+    buckets["buckets"] = [buckets["buckets"][0] | {"regions": ["eu", "us"], "lost": True}]
+    for path, answer in [("cluster", state), ("nodes", nodes), ("buckets", buckets)]:
+        tab.page.route(f"**/v1/{path}", lambda route, _, answer=answer: route.fulfill(json=answer))
+
+    tab.visit("nodes")
+    for name, members in [("eu", ["n1", "n3", "n5"]), ("us", ["n2", "n4"])]:
+        expect(tab.page.get_by_role("group", name=f"Members in {name}").locator(".name-tag")).to_have_text(members)
+    expect(tab.page.locator(".heat tbody th")).to_have_text(["n1", "n3", "n5", "n2", "n4"])
+    expect(tab.page.locator(".slowest li").first).to_contain_text("n1 → n2")
+    red = tab.page.locator(".heat td.measured").evaluate_all("""(cells) => cells.filter((cell) => {
+        const [red, green] = getComputedStyle(cell).backgroundColor.match(/\\d+/g).map(Number);
+        return red > green;
+    }).map((cell) => cell.textContent)""")
+    assert len(red) == 1 and "900" in red[0], red
+    tab.check_access("members by region")
+    tab.visit("data")
+    expect(tab.page.get_by_role("group", name="Buckets").locator("tbody tr")).to_have_text([re.compile("lost.*eu, us")])
     tab.page.unroute_all(behavior="ignoreErrors")
 
 

@@ -26,6 +26,30 @@ def previews(tab: Tab, cluster: Cluster) -> None:
     cluster.send("DELETE", "/v1/kv/mixed?prefix=")
 
 
+def columns(tab: Tab, cluster: Cluster) -> None:
+    ada = '{"n\\u0061me":"Ada","id":12345678901234567890,"lines":[{"sku":"a"},{"sku":"b"}]}'
+    cluster.put("people/ada", ada, "application/json")
+    cluster.put("people/bob", json.dumps({"name": MARKUP, "id": "7"}) + "\n", "application/json")
+    cluster.put("people/note", "no JSON")
+    cluster.put("people/old/eve", {"name": "Eve"})
+    column = lambda number: tab.page.locator(f"td:nth-child({number})")
+    tab.visit("data?bucket=people")
+    tab.field("Fields as columns").fill("name, id, /lines/sku, name,")
+    tab.click("Set columns")
+    expect(tab.page.locator("th")).to_contain_text(["Key", "/name", "/id", "/lines/sku", "Size"])
+    expect(column(2)).to_have_text(["folder", "Ada", MARKUP, "no JSON"])
+    expect(column(3)).to_have_text(["–", "12345678901234567890", '"7"', "–"])
+    expect(column(4)).to_have_text(["–", '"a", "b"', "–", "–"])
+    tab.check_access("columns")
+    tab.picture("columns")
+    tab.page.get_by_role("link", name="old/").click()
+    expect(column(2)).to_have_text(["Eve"])
+    tab.field("Fields as columns").fill("")
+    tab.click("Set columns")
+    expect(column(2)).to_have_text(['{ "name": "Eve" }'])
+    cluster.send("DELETE", "/v1/kv/people?prefix=")
+
+
 def queries(tab: Tab, cluster: Cluster) -> None:
     indexes = {"status": ["/status", "/total"], "title": [f"/{MARKUP}"]}
     assert cluster.send("PUT", "/v1/buckets/orders", json.dumps({"indexes": indexes}).encode()).status == 200

@@ -18,7 +18,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: "1 members are down"
+              summary: "1 member is down"
               description: "The other nodes do not reach a member. With three owners, every request still works, and writes for it are kept as hints."
               runbook: docs/guides/alerts.md#rondonodedown
   - name: a disk fills up, and another one has room for years

@@ -25,7 +25,7 @@ ETAG = re.compile(r"s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,
 # The strings that the document allows for an option or a field.
 SPELLINGS = {
     **dict.fromkeys(("r", "w", "quorum", "mode", "conflict", "blind_put", "durability", "siblings"), r"[a-z-]+|[0-9]"),
-    **dict.fromkeys(("ttl", "timeout", "expires"), r"[0-9]+(ms|[smhd])?"),
+    **dict.fromkeys(("ttl", "timeout", "expires"), r"[0-9]+(ms|[smhd])?|none"),
     **dict.fromkeys(("values", "plan", "verbose"), r"true|false"),
     **dict.fromkeys(("n", "max_siblings", "lease_reads", "requests_per_second", "bytes_per_second", "value_bytes"), ""),
 }
@@ -99,6 +99,10 @@ def before_call(context, case, kwargs):
         # More than 3650 days are refused. With one second, the value is gone before it is read.
         if TTL.fullmatch(text(place, name) or ""):
             place[name] = "1h"
+    for name in ("if_field", "eq") if case.path == OBJECT else ():
+        # These need each other, and a linearizable bucket.
+        if isinstance((case.query or {}).get(name), list):
+            del case.query[name]
     if case.method == "PUT" and text(case.headers, "If-None-Match") == "*":
         # Only one condition is allowed.
         case.headers.pop("If-Match", None)
@@ -169,6 +173,9 @@ def make_possible(line):
         if line.get(name) in (4, 5, 6, 7):
             line[name] = N
     keep_alive(line)
+    if isinstance(line.get("if_fields"), dict) and 1 <= len(line["if_fields"]) <= 16 and line.get("op") != "get":
+        # Invented names are no pointers, and the bucket is not linearizable.
+        del line["if_fields"]
     if line.get("op") == "put" and line.get("if_none_match") == "*":
         line.pop("if_match", None)
     keep_made_up_out(line, "context", CONTEXT, contexts, (str(line.get("bucket")), str(line.get("key"))))

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::wait::eventually;
 
@@ -47,9 +47,14 @@ impl Child {
         Pid::from_child(&self.0)
     }
 
-    /// Sends a signal. Does nothing if the process has ended.
+    /// Sends a signal, and after SIGSTOP waits until the process has stopped. Does nothing if it has ended.
     pub fn signal(&self, signal: Signal) {
         let _ = kill_process(self.pid(), signal);
+        if signal == Signal::STOP {
+            // One thread takes the signal and stops the others. Until it gets a core, they go on answering requests.
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            let _ = waitid(WaitId::Pid(self.pid()), options);
+        }
     }
 
     /// The exit status, or `None` while the process runs.

@@ -44,6 +44,7 @@ pub struct Builder {
     nodes: usize,
     environment: Vec<(String, String)>,
     zones: Vec<String>,
+    regions: Vec<String>,
     sites: Vec<String>,
     relay: Option<Relay>,
     configurations: Vec<PathBuf>,
@@ -75,6 +76,13 @@ impl Builder {
     #[must_use]
     pub fn zones(mut self, zones: &[&str]) -> Self {
         self.zones = zones.iter().map(ToString::to_string).collect();
+        self
+    }
+
+    /// Sets the region of each node, in node order.
+    #[must_use]
+    pub fn regions(mut self, regions: &[&str]) -> Self {
+        self.regions = regions.iter().map(ToString::to_string).collect();
         self
     }
 
@@ -178,7 +186,8 @@ impl Builder {
             node.arguments(seeds.iter().cloned());
             node.arguments(self.arguments.iter().cloned());
             let zone = self.zones.get(index).map(|zone| ["--zone".into(), zone.clone()]);
-            node.arguments(zone.into_iter().flatten());
+            let region = self.regions.get(index).map(|region| ["--region".into(), region.clone()]);
+            node.arguments(zone.into_iter().chain(region).flatten());
             let configuration = self.configurations.get(index);
             node.arguments(configuration.into_iter().flat_map(|file| ["--config".into(), file.display().to_string()]));
             let front = self.relay.as_ref().map(|relay| front(relay, &self.sites[index], node.data_dir()));

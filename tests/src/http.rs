@@ -12,6 +12,8 @@ use tokio_rustls::rustls::crypto::ring;
 
 /// Client-side timeout. Far longer than any deadline that a test sets.
 const PATIENCE: Duration = Duration::from_secs(30);
+/// The same for a request that must be answered. On a busy machine, a batch of 10,000 lines can take over a minute.
+const PATIENCE_FOR_ANSWERS: Duration = Duration::from_secs(180);
 
 fn client() -> &'static Client {
     static CLIENT: OnceLock<Client> = OnceLock::new();
@@ -76,12 +78,13 @@ pub fn request(method: &str, url: &str) -> Request {
 pub struct Request {
     builder: reqwest::blocking::RequestBuilder,
     shown: String,
+    patience: Option<Duration>,
 }
 
 impl Request {
     fn new(client: &Client, method: &str, url: &str) -> Self {
         let method = method.parse().expect("the method name is valid");
-        Self { builder: client.request(method, url), shown: url.into() }
+        Self { builder: client.request(method, url), shown: url.into(), patience: None }
     }
 
     /// Adds a header.
@@ -124,7 +127,7 @@ impl Request {
 
     /// Sets the client-side timeout.
     pub fn patience(mut self, patience: Duration) -> Self {
-        self.builder = self.builder.timeout(patience);
+        self.patience = Some(patience);
         self
     }
 
@@ -136,7 +139,7 @@ impl Request {
             let reason = if error.is_connect() { NO_CONNECTION } else { "" };
             format!("{reason}{shown}: {error:?}")
         };
-        let response = self.builder.send().map_err(failed)?;
+        let response = self.builder.timeout(self.patience.unwrap_or(PATIENCE)).send().map_err(failed)?;
         let status = response.status().as_u16();
         let headers = response.headers().clone();
         let body = response.bytes().map_err(failed)?.to_vec();
@@ -145,7 +148,8 @@ impl Request {
 
     /// Sends the request and returns the answer. Panics if there is none.
     #[track_caller]
-    pub fn send(self) -> Answer {
+    pub fn send(mut self) -> Answer {
+        self.patience.get_or_insert(PATIENCE_FOR_ANSWERS);
         self.try_send().unwrap_or_else(|why| panic!("request failed: {why}"))
     }
 }

@@ -281,6 +281,11 @@ impl Node {
         self.process_status("Threads:")
     }
 
+    /// Whether the system may give the process huge pages.
+    pub fn may_have_huge_pages(&self) -> bool {
+        self.process_status("THP_enabled:") == 1
+    }
+
     fn process_status(&self, name: &str) -> u64 {
         let status = format!("/proc/{}/status", self.running().pid().as_raw_nonzero());
         let text = std::fs::read_to_string(&status).unwrap_or_default();

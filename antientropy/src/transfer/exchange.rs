@@ -13,8 +13,11 @@ use super::progress::Obstacle;
 use crate::compare::Pair;
 use crate::question::{Answer, Question};
 
-/// How long a copy waits after a failure. Then it repeats what has failed.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// How long a copy waits after its first failure. Then it repeats what has failed. Usually the source is only about to install
+/// the topology, which the receiver has got a moment earlier.
+const RETRY_AFTER_MIN: Duration = Duration::from_millis(20);
+/// The pause doubles with each failure, up to this time.
+const RETRY_AFTER_MAX: Duration = Duration::from_millis(500);
 
 /// What has happened.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +83,8 @@ pub struct Exchange {
     pub(super) obstacle: Option<Obstacle>,
     /// The share that is done, from 0 to 1.
     pub(super) share: f64,
+    /// The pause after the last failure.
+    pause: Duration,
 }
 
 impl Exchange {
@@ -95,7 +100,8 @@ impl Exchange {
     }
 
     fn new(partition: PartitionId, peer: NodeId, since: Epoch, purpose: Purpose) -> Self {
-        Self { partition, peer, since, purpose, outcome: Outcome::Running, obstacle: None, share: 0.0 }
+        let (outcome, pause) = (Outcome::Running, Duration::ZERO);
+        Self { partition, peer, since, purpose, outcome, obstacle: None, share: 0.0, pause }
     }
 
     /// The partition whose rows move, and the topology in which it began to move.
@@ -122,7 +128,7 @@ impl Exchange {
         let action = match next {
             _ if !self.is_due(pair) => None,
             Ok(action) => Some(action),
-            Err(_) => self.is_copy().then_some(Action::Wait(RETRY_AFTER)),
+            Err(_) => self.is_copy().then(|| Action::Wait(self.next_pause())),
         };
         self.outcome = match action {
             None => Outcome::Failed,
@@ -131,6 +137,11 @@ impl Exchange {
             Some(_) => Outcome::Running,
         };
         action.unwrap_or(Action::Finish)
+    }
+
+    fn next_pause(&mut self) -> Duration {
+        self.pause = (2 * self.pause).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+        self.pause
     }
 
     /// Whether the partition is where it was when the exchange began, and the other node still a source.

@@ -1,6 +1,7 @@
 //! How far the copy of one partition has come, over all of its sources.
 
-use rondo_ring::{Epoch, NodeId, PartitionId};
+use rondo_ring::topology::LaterSources;
+use rondo_ring::{Epoch, Liveness, NodeId, PartitionId, View};
 
 use super::exchange::Outcome;
 use super::progress::{Obstacle, PartitionProgress};
@@ -19,6 +20,22 @@ pub(super) struct Receiving {
     pub(super) share: f64,
     pub(super) bytes: u64,
     pub(super) obstacle: Option<Obstacle>,
+    /// The last of the sources, if the copy can do without them.
+    later: Option<LaterSources>,
+    pub(super) rest: Rest,
+}
+
+/// What becomes of the sources in later regions (T11).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rest {
+    /// They are copied like the others.
+    Copied,
+    /// One does not answer, so the partition must be distrusted.
+    Skipped,
+    /// It is being distrusted.
+    Distrusting,
+    /// A refill asks them.
+    LeftToRefill,
 }
 
 impl Receiving {
@@ -26,8 +43,28 @@ impl Receiving {
         self.exchange.is_some() || self.done > 0 || self.sources.is_empty()
     }
 
-    pub(super) fn new(since: Epoch, sources: Vec<NodeId>) -> Self {
-        Self { since, sources, done: 0, exchange: None, share: 0.0, bytes: 0, obstacle: None }
+    pub(super) fn new(since: Epoch, mut sources: Vec<NodeId>, later: Option<LaterSources>) -> Self {
+        sources.sort_by_key(|source| later.as_ref().is_some_and(|later| later.nodes.contains(source)));
+        let (exchange, obstacle, rest) = (None, None, Rest::Copied);
+        Self { since, sources, done: 0, exchange, share: 0.0, bytes: 0, obstacle, later, rest }
+    }
+
+    /// Ends the copy if only sources of later regions are left, and the next one is away.
+    pub(super) fn skip_absent(&mut self, view: &View) {
+        let is_later = |source: &NodeId| self.later.as_ref().is_some_and(|later| later.nodes.contains(source));
+        let is_away = |source| view.liveness(source) == Liveness::Down || self.obstacle == Some(Obstacle::NoAnswer);
+        if self.source().filter(is_later).is_some_and(is_away) {
+            (self.done, self.exchange, self.obstacle, self.rest) = (self.sources.len(), None, None, Rest::Skipped);
+        }
+    }
+
+    /// Whether the copy is complete. `n_trusted`: the greatest N of the buckets whose reads count in the partition.
+    pub(super) fn is_complete(&self, n_trusted: u8) -> bool {
+        match (self.rest, &self.later) {
+            (Rest::Copied, _) => self.source().is_none() && n_trusted == u8::MAX,
+            (Rest::LeftToRefill, Some(later)) => n_trusted >= later.n_without.get(),
+            _ => false,
+        }
     }
 
     /// The source that is next. `None`: the copy is complete.

@@ -7,5 +7,6 @@ mod handoff;
 mod moves;
 mod refill;
 mod rounds;
+mod shedding;
 mod transfer;
 mod world;

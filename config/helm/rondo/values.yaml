@@ -145,6 +145,8 @@ backup:
   schedule: "30 * * * *"
   destination: s3://my-bucket/rondo
   keep: 48
+  # Whether transactions wait during the copy, so that a backup has each one whole or not at all.
+  holdTransactions: false
   # Public keys of age to which the backups are encrypted.
   encryptTo: []
   # Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for other stores AWS_ENDPOINT_URL. The default is the

@@ -94,13 +94,13 @@ fn unknown_keys_are_errors_with_a_suggestion() {
 
 #[test]
 fn a_bad_value_is_named_with_its_origin_and_what_is_allowed() {
-    let file = "weight = 'heavy'\ngossip = 5\nn = 8\nclient_addr = 'localhost'\n";
+    let file = "weight = 'heavy'\ngossip = 5\nn = 10\nclient_addr = 'localhost'\n";
     let environment = [("RONDO_INSECURE", "maybe"), ("RONDO_BOOTSTRAP_EXPECT", "300"), ("RONDO_LOG__FORMAT", "xml")];
     let errors = given(file, &environment, &[("seeds", "a:0"), ("zone", "a b")]).errors();
     let expected = [
         r#"rondo.toml:1: weight = "heavy": a whole number from 0 to 4294967295 is allowed"#,
         r#"rondo.toml:2: gossip = 5: this is a section with settings of its own"#,
-        r#"rondo.toml:3: n = 8: 8 replicas: 1 to 7 are allowed"#,
+        r#"rondo.toml:3: n = 10: 10 replicas: 1 to 9 are allowed"#,
         r#"rondo.toml:4: client_addr = "localhost": an IP address with a port is needed, such as 127.0.0.1:7700"#,
         r#"RONDO_INSECURE: insecure = "maybe": true or false is allowed"#,
         r#"RONDO_BOOTSTRAP_EXPECT: bootstrap_expect = "300": a whole number from 0 to 255 is allowed"#,

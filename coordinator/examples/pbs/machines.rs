@@ -71,7 +71,7 @@ impl Cluster {
         let request = WriteRequest {
             key: self.key.clone(),
             change: change(),
-            n: self.n,
+            n: self.n.into(),
             w: ConsistencyLevel::Count(trial.w as u8),
             quorum: QuorumKind::Strict,
             deadline: DEADLINE,
@@ -182,7 +182,7 @@ impl Run<'_> {
             _ => {
                 let request = ReadRequest {
                     key: self.cluster.key.clone(),
-                    n: self.cluster.n,
+                    n: self.cluster.n.into(),
                     r: ConsistencyLevel::Count(self.trial.r as u8),
                     quorum: QuorumKind::Strict,
                     at_least: None,
@@ -249,6 +249,7 @@ fn change() -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     }
 }

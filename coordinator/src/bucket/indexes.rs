@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use rondo_storage::index::{FieldsError, IndexFields};
+use rondo_ring::KeyGroup;
+use rondo_storage::index::IndexFields;
 use rondo_storage::key::check_bucket;
-use serde::Deserialize;
 use serde_json::Value;
 
 /// The indexes of a bucket, by name.
@@ -28,11 +28,11 @@ pub(super) fn parse(value: &Value) -> Result<Indexes, String> {
 }
 
 fn index(name: &str, fields: &Value) -> Result<IndexFields, String> {
-    check_bucket(name).map_err(|_| "names of indexes with the same characters and length as those of buckets")?;
-    let pointers = match fields {
-        Value::Null => return Err(format!("the indexes that are to stay: to drop {name}, leave it out")),
-        Value::String(only) => Ok(vec![only.clone()]),
-        list => Vec::<String>::deserialize(list).map_err(|_| FieldsError::Count),
-    };
-    pointers.and_then(IndexFields::try_from).map_err(|allowed| format!("for {name}, {allowed}"))
+    if check_bucket(name).is_err() || KeyGroup::applies_to(name) {
+        return Err("names of indexes with 1 to 255 bytes of A-Z a-z 0-9 . _ -".into());
+    }
+    if fields.is_null() {
+        return Err(format!("the indexes that are to stay: to drop {name}, leave it out"));
+    }
+    IndexFields::try_from(fields.clone()).map_err(|allowed| format!("for {name}, {allowed}"))
 }

@@ -39,12 +39,12 @@ fn any_of_the_fields_may_be_set() {
 
 #[test]
 fn every_bad_field_is_named_with_what_is_allowed() {
-    let bad = fields(json!({"n":8,"r":"each-quorum","w":0,"quorum":"loose","mode":"strong",
+    let bad = fields(json!({"n":10,"r":"each-quorum","w":0,"quorum":"loose","mode":"strong",
         "conflict":"last","blind_put":1,"durability":"none","ttl":"1y","max_siblings":0,"blindput":1,"zzzzzz":1}));
     let errors = Bucket::parse(&bad).unwrap_err();
     assert_eq!(errors.len(), bad.len());
     let allowed = |field: &str| errors.iter().find(|e| e.field == field).unwrap().allowed.clone();
-    assert_eq!(allowed("n"), "1 to 7");
+    assert_eq!(allowed("n"), "1 to 9");
     assert_eq!(allowed("quorum"), "\"strict\", \"sloppy\"");
     assert_eq!(allowed("mode"), "\"eventual\", \"linearizable\"");
     assert!(allowed("ttl").contains("315360000") && allowed("ttl").contains("7d") && allowed("ttl").contains("null"));

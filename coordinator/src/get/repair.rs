@@ -85,6 +85,11 @@ impl MergedReplies {
         self.included.contains(&digest)
     }
 
+    /// Returns true if a replica in this state has all of the merge.
+    pub(crate) fn is_held_by(&self, holds: Held) -> bool {
+        self.envelope.as_ref().is_some_and(|(_, digest)| holds == Held::Digest(*digest))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.envelope.is_none()
     }

@@ -1,15 +1,17 @@
 //! The owners that a listing asks. Every partition belongs to one group, and a group's owners vote on all of its keys.
+//!
+//! These groups of partitions have nothing to do with the [groups of keys](rondo_ring::KeyGroup).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rondo_ring::{
-    Epoch, Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, Replication, TopologyMember, View,
-};
+use rondo_ring::{Epoch, Liveness, NodeId, PartitionCount, PartitionSet, TopologyMember, View};
+use rondo_storage::versions::Object;
 use smallvec::SmallVec;
 
-use crate::consistency_level::ConsistencyLevel;
-use crate::plan::{Plan, Purpose};
+use super::ListRequest;
+use crate::bucket::QuorumKind;
+use crate::plan::{Fallbacks, Plan, Purpose};
 use crate::quorum::{Decision, Quorum};
 
 /// The index of a group in its cover.
@@ -26,14 +28,39 @@ struct Group {
     owners: SmallVec<[NodeId; 7]>,
     /// The owners that were asked or failed. Votes are counted in a copy, because they change from key to key.
     quorum: Quorum,
+    /// The nodes that do not vote.
+    failed: SmallVec<[NodeId; 2]>,
+    fallbacks: Fallbacks,
 }
 
-/// All partitions, in groups.
+impl Group {
+    fn fail(&mut self, node: NodeId) {
+        self.quorum.fail(node);
+        self.failed.push(node);
+    }
+
+    /// Whether an owner can still vote (C8).
+    fn has_owner(&self) -> bool {
+        self.owners.iter().any(|owner| self.quorum.counts(*owner) && !self.failed.contains(owner))
+    }
+
+    /// A fallback for an owner that has failed, if the quorum cannot be met without one.
+    fn next_fallback(&mut self) -> Option<NodeId> {
+        let Self { owners, quorum, .. } = &*self;
+        let is_needed = !self.partitions.is_empty() && quorum.decision() == Decision::Impossible && self.has_owner();
+        let owner = *owners.iter().find(|&&owner| is_needed && quorum.has_failed(owner) && quorum.counts(owner))?;
+        self.fallbacks.assign(owner, &mut self.quorum)
+    }
+}
+
+/// The partitions that can have keys of the listing, in groups.
 #[derive(Debug)]
 pub(super) struct Cover {
     of: PartitionCount,
     /// The epoch of the topology that names the owners.
     epoch: Epoch,
+    /// A majority of the owners of a key. While the bucket gets another N, that of the higher one.
+    majority: usize,
     /// Sorted by id.
     down: Vec<NodeId>,
     groups: Vec<Group>,
@@ -41,16 +68,18 @@ pub(super) struct Cover {
 
 impl Cover {
     /// Groups the partitions of one view, so a listing never mixes two layouts. A small cluster has few groups.
-    pub(super) fn new(view: &Arc<View>, n: Replication, r: ConsistencyLevel) -> Self {
-        let of = view.partitions();
+    pub(super) fn new(view: &Arc<View>, request: &ListRequest) -> Self {
+        let (of, n, r) = (view.partitions(), view.replication(&request.bucket, request.n), request.r);
+        let kind = if request.group().is_some() { request.quorum } else { QuorumKind::Strict };
         let mut by_owners: BTreeMap<&[NodeId], GroupId> = BTreeMap::new();
         let mut groups: Vec<Group> = Vec::new();
-        for partition in (0..of.get()).map(PartitionId) {
+        for partition in PartitionSet::of_group(of, request.group()).iter() {
             let token = of.tokens(partition).0;
             let group = *by_owners.entry(view.owners(token, n)).or_insert_with(|| {
                 let Plan { read_set, quorum, .. } = Plan::new(view, token, n, Purpose::Read(r));
                 let owners = read_set.into_iter().map(|owner| owner.node).collect();
-                groups.push(Group { partitions: PartitionSet::empty(of), owners, quorum });
+                let (failed, fallbacks) = (SmallVec::new(), Fallbacks::new(view, token, n, kind));
+                groups.push(Group { partitions: PartitionSet::empty(of), owners, quorum, failed, fallbacks });
                 groups.len() - 1
             });
             groups[group].partitions.insert(partition);
@@ -58,12 +87,23 @@ impl Cover {
         let topology = view.topology();
         let is_down = |member: &&TopologyMember| view.liveness(member.id) == Liveness::Down;
         let down = topology.members().iter().filter(is_down).map(|member| member.id).collect();
-        Self { of, epoch: topology.epoch(), down, groups }
+        let majority = usize::from(n.before.max(n.after).get()).min(topology.members().len()) / 2 + 1;
+        Self { of, epoch: topology.epoch(), majority, down, groups }
     }
 
     /// Returns the epoch of the topology that names the owners.
     pub(super) fn epoch(&self) -> Epoch {
         self.epoch
+    }
+
+    pub(super) fn majority(&self) -> usize {
+        self.majority
+    }
+
+    /// How many owners must hold the same row, so that a read of its key could return it.
+    pub(super) fn votes_for(&self, row: &Object) -> usize {
+        let required = self.groups.iter().map(|group| usize::from(group.quorum.required())).max().unwrap_or(1);
+        if row.register().is_some() { required.max(self.majority) } else { required }
     }
 
     /// Returns Q.
@@ -116,9 +156,44 @@ impl Cover {
         asked
     }
 
+    /// Selects fallbacks in place of failed owners, until each quorum can be met again.
+    pub(super) fn replace_failed(&mut self) -> NodeGroups {
+        let mut asked = NodeGroups::new();
+        for (id, group) in self.groups.iter_mut().enumerate() {
+            while let Some(fallback) = group.next_fallback() {
+                asked.entry(fallback).or_default().push(id);
+            }
+        }
+        asked
+    }
+
+    /// Selects one more owner, because all that a listing waits for are late. If none is left, selects a fallback for each owner
+    /// that has no vote of its own or of a fallback (C18).
+    pub(super) fn replace_silent(&mut self, votes: impl Fn(NodeId, GroupId) -> bool) -> NodeGroups {
+        let ids = Vec::from_iter((0..self.len()).filter(|&id| !self.groups[id].partitions.is_empty()));
+        let mut asked = self.ask_one_more(&ids);
+        if !asked.is_empty() {
+            return asked;
+        }
+        for id in ids {
+            let Group { owners, quorum, fallbacks, .. } = &mut self.groups[id];
+            let is_replaced = |owner| fallbacks.asked().iter().any(|&(node, of)| of == owner && votes(node, id));
+            let silent = owners.iter().copied().filter(|&owner| !votes(owner, id) && !is_replaced(owner)).collect();
+            for (fallback, _) in fallbacks.pass_over(silent, quorum) {
+                asked.entry(fallback).or_default().push(id);
+            }
+        }
+        asked
+    }
+
+    /// Whether the node was asked for its hints.
+    pub(super) fn is_fallback(&self, node: NodeId) -> bool {
+        self.groups.iter().any(|group| group.fallbacks.replaced_owner(node).is_some())
+    }
+
     /// Records that the node does not vote on these groups.
     pub(super) fn fail(&mut self, node: NodeId, groups: &[GroupId]) {
-        groups.iter().for_each(|&group| self.groups[group].quorum.fail(node));
+        groups.iter().for_each(|&group| self.groups[group].fail(node));
     }
 
     /// Moves the partitions of the group on which the node does not vote to a new group. Returns the id of that group,
@@ -129,7 +204,7 @@ impl Cover {
         part.partitions = PartitionSet::empty(self.of);
         lost.iter().filter(|&partition| whole.partitions.contains(partition)).for_each(|p| part.partitions.insert(p));
         part.partitions.iter().for_each(|partition| whole.partitions.remove(partition));
-        part.quorum.fail(node);
+        part.fail(node);
         (!part.partitions.is_empty()).then(|| {
             self.groups.push(part);
             self.groups.len() - 1
@@ -138,7 +213,7 @@ impl Cover {
 
     /// Returns a group whose quorum can no longer be met.
     pub(super) fn lost(&self) -> Option<GroupId> {
-        let impossible = |group: &Group| group.quorum.decision() == Decision::Impossible;
+        let impossible = |group: &Group| group.quorum.decision() == Decision::Impossible || !group.has_owner();
         self.groups.iter().position(|group| !group.partitions.is_empty() && impossible(group))
     }
 

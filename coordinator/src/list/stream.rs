@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use rondo_ring::{NodeId, PartitionSet, Token};
 use rondo_storage::engine::Order;
 use rondo_storage::store::{ListPage, Listed, Selection};
@@ -19,6 +20,13 @@ struct Hole {
     end: Position,
 }
 
+/// What a replica holds of a key.
+#[derive(Debug)]
+pub(super) struct Row {
+    pub(super) summary: Object,
+    pub(super) envelope: Option<Bytes>,
+}
+
 /// A request for a page that was not answered yet.
 #[derive(Clone, Debug)]
 pub(super) struct PendingPage {
@@ -34,6 +42,8 @@ pub(super) struct PendingPage {
 #[derive(Debug)]
 pub(super) struct ReplicaStream {
     pub(super) node: NodeId,
+    /// A fallback is asked for its hints.
+    pub(super) is_fallback: bool,
     pub(super) groups: Vec<GroupId>,
     pub(super) partitions: PartitionSet,
     /// The replica has reported every key with a value up to here, except in `holes`. What it holds beyond is unknown.
@@ -50,7 +60,7 @@ pub(super) struct ReplicaStream {
     /// The earliest time to request the next page.
     pub(super) ask_from: Now,
     /// Rows that were not used yet, in order, none beyond `reported`.
-    rows: VecDeque<(String, Object)>,
+    rows: VecDeque<(String, Row)>,
     /// True if the replica sent no page, or an invalid one.
     failed: bool,
 }
@@ -59,6 +69,7 @@ impl ReplicaStream {
     pub(super) fn new(node: NodeId, groups: Vec<GroupId>, partitions: PartitionSet, order: Order) -> Self {
         Self {
             node,
+            is_fallback: false,
             groups,
             partitions,
             reported: Position::Start,
@@ -97,6 +108,11 @@ impl ReplicaStream {
         votes && self.reported.covers(key) && !self.has_row(key) && !self.clarified.contains(key)
     }
 
+    /// Returns true for a fallback that has reported everything up to this key, and no row of it.
+    pub(super) fn has_no_hint_of(&self, key: &str) -> bool {
+        self.is_fallback && self.is_alive() && self.reported.covers(key) && !self.has_row(key)
+    }
+
     fn has_row(&self, key: &str) -> bool {
         self.place_of(key).is_ok()
     }
@@ -108,7 +124,7 @@ impl ReplicaStream {
     /// The next keys that have a value here at this time (µs since 1970). Without a time, all.
     pub(super) fn live_keys(&self, now_us: Option<u64>) -> impl Iterator<Item = &str> {
         let is_live = move |object: &Object| now_us.is_none_or(|now_us| object.live(now_us).next().is_some());
-        self.rows.iter().filter(move |(_, object)| is_live(object)).map(|(key, _)| key.as_str())
+        self.rows.iter().filter(move |(_, row)| is_live(&row.summary)).map(|(key, _)| key.as_str())
     }
 
     /// Discards the stream. The replica's votes no longer count.
@@ -129,8 +145,7 @@ impl ReplicaStream {
         }
         let through = page.through.take().map_or(Position::End, |key| Position::after(key, self.order));
         let are_valid = |keys: Vec<&str>| {
-            let is_inside =
-                |key: &&str| key.starts_with(&selection.prefix) && !after.covers(key) && through.covers(key);
+            let is_inside = |key: &&str| selection.has_prefix(key) && !after.covers(key) && through.covers(key);
             keys.is_sorted_by(|one, next| self.order.compare(one, next).is_lt()) && keys.iter().all(is_inside)
         };
         let is_valid = are_valid(page.rows.iter().map(|row| row.key.as_str()).collect())
@@ -172,9 +187,9 @@ impl ReplicaStream {
     /// Adds rows in their order. Returns the partitions on which the replica does not vote.
     fn take_rows(&mut self, page: ListPage, token: impl Fn(&str) -> Token) -> PartitionSet {
         let mut lost = page.untrusted;
-        for Listed { key, summary } in page.rows {
+        for Listed { key, summary, envelope } in page.rows {
             match (summary, self.place_of(&key)) {
-                (Some(summary), Err(place)) => self.rows.insert(place, (key, summary)),
+                (Some(summary), Err(place)) => self.rows.insert(place, (key, Row { summary, envelope })),
                 (Some(_), Ok(_)) => {}
                 (None, _) => lost.insert(self.partitions.of().partition_of(token(&key))),
             }
@@ -191,11 +206,11 @@ impl ReplicaStream {
     }
 
     /// Takes what the replica holds of the key, if that is the next one.
-    pub(super) fn pop(&mut self, key: &str) -> Option<Object> {
+    pub(super) fn pop(&mut self, key: &str) -> Option<Row> {
         if self.head() != Some(key) {
             return None;
         }
-        self.rows.pop_front().map(|(_, object)| object)
+        self.rows.pop_front().map(|(_, row)| row)
     }
 
     /// Drops the rows and holes up to a position that is decided. If the position is in a hole, its folder has shown no

@@ -2,6 +2,7 @@
 //! several. An object or value is copied once, into the send buffer, and not at all when it is received.
 
 mod answer;
+mod batch;
 mod edit;
 mod list;
 mod moved;
@@ -119,7 +120,7 @@ impl ReplicaRequest {
                 (key, object.len())
             }
             Self::Read { key, .. } => (key, 0),
-            Self::Forward(write) => (&write.key, write.change.value.as_ref().map_or(0, Bytes::len)),
+            Self::Forward(write) => (&write.key, write.change.value_bytes()),
             Self::List(query) => return OVERHEAD_BYTES + list::query_bytes(query),
             Self::Register(message) => return register::bytes_expected(message),
         };
@@ -275,6 +276,8 @@ const RESENT: u8 = 16;
 const CITING: u8 = 8;
 /// In the same byte: the fingerprint of the request comes last.
 const FINGERPRINTED: u8 = 4;
+/// In the same byte: what only the line of a batch has follows all that.
+const OF_BATCH: u8 = 2;
 
 fn second_flags(change: &Change) -> u8 {
     let attempt = &change.attempt;
@@ -285,6 +288,7 @@ fn second_flags(change: &Change) -> u8 {
         (RESENT, attempt.is_resent),
         (CITING, !attempt.citations.is_empty()),
         (FINGERPRINTED, attempt.fingerprint.is_some()),
+        (OF_BATCH, batch::has_parts(change)),
     ];
     flags.iter().filter(|(_, is_set)| *is_set).fold(durability_code(change.durability), |all, (flag, _)| all | flag)
 }
@@ -323,6 +327,7 @@ fn put_content(out: &mut Vec<u8>, change: &Change) {
     change.value.iter().for_each(|value| put_bytes(out, value));
     change.edit.iter().for_each(|edit| edit::put_edit(out, edit));
     edit::put_attempt(out, &change.attempt);
+    batch::put_parts(out, change);
 }
 
 fn take_forward(input: &mut Bytes) -> Result<ForwardedWrite, WireError> {
@@ -362,8 +367,9 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let take_edit = || edit::take_edit(input, value.as_deref().unwrap_or_default()).map(Box::new);
     let edit = (second & HAS_EDIT != 0).then(take_edit).transpose()?;
     let attempt = edit::take_attempt(input, second)?;
-    let durability = durability_of(second & !(HAS_EDIT | REPEATED | RESENT | CITING | IN_SERIES | FINGERPRINTED))?;
-    Ok(Change {
+    let durability =
+        durability_of(second & !(HAS_EDIT | REPEATED | RESENT | CITING | IN_SERIES | FINGERPRINTED | OF_BATCH))?;
+    let change = Change {
         edit,
         context,
         blind,
@@ -376,7 +382,9 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
         durability,
         attempt,
         findings: Default::default(),
-    })
+        beside: None,
+    };
+    if second & OF_BATCH == 0 { Ok(change) } else { batch::take_parts(input, change) }
 }
 
 fn take_ttl(input: &mut Bytes) -> Result<Ttl, WireError> {

@@ -5,7 +5,8 @@ use rondo_ring::ReplicationFactor;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Candidacy, Group, Operation};
-use rondo_storage::versions::Round;
+use rondo_storage::versions::intent::IntentAnswer;
+use rondo_storage::versions::{Dot, Round};
 
 use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 
@@ -61,6 +62,19 @@ pub enum RegisterMessage {
     },
     /// Carry out this request as the leader.
     Propose(ForwardedProposal),
+    /// Like `Accept`, for a version that was sent before. Answered with `Missing` if the receiver needs it. From cluster version 9 on.
+    Confirm {
+        /// The key.
+        key: Key,
+        /// N of the bucket.
+        n: ReplicationFactor,
+        /// The dot of the version. It names the leader's round.
+        dot: Dot,
+        /// The durability to wait for.
+        durability: Durability,
+    },
+    /// Sync your disk, so that the sender learns its [pace](crate::pace). Answered with `Merged`. From cluster version 9 on.
+    Sync,
 }
 
 /// A client's request on its way to the leader.
@@ -106,15 +120,18 @@ pub enum RegisterAnswer {
         /// The new number after an addition.
         sum: Option<i64>,
     },
+    /// The answer to a part of a transaction that has written no value.
+    Intent(IntentAnswer),
 }
 
 impl RegisterMessage {
     /// Returns the bucket and the key that the message is about. Promises and leases are about many keys.
     pub fn subject(&self) -> (&str, &str) {
         match self {
-            Self::Promise { .. } | Self::Lease { .. } => ("", ""),
+            Self::Promise { .. } | Self::Lease { .. } | Self::Sync => ("", ""),
             Self::Consult { key, .. }
             | Self::Accept { key, .. }
+            | Self::Confirm { key, .. }
             | Self::Learn { key, .. }
             | Self::Propose(ForwardedProposal { key, .. }) => (key.bucket(), key.key()),
         }

@@ -4,7 +4,9 @@ use rondo_storage::engine::EngineError;
 use rondo_storage::store::{StoreError, Stored};
 use rondo_storage::versions::{ConcurrentDots, Object};
 
+use super::register::RegisterReply;
 use super::{Refusal, ReplicaReply, ReplicaValue, Want};
+use crate::answer::Failure;
 
 impl ReplicaValue {
     /// Creates the reply to a `Read` from what the store holds: the node's own copy, or its hints for other nodes.
@@ -34,6 +36,17 @@ impl ReplicaReply {
             ) => Self::Refused(Refusal::Busy),
             Err(StoreError::Damaged) => Self::Refused(Refusal::Damaged),
             Err(_) => Self::Refused(Refusal::Storage),
+        }
+    }
+
+    /// Whether a leader or judge may have failed a request for lack of time. What follows depends on the [pace](crate::pace).
+    pub fn is_setback(&self) -> bool {
+        match self {
+            Self::Refused(refusal) => *refusal == Refusal::Expired,
+            Self::Forwarded(Err(failure)) | Self::Register(RegisterReply::Answered(Err(failure))) => {
+                matches!(failure, Failure::Unavailable { .. } | Failure::TimedOut { .. })
+            }
+            _ => false,
         }
     }
 

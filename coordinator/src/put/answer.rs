@@ -146,6 +146,7 @@ impl Refused {
             }
             StoreError::IdempotencyKeyReused => Failure::IdempotencyKeyReused,
             StoreError::OutcomeForgotten => Failure::OutcomeForgotten,
+            StoreError::Overtaken => Failure::Overtaken,
             StoreError::Document(error) => Failure::Document(error),
             // These two concern the node that the client has asked, so the client should know.
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Failure::LowDisk,

@@ -34,6 +34,7 @@ use super::{Origin, Phase, Task, Write, WriteRequest};
 use crate::answer::{Failure, Outcome};
 use crate::forwarder::Limits;
 use crate::message::{ForwardedWrite, MovedOwners, ReplicaError, ReplicaReply, ReplicaRequest};
+use crate::pace::Measure;
 use crate::{Action, Actions, Now};
 use attempts::{Context, Next};
 pub(super) use attempts::{Forwarding, Stall};
@@ -48,8 +49,18 @@ impl Write {
         };
         self.identity.write_id = write_id.get();
         self.pause_doublings = None;
-        self.phase = Phase::Forwarding(Box::new(Forwarding::new(candidates, stall)));
+        let mut forwarding = Box::new(Forwarding::new(candidates, stall));
+        forwarding.nodes.seeks_common_node = self.kind.is_conditional();
+        self.phase = Phase::Forwarding(forwarding);
         self.advance_forwarding(now, actions, Forwarding::ask_next);
+    }
+
+    /// Compares a judge that is late with the other owners. The driver calls this before each wake-up, and before
+    /// each [setback](ReplicaReply::is_setback).
+    pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
+        if let (Phase::Forwarding(forwarding), false) = (&mut self.phase, self.is_answered) {
+            forwarding.nodes.compare(&self.request.key, &self.plan, measure, now);
+        }
     }
 
     /// Handles a wake-up before the deadline.
@@ -112,7 +123,9 @@ impl Write {
             exclusive_until: self.exclusive_until,
             now,
         };
-        let wake_at = match decide(forwarding, &context) {
+        let next = decide(forwarding, &context);
+        let compare_at = forwarding.nodes.compare_at();
+        let wake_at = match next {
             Next::Answer(result) => return self.answer(result, actions),
             Next::CoordinateHere => return self.coordinate_here(now, actions),
             Next::Wait => None,
@@ -124,7 +137,7 @@ impl Write {
         };
         let probes_at = self.probes_due_at().unwrap_or(Now::MAX);
         let latest = if now < probes_at { probes_at.min(self.request.deadline) } else { self.request.deadline };
-        actions.extend(wake_at.map(|at| Action::WakeAt(at.min(latest))));
+        actions.extend(wake_at.map(|at| Action::WakeAt(at.min(latest).min(compare_at))));
         if now >= probes_at {
             self.send_probes(actions);
         }
@@ -132,7 +145,7 @@ impl Write {
 
     fn send_forward(&mut self, to: NodeId, limits: Limits, is_first: bool, actions: &mut Actions) {
         let WriteRequest { ref key, n, w, quorum, deadline, .. } = self.request;
-        let Limits { remaining_ms, start_within_ms } = limits;
+        let (Limits { remaining_ms, start_within_ms }, n) = (limits, n.n());
         let (key, change, is_local) = (key.clone(), self.request.change.clone(), self.request.stays_in_site());
         let mut write =
             Box::new(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local });

@@ -186,7 +186,7 @@ fn is_stopped_by_receipt(change: &Change) -> bool {
         None => false,
         // A client renews a lock, gets its answer from a second owner, and shortens the lifetime. If the first owner began only
         // now, it would renew again in spite of the receipt, and undo that.
-        Some(_) if change.may_renew_again() && !mutant("renews late") => false,
+        Some(_) if change.may_renew_again() => false,
         Some(id) => Metadata::is_chosen_by_client(id) || change.edit.is_some(),
     }
 }

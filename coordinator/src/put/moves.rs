@@ -9,7 +9,7 @@
 //! coordinator would give the write a second dot (C1).
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{Epoch, Phase as MovePhase, ReplicationFactor};
+use rondo_ring::{Epoch, FirstN, Phase as MovePhase};
 use rondo_storage::store::StoreError;
 
 use super::phase::{Here, Round};
@@ -42,7 +42,7 @@ impl Write {
 
     /// Begins anew for the N that the bucket has got. The owners for the old N may not be those that reads ask, so a read could miss
     /// the acknowledged write.
-    pub(super) fn on_other_n(&mut self, n: ReplicationFactor, now: Now, actions: &mut Actions) {
+    pub(super) fn on_other_n(&mut self, n: FirstN, now: Now, actions: &mut Actions) {
         if self.is_answered || self.phase.round().is_some() {
             return self.on_store_error(StoreError::GivenUp, now, actions);
         }

@@ -22,7 +22,7 @@ use super::{Origin, Phase, Task, Write};
 use crate::answer::{Failure, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::get::{Read, ReadRequest};
+use crate::get::{Asks, Read, ReadRequest};
 use crate::plan::Fallbacks;
 use crate::{Action, Actions, Now};
 
@@ -39,7 +39,16 @@ impl Write {
         self.instructions.findings.is_final = missing.is_some();
         let deadline = self.request.deadline;
         let until = if self.needs_read() { deadline } else { deadline.min(now + self.brief_patience(now)) };
-        self.begin_read(Box::new(self.quorum_read(missing, until, now).before_write()), actions);
+        let asks = self.owners_to_ask();
+        self.begin_read(Box::new(self.quorum_read(missing, until, now).before_write(asks)), actions);
+    }
+
+    fn owners_to_ask(&self) -> Asks {
+        // The write would go on without the receipts that a hedge had no time left to bring.
+        let waits_briefly = !self.needs_read();
+        // Mostly an owner is silent, or has what the others lack.
+        let follows_setback = self.identity.is_repeated || self.instructions.findings.is_final;
+        if waits_briefly || follows_setback { Asks::All } else { Asks::Fastest }
     }
 
     fn quorum_read(&self, at_least: Option<CausalContext>, deadline: Now, now: Now) -> Read {
@@ -53,7 +62,7 @@ impl Write {
             unsettled: None,
             deadline,
         };
-        Read::new(request, plan, Fallbacks::default(), |_| None, &self.timers.options, now)
+        Read::new(request, plan, Fallbacks::default(), &self.timers.options, now)
     }
 
     fn begin_read(&mut self, read: Box<Read>, actions: &mut Actions) {

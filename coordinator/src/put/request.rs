@@ -1,6 +1,6 @@
 //! The request for a write, as a client or another node has sent it.
 
-use rondo_ring::ReplicationFactor;
+use rondo_ring::FirstN;
 use rondo_storage::Key;
 use rondo_storage::store::Change;
 
@@ -18,7 +18,7 @@ pub struct WriteRequest {
     /// The new value, or a delete.
     pub change: Change,
     /// The N with which the bucket began. The topology has it once it was resized.
-    pub n: ReplicationFactor,
+    pub n: FirstN,
     /// W of the request.
     pub w: ConsistencyLevel,
     /// The nodes that count towards W.
@@ -33,10 +33,11 @@ pub struct WriteRequest {
 
 impl WriteRequest {
     /// Adapts the request to the N that its bucket has now. An empty bucket can get another one at any time.
-    pub fn follow_n(&mut self, n: ReplicationFactor) {
-        if n != self.n {
-            (self.n, self.w) = (n, self.w.for_any_n(self.n));
+    pub fn follow_n(&mut self, n: FirstN) {
+        if n.n() != self.n.n() {
+            self.w = self.w.for_any_n(self.n.n());
         }
+        self.n = n;
     }
 }
 
@@ -57,6 +58,7 @@ impl ForwardedWrite {
         let begin_until = now + alone;
         let origin = Origin::Peer { exclusive_until: if is_first { begin_until } else { Now::ZERO }, begin_until };
         let deadline = now + left - (left / 10).min(MARGIN_MAX);
-        Ok(WriteRequest { key, change, n, w, quorum, deadline, origin, locality: Locality::default() })
+        // The message has only the number. This node's catalogue adds whether it is the default (`follow_n`).
+        Ok(WriteRequest { key, change, n: n.into(), w, quorum, deadline, origin, locality: Locality::default() })
     }
 }

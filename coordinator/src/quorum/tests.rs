@@ -25,7 +25,7 @@ fn quorum(n_: u8, level: ConsistencyLevel, owners: u128) -> Quorum {
 
 #[test]
 fn required_for_every_n_and_word() {
-    for n_ in 1..=7 {
+    for n_ in 1..=9 {
         let required = |level| quorum(n_, level, u128::from(n_)).required();
         assert_eq!(required(ConsistencyLevel::One), 1);
         assert_eq!(required(ConsistencyLevel::All), n_);

@@ -17,6 +17,7 @@ use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
+use crate::pace::Awaited;
 use crate::plan::{Plan, Purpose};
 use crate::quorum::Decision;
 use crate::timers::STEPS_MAX;
@@ -87,9 +88,9 @@ impl Election {
     /// How long a suspect owner is awaited if another one would promise a higher round.
     pub const LATE_AFTER: Now = Now::from_millis(50);
 
-    /// [`PATIENCE`](Self::PATIENCE), and the time that the ballots travel.
-    pub fn patience(&self) -> Now {
-        Self::PATIENCE + STEPS_MAX * self.plan.farthest()
+    /// [`PATIENCE`](Self::PATIENCE) or what the nodes need at this pace, and the time that the ballots travel.
+    pub fn patience(&self, pace: Now) -> Now {
+        Self::PATIENCE.max(Awaited::Election.limit(pace)) + STEPS_MAX * self.plan.farthest()
     }
 
     /// How long this node asks for no round after another one has asked it for a promise (L6). Each owner waits a round trip

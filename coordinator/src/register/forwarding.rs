@@ -1,7 +1,7 @@
 //! A request on its way to the leader.
 //!
-//! The first owner that seems to be up is asked. If it cannot be reached, refuses or stays silent, the next one is asked,
-//! and takes over. Every request has an id, which its key remembers for a while. So an owner recognises what another one
+//! The first owner that seems to be up is asked. If it cannot be reached, refuses, stays silent or is far slower than the other
+//! owners, the next one is asked, and takes over. Every request has an id, which its key remembers for a while. So an owner recognises what another one
 //! has carried out already (L3).
 //!
 //! A node may be slow to install a topology. Its requests then go to the owners that know it.
@@ -15,8 +15,9 @@ use super::{
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome};
-use crate::forwarder::Limits;
+use crate::forwarder::{Limits, Setback};
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
+use crate::pace::Measure;
 
 /// What the nodes that were asked to lead have reported.
 #[derive(Debug, Default)]
@@ -37,9 +38,18 @@ impl Register {
             candidates.extend(others.map(|owner| owner.node).filter(|node| *node != self.plan.this));
             candidates.sort_by_key(|node| *node == self.plan.this);
         }
+        self.leaders.seeks_common_node = true;
         self.leaders.begin(candidates);
         self.enter(Step::Forwarding(Forwarding::default()));
         self.ask_next(now, actions);
+    }
+
+    /// Compares a leader that is late with the other owners. The driver calls this before each wake-up, and before
+    /// each [setback](ReplicaReply::is_setback).
+    pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
+        if matches!(self.step, Step::Forwarding(_)) {
+            self.leaders.compare(&self.request.key, &self.plan, measure, now);
+        }
     }
 
     /// Whether the owners that seem to be up have all failed, the last one for lack of votes.
@@ -82,7 +92,8 @@ impl Register {
     }
 
     fn wake_for_next(&self, actions: &mut RegisterActions) {
-        actions.push(RegisterAction::WakeAt(self.leaders.next_ask_at.min(self.request.deadline)));
+        let at = self.leaders.next_ask_at.min(self.leaders.compare_at());
+        actions.push(RegisterAction::WakeAt(at.min(self.request.deadline)));
     }
 
     /// Waits for the owners that were asked, or fails.
@@ -108,6 +119,7 @@ impl Register {
                 self.note_attempt(self.request.reached);
                 return self.ask_next(now, actions);
             }
+            RegisterEvent::Wake => return self.wake_for_next(actions),
             _ => return,
         };
         match result {
@@ -118,10 +130,14 @@ impl Register {
                 self.answer(Ok(answer), actions);
             }
             Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure)))) => {
+                if matches!(failure, Failure::Unavailable { .. }) {
+                    self.leaders.ask_again(from, Setback::Unfinished, now);
+                }
                 self.on_failure(from, failure, now, actions);
             }
             // The first request after a delay on the link looks late too. The owner is there, so it is worth another one.
             Ok(ReplicaReply::Refused(Refusal::Expired)) => {
+                self.leaders.ask_again(from, Setback::Expired, now);
                 let (required, acked, n) = self.votes();
                 let failure = Failure::Unavailable { required, acked, n, outcome: Outcome::NotApplied };
                 self.on_failure(from, failure, now, actions);
@@ -141,9 +157,11 @@ impl Register {
         let Step::Forwarding(forwarding) = &mut self.step else { return };
         let is_last = self.leaders.asked.last() == Some(&from);
         match failure {
+            Failure::OutcomeForgotten if is_last => return self.answer_forgotten(actions),
             Failure::ConditionFailed { .. }
             | Failure::IdempotencyKeyReused
-            | Failure::OutcomeForgotten
+            | Failure::Overtaken
+            | Failure::Locked(_)
             | Failure::NotANumber
             | Failure::Document(_)
                 if is_last =>

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_ring::{NodeId, View};
+use rondo_ring::view::NodeList;
+use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_simulation::mutant;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Consulted, Judgement, Operation, Proposal, Proposed, StoreError};
+use rondo_storage::versions::intent::IntentAnswer;
 use rondo_storage::versions::{Object, Round};
 
 use super::witnesses::Witnesses;
@@ -36,7 +38,12 @@ pub(super) enum Leading {
     /// A majority is asked what it holds of the key.
     Consulting(Consultation),
     /// A majority is asked to accept the version.
-    Accepting { proposed: Box<Proposed>, quorum: Quorum },
+    Accepting {
+        proposed: Box<Proposed>,
+        quorum: Quorum,
+        /// The owners that were only asked to confirm that they have it.
+        confirming: NodeList,
+    },
 }
 
 /// What the owners hold of a key that the leader touches for the first time in its round.
@@ -123,6 +130,14 @@ impl Register {
                 }
                 self.count_votes(now, actions);
             }
+            (
+                Leading::Accepting { proposed, confirming, .. },
+                RegisterEvent::Reply { from, result: Ok(ReplicaReply::Value(ReplicaValue::Missing)) },
+            ) if confirming.contains(&from) => {
+                confirming.retain(|owner| *owner != from);
+                let (object, round) = (proposed.object.clone().unwrap_or_default(), proposed.round);
+                self.send(from, self.accept(&object, round), actions);
+            }
             (Leading::Accepting { quorum, .. }, RegisterEvent::Reply { from, result }) => {
                 match &result {
                     Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => quorum.ack(from),
@@ -143,7 +158,7 @@ impl Register {
     fn overtaken_votes(&self, now: Now) -> Option<&Quorum> {
         let (round, votes) = match &self.step {
             Step::Leading(Leading::Consulting(consultation)) => (consultation.round, &consultation.quorum),
-            Step::Leading(Leading::Accepting { proposed, quorum }) => (proposed.round, quorum),
+            Step::Leading(Leading::Accepting { proposed, quorum, .. }) => (proposed.round, quorum),
             _ => return None,
         };
         let is_overtaken =
@@ -172,8 +187,8 @@ impl Register {
             StoreError::FirstTouch { round, digest } => self.consult(round, digest, now, actions),
             StoreError::Moved => self.pause(now, 0, actions),
             StoreError::IdempotencyKeyReused => self.answer(Err(Failure::IdempotencyKeyReused), actions),
-            StoreError::OutcomeForgotten if self.request.operation.is_marked() => {
-                self.answer(Err(Failure::OutcomeForgotten), actions);
+            StoreError::OutcomeForgotten if self.request.operation.is_marked() || self.is_dated() => {
+                self.answer_forgotten(actions);
             }
             StoreError::LowDisk if self.outcome == Outcome::NotApplied => self.answer(Err(Failure::LowDisk), actions),
             _ => match self.request.origin {
@@ -185,6 +200,11 @@ impl Register {
                 Origin::Client { .. } | Origin::Peer { .. } => self.fail(now, actions),
             },
         }
+    }
+
+    /// Whether the request has a time. Then its sender understands that its outcome is forgotten.
+    fn is_dated(&self) -> bool {
+        self.request.operation.change().is_some_and(|change| change.attempt.asked_us != 0)
     }
 
     /// Asks the owners what they have of the key.
@@ -287,15 +307,21 @@ impl Register {
             return self.conclude(&proposed, acks, now, actions);
         }
         let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
-        if let Judgement::Written { dot, .. } = proposed.judgement {
-            self.note_attempt(dot.counter.saturating_sub(1));
+        let attempted_after = match proposed.judgement {
+            Judgement::Written { dot, .. } => Some(dot.counter.saturating_sub(1)),
+            Judgement::Intent(IntentAnswer::Laid(_) | IntentAnswer::Removed) => Some(self.request.reached),
+            _ => None,
+        };
+        if let Some(after) = attempted_after {
+            self.note_attempt(after);
             self.has_proposed = true;
         }
-        let mut quorum = self.empty_quorum();
+        let (mut quorum, confirm) = (self.empty_quorum(), self.confirm(&proposed));
+        let confirming = if confirm.is_some() { self.plan.reachable_in_write_set() } else { NodeList::new() };
         // The version can become durable here later, which answers the step before. So this is still the same step.
         for to in self.plan.reachable_in_write_set() {
             quorum.ask(to);
-            self.send(to, self.accept(&object, proposed.round), actions);
+            self.send(to, confirm.clone().unwrap_or_else(|| self.accept(&object, proposed.round)), actions);
         }
         self.plan.down_in_write_set().into_iter().for_each(|owner| quorum.fail(owner));
         match durable {
@@ -303,21 +329,30 @@ impl Register {
             Some(false) => quorum.fail(self.plan.this),
             None => quorum.ask(self.plan.this),
         }
-        self.step = Step::Leading(Leading::Accepting { proposed: Box::new(proposed), quorum });
+        self.step = Step::Leading(Leading::Accepting { proposed: Box::new(proposed), quorum, confirming });
         self.count_votes(now, actions);
     }
 
     fn accept(&self, object: &Bytes, round: Round) -> RegisterMessage {
-        let durability = match &self.request.operation {
-            Operation::Read | Operation::Settle => Durability::Fsync,
-            Operation::Write(change) | Operation::Add(.., change) => change.durability,
-        };
         let (key, n, object) = (self.request.key.clone(), self.request.n, object.clone());
-        RegisterMessage::Accept { key, n, round, object, durability }
+        RegisterMessage::Accept { key, n, round, object, durability: self.durability() }
+    }
+
+    /// The message for a request that has changed nothing, such as a refused write. Its answer needs a majority all the same (L1),
+    /// but the value need not travel again. Settling is for owners that lack it.
+    fn confirm(&self, proposed: &Proposed) -> Option<RegisterMessage> {
+        let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::CONFIRMATIONS;
+        let dot = proposed.kept.filter(|_| is_understood && !self.settles())?;
+        let (key, n) = (self.request.key.clone(), self.request.n);
+        Some(RegisterMessage::Confirm { key, n, dot, durability: self.durability() })
+    }
+
+    fn durability(&self) -> Durability {
+        self.request.operation.change().map_or(Durability::Fsync, |change| change.durability)
     }
 
     fn count_votes(&mut self, now: Now, actions: &mut RegisterActions) {
-        let Step::Leading(Leading::Accepting { proposed, quorum }) = &self.step else { return };
+        let Step::Leading(Leading::Accepting { proposed, quorum, .. }) = &self.step else { return };
         match quorum.decision() {
             Decision::Undecided => {}
             Decision::Satisfied => {
@@ -377,6 +412,9 @@ impl Register {
                 context: context.clone(),
                 citations: Default::default(),
             }),
+            Judgement::Overtaken => Err(Failure::Overtaken),
+            Judgement::Locked(lock) => Err(Failure::Locked(lock.clone())),
+            Judgement::Intent(answer) => Ok(RegisterAnswer::Intent(*answer)),
             Judgement::NotANumber => Err(Failure::NotANumber),
             Judgement::Invalid(error) => Err(Failure::Document(error.clone())),
             Judgement::Written { dot, sum } => {

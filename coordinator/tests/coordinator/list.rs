@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{
     ConsistencyLevel, CoordinatorOptions, Failure, List, ListAction, ListActions, ListAnswer, ListEvent, ListQuery,
-    ListRequest, Now,
+    ListRequest, Now, QuorumKind, Want,
 };
 use rondo_ring::topology::{Change, Copied, Facts, Handover};
 use rondo_ring::{
@@ -20,10 +20,12 @@ use rondo_ring::{
 };
 use rondo_storage::engine::Order;
 use rondo_storage::store::{ListPage, Listed, Selection, Store};
-use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
+use rondo_storage::versions::intent::{Effect, Intent, Lock, Role};
+use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Receipt, Round, Sibling};
 
 use crate::clusters::{at_version, founded, view_of};
 
+mod groups;
 mod searches;
 mod selections;
 
@@ -127,7 +129,7 @@ impl World {
             key.starts_with(&selection.prefix) && is_after && !selection.ends_before(key)
         };
         let is_listed = |key: &&String| match range.keys.is_empty() {
-            true => inside(key) && held[*key].has_value(),
+            true => inside(key) && held[*key].is_in_use(),
             false => range.keys.contains(key),
         };
         let mut keys: Vec<&String> = held.keys().filter(is_listed).collect();
@@ -144,7 +146,7 @@ impl World {
             let summary = (!self.damaged.contains(&(node, key.clone()))).then(|| held[key].clone().summary());
             let is_live = summary.as_ref().is_some_and(|object| object.live(NOW_US).next().is_some());
             if is_asked && !page.untrusted.contains(partition(key)) {
-                page.rows.push(Listed { key: key.clone(), summary });
+                page.rows.push(Listed { key: key.clone(), summary, envelope: None });
             }
             looked_at += 1;
             if looked_at == rows_max && range.keys.is_empty() {
@@ -218,8 +220,9 @@ fn request(prefix: &str, after: Option<String>, limit: usize, r: ConsistencyLeve
         only_siblings: false,
         after,
         limit,
-        n,
+        n: n.into(),
         r,
+        quorum: QuorumKind::Strict,
         conflict,
         now_us: NOW_US,
         deadline: DEADLINE,
@@ -415,7 +418,7 @@ fn a_listing_that_cannot_go_on_ends_at_its_deadline() {
 #[test]
 fn a_replica_that_makes_no_sense_is_not_believed() {
     let view = view(3, 1, None);
-    let row = |key: &str| Listed { key: key.into(), summary: Some(Object::default()) };
+    let row = |key: &str| Listed { key: key.into(), summary: Some(Object::default()), envelope: None };
     let of = view.partitions();
     let page = |keys: &[&str], through: Option<&str>, q: PartitionCount| ListPage {
         index: None,
@@ -443,4 +446,18 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
         let failed = |action: &ListAction| matches!(action, ListAction::Answer(Err(Failure::Unavailable { .. })));
         assert!(actions.iter().any(failed), "accepted an invalid page: {shown}");
     }
+}
+
+#[test]
+fn a_key_with_only_an_intent_is_reported_but_not_listed() {
+    let (dot, lock) = (Round(1).dot(1), Lock { serial: Default::default(), role: Role::Undecided });
+    let intent = Intent { lock, attempt: 1, receipt: Receipt::new(1, dot, 0), effect: Effect::Nothing };
+    let (mut object, metadata) =
+        (Object::default(), Metadata { intent: Some(Arc::new(intent)), ..Metadata::default() });
+    object.update(&CausalContext::default(), Sibling { dot, value: None, metadata });
+    let replicas = [2, 3].map(|node| (NodeId(node), BTreeMap::from([("pear".to_owned(), object.clone())])));
+    let world = World { replicas: replicas.into(), ..World::default() };
+    let request = request("", None, 1, ConsistencyLevel::Quorum);
+    let answer = run(&world, &view(3, 1, None), &mut Random::new(1), request).0.unwrap();
+    assert_eq!((answer.items, answer.locked), (Vec::new(), Some("pear".to_owned())));
 }

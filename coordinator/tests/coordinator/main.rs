@@ -8,3 +8,4 @@ mod messages;
 mod pbs;
 mod sloppy;
 mod stores;
+mod transactions;

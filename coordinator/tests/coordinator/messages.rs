@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod registers;
+
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -18,10 +20,13 @@ use rondo_storage::store::{
     Attempt, BlindPut, Change, Condition, Group, IndexState, Lifetime, ListPage, ListRange, Listed, Operation,
     Selection, Ttl,
 };
+use rondo_storage::versions::document::FieldTest;
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{
     ActorId, CausalContext, Citations, Concurrent, Conflict, Dot, ETag, Metadata, Object, Round, Series, Sibling,
 };
+
+use registers::{register_message, register_reply};
 
 fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
     vec(any::<u8>(), 0..max).prop_map(Bytes::from)
@@ -60,43 +65,61 @@ fn metadata() -> impl Strategy<Value = Metadata> {
 
 fn attempt() -> impl Strategy<Value = Attempt> {
     let parts = any::<(Option<u64>, bool, Option<u64>, Option<[u8; 24]>, Option<u64>)>();
-    parts.prop_map(|(since_us, is_resent, series, cited, fingerprint)| Attempt {
+    let place = proptest::option::of((any::<u64>(), any::<u16>(), proptest::option::of(0..10_000_u16)));
+    (parts, place).prop_map(|((since_us, is_resent, series, cited, fingerprint), place)| Attempt {
+        place: place.map(|(batch, index, rank)| rondo_storage::versions::Place { batch, index, rank }),
         is_repeated: since_us.is_some(),
         is_resent,
         since_us: since_us.unwrap_or(0),
         series: series.and_then(Series::from_bits),
         citations: cited.into_iter().flatten().collect(),
         fingerprint: fingerprint.and_then(std::num::NonZeroU64::new),
+        asked_us: 0,
     })
 }
 
 fn change() -> impl Strategy<Value = Change> {
+    let version = one_version().prop_map(|it| Change { attempt: Attempt { place: None, ..it.attempt }, ..it });
+    (one_version(), proptest::option::of(vec(version, 0..3)))
+        .prop_map(|(change, beside)| Change { beside: beside.map(Into::into), ..change })
+}
+
+/// Boxed, because all strategies together would overflow the stack.
+fn one_version() -> impl Strategy<Value = Change> {
     let blind = prop_oneof![Just(BlindPut::Overwrite), Just(BlindPut::Sibling)];
     let value = proptest::option::of(bytes(200));
     let conflict = prop_oneof![Just(Conflict::Siblings), Just(Conflict::Lww)];
     let ttl = (0..=u64::from(Ttl::SECONDS_MAX), prop_oneof![Just(0), any::<u64>()])
         .prop_map(|(seconds, until_us)| Ttl::new(seconds).ok().map(|ttl| Lifetime { ttl, until_us }));
     let options = (blind, conflict, proptest::option::of(condition()), ttl, attempt());
-    (proptest::option::of(context()), options, value, metadata(), any::<u16>(), durability()).prop_map(
-        |(context, (blind, conflict, condition, ttl, attempt), value, metadata, siblings_max, durability)| Change {
-            context,
-            blind,
-            conflict,
-            condition,
-            value,
-            metadata,
-            ttl,
-            siblings_max,
-            edit: None,
-            attempt,
-            findings: Default::default(),
-            durability,
-        },
-    )
+    (proptest::option::of(context()), options, value, metadata(), any::<u16>(), durability())
+        .prop_map(|(context, (blind, conflict, condition, ttl, attempt), value, metadata, siblings_max, durability)| {
+            Change {
+                context,
+                blind,
+                conflict,
+                condition,
+                value,
+                metadata,
+                ttl,
+                siblings_max,
+                edit: None,
+                attempt,
+                findings: Default::default(),
+                beside: None,
+                durability,
+            }
+        })
+        .boxed()
 }
 
 fn etag() -> impl Strategy<Value = ETag> {
     vec(dot(), 1..4).prop_map(|dots| ETag::of(dots).unwrap())
+}
+
+fn field_test() -> impl Strategy<Value = FieldTest> {
+    ("(/[a-zé]{0,3}){0,3}", vec("[1-9]|null|\"[a-z]{0,3}\"", 1..=2))
+        .prop_map(|(pointer, values)| FieldTest::new(&pointer, &values[..]).unwrap())
 }
 
 fn condition() -> impl Strategy<Value = Condition> {
@@ -105,13 +128,14 @@ fn condition() -> impl Strategy<Value = Condition> {
         Just(Condition::Present),
         vec(etag(), 0..=Condition::ETAGS_MAX).prop_map(|etags| Condition::AnyOf(etags.into())),
         etag().prop_map(Condition::Renewing),
+        vec(field_test(), 1..=Condition::FIELDS_MAX).prop_map(|tests| Condition::Fields(tests.into())),
     ]
 }
 
 fn level() -> impl Strategy<Value = ConsistencyLevel> {
     let words = [ConsistencyLevel::One, ConsistencyLevel::Quorum, ConsistencyLevel::All, ConsistencyLevel::LocalQuorum];
     prop_oneof![
-        (1..=7_u8).prop_map(ConsistencyLevel::Count),
+        (1..=9_u8).prop_map(ConsistencyLevel::Count),
         proptest::sample::select(words.to_vec()),
         Just(ConsistencyLevel::EachQuorum)
     ]
@@ -137,14 +161,23 @@ fn search() -> impl Strategy<Value = Box<Search>> {
 fn query() -> impl Strategy<Value = ListQuery> {
     let keys = proptest::collection::vec("\\PC{1,9}", 0..3);
     let order = prop_oneof![Just(Order::Ascending), Just(Order::Descending)];
-    let selection =
-        ("\\PC{0,9}", "\\PC{0,2}", order, proptest::option::of("\\PC{1,9}"), proptest::option::of(search()))
-            .prop_map(|(prefix, delimiter, order, end, search)| Selection { prefix, delimiter, order, end, search })
-            .boxed();
-    ("[a-z]{1,9}", selection, proptest::option::of("\\PC{1,30}"), partitions(), keys, any::<u32>()).prop_map(
-        |(bucket, selection, after, partitions, keys, rows_max)| ListQuery {
+    let want = prop_oneof![Just(Want::Object), Just(Want::Digest), Just(Want::Hinted)];
+    let (end, search) = (proptest::option::of("\\PC{1,9}"), proptest::option::of(search()));
+    let selection = ("\\PC{0,9}", "\\PC{0,2}", order, end, search, any::<bool>())
+        .prop_map(|(prefix, delimiter, order, end, search, with_values)| Selection {
+            prefix,
+            delimiter,
+            order,
+            end,
+            search,
+            with_values,
+        })
+        .boxed();
+    ("[a-z]{1,9}", selection, proptest::option::of("\\PC{1,30}"), partitions(), keys, any::<u32>(), want).prop_map(
+        |(bucket, selection, after, partitions, keys, rows_max, want)| ListQuery {
             range: ListRange { bucket, selection, after, partitions, keys },
             rows_max,
+            want,
         },
     )
 }
@@ -158,7 +191,10 @@ fn summary() -> impl Strategy<Value = Object> {
 }
 
 fn page() -> impl Strategy<Value = ListPage> {
-    let row = ("\\PC{1,30}", proptest::option::of(summary())).prop_map(|(key, summary)| Listed { key, summary });
+    let row = ("\\PC{1,30}", proptest::option::of(summary()), any::<bool>()).prop_map(|(key, summary, is_whole)| {
+        let envelope = summary.as_ref().filter(|_| is_whole).map(Object::encode);
+        Listed { key, summary, envelope }
+    });
     let index = prop_oneof![
         Just(None),
         (0..100_u8).prop_map(|percent| Some(IndexState::Building(percent))),
@@ -177,63 +213,12 @@ fn page() -> impl Strategy<Value = ListPage> {
 }
 
 fn factor() -> impl Strategy<Value = ReplicationFactor> {
-    (1..=7_u8).prop_map(|n| ReplicationFactor::new(n).unwrap())
-}
-
-fn operation() -> impl Strategy<Value = Operation> {
-    prop_oneof![
-        Just(Operation::Read),
-        Just(Operation::Settle),
-        change().prop_map(|change| Operation::Write(Box::new(change))),
-        (any::<i64>(), change()).prop_map(|(summand, change)| Operation::Add(summand, Bounds::NONE, Box::new(change))),
-        (any::<[i64; 3]>(), change()).prop_map(|([summand, min, max], change)| Operation::Add(
-            summand,
-            Bounds { min, max },
-            Box::new(change)
-        )),
-    ]
-}
-
-fn register_message() -> impl Strategy<Value = RegisterMessage> {
-    let round = || any::<u32>().prop_map(Round);
-    let proposal = (key(), factor(), operation(), any::<(u64, bool)>(), any::<(u32, u32)>());
-    prop_oneof![
-        (any::<u16>(), factor(), round(), any::<bool>()).prop_map(|(partition, n, round, after_refill)| {
-            RegisterMessage::Promise { group: Group { partition: PartitionId(partition), n }, round, after_refill }
-        }),
-        (key(), factor(), round(), proptest::option::of(any::<u64>()))
-            .prop_map(|(key, n, round, digest)| RegisterMessage::Consult { key, n, round, digest }),
-        (key(), factor(), round(), bytes(300), durability()).prop_map(|(key, n, round, object, durability)| {
-            RegisterMessage::Accept { key, n, round, object, durability }
-        }),
-        (key(), bytes(300)).prop_map(|(key, object)| RegisterMessage::Learn { key, object }),
-        (any::<u16>(), factor(), round()).prop_map(|(partition, n, round)| RegisterMessage::Lease {
-            group: Group { partition: PartitionId(partition), n },
-            round
-        }),
-        proposal.prop_map(|(key, n, operation, (reached, was_attempted), (remaining_ms, start_within_ms))| {
-            let proposal =
-                ForwardedProposal { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms };
-            RegisterMessage::Propose(proposal)
-        }),
-    ]
-}
-
-fn register_reply() -> impl Strategy<Value = RegisterReply> {
-    let read = |object| {
-        RegisterAnswer::Read(ReadAnswer { object, acks: 2, n: 3, sloppy: false, is_unanimous: true, store: None })
-    };
-    prop_oneof![
-        Just(RegisterReply::Promised),
-        any::<u32>().prop_map(|round| RegisterReply::Outvoted(Round(round))),
-        summary().prop_map(move |object| RegisterReply::Answered(Ok(read(Box::new(object))))),
-        failure().prop_map(|failure| RegisterReply::Answered(Err(failure))),
-    ]
+    (1..=9_u8).prop_map(|n| ReplicationFactor::new(n).unwrap())
 }
 
 fn request() -> impl Strategy<Value = ReplicaRequest> {
     let want = prop_oneof![Just(Want::Object), Just(Want::Digest), Just(Want::Hinted)];
-    let forward = (key(), change(), 1..=7_u8, level(), any::<(bool, bool)>(), any::<u32>(), any::<u32>());
+    let forward = (key(), change(), 1..=9_u8, level(), any::<(bool, bool)>(), any::<u32>(), any::<u32>());
     prop_oneof![
         (key(), bytes(300), durability()).prop_map(|(key, object, durability)| ReplicaRequest::Merge {
             key,
@@ -268,7 +253,7 @@ fn owners(min: usize) -> impl Strategy<Value = Vec<ZonedNode>> {
 
 fn moved() -> impl Strategy<Value = Box<MovedOwners>> {
     let phase = proptest::sample::select(vec![Phase::Old, Phase::Filling, Phase::Filled, Phase::New]);
-    let factor = || (1..=7_u8).prop_map(|n| ReplicationFactor::new(n).unwrap());
+    let factor = || (1..=9_u8).prop_map(|n| ReplicationFactor::new(n).unwrap());
     let n = proptest::option::of((factor(), factor()).prop_map(|(before, after)| Replication { before, after }));
     (any::<(u64, u64)>(), phase, owners(1), owners(0), n).prop_map(
         |((refused, since), phase, read_set, other_set, n)| {
@@ -299,6 +284,7 @@ fn failure() -> impl Strategy<Value = Failure> {
             Failure::Busy,
             Failure::IdempotencyKeyReused,
             Failure::NotANumber,
+            Failure::Overtaken,
         ]),
         moved().prop_map(Failure::Moved),
     ]
@@ -339,9 +325,9 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         value.prop_map(ReplicaReply::Value),
         proptest::result::maybe_err(answer, failure()).prop_map(ReplicaReply::Forwarded),
         proptest::sample::select(refusals.to_vec()).prop_map(ReplicaReply::Refused),
-        page().prop_map(|page| ReplicaReply::Listed(Box::new(page))),
+        page().prop_map(|page| ReplicaReply::Listed(Box::new(page))).boxed(),
         moved().prop_map(ReplicaReply::Moved),
-        register_reply().prop_map(ReplicaReply::Register),
+        register_reply().prop_map(ReplicaReply::Register).boxed(),
     ]
 }
 
@@ -428,7 +414,7 @@ fn impossible_owners_are_refused() {
         ReplicaReply::decode(&mut out.into()).map(drop)
     };
     assert_eq!(read(owners(7), owners(7)), Ok(()));
-    assert_eq!(read(owners(8), owners(0)), Err(WireError::TooLong { what: "set of owners", len: 8, max: 7 }));
+    assert_eq!(read(owners(10), owners(0)), Err(WireError::TooLong { what: "set of owners", len: 10, max: 9 }));
     assert_eq!(read(owners(0), owners(1)), Err(WireError::Value("set of owners")));
     assert_eq!(read([owners(1), owners(1)].concat(), owners(0)), Err(WireError::Value("set of owners")));
     let zone = ZonedNode { node: NodeId(1), zone: "z".repeat(256) };

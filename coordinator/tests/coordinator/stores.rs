@@ -96,7 +96,7 @@ impl Cluster {
                     events.push(Event::MergedHere(self.merge(node, &key, &object, durability).map(drop)));
                 }
                 Action::CatchUp(_, mut read) => {
-                    let actions = read.begin(Now::ZERO);
+                    let actions = read.begin(|_| Some(Now::from_millis(1)), Now::ZERO);
                     events.push(Event::CaughtUp(Box::new(self.run_read(node, *read, actions))));
                 }
                 Action::HintHere { target, key, object, durability, .. } => {
@@ -171,7 +171,7 @@ impl Cluster {
 
     fn write(&self, node: u128, change: Change) -> Result<WriteAnswer, Failure> {
         let origin = Origin::Client { write_id: NonZeroU64::MIN };
-        let (n, w, deadline) = (self.layout.n(), ConsistencyLevel::Quorum, Duration::from_secs(5));
+        let (n, w, deadline) = (self.layout.n().into(), ConsistencyLevel::Quorum, Duration::from_secs(5));
         let request = WriteRequest {
             key: key(),
             change,
@@ -203,7 +203,7 @@ impl Cluster {
     }
 
     fn get(&self, node: u128, r: ConsistencyLevel) -> Result<ReadAnswer, Failure> {
-        let (n, deadline) = (self.layout.n(), Duration::from_secs(5));
+        let (n, deadline) = (self.layout.n().into(), Duration::from_secs(5));
         let request =
             ReadRequest { key: key(), n, r, quorum: QuorumKind::Strict, at_least: None, unsettled: None, deadline };
         let options = CoordinatorOptions::default();
@@ -250,6 +250,7 @@ fn change(value: Option<&str>) -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     }
 }

@@ -74,6 +74,9 @@ impl Founding {
         if !topology.places().is_empty() && self.version < ClusterVersion::REGIONS {
             return Err(TopologyError::Version);
         }
+        if topology.n().get() > self.version.owners_max() {
+            return Err(TopologyError::Owners);
+        }
         topology.set_cluster_version(self.version);
         Ok(topology)
     }

@@ -1,7 +1,8 @@
-//! What is encoded at the end of a message: its cluster versions, and the former members and places of its topology.
+//! What is encoded at the end of a message: its cluster versions, and the former members, places and losses of its topology.
 
 use rondo_ring::regions::region_of;
-use rondo_ring::{ClusterVersion, Places, Topology};
+use rondo_ring::{ClusterVersion, Topology};
+use serde::de::DeserializeOwned;
 
 use super::{Message, MessageError};
 use crate::consensus::decisions::{Answer, Request};
@@ -17,8 +18,8 @@ impl Message {
         matches!(self, Self::Join(info, _) if region_of(&info.zone).is_some())
     }
 
-    /// The versions in the order of the fields, and then the former members and the places, as far as there are any.
-    /// Empty in the first version.
+    /// The versions in the order of the fields, and then the former members, the places and the losses, as far as there
+    /// are any. Empty in the first version.
     pub(super) fn trailer(&self) -> Vec<u8> {
         let own = match self {
             Self::Introduce(candidates) => Some(candidates.version),
@@ -32,9 +33,10 @@ impl Message {
             return Vec::new();
         }
         let bytes = versions.map(|version| version.0).collect();
-        let written = match self.topology().map(|topology| (topology.former_members(), topology.places())) {
-            Some(both @ (_, places)) if !places.is_empty() => postcard::to_extend(&both, bytes),
-            Some((former, _)) if !former.is_empty() => postcard::to_extend(former, bytes),
+        let written = match self.topology().map(|it| (it.former_members(), it.places(), it.losses())) {
+            Some(all @ (.., losses)) if !losses.is_empty() => postcard::to_extend(&all, bytes),
+            Some((former, places, _)) if !places.is_empty() => postcard::to_extend(&(former, places), bytes),
+            Some((former, ..)) if !former.is_empty() => postcard::to_extend(former, bytes),
             _ => Ok(bytes),
         };
         written.expect("writing to a vector cannot fail")
@@ -53,15 +55,13 @@ impl Message {
         }
         let Some(topology) = self.topology_mut() else { return Ok(()) };
         topology.set_cluster_version(next());
-        let mut places = Places::default();
-        if topology.cluster_version() >= ClusterVersion::FORMER_MEMBERS && !rest.as_slice().is_empty() {
-            let (former, rest) = postcard::take_from_bytes(rest.as_slice()).map_err(|_| MessageError::Malformed)?;
-            topology.set_former_members(former);
-            if !rest.is_empty() {
-                places = postcard::from_bytes(rest).map_err(|_| MessageError::Malformed)?;
-            }
+        let mut rest = if topology.cluster_version() >= ClusterVersion::FORMER_MEMBERS { rest.as_slice() } else { &[] };
+        topology.set_former_members(take_part(&mut rest)?);
+        topology.set_places(take_part(&mut rest)?).map_err(|_| MessageError::Malformed)?;
+        if topology.cluster_version() >= ClusterVersion::LOSSES {
+            topology.set_losses(take_part(&mut rest)?);
         }
-        topology.set_places(places).map_err(|_| MessageError::Malformed)
+        Ok(())
     }
 
     fn topology(&self) -> Option<&Topology> {
@@ -93,4 +93,14 @@ impl Message {
             _ => None,
         }
     }
+}
+
+/// Takes the next part of a trailer. Empty parts at its end are left out.
+fn take_part<T: DeserializeOwned + Default>(rest: &mut &[u8]) -> Result<T, MessageError> {
+    if rest.is_empty() {
+        return Ok(T::default());
+    }
+    let part;
+    (part, *rest) = postcard::take_from_bytes(rest).map_err(|_| MessageError::Malformed)?;
+    Ok(part)
 }

@@ -82,6 +82,19 @@ fn a_node_that_is_bound_to_a_founding_does_not_ask() {
     assert!(requests.iter().all(|request| !matches!(request.message, Message::Join(..))));
 }
 
+#[test]
+fn losses_travel_with_and_without_regions() {
+    let founding = Founding { version: ClusterVersion::LOSSES, ..founding(7) };
+    let plain = founding.topology().unwrap();
+    let facts = Facts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..Facts::default() };
+    for before in [plain.advance(&facts).unwrap(), plain] {
+        let topology = before.recover(&[NodeId(1)].into(), 7).unwrap().topology;
+        assert!(!topology.losses().is_empty());
+        let admitted = Message::Admitted(Box::new(Admission { founding: founding.clone(), topology, members: vec![] }));
+        assert_eq!(Message::decode(&admitted.encode()), Ok(admitted));
+    }
+}
+
 /// Release 0.2.0 reads the formats 8 and 9.
 #[test]
 fn regions_travel_only_between_nodes_that_know_them() {

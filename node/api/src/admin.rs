@@ -81,6 +81,32 @@ pub struct RecoveryLosses {
     /// The buckets that may lose writes which were acknowledged with their own W. `*` stands for all without properties.
     #[serde(default)]
     pub buckets: Vec<String>,
+    /// What each of these buckets loses.
+    #[serde(default)]
+    pub bucket_losses: Vec<BucketLoss>,
+}
+
+/// What a recovery takes from a bucket.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct BucketLoss {
+    /// The bucket. `*` stands for all without properties.
+    pub name: String,
+    /// The partitions of which it has no copy left. With 0, it keeps its keys, and may lose their last writes.
+    pub without_survivor: usize,
+    /// Whether it is linearizable. Its counters may then go back, and its locks may seem to be free.
+    pub linearizable: bool,
+    /// Whether it refuses requests until it is restored, or its loss is accepted.
+    pub closes: bool,
+}
+
+/// The result of `POST /v1/admin/accept-loss`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct AcceptedLoss {
+    /// The bucket. It takes requests.
+    pub bucket: String,
+    /// False if it took them before, so that nothing has changed.
+    pub reopened: bool,
 }
 
 /// Numbers of partitions.

@@ -1,6 +1,9 @@
 //! What `rondo backup` and the nodes tell each other (docs/decisions/0037-backups.md).
 
+mod marks;
+
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -8,6 +11,8 @@ use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+
+pub use marks::{Hold, Marks, MarksRequest, Transactions};
 
 /// Media type of a [`PageRequest`] and a [`Page`].
 pub const PAGE_TYPE: &str = "application/vnd.rondo.backup";
@@ -27,6 +32,9 @@ pub struct PageRequest {
     pub known: Vec<RowId>,
     /// The last token that `known` covers; `None`: it covers the rest of the partition. The page ends there.
     pub known_upto: Option<u64>,
+    /// The [regions to do without](Gaps::absent_regions). They follow the other fields, where earlier releases ignore them.
+    #[serde(skip)]
+    pub without: Vec<String>,
 }
 
 impl PageRequest {
@@ -35,10 +43,84 @@ impl PageRequest {
     /// Maximum length of [`after`](Self::after). No row key is as long.
     const AFTER_BYTES_MAX: usize = 2_048;
 
+    /// Encodes the request of a client.
+    pub fn encode(&self) -> Vec<u8> {
+        encode(&(self, &self.without))
+    }
+
     /// Decodes the request of a client. It reads the lengths first, because a row takes up to eight times its encoding.
     pub fn decode_bounded(bytes: &[u8]) -> Option<Self> {
         let (_source, after, known): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
-        (after.len() <= Self::AFTER_BYTES_MAX && known <= Self::KNOWN_MAX).then(|| decode(bytes))?
+        let is_bounded = after.len() <= Self::AFTER_BYTES_MAX && known <= Self::KNOWN_MAX;
+        let (request, without) = is_bounded.then(|| decode_with_regions(bytes))??;
+        Some(Self { without, ..request })
+    }
+}
+
+/// `POST /v1/admin/backup/survey`: asks owners to catch up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SurveyRequest {
+    /// The partitions.
+    pub partitions: Range<u16>,
+    /// As in a [`PageRequest`].
+    pub without: Vec<String>,
+}
+
+impl SurveyRequest {
+    /// Decodes the request of a client.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        decode_with_regions(bytes).map(|(partitions, without)| Self { partitions, without })
+    }
+}
+
+/// Decodes a request and the names of regions behind it. That of an earlier release has none.
+fn decode_with_regions<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Vec<String>)> {
+    /// Maximum size of the names.
+    const BYTES_MAX: usize = 4 << 10;
+    match postcard::take_from_bytes(bytes).ok()? {
+        (request, []) => Some((request, Vec::new())),
+        (request, rest) => Some((request, (rest.len() <= BYTES_MAX).then(|| decode(rest))??)),
+    }
+}
+
+/// What a backup lacks, because regions are out of reach.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(rename = "BackupGaps", extend("additionalProperties" = true))]
+pub struct Gaps {
+    /// The regions whose members are not asked.
+    pub absent_regions: Vec<String>,
+    /// The regions whose latest writes may be missing.
+    pub latest_writes_of: Vec<String>,
+    /// The buckets that are missing, because all their owners are in absent regions.
+    pub buckets: Vec<String>,
+    /// Whether further buckets may be missing, whose names only the absent regions know.
+    pub unknown_buckets: bool,
+}
+
+impl Gaps {
+    /// Whether nothing is missing.
+    pub fn is_empty(&self) -> bool {
+        self.latest_writes_of.is_empty() && !self.lacks_buckets()
+    }
+
+    /// Whether whole buckets may be missing.
+    pub fn lacks_buckets(&self) -> bool {
+        !self.buckets.is_empty() || self.unknown_buckets
+    }
+
+    /// What is missing, as the object of "lacks". `None` if nothing is.
+    pub fn in_words(&self) -> Option<String> {
+        let named = |what: &str, names: &[String]| match names {
+            [] => None,
+            [name] => Some(format!("{what} {name}")),
+            _ => Some(format!("{what}s {}", names.join(", "))),
+        };
+        let unknown =
+            self.unknown_buckets.then(|| format!("every bucket that is only in {}", self.absent_regions.join(", ")));
+        let parts =
+            [named("the bucket", &self.buckets), unknown, named("the latest writes of region", &self.latest_writes_of)];
+        (!self.is_empty()).then(|| Vec::from_iter(parts.into_iter().flatten()).join(", and "))
     }
 }
 
@@ -56,18 +138,23 @@ pub struct Page {
     /// What the rows add to the partition's Merkle root. It follows the other fields, where earlier releases ignore it.
     #[serde(skip)]
     pub digest: Option<u64>,
+    /// Whether a row is the committed home of a transaction, whose other keys may lack their new versions. It follows the digest.
+    #[serde(skip)]
+    pub has_commit: bool,
 }
 
 impl Page {
     /// Encodes the page with its digest.
     pub fn encode(&self) -> Vec<u8> {
-        encode(&(self, self.digest))
+        // Other pages keep the bytes of earlier releases.
+        if self.has_commit { encode(&(self, self.digest, true)) } else { encode(&(self, self.digest)) }
     }
 
     /// Decodes a page. That of an earlier release has no digest.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (page, rest) = postcard::take_from_bytes(bytes).ok()?;
-        Some(Self { digest: decode(rest).flatten(), ..page })
+        let (digest, rest) = postcard::take_from_bytes(rest).unwrap_or((None, &[][..]));
+        Some(Self { digest, has_commit: decode(rest).unwrap_or_default(), ..page })
     }
 }
 
@@ -108,7 +195,7 @@ pub enum Finding {
 pub enum PageRow {
     /// One of [`PageRequest::known`].
     Known(RowId),
-    /// Row key and envelope, as they are stored.
+    /// Row key and envelope, as they are stored, but without an intent.
     New(Bytes, Bytes),
 }
 
@@ -133,11 +220,17 @@ impl LiveCount {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "BackupDefinitions", extend("additionalProperties" = true))]
 pub struct Definitions {
-    /// The properties that differ from the cluster's defaults, of each bucket that has some.
+    /// The properties that are set or differ from the cluster's defaults, of each bucket that has some.
     pub buckets: BTreeMap<String, Map<String, Value>>,
     /// The access tokens. Absent if the node is of a release that does not tell them.
     #[schemars(with = "Vec<SavedToken>")]
     pub tokens: Option<Vec<SavedToken>>,
+    /// What a backup would lack that began now. Only in a cluster with regions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gaps: Option<Gaps>,
+    /// The number of recoveries that the cluster has gone through.
+    #[serde(default)]
+    pub recoveries: u16,
 }
 
 /// An access token without its text. `POST /v1/admin/tokens` takes it back.
@@ -218,6 +311,14 @@ pub struct ListedBackup {
     pub keys: Option<u64>,
     /// Size of its files. `null` unless it is complete.
     pub stored_bytes: Option<u64>,
+    /// What it lacks, because regions were out of reach, as text for people. Absent if it lacks nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lacks: Option<String>,
+    /// `whole`: it has each transaction whole or not at all. `maybe-split`: it may have half of one. Absent if the cluster had
+    /// seen no transaction.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Transactions")]
+    pub transactions: Option<Transactions>,
 }
 
 /// Encodes a [`PageRequest`] or a [`Page`].
@@ -236,19 +337,40 @@ mod tests {
 
     #[test]
     fn a_request_names_a_limited_number_of_rows() {
-        let request =
-            |rows| PageRequest { source: Some(7), after: "a".into(), known: vec![(1, 2); rows], known_upto: None };
+        let request = |rows| PageRequest {
+            source: Some(7),
+            after: "a".into(),
+            known: vec![(1, 2); rows],
+            ..PageRequest::default()
+        };
         let [full, more] = [PageRequest::KNOWN_MAX, PageRequest::KNOWN_MAX + 1].map(request);
         assert_eq!(PageRequest::decode_bounded(&encode(&full)), Some(full));
         assert_eq!(PageRequest::decode_bounded(&encode(&more)), None);
     }
 
     #[test]
+    fn the_regions_to_do_without_follow_what_earlier_releases_send() {
+        let (partitions, without) = (3..9, vec!["eu".to_owned()]);
+        let page = PageRequest { without: without.clone(), ..PageRequest::default() };
+        assert_eq!(PageRequest::decode_bounded(&page.encode()), Some(page));
+        let survey = SurveyRequest { partitions: partitions.clone(), without };
+        assert_eq!(
+            SurveyRequest::decode(&encode(&partitions)),
+            Some(SurveyRequest { without: vec![], ..survey.clone() })
+        );
+        assert_eq!(
+            (decode(&encode(&survey)), SurveyRequest::decode(&encode(&survey))),
+            (Some(partitions), Some(survey))
+        );
+    }
+
+    #[test]
     fn a_page_comes_back_as_it_was() {
         let rows = vec![PageRow::Known((1, u64::MAX)), PageRow::New(Bytes::from("key"), Bytes::from("envelope"))];
         let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
-        let page = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets, digest: Some(7) };
-        let earlier = Some(Page { digest: None, ..page.clone() });
+        let page =
+            Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets, digest: Some(7), has_commit: true };
+        let earlier = Some(Page { digest: None, has_commit: false, ..page.clone() });
         assert_eq!([decode(&page.encode()), Page::decode(&encode(&page))], [earlier.clone(), earlier]);
         assert_eq!(Page::decode(&page.encode()), Some(page));
         assert_eq!(decode::<Page>(b""), None);

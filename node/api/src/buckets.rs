@@ -33,6 +33,16 @@ pub struct ListedBucket<P = Map<String, Value>> {
     /// All its properties.
     #[schemars(with = "schema::BucketProperties")]
     pub properties: P,
+    /// Present while the bucket refuses requests, because a recovery has given up most copies of some of its registers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub lost: bool,
+    /// Which of `n`, `r` and `w` do not follow the cluster's defaults. Absent if all do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own: Vec<String>,
+    /// The regions that have its copies, in the order of their places. Absent in a cluster without regions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regions: Vec<String>,
     /// Keys with a live value. This and the other counts are approximate.
     #[serde(default)]
     pub keys: u64,

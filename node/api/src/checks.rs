@@ -27,6 +27,8 @@ checks! {
     Pods = "pods", "warning";
     /// An N is above the number of members.
     Owners = "owners", "warning";
+    /// A bucket is in only one of several regions, or members are in a region without places.
+    Regions = "regions", "warning";
     /// A disk has little room left.
     Space = "space", "warning";
     /// A disk fails, or its data is incomplete.
@@ -37,6 +39,8 @@ checks! {
     Move = "move", "warning";
     /// Hints do not reach a member that is up.
     Hints = "hints", "warning";
+    /// Keys keep the intents of transactions that can be neither completed nor undone.
+    Intents = "intents", "warning";
     /// Deleted objects stay on the disks.
     Reaping = "reaping", "warning";
     /// A key has very large siblings, or a row that could not be decoded.
@@ -55,8 +59,12 @@ checks! {
     BackupAge = "backup_age", "warning";
     /// A node is building an index.
     Index = "index", "info";
+    /// A data directory has the folder of a node that was given up with its data.
+    Aside = "aside", "info";
     /// The nodes run different releases.
     Releases = "releases", "info";
+    /// A group of keys is far larger than its share.
+    Group = "group", "info";
 }
 
 impl Check {
@@ -96,7 +104,11 @@ impl Advice {
     pub fn subject(&self) -> Option<Subject<'_>> {
         let rest = self.problem.rsplit_once(" in bucket ").map_or("", |(_, rest)| rest);
         let bucket = rest.split(' ').next().unwrap_or_default();
-        let subjects = [(Check::Keys, Subject::Key { bucket }), (Check::Index, Subject::Index { bucket })];
+        let subjects = [
+            (Check::Keys, Subject::Key { bucket }),
+            (Check::Index, Subject::Index { bucket }),
+            (Check::Group, Subject::Group { bucket }),
+        ];
         subjects.into_iter().find(|(check, _)| self.check == Check::ALL[*check as usize].0).map(|(_, subject)| subject)
     }
 }
@@ -109,4 +121,6 @@ pub enum Subject<'a> {
     Key { bucket: &'a str },
     /// The indexed fields of this bucket.
     Index { bucket: &'a str },
+    /// A group of this bucket, whose name is the beginning of keys.
+    Group { bucket: &'a str },
 }

@@ -9,7 +9,9 @@ pub mod admin;
 pub mod backup;
 pub mod buckets;
 mod checks;
+pub mod defaults;
 mod fields;
+pub mod indexes;
 pub mod json;
 pub mod listing;
 pub mod metadata;
@@ -19,6 +21,7 @@ mod regions;
 pub mod reports;
 mod ring;
 pub mod schema;
+pub mod transaction;
 pub mod transfers;
 mod value;
 pub mod versions;
@@ -65,7 +68,7 @@ pub struct Cluster {
     #[serde(default)]
     pub recoveries: u16,
     /// N of a bucket whose properties were never set.
-    #[schemars(range(min = 1, max = 7))]
+    #[schemars(range(min = 1, max = 9))]
     pub n: u8,
     /// What the node that answers gave up although other machines reach it, as text for people. Empty if it is secure.
     #[serde(default)]
@@ -247,10 +250,10 @@ pub struct KeyPlacement {
     /// Epoch of the layout.
     pub epoch: u64,
     /// N of the key's bucket.
-    #[schemars(range(min = 1, max = 7))]
+    #[schemars(range(min = 1, max = 9))]
     pub n: u8,
     /// The key's owners, in order.
-    #[schemars(length(min = 1, max = 7))]
+    #[schemars(length(min = 1, max = 9))]
     pub owners: Vec<Node>,
     /// The nodes behind the owners, best first.
     pub fallbacks: Vec<Node>,
@@ -388,7 +391,7 @@ pub struct Scrub {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Staleness {
     /// Replicas of a key.
-    #[schemars(range(min = 1, max = 7))]
+    #[schemars(range(min = 1, max = 9))]
     pub n: usize,
     /// Writes measured for the replica that has the fewest.
     pub samples: u64,

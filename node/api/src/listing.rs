@@ -46,3 +46,17 @@ pub struct Page<'a> {
     #[schemars(with = "usize")]
     pub skipped: Option<usize>,
 }
+
+/// The number of hits of a listing or query. It has the shape of a [`Page`], so that generated clients can read it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Count {
+    /// The number of keys and folders.
+    pub count: u64,
+    /// Always empty.
+    pub items: [(); 0],
+    /// The `cursor` from which to count on if `limit` has ended the count; otherwise null.
+    pub next: Option<String>,
+    /// In a query: how many keys exceed a limit of the index, counted up to 100. Absent if none does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub skipped: Option<usize>,
+}

@@ -27,15 +27,15 @@ pub struct Problem {
     pub request_id: String,
     /// Number of owners that had to answer.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u8", range(min = 1, max = 7))]
+    #[schemars(with = "u8", range(min = 1, max = 9))]
     pub required: Option<u8>,
     /// Number of owners that had answered.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u8", range(max = 7))]
+    #[schemars(with = "u8", range(max = 9))]
     pub acked: Option<u8>,
     /// Number of owners of the key.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "u8", range(min = 1, max = 7))]
+    #[schemars(with = "u8", range(min = 1, max = 9))]
     pub n: Option<u8>,
     /// The invalid header, parameter or field, as it was sent.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -10,7 +10,7 @@ pub struct Region {
     /// The name.
     pub name: String,
     /// How many owners of a key it has, in a bucket whose N includes all places. With 0 it stores nothing.
-    #[schemars(range(max = 7))]
+    #[schemars(range(max = 9))]
     pub places: u8,
     /// The number of its members.
     pub members: usize,

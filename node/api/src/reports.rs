@@ -32,6 +32,28 @@ pub enum Question {
     History,
     /// Asks how far the other regions are behind the member. The answer is its [`Lags`]. Only in a cluster with regions.
     Lags,
+    /// Asks which buckets have data on its disk. The answer is an `Option<Holdings>`. Only in a cluster with regions.
+    Holdings,
+    /// Asks how it gets on without other regions. The answer is its [`Reach`]. Only in a cluster with regions.
+    Reach,
+}
+
+/// The buckets that have values on a member's disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holdings {
+    /// Their names.
+    pub buckets: Vec<String>,
+    /// Whether there may be further ones.
+    pub has_more: bool,
+}
+
+/// How a member gets on without other regions.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// The regions that do not answer it. Other members may reach them.
+    pub silent_regions: Vec<String>,
+    /// The untrusted partitions in which its reads count for small buckets, each with the greatest such N.
+    pub partly_trusted: BTreeMap<u16, u8>,
 }
 
 /// For each region, by how many seconds it lags.
@@ -50,12 +72,21 @@ pub struct Findings {
     /// Its answer to [`Question::Lags`].
     #[serde(skip)]
     pub lags: Lags,
+    /// Its answer to [`Question::Reach`].
+    #[serde(skip)]
+    pub reach: Option<Reach>,
 }
 
 impl Findings {
     /// Whether the member may lack writes of this partition that it has acknowledged.
     pub fn may_lack(&self, partition: u16) -> bool {
         self.is_silent || self.untrusted.binary_search(&partition).is_ok()
+    }
+
+    /// Whether the member's reads count in this partition, in a bucket with this N.
+    pub fn is_trusted(&self, partition: u16, n: u8) -> bool {
+        let n_trusted = self.reach.as_ref().and_then(|reach| reach.partly_trusted.get(&partition));
+        self.untrusted.binary_search(&partition).is_err() || n_trusted.is_some_and(|most| n <= *most)
     }
 }
 

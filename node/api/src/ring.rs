@@ -15,7 +15,7 @@ pub struct Ring {
     /// Epoch of the topology.
     pub epoch: u64,
     /// N of a bucket whose properties were never set.
-    #[schemars(range(min = 1, max = 7))]
+    #[schemars(range(min = 1, max = 9))]
     pub n: u8,
     /// Names of members. The other fields refer to them by their place in this list.
     pub members: Vec<String>,
@@ -30,4 +30,7 @@ pub struct Ring {
     /// The later owners of the partitions that move.
     #[schemars(with = "BTreeMap<String, Vec<usize>>")]
     pub moving: BTreeMap<u16, Vec<usize>>,
+    /// The number of partitions that still have an owner which was given up, for the greatest N. Absent before release 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub with_lost_owners: Option<usize>,
 }

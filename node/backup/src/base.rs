@@ -1,5 +1,7 @@
 //! Chooses the backup that a new one builds on.
 
+use rondo_api::backup::Gaps;
+
 use crate::survey::Survey;
 use crate::{BackupReader, Catalogue, CopyOptions, Error, Manifest, Since, Source, State, Verifier};
 
@@ -14,6 +16,7 @@ pub(crate) async fn choose<S: Source>(
     verifier: &mut Verifier,
     catalogue: &Catalogue,
     options: &CopyOptions,
+    gaps: &Gaps,
 ) -> Result<Option<BackupReader>, S::Error> {
     let manifest = match &options.since {
         None => return Ok(None),
@@ -28,6 +31,10 @@ pub(crate) async fn choose<S: Source>(
         Ok(None)
     };
     let Some(manifest) = manifest else { return none("there is no earlier backup") };
+    // The counts of a bucket are carried along a chain, so all its backups must have the same buckets.
+    if gaps.lacks_buckets() || manifest.gaps.lacks_buckets() {
+        return none("buckets are missing now, or were in the earlier backup");
+    }
     if let Some(why) = unfit(manifest, verifier, catalogue, options).await? {
         return none(&format!("{} {why}", manifest.name));
     }
@@ -40,7 +47,7 @@ pub(crate) async fn choose<S: Source>(
         Some(fitting) if fitting / manifest.partitions >= GROWTH_MAX => "the data has grown much",
         _ => return Ok(Some(base)),
     };
-    let survey = Survey::take(source, options).await?;
+    let survey = Survey::take(source, options, gaps).await?;
     let is_idle = (0..manifest.partitions).all(|partition| survey.is_unchanged(&base, partition));
     if is_idle && length <= CHAIN_MAX { Ok(Some(base)) } else { none(why) }
 }

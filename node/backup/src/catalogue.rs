@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream;
 use jiff::{SignedDuration, Timestamp};
+use rondo_api::backup::{Gaps, Transactions};
 
 use crate::error::Error;
 use crate::ledger::Ledger;
@@ -82,6 +83,45 @@ impl Catalogue {
         })
     }
 
+    /// The last backup before this one that lacks nothing.
+    pub fn last_without_gaps(&self, before: &BackupName) -> Option<&BackupName> {
+        self.complete().rev().find(|it| it.name < *before && it.gaps.is_empty()).map(|it| &it.name)
+    }
+
+    /// The last backup from before the last recovery that precedes this backup. One that lacks no bucket is preferred.
+    pub fn last_before_recovery(&self, name: &BackupName) -> Option<&BackupName> {
+        let mut periods = self.periods().into_iter().skip_while(|period| period.iter().all(|it| it.name != *name));
+        let before = periods.nth(1)?;
+        before.iter().find(|it| !it.gaps.lacks_buckets()).or(before.first()).copied().map(|it| &it.name)
+    }
+
+    /// Lets later backups push out those from before a recovery.
+    pub fn ignore_recoveries(&mut self) {
+        for state in self.backups.values_mut() {
+            if let State::Complete(manifest) = state {
+                manifest.recoveries = 0;
+            }
+        }
+    }
+
+    /// The complete backups, divided at each recovery. The newest comes first.
+    ///
+    /// No cluster can tell which keys a recovery has given up, or whether they are back. So any recovery counts.
+    fn periods(&self) -> Vec<Vec<&Manifest>> {
+        let all = Vec::from_iter(self.complete().rev());
+        all.chunk_by(|later, earlier| later.recoveries <= earlier.recoveries).map(<[_]>::to_vec).collect()
+    }
+
+    /// The backups that stay of each period between two recoveries (B7). The newest comes first.
+    pub(crate) fn kept_by_period(&self, keep: usize) -> Vec<Vec<&Manifest>> {
+        self.periods().iter().map(|period| kept_of(period, keep)).collect()
+    }
+
+    /// All backups that stay. The newest comes first.
+    pub(crate) fn kept(&self, keep: usize) -> Vec<&Manifest> {
+        self.kept_by_period(keep).concat()
+    }
+
     /// Refuses a target that is used for something else than backups.
     pub(crate) fn check_place(&self) -> Result<(), Error> {
         let refused = |why| Err(Error::Target { target: self.target.to_string(), why });
@@ -128,6 +168,12 @@ impl Catalogue {
         chain
     }
 
+    /// The last complete backup before this one that cannot have half of a transaction.
+    pub fn last_with_whole_transactions(&self, before: &BackupName) -> Option<&BackupName> {
+        let fits = |manifest: &&Manifest| manifest.name < *before && !manifest.may_split_transactions();
+        self.complete().filter(fits).map(|manifest| &manifest.name).max()
+    }
+
     /// The interrupted backup that another run with this plan continues, and the number of partitions that it began with. It must
     /// be the last of all backups.
     pub fn to_continue(&self, wanted: &Plan, now: Timestamp) -> Option<(&BackupName, u16)> {
@@ -139,14 +185,13 @@ impl Catalogue {
         (*plan == Plan { partitions, ..wanted.clone() } && is_recent).then_some((name, partitions))
     }
 
-    /// The backups to remove if the last `keep` complete ones are kept, with those that they build on. Interrupted ones
+    /// The backups to remove if those are [`kept`](Self::kept), with those that they build on. Interrupted ones
     /// are among them if a complete one followed, and if they are too old to be continued.
     pub(crate) fn expendable(&self, keep: usize, now: Timestamp) -> Vec<BackupName> {
         let Some(latest) = self.latest() else { return Vec::new() };
         let is_open =
             |name: &BackupName| *name > latest.name || now.duration_since(name.started()) <= CONTINUED_AGE_MAX;
-        let (mut needed, mut unclear) =
-            (self.complete().rev().take(keep).map(|kept| &kept.name).collect::<Vec<_>>(), None);
+        let (mut needed, mut unclear) = (self.kept(keep).into_iter().map(|kept| &kept.name).collect::<Vec<_>>(), None);
         for (name, state) in &self.backups {
             match state {
                 State::Interrupted(Some(plan)) if is_open(name) => needed.extend(&plan.builds_on),
@@ -170,6 +215,15 @@ impl Catalogue {
         };
         self.backups.iter().filter(is_expendable).map(|(name, _)| name.clone()).collect()
     }
+}
+
+/// The last `keep` backups, the last `keep` that lack no bucket, and the last `keep` that lack nothing (B6). Also the last one that
+/// has each transaction whole. The newest comes first in both lists.
+fn kept_of<'a>(backups: &[&'a Manifest], keep: usize) -> Vec<&'a Manifest> {
+    let last = |counts: fn(&Gaps) -> bool| backups.iter().copied().filter(move |it| counts(&it.gaps)).take(keep);
+    let unsplit = backups.iter().copied().find(|manifest| manifest.transactions == Some(Transactions::Whole));
+    let kept = last(|_| true).chain(last(|gaps| !gaps.lacks_buckets())).chain(last(Gaps::is_empty)).chain(unsplit);
+    BTreeMap::from_iter(kept.map(|manifest| (&manifest.name, manifest))).into_values().rev().collect()
 }
 
 /// Reads a file. `None` if it is missing or damaged. A target that fails says nothing about the file.
@@ -225,7 +279,7 @@ mod tests {
     }
 
     fn plan() -> Plan {
-        Plan { cluster: "c".into(), partitions: 16, builds_on: None, encrypted_to: None }
+        Plan { cluster: "c".into(), partitions: 16, builds_on: None, encrypted_to: None, lacks: Vec::new() }
     }
 
     /// A complete backup for each hour, which builds on that of another hour, and interrupted ones.
@@ -267,6 +321,34 @@ mod tests {
         assert_eq!(all.expendable(1, later), [1, 2, 3, 4, 5, 6].map(name));
         all.backups.insert(name(4), State::Unreadable(Error::damaged("f", "x")));
         assert_eq!(all.expendable(1, later), [5, 6].map(name));
+    }
+
+    #[test]
+    fn a_backup_with_gaps_pushes_out_only_its_like() {
+        let mut all = catalogue(&[1, 2, 3, 4, 5, 6].map(|hour| (hour, None)), &[]);
+        for hour in 4..=6 {
+            let Some(State::Complete(manifest)) = all.backups.get_mut(&name(hour)) else { panic!("it is complete") };
+            manifest.gaps.latest_writes_of.push("us".into());
+        }
+        assert_eq!(all.expendable(2, name(9).started()), [1, 4].map(name));
+        assert_eq!(all.last_without_gaps(&name(6)), Some(&name(3)));
+        all.backups.extend(catalogue(&[(7, None), (8, None)], &[]).backups);
+        assert_eq!(all.expendable(2, name(9).started()), [1, 2, 3, 4, 5, 6].map(name));
+    }
+
+    #[test]
+    fn b7_a_backup_pushes_out_none_from_before_a_recovery() {
+        let mut all = catalogue(&[1, 2, 3, 4, 5, 6, 7, 8].map(|hour| (hour, None)), &[]);
+        // The third lacks the buckets of a dead region. The last is of another cluster, which has taken the place over.
+        for (hour, recoveries) in (1..).zip([0, 0, 0, 1, 1, 3, 3, 0]) {
+            let Some(State::Complete(manifest)) = all.backups.get_mut(&name(hour)) else { panic!("it is complete") };
+            (manifest.recoveries, manifest.gaps.unknown_buckets) = (recoveries, hour == 3);
+        }
+        assert_eq!(all.expendable(1, name(9).started()), [1, 4, 6, 7].map(name));
+        let before = [3, 4, 7].map(|hour| all.last_before_recovery(&name(hour)).cloned());
+        assert_eq!(before, [None, Some(name(2)), Some(name(5))]);
+        all.ignore_recoveries();
+        assert_eq!(all.expendable(1, name(9).started()), [1, 2, 3, 4, 5, 6, 7].map(name));
     }
 
     #[test]

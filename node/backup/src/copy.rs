@@ -3,17 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use rondo_api::backup::{Finding, LiveCount, PageRequest, RowId};
+use rondo_api::backup::{Finding, Gaps, LiveCount, PageRequest, RowId, Transactions};
 
 use crate::index::Index;
 use crate::pace::Pace;
 use crate::source::{Pages, Source};
 use crate::survey::Survey;
+use crate::transactions::Witness;
 use crate::{
     BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, PartitionWriter, Plan, Recipients,
     Target, Verifier, base,
@@ -45,8 +47,10 @@ pub struct CopyOptions {
     pub depth: Depth,
     /// `None`: nothing is encrypted.
     pub encrypt_to: Option<Recipients>,
-    /// `None`: the copy rests for as long as it works.
+    /// `None`: the copy rests for as long as it works, unless it holds transactions.
     pub mib_per_second: Option<u32>,
+    /// Whether transactions that write must wait while the rows are copied.
+    pub holds_transactions: bool,
 }
 
 /// An earlier backup.
@@ -62,57 +66,88 @@ pub enum Since {
 struct Copy<'a> {
     verifier: &'a Verifier,
     survey: Survey,
-    writer: BackupWriter,
+    writer: &'a BackupWriter,
     /// The backup that this one builds on.
-    earlier: Option<BackupReader>,
+    earlier: Option<&'a BackupReader>,
     /// The partitions that no worker has begun.
     waiting: Mutex<Vec<u16>>,
     /// The partitions that no earlier run has completed, sorted.
     missing: Vec<u16>,
     /// What the earlier backup holds, by bucket, without the partitions that this one has itself.
-    shared: Mutex<BTreeMap<String, LiveCount>>,
+    shared: &'a Mutex<BTreeMap<String, LiveCount>>,
     pace: Mutex<Pace>,
+    /// Whether a page had the committed home of a transaction.
+    has_commit: &'a AtomicBool,
 }
 
 /// Makes a backup in the target of the verifier.
 pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyOptions) -> Result<Manifest, S::Error> {
     let mut definitions = source.definitions().await?;
+    let gaps = definitions.gaps.clone().unwrap_or_default();
     let catalogue = verifier.catalogue().await?;
-    check_place(source, &verifier.target, &catalogue, &options).await?;
-    let earlier = base::choose(source, verifier, &catalogue, &options).await?;
+    check_place(source, &verifier.target, &catalogue, &options, &gaps).await?;
+    let earlier = base::choose(source, verifier, &catalogue, &options, &gaps).await?;
     let base = earlier.as_ref().map(BackupReader::manifest);
-    let writer = begin(source, &verifier.target, &catalogue, base, &options).await?;
+    let writer = begin(source, &verifier.target, &catalogue, base, &options, &gaps).await?;
     source.copied(writer.live());
     let shared = base.iter().flat_map(|base| &base.buckets).map(|(name, bucket)| (name.clone(), bucket.live));
-    let copy = Copy {
-        verifier,
-        // This follows the choice of the name, which promises all earlier writes.
-        survey: Survey::take(source, &options).await?,
-        waiting: Mutex::new((0..writer.partitions()).collect()),
-        missing: writer.missing(),
-        shared: Mutex::new(shared.collect()),
-        pace: Pace::new(options.mib_per_second).into(),
-        earlier,
-        writer,
+    let (shared, has_commit) = (Mutex::new(shared.collect::<BTreeMap<_, _>>()), AtomicBool::new(false));
+    let is_continued = writer.missing().len() < usize::from(writer.partitions());
+    let copying = async {
+        let copy = Copy {
+            verifier: &*verifier,
+            // This follows the choice of the name, which promises all earlier writes.
+            survey: Survey::take(source, &options, &gaps).await?,
+            waiting: Mutex::new((0..writer.partitions()).collect()),
+            missing: writer.missing(),
+            shared: &shared,
+            pace: Pace::new(options.mib_per_second.or(options.holds_transactions.then_some(u32::MAX))).into(),
+            earlier: earlier.as_ref(),
+            writer: &writer,
+            has_commit: &has_commit,
+        };
+        // A region may have gone away since the beginning.
+        if let Some(known) = &mut definitions.gaps {
+            add_gaps(known, source.definitions().await?.gaps);
+        }
+        let pages = |reader| Pages { source, reader, without: &gaps.absent_regions };
+        try_join_all((0..PARTITIONS_MAX).map(|reader| copy.work(pages(reader)))).await.map(drop)
     };
-    try_join_all((0..PARTITIONS_MAX).map(|reader| copy.work(Pages { source, reader }))).await?;
+    let witness = Witness::of(source, options.holds_transactions.then(|| writer.run()), copying).await?;
     // The backup can have rows of buckets that were made meanwhile, and of those that were dropped and reset.
     let latest = source.definitions().await?;
+    add_gaps(definitions.gaps.get_or_insert_default(), latest.gaps);
     definitions.buckets.extend(latest.buckets);
+    definitions.recoveries = definitions.recoveries.max(latest.recoveries);
     definitions.tokens = latest.tokens.or(definitions.tokens);
     if definitions.tokens.is_none() {
         source.notice("this backup has no access tokens, because the node is of an earlier release");
     }
-    let (mut shared, shares_any) = (copy.shared.into_inner(), !copy.writer.missing().is_empty());
+    let (mut shared, shares_any) = (shared.into_inner(), !writer.missing().is_empty());
     // A bucket without live keys may still have rows in a shared partition, and a restore reads only the listed buckets.
     shared.retain(|_, _| shares_any);
     let finished = Timestamp::now().strftime("%FT%TZ").to_string();
-    let manifest = copy.writer.finish(definitions, options.has_surveys.then_some(shared), finished).await?;
+    // The marks say nothing of the rows that an earlier run has copied, nor of those that the backup lacks.
+    let is_witnessed = !is_continued && definitions.gaps.as_ref().is_none_or(Gaps::is_empty);
+    let transactions = match has_commit.into_inner() {
+        true => Some(Transactions::MaybeSplit),
+        false if !witness.has_seen_any() => None,
+        false if is_witnessed => Some(witness.verdict()),
+        false => Some(Transactions::MaybeSplit),
+    };
+    let manifest = writer.finish(definitions, options.has_surveys.then_some(shared), transactions, finished).await?;
     if options.encrypt_to.is_none() && catalogue.complete().any(|other| other.encrypted_to.is_some()) {
         source.notice("warning: this backup is not encrypted, although others in the same place are");
         source.found(Finding::Plain);
     }
     Ok(manifest)
+}
+
+/// Adds the regions that are behind by now. No further bucket can be missing: a request for its rows would have failed.
+fn add_gaps(known: &mut Gaps, later: Option<Gaps>) {
+    known.latest_writes_of.extend(later.into_iter().flat_map(|later| later.latest_writes_of));
+    known.latest_writes_of.sort_unstable();
+    known.latest_writes_of.dedup();
 }
 
 /// A target belongs to the cluster of its last backup. The backups of another one would push that cluster's out.
@@ -121,11 +156,12 @@ async fn check_place<S: Source>(
     target: &Target,
     catalogue: &Catalogue,
     options: &CopyOptions,
+    gaps: &Gaps,
 ) -> Result<(), S::Error> {
     catalogue.check_place()?;
     let Some(other) = catalogue.latest().filter(|latest| latest.cluster != options.cluster) else { return Ok(()) };
     let advice = if options.takes_over {
-        let survey = Survey::take(source, options).await?;
+        let survey = Survey::take(source, options, gaps).await?;
         if other.live().keys == 0 || !(0..options.partitions).all(|partition| survey.is_empty(partition)) {
             return Ok(());
         }
@@ -145,17 +181,21 @@ async fn begin(
     catalogue: &Catalogue,
     base: Option<&Manifest>,
     options: &CopyOptions,
+    gaps: &Gaps,
 ) -> Result<BackupWriter, Error> {
     let plan = Plan {
         cluster: options.cluster.clone(),
         partitions: base.map(|base| base.partitions).or(options.fitting_partitions()).unwrap_or(options.partitions),
         builds_on: base.map(|base| base.name.clone()),
         encrypted_to: options.encrypt_to.clone(),
+        lacks: gaps.latest_writes_of.clone(),
     };
     let refused = |why| Error::Target { target: target.to_string(), why };
     let run = getrandom::u64().map_err(|error| refused(format!("cannot get random numbers: {error}")))?;
     if let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
         && options.allows_partitions(partitions)
+        // Transactions may have run since the interruption.
+        && !options.holds_transactions
     {
         source.notice(&format!("continuing the backup {name}"));
         return BackupWriter::resume(target.clone(), name.clone(), Plan { partitions, ..plan }, run).await;
@@ -194,7 +234,7 @@ impl Copy<'_> {
 
     async fn partition<S: Source>(&self, partition: u16, pages: &Pages<'_, S>) -> Result<(), S::Error> {
         let is_missing = self.missing.binary_search(&partition).is_ok();
-        let known = match &self.earlier {
+        let known = match self.earlier {
             Some(earlier) if is_missing && self.survey.is_unchanged(earlier, partition) => return Ok(()),
             Some(earlier) => self.unshare(earlier, partition).await?,
             None => Vec::new(),
@@ -244,6 +284,7 @@ impl Copy<'_> {
             let next = |after| PageRequest { source: Some(page.source), after, ..PageRequest::default() };
             wanted = page.next.clone().map(next);
             page.buckets.values().for_each(|live| pages.source.copied(*live));
+            self.has_commit.fetch_or(page.has_commit, Ordering::Relaxed);
             writer.add(page).await?;
             began = self.rest(size, began).await;
         }

@@ -14,6 +14,9 @@
 //!   takes from it only the rows that its own index lists. So a deleted key does not come back.
 //! - **B4** A backup is removed only after those that are kept in its place were read and found whole.
 //! - **B5** A backup shares an index only if the digest of the rows that were copied for it is the cluster's present one.
+//! - **B6** A backup that was made without a region or a lost bucket says what it lacks, and takes the place of no backup that lacks less.
+//! - **B7** A backup from after a recovery takes the place of none from before it, unless the operator says so.
+//! - **B8** A backup of a cluster that has seen transactions says whether it may have half of one.
 
 mod base;
 mod catalogue;
@@ -35,6 +38,7 @@ mod s3;
 mod source;
 mod survey;
 mod target;
+mod transactions;
 mod verifier;
 mod writer;
 

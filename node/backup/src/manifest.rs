@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rondo_api::backup::{FinishedBackup, LiveCount};
+use rondo_api::backup::{FinishedBackup, Gaps, LiveCount, Transactions};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
@@ -13,8 +13,10 @@ use crate::file::{Checksum, FileInfo};
 use crate::name::BackupName;
 use crate::plan::Part;
 
-/// The latest format that this release knows.
-pub(crate) const FORMAT: u32 = 3;
+/// The latest format that this release knows. Only a backup that earlier releases would misread has it.
+pub(crate) const FORMAT: u32 = 4;
+/// The first format in which a backup can leave out unchanged partitions.
+pub(crate) const SHARING_FORMAT: u32 = 3;
 /// The formats for a cluster that can still go back to an earlier release: with encryption, and without.
 pub(crate) const ENCRYPTED_FORMAT: u32 = 2;
 pub(crate) const PLAIN_FORMAT: u32 = 1;
@@ -52,6 +54,15 @@ pub struct Manifest {
     /// The digest of the rows in each of its own indexes, by partition (B5).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub digests: BTreeMap<u16, u64>,
+    /// What it lacks, because regions were out of reach or a bucket was lost (B6).
+    #[serde(default, skip_serializing_if = "Gaps::is_empty")]
+    pub gaps: Gaps,
+    /// The number of recoveries that its cluster had gone through at its end (B7).
+    #[serde(default)]
+    pub recoveries: u16,
+    /// What it has of transactions (B8). `None` if the cluster had seen none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transactions: Option<Transactions>,
 }
 
 /// A bucket in a backup.
@@ -60,7 +71,7 @@ pub struct BackupBucket {
     /// What it holds.
     #[serde(flatten)]
     pub live: LiveCount,
-    /// Its properties, without those that had the cluster's default.
+    /// Its properties, without those that followed the cluster's default.
     pub properties: Map<String, Value>,
 }
 
@@ -101,6 +112,22 @@ impl Manifest {
         FinishedBackup { name, target, started, keys: live.keys, bytes: live.bytes }
     }
 
+    /// A sentence that says what the backup lacks. `None` if it lacks nothing.
+    pub fn warning(&self) -> Option<String> {
+        self.gaps.in_words().map(|what| format!("the backup {} lacks {what}", self.name))
+    }
+
+    /// A sentence that says what the backup has of transactions. `None` if the cluster had seen none.
+    pub fn of_transactions(&self) -> Option<String> {
+        let warning = if self.may_split_transactions() { "warning: " } else { "" };
+        self.transactions.map(|kind| format!("{warning}the backup {} {}", self.name, kind.in_words()))
+    }
+
+    /// Whether a restore can bring back half of a transaction, even if it restores everything.
+    pub fn may_split_transactions(&self) -> bool {
+        self.transactions == Some(Transactions::MaybeSplit)
+    }
+
     /// When the backup was complete.
     pub fn finished_at(&self) -> jiff::Timestamp {
         self.finished.parse().unwrap_or_else(|_| self.name.started())
@@ -121,7 +148,7 @@ impl Manifest {
 
     /// Whether a partition is as it was in the backup that this one builds on.
     pub(crate) fn shares(&self, partition: u16) -> bool {
-        self.format >= FORMAT && self.builds_on.is_some() && self.file(partition, Part::Index).is_none()
+        self.format >= SHARING_FORMAT && self.builds_on.is_some() && self.file(partition, Part::Index).is_none()
     }
 
     /// `file` is the file's name in errors.
@@ -175,6 +202,9 @@ pub(crate) mod tests {
             buckets: BTreeMap::from([("b".to_owned(), bucket)]),
             files: BTreeMap::from([(Part::Index.file(0, 1), FileInfo::of(b"x"))]),
             digests: BTreeMap::from([(0, u64::MAX)]),
+            gaps: Gaps::default(),
+            recoveries: 0,
+            transactions: None,
         }
     }
 
@@ -205,6 +235,6 @@ pub(crate) mod tests {
     #[test]
     fn a_later_format_is_not_called_damage() {
         let later = Manifest { format: FORMAT + 1, ..manifest("2026-12-22T17-05-00Z", None) };
-        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 4, known: 3, .. })));
+        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 5, known: 4, .. })));
     }
 }

@@ -22,6 +22,9 @@ pub struct Plan {
     /// The public keys to which rows and tokens are encrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encrypted_to: Option<Recipients>,
+    /// The regions whose latest writes it lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<String>,
 }
 
 /// The file: the plan, and the run that carries it out.

@@ -1,9 +1,9 @@
 //! The cluster that is copied. A backup asks it for pages.
 
-use std::ops::Range;
-
 use bytes::Bytes;
-use rondo_api::backup::{Definitions, Finding, LiveCount, Page, PageRequest, RowId, Surveyed};
+use rondo_api::backup::{
+    Definitions, Finding, LiveCount, Marks, MarksRequest, Page, PageRequest, RowId, SurveyRequest, Surveyed,
+};
 
 use crate::error::Error;
 
@@ -26,10 +26,13 @@ pub trait Source {
     ) -> impl Future<Output = Result<Bytes, Self::Error>>;
 
     /// Lets an owner of each of these partitions catch up, and returns the result for each.
-    fn survey(&self, partitions: Range<u16>) -> impl Future<Output = Result<Vec<Option<Surveyed>>, Self::Error>>;
+    fn survey(&self, request: SurveyRequest) -> impl Future<Output = Result<Vec<Option<Surveyed>>, Self::Error>>;
 
     /// Returns the bucket properties and the tokens.
     fn definitions(&self) -> impl Future<Output = Result<Definitions, Self::Error>>;
+
+    /// Returns what the members have seen of transactions. `None` if the cluster version has none.
+    fn marks(&self, request: MarksRequest) -> impl Future<Output = Result<Option<Marks>, Self::Error>>;
 
     /// Tells the operator something.
     fn notice(&self, text: &str);
@@ -45,6 +48,8 @@ pub trait Source {
 pub(crate) struct Pages<'a, S> {
     pub(crate) source: &'a S,
     pub(crate) reader: usize,
+    /// The regions to do without.
+    pub(crate) without: &'a [String],
 }
 
 impl<S: Source> Pages<'_, S> {
@@ -56,6 +61,7 @@ impl<S: Source> Pages<'_, S> {
         known: &[RowId],
     ) -> Result<(Page, u64), S::Error> {
         (wanted.known, wanted.known_upto) = part_of(known, &wanted.after);
+        wanted.without = self.without.to_vec();
         let bytes = self.source.page(self.reader, partition, wanted).await?;
         Ok((Page::decode(&bytes).ok_or(Error::UnknownPage)?, bytes.len() as u64))
     }

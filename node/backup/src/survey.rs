@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use rondo_api::backup::{LiveCount, Surveyed};
+use rondo_api::backup::{Gaps, LiveCount, SurveyRequest, Surveyed};
 
 use crate::{BackupReader, CopyOptions, Error, Source};
 
@@ -40,14 +40,15 @@ impl CopyOptions {
 pub(crate) struct Survey(Vec<Option<Surveyed>>);
 
 impl Survey {
-    pub(crate) async fn take<S: Source>(source: &S, options: &CopyOptions) -> Result<Self, S::Error> {
+    pub(crate) async fn take<S: Source>(source: &S, options: &CopyOptions, gaps: &Gaps) -> Result<Self, S::Error> {
         let (count, mut all) = (options.partitions, Vec::new());
         if !options.has_surveys {
             return Ok(Self(vec![None; count.into()]));
         }
         let width = count / options.fitting_partitions().unwrap_or(count).div_ceil(SURVEYED_MAX);
         for first in (0..count).step_by(width.into()) {
-            all.extend(source.survey(first..first + width).await?);
+            let request = SurveyRequest { partitions: first..first + width, without: gaps.absent_regions.clone() };
+            all.extend(source.survey(request).await?);
         }
         if all.len() == usize::from(count) { Ok(Self(all)) } else { Err(Error::UnknownPage.into()) }
     }

@@ -1,6 +1,6 @@
 //! Finds out which backups are whole, and removes old ones only if others are (B4). It needs no private key.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
@@ -171,17 +171,18 @@ impl Verifier {
                 warnings.push(format!("{name} and what is older are kept, because some of it may be needed: {error}"));
             }
         }
-        for (newer, Manifest { name, .. }) in catalogue.complete().rev().enumerate() {
-            if newer == keep || catalogue.expendable(keep, now).is_empty() {
-                break;
-            }
+        let mut checked = BTreeSet::new();
+        while !catalogue.expendable(keep, now).is_empty()
+            && let Some(name) = catalogue.kept(keep).into_iter().map(|it| &it.name).find(|name| checked.insert(*name))
+        {
             let Some(why) = self.damage(catalogue, name, Depth::Recent).await?.pop() else { continue };
-            if newer == 0 {
+            if checked.len() == 1 {
                 return Err(Error::damaged(format!("the backup {name}"), format!("{why}; nothing was removed")));
             }
             warnings.push(format!("{name} does not count among the kept backups: {why}"));
             keep += 1;
         }
+        warnings.extend(kept_as_well(catalogue, keep));
         let expendable = catalogue.expendable(keep, now);
         // The latest one is removed first, so that none is left that builds on a removed one.
         for name in expendable.iter().rev() {
@@ -190,6 +191,23 @@ impl Verifier {
         }
         Ok(Pruned { removed: expendable.len(), warnings })
     }
+}
+
+/// Says why backups stay that are not among the last `keep`.
+fn kept_as_well(catalogue: &Catalogue, keep: usize) -> Vec<String> {
+    let mut periods = catalogue.kept_by_period(keep).into_iter();
+    let (latest, before) = (periods.next().unwrap_or_default(), Vec::from_iter(periods.flatten()));
+    let has_gaps = latest.iter().take(keep).any(|it| !it.gaps.is_empty());
+    let flaw = if has_gaps { "lack buckets or writes" } else { "may have half of a transaction" };
+    let for_gaps = |it: &&Manifest| format!("{} is kept as well, because later backups {flaw}", it.name);
+    let for_recovery = before.get(keep.saturating_sub(latest.len())).map(|it| {
+        format!(
+            "{} and earlier backups are kept as well, because a recovery has given up keys or writes since. Once you have \
+             restored what you need, add --drop-before-recovery to one run",
+            it.name
+        )
+    });
+    latest.iter().skip(keep).map(for_gaps).chain(for_recovery).collect()
 }
 
 /// Reads both files with a backup's manifest. The catalogue may have taken it from the ledger.

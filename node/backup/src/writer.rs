@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rondo_api::backup::{Definitions, LiveCount, Page, PageRow};
+use rondo_api::backup::{Definitions, LiveCount, Page, PageRow, Transactions};
+use rondo_storage::key::KeyGroup;
 use rondo_storage::versions::Object;
 
 use crate::encryption::Recipients;
@@ -85,6 +86,11 @@ impl BackupWriter {
         &self.name
     }
 
+    /// The random number of this run.
+    pub(crate) fn run(&self) -> u64 {
+        self.begun.run
+    }
+
     pub(crate) fn partitions(&self) -> u16 {
         self.begun.plan.partitions
     }
@@ -149,12 +155,13 @@ impl BackupWriter {
         &self,
         definitions: Definitions,
         shared: Option<BTreeMap<String, LiveCount>>,
+        transactions: Option<Transactions>,
         finished: String,
     ) -> Result<Manifest, Error> {
         let may_share = shared.is_some() && self.begun.plan.builds_on.is_some();
         assert!(may_share || self.missing().is_empty(), "invariant: all partitions are complete");
         self.check_run().await?;
-        let Plan { cluster, partitions, builds_on, encrypted_to } = self.begun.plan.clone();
+        let Plan { cluster, partitions, builds_on, encrypted_to, .. } = self.begun.plan.clone();
         let bucket = |(name, properties)| (name, BackupBucket { properties, ..BackupBucket::default() });
         let mut buckets: BTreeMap<_, _> = definitions.buckets.into_iter().map(bucket).collect();
         let (mut files, mut digests) = (BTreeMap::new(), BTreeMap::new());
@@ -173,16 +180,34 @@ impl BackupWriter {
             }
         }
         let format = match (&shared, &encrypted_to) {
-            (Some(_), _) => manifest::FORMAT,
+            (Some(_), _) => manifest::SHARING_FORMAT,
             (None, Some(_)) => manifest::ENCRYPTED_FORMAT,
             (None, None) => manifest::PLAIN_FORMAT,
         };
         for (name, live) in shared.into_iter().flatten() {
             buckets.entry(name).or_default().live.add(live);
         }
-        let name = self.name.clone();
-        let manifest =
-            Manifest { format, name, cluster, finished, partitions, builds_on, encrypted_to, buckets, files, digests };
+        // Earlier releases would call rows of groups damaged, and would not say that they may restore half of a transaction.
+        let is_new = transactions.is_some() || buckets.keys().any(|name| KeyGroup::applies_to(name));
+        let format = if is_new { manifest::FORMAT } else { format };
+        let (name, gaps) = (self.name.clone(), definitions.gaps.unwrap_or_default());
+        // Otherwise a restore would create them, and they would look empty.
+        buckets.retain(|name, _| !gaps.buckets.contains(name));
+        let manifest = Manifest {
+            format,
+            name,
+            cluster,
+            finished,
+            partitions,
+            builds_on,
+            encrypted_to,
+            buckets,
+            files,
+            digests,
+            gaps,
+            recoveries: definitions.recoveries,
+            transactions,
+        };
         self.target.sweep(&self.name);
         if let Some(base) = &manifest.builds_on {
             // Another run with `--keep` may have removed it.
@@ -201,7 +226,9 @@ impl BackupWriter {
 impl PartitionWriter {
     /// Adds the rows of the next page.
     pub async fn add(&mut self, page: Page) -> Result<(), Error> {
-        self.index.summary.digest = self.index.summary.digest.zip(page.digest).map(|(all, more)| all ^ more);
+        // A backup that shared these rows would not learn of the commit.
+        let digest = page.digest.filter(|_| !page.has_commit);
+        self.index.summary.digest = self.index.summary.digest.zip(digest).map(|(all, more)| all ^ more);
         for (bucket, live) in page.buckets {
             self.index.summary.buckets.entry(bucket).or_default().add(live);
         }

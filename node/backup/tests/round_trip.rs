@@ -4,12 +4,14 @@
 
 use std::cell::{Cell, RefCell};
 use std::fs;
-use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_api::backup::{Definitions, LiveCount, Page, PageRequest, PageRow, RowId, Surveyed, encode};
+use rondo_api::backup::{
+    Definitions, Hold, LiveCount, Marks, MarksRequest, Page, PageRequest, PageRow, RowId, SurveyRequest, Surveyed,
+    Transactions, encode,
+};
 use rondo_backup::{
     BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, Plan, Since, Source, Target,
     Verifier, copy,
@@ -42,12 +44,19 @@ fn target(folder: &Path) -> Arc<Target> {
 }
 
 async fn begin(folder: &Path, hour: u8, on: Option<u8>, run: u64) -> BackupWriter {
-    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: on.map(name), encrypted_to: None };
+    let plan = Plan {
+        cluster: "c".into(),
+        partitions: PARTITIONS,
+        builds_on: on.map(name),
+        encrypted_to: None,
+        lacks: Vec::new(),
+    };
     BackupWriter::begin(target(folder), name(hour), plan, run).await.unwrap().unwrap()
 }
 
 async fn resume(folder: &Path, hour: u8, run: u64) -> BackupWriter {
-    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None, encrypted_to: None };
+    let plan =
+        Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None, encrypted_to: None, lacks: Vec::new() };
     BackupWriter::resume(target(folder), name(hour), plan, run).await.unwrap()
 }
 
@@ -62,7 +71,7 @@ async fn write(writer: &BackupWriter, partition: u16, rows: &[Row], known: &[Row
 }
 
 async fn finish(writer: BackupWriter) {
-    writer.finish(Definitions::default(), None, "2026-12-22T23:00:00Z".into()).await.unwrap();
+    writer.finish(Definitions::default(), None, None, "2026-12-22T23:00:00Z".into()).await.unwrap();
 }
 
 async fn reader(folder: &Path, hour: u8) -> BackupReader {
@@ -138,7 +147,7 @@ async fn a_backup_is_not_complete_without_the_one_that_it_builds_on() {
     let writer = begin(folder.path(), 2, Some(1), 1).await;
     write(&writer, 0, &[], &[]).await;
     write(&writer, 1, &[], &[]).await;
-    let refused = writer.finish(Definitions::default(), None, "2026-12-22T23:00:00Z".into()).await.unwrap_err();
+    let refused = writer.finish(Definitions::default(), None, None, "2026-12-22T23:00:00Z".into()).await.unwrap_err();
     assert!(matches!(&refused, Error::Missing { file } if file.contains("T01-")), "{refused}");
 }
 
@@ -225,12 +234,19 @@ impl Source for Failing {
         Ok(encode(&Page { rows: vec![PageRow::New(key, envelope)], next, ..Page::default() }).into())
     }
 
-    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, Error> {
+    async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
         Ok(vec![None; partitions.len()])
     }
 
     async fn definitions(&self) -> Result<Definitions, Error> {
-        Ok(Definitions { buckets: [(format!("b{}", self.failures.get()), Default::default())].into(), tokens: None })
+        Ok(Definitions {
+            buckets: [(format!("b{}", self.failures.get()), Default::default())].into(),
+            ..Definitions::default()
+        })
+    }
+
+    async fn marks(&self, _: MarksRequest) -> Result<Option<Marks>, Error> {
+        Ok(None)
     }
 
     fn notice(&self, _: &str) {}
@@ -269,7 +285,8 @@ async fn another_run_continues_with_what_is_missing_and_stops_the_first() {
 async fn two_runs_neither_begin_nor_complete_the_same_backup() {
     let folder = tempfile::tempdir().unwrap();
     let first = begin(folder.path(), 1, None, 1).await;
-    let plan = Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None, encrypted_to: None };
+    let plan =
+        Plan { cluster: "c".into(), partitions: PARTITIONS, builds_on: None, encrypted_to: None, lacks: Vec::new() };
     assert!(BackupWriter::begin(target(folder.path()), name(1), plan, 2).await.unwrap().is_none());
     write(&first, 0, &[], &[]).await;
     write(&first, 1, &[], &[]).await;
@@ -277,7 +294,7 @@ async fn two_runs_neither_begin_nor_complete_the_same_backup() {
     finish(second).await;
     // The first run has checked that it is alone before the second one began.
     resume(folder.path(), 1, 1).await;
-    let refused = first.finish(Definitions::default(), None, "2026-12-22T23:30:00Z".into()).await.unwrap_err();
+    let refused = first.finish(Definitions::default(), None, None, "2026-12-22T23:30:00Z".into()).await.unwrap_err();
     assert!(refused.to_string().contains("run one at a time"), "{refused}");
 }
 
@@ -310,7 +327,7 @@ impl Source for Changing {
         Ok(Page { rows, buckets, digest: Some(digest(&self.paged, partition)), ..Page::default() }.encode().into())
     }
 
-    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, Error> {
+    async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
         Ok(partitions
             .map(|partition| Some(Surveyed { source: 1, digest: Some(digest(&self.surveyed, partition)) }))
             .collect())
@@ -318,6 +335,10 @@ impl Source for Changing {
 
     async fn definitions(&self) -> Result<Definitions, Error> {
         Ok(Definitions::default())
+    }
+
+    async fn marks(&self, _: MarksRequest) -> Result<Option<Marks>, Error> {
+        Ok(None)
     }
 
     fn notice(&self, _: &str) {}
@@ -345,5 +366,59 @@ async fn only_partitions_whose_copied_rows_are_unchanged_are_shared() {
         }
         source.paged.sort();
         assert_eq!(found, source.paged);
+    }
+}
+
+/// A cluster without rows whose one member has these marks, one for each question. The last one stays.
+#[derive(Default)]
+struct Marked {
+    marks: RefCell<Vec<u64>>,
+    has_commit: bool,
+    holds: RefCell<Vec<Hold>>,
+}
+
+impl Source for Marked {
+    type Error = Error;
+
+    async fn page(&self, _: usize, _: u16, _: PageRequest) -> Result<Bytes, Error> {
+        Ok(Page { has_commit: self.has_commit, digest: Some(1), ..Page::default() }.encode().into())
+    }
+
+    async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
+        Ok(vec![Some(Surveyed { source: 1, digest: Some(1) }); partitions.len()])
+    }
+
+    async fn definitions(&self) -> Result<Definitions, Error> {
+        Ok(Definitions::default())
+    }
+
+    async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, Error> {
+        self.holds.borrow_mut().push(request.hold);
+        let mut marks = self.marks.borrow_mut();
+        let mark = if marks.len() > 1 { Some(marks.remove(0)) } else { marks.first().copied() };
+        let of_members = [(1, mark)].into();
+        Ok(Some(Marks { epoch: 1, of_members, is_complete: true, meets_majorities: true, is_quiet: true }))
+    }
+
+    fn notice(&self, _: &str) {}
+}
+
+/// B8. A hold that has lapsed shows as a changed mark. An increment copies a partition with a commit again.
+#[tokio::test]
+async fn a_hold_does_not_make_a_backup_claim_more_than_the_marks_and_the_rows_show() {
+    let folder = tempfile::tempdir().unwrap();
+    for (marks, has_commit, expected) in [
+        (vec![5], true, Some(Transactions::MaybeSplit)),
+        (vec![5], true, Some(Transactions::MaybeSplit)),
+        (vec![5, 5, 6], false, Some(Transactions::MaybeSplit)),
+        (vec![4, 5], false, Some(Transactions::Whole)),
+        (vec![], false, None),
+    ] {
+        let source = Marked { marks: marks.into(), has_commit, ..Marked::default() };
+        let (since, holds_transactions) = (Some(Since::Latest), true);
+        let options = CopyOptions { partitions: 1, has_surveys: true, since, holds_transactions, ..Default::default() };
+        let manifest = copy(&source, &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
+        assert_eq!((manifest.transactions, manifest.format), (expected, if expected.is_some() { 4 } else { 3 }));
+        assert!(matches!(source.holds.take()[..], [Hold::Renew(id), .., Hold::End(ended)] if id == ended));
     }
 }

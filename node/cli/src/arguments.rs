@@ -10,6 +10,9 @@ use super::run::{follow::FollowArgs, lock::LockArgs, update::UpdateArgs};
 use crate::bulk::backup::arguments::{BackupArgs, RestoreArgs};
 use crate::bulk::load::arguments::LoadArgs;
 use crate::catalogue::apply::ApplyArgs;
+use crate::catalogue::bucket::accept_loss::AcceptLossArgs;
+use crate::catalogue::defaults::DefaultsOptions;
+use crate::catalogue::index::IndexCommand;
 use crate::catalogue::token::TokenCommand;
 use crate::connection::credentials;
 use crate::connection::tls;
@@ -17,6 +20,7 @@ use crate::keys::add::AddArgs;
 use crate::keys::batch::BatchArgs;
 use crate::keys::ls::LsArgs;
 use crate::keys::object::arguments::{DelArgs, GetArgs, PatchArgs, PutArgs, RenewArgs};
+use crate::keys::transaction::TransactionArgs;
 use crate::keys::watch::WatchArgs;
 use crate::local::cert::CertArgs;
 use crate::local::dev::arguments::DevArgs;
@@ -64,6 +68,8 @@ pub(super) enum Command {
     Ring(RingArgs),
     #[command(flatten)]
     Change(ChangeCommand<ChangeOptions>),
+    /// Keep the buckets in every region, and let requests wait only for their own. Shows what that copies, and asks
+    Spread(DefaultsOptions),
     /// Show what a change of the members would move. Nothing changes
     #[command(subcommand)]
     Plan(PlanCommand),
@@ -98,6 +104,8 @@ pub(super) enum Command {
     Renew(RenewArgs),
     /// Carry out many reads and writes, each a line of JSON, and print a line for each
     Batch(BatchArgs),
+    /// Change several keys together or not at all, or read them at one instant. Each is a line of JSON
+    Transaction(TransactionArgs),
     /// Replace a value by what a program makes of it. Type, metadata and lifetime stay
     Update(UpdateArgs),
     /// Keep the value of a key in a file
@@ -117,15 +125,19 @@ pub(super) enum Command {
     Dump(DumpArgs),
     /// Copy the whole cluster to a folder or an S3 bucket
     Backup(BackupArgs),
-    /// Write the values of a backup into a cluster. They replace what is under the same keys
+    /// Write the values of a backup into a cluster. They replace what is under the same keys. With --disks, bring back
+    /// what only lost members had
     Restore(RestoreArgs),
     /// Measure throughput, latency, and the CPU time that a request costs every node
     Bench(BenchArgs),
-    /// Check what clients saw for linearizability: does one copy of each key explain it?
+    /// Check what clients saw of keys and transactions: does one copy of the data explain it?
     Check(CheckArgs),
     /// List buckets, and show or change their properties
     #[command(subcommand)]
     Bucket(BucketCommand),
+    /// List, add and drop the indexes of a bucket
+    #[command(subcommand)]
+    Index(IndexCommand),
     /// Give buckets and access tokens the properties that a file declares
     Apply(ApplyArgs),
     /// Show or check the settings of a node, or create a cluster secret
@@ -312,6 +324,9 @@ pub(super) struct DumpArgs {
     /// Owners that must answer for each key [default: the bucket's]
     #[arg(long)]
     pub(super) r: Option<String>,
+    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
+    #[arg(long, value_name = "KIND")]
+    pub(super) quorum: Option<String>,
     #[command(flatten)]
     pub(super) target: Target,
 }
@@ -332,7 +347,7 @@ pub(super) enum BucketCommand {
     Set {
         /// The bucket's name
         bucket: String,
-        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling. The value of `indexes` is a JSON object
+        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling. The value of `indexes` is a JSON object, which replaces all
         #[arg(required = true, value_name = "PROPERTY=VALUE")]
         properties: Vec<String>,
         #[command(flatten)]
@@ -345,8 +360,18 @@ pub(super) enum BucketCommand {
         #[command(flatten)]
         target: Target,
     },
+    /// Show or change the N, R and W of all buckets that have none of their own
+    Defaults {
+        /// Any of n=…, r=… and w=…
+        #[arg(value_name = "PROPERTY=VALUE")]
+        properties: Vec<String>,
+        #[command(flatten)]
+        options: DefaultsOptions,
+    },
     /// Delete the keys of a bucket. Its properties stay; `rondo bucket reset` resets them
     Drop(DropArgs),
+    /// Let a linearizable bucket take requests again, without the keys that `rondo recover` has given up
+    AcceptLoss(AcceptLossArgs),
 }
 
 /// `rondo bucket drop`.
@@ -363,9 +388,12 @@ pub(super) struct DropArgs {
     /// Delete only keys before this one
     #[arg(long, value_name = "KEY")]
     pub(super) end: Option<String>,
-    /// Owners of each partition that must list their keys [default: at least a majority]
+    /// Owners of each partition that must list their keys [default: at least a majority, which a group only prefers]
     #[arg(long)]
     pub(super) r: Option<String>,
+    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
+    #[arg(long, value_name = "KIND")]
+    pub(super) quorum: Option<String>,
     /// Do not ask. Needed without a terminal
     #[arg(long)]
     pub(super) yes: bool,

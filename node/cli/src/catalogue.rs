@@ -3,4 +3,6 @@
 pub(crate) mod apply;
 pub(crate) mod bucket;
 pub(crate) mod buckets;
+pub(crate) mod defaults;
+pub(crate) mod index;
 pub(crate) mod token;

@@ -6,4 +6,5 @@ pub(crate) mod idempotency;
 pub(crate) mod ls;
 pub(crate) mod object;
 mod query;
+pub(crate) mod transaction;
 pub(crate) mod watch;

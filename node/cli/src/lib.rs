@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 use arguments::{Arguments, Command};
 use bulk::{backup, dump, load, restore};
-use catalogue::{apply, bucket, token};
+use catalogue::{apply, bucket, defaults, index, token};
 use clap::{CommandFactory, FromArgMatches};
 use keys::{add, batch, ls, object, watch};
 use local::{cert, config, dev, fork, helm_hook, secret, serve};
@@ -77,6 +77,7 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Plan(command) => on_one_thread(members::plan(&command)),
         Command::Drain(args) => on_one_thread(members::drain::run(&args)),
         Command::Upgrade(command) => on_one_thread(members::upgrade::run(&command)),
+        Command::Spread(options) => on_one_thread(defaults::spread(&options)),
         Command::Recover(args) => on_one_thread(members::recover::run(&args)),
         Command::Transfers(args) => on_one_thread(transfers::run(&args)),
         Command::Events(args) => on_one_thread(events::run(&args)),
@@ -88,6 +89,7 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Del(args) => on_one_thread(object::del(&args)),
         Command::Renew(args) => on_one_thread(object::renew(&args)),
         Command::Batch(args) => on_one_thread(batch::run(&args)),
+        Command::Transaction(args) => on_one_thread(keys::transaction::run(&args)),
         Command::Add(args) => on_one_thread(add::run(&args)),
         Command::Update(args) => on_one_thread(run::update::run(&args)),
         Command::Follow(args) => on_one_thread(run::follow::run(&args)),
@@ -105,6 +107,7 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Bench(args) => on_one_thread(bench::run(&args)),
         Command::Check(args) => check::run(&args),
         Command::Apply(args) => on_one_thread(apply::run(&args)),
+        Command::Index(command) => on_one_thread(index::run(&command)),
         Command::Bucket(command) => on_one_thread(bucket::run(&command)),
     }
 }

@@ -1,5 +1,6 @@
 //! What commands read from their user, and show.
 
+pub(crate) mod age;
 pub(crate) mod completions;
 pub(crate) mod confirmation;
 pub(crate) mod failure;

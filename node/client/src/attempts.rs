@@ -325,6 +325,7 @@ impl Attempts {
             (KEY, key),
             (AGE, age.as_deref()),
             (SERIES, series.as_deref()),
+            ("Rondo-Restoring", self.client.is_restoring.then_some("true")),
         ];
         match &self.nodes[self.current].way {
             Way::Endpoint(_) => {

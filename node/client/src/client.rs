@@ -32,6 +32,7 @@ pub struct Client {
     pub(crate) shared: Arc<Shared>,
     pub(crate) patience: Patience,
     preferred: Option<usize>,
+    pub(crate) is_restoring: bool,
 }
 
 pub(crate) struct Shared {
@@ -105,6 +106,13 @@ impl Client {
     #[must_use]
     pub fn via(&self, index: usize) -> Self {
         Self { preferred: Some(index % self.shared.endpoints.len()), ..self.clone() }
+    }
+
+    /// Returns a clone that can use a bucket which refuses other clients with `bucket-lost`. It needs the scope `admin`, and
+    /// nodes from release 0.4.0 on.
+    #[must_use]
+    pub fn restoring(&self) -> Self {
+        Self { is_restoring: true, ..self.clone() }
     }
 
     /// The number of attempts that this client and its clones have repeated.
@@ -232,7 +240,7 @@ impl Builder {
             Shared { endpoints, failed, transport: transport.into(), router, retries, series, lacked_receipts, tokens };
         let patience =
             Patience { limit: Limit::Within(TIMEOUT), silence: ATTEMPT_TIMEOUT, fails_fast: false, check_within: None };
-        Ok(Client { shared: shared.into(), patience, preferred: None })
+        Ok(Client { shared: shared.into(), patience, preferred: None, is_restoring: false })
     }
 }
 

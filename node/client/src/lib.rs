@@ -4,7 +4,7 @@
 //! # Invariants
 //! - **K1** All attempts of a write have the same `Idempotency-Key`. If one of them may have been carried out and the call
 //!   fails, [`Error::maybe_applied`] says so. A write with the caller's own key is in no series.
-//! - **K2** An addition or an update is repeated only where it cannot be made twice.
+//! - **K2** An addition, an update or a transaction is repeated only where it cannot be made twice.
 //! - **K3** An address that the client has learnt from the cluster gets a connection for requests, and with it the access
 //!   token, only after it has confirmed that it belongs to this cluster. Each request names the cluster again.
 //! - **K4** No call waits for the table of owners, or for a member that has not answered before.
@@ -24,9 +24,10 @@ pub use attempts::Attempts;
 pub use calls::batch::BatchLine;
 pub use calls::delete_many::DeleteMany;
 pub use calls::dump::{Dump, DumpLine};
+pub use calls::indexes::AddIndex;
 pub use calls::items::Items;
 pub use calls::keys::{Call, kinds, new_key};
-pub use calls::listing::{Listed, Listing};
+pub use calls::listing::{Counted, Listed, Listing};
 pub use calls::lock::{Lock, Locking};
 pub use calls::query::FieldValue;
 pub use calls::read::Head;
@@ -39,5 +40,7 @@ pub use http::response::{Answer, Lines};
 pub use http::tls::Authorities;
 pub use idempotency::IdempotencyKey;
 pub use rondo_api::Problem;
+pub use rondo_api::indexes::Index;
 pub use rondo_api::listing::{Item, Page};
+pub use rondo_api::transaction::FailedLine;
 pub use value::{Entry, IntoValue, Json, Value, Version};

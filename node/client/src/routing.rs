@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rondo_api::Ring;
 use rondo_ring::{PartitionCount, Token};
+use tokio::runtime::Handle;
 
 use crate::{Client, Endpoint, Request};
 pub(crate) use member::Member;
@@ -37,7 +38,8 @@ impl Router {
     ///
     /// With regions, only the owners in that of the endpoints are used. They forward requests on buckets that are elsewhere.
     pub(crate) fn owners(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
-        let Some(table) = self.table(client) else { return Vec::new() };
+        // A dump can be prepared outside of a runtime, where no work in the background can begin.
+        let Some(table) = Handle::try_current().ok().and_then(|_| self.table(client)) else { return Vec::new() };
         let owners = &table.owners[usize::from(table.partitions.partition_of(token).0)];
         let members = owners.iter().filter_map(|&owner| table.members.get(owner)?.as_ref());
         members.filter(|member| member.is_usable()).cloned().collect()

@@ -5,6 +5,7 @@
 //! ([`rondo_simulation`]).
 
 pub mod simulated;
+pub mod workers;
 
 use std::io;
 

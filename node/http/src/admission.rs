@@ -2,11 +2,13 @@
 //! refused before any work, instead of waiting in a queue until its deadline (`docs/decisions/0050-overload.md`).
 
 pub(crate) mod backlog;
+pub(crate) mod catch_ups;
 pub(crate) mod connection_limit;
 pub(crate) mod connection_share;
 pub(crate) mod in_flight;
 mod reason;
 pub(crate) mod refusal_pace;
+pub(crate) mod spare_room;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,8 @@ use crate::admission::backlog::{Backlog, Turn};
 use crate::admission::in_flight::{Held, Limited};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
+use crate::request::path;
+use crate::request::restoring;
 use crate::state::HttpState;
 pub(crate) use reason::Reason;
 
@@ -40,12 +44,12 @@ pub(crate) enum Class<'a> {
     BucketRate(&'a str, &'a RateLimits),
     /// A body that is about to be read; see [`Permit::grow_to`].
     Upload,
-    /// The value that a GET is about to wait for.
-    Download,
+    /// The value that a GET is about to wait for, at this time.
+    Download(Now),
     /// Values that wait to be sent.
     Response(usize),
-    /// A read that goes to the coordinator now. This class and the next two want [`Permit::complete`].
-    Read,
+    /// A read that goes to the coordinator at this time. This class and the next two want [`Permit::complete`].
+    Read(Now),
     /// A write of this size that goes to the coordinator now.
     Write(usize),
     /// The first page of a listing, of this expected size.
@@ -74,8 +78,8 @@ impl HttpState {
             true => Err(refused(Reason::Memory, "this node's memory is nearly used up")),
             false => take(Limited::Requests, 1),
         };
-        let turn = |backlog: &Arc<Backlog>, bytes| {
-            let turn = backlog.admit_of(client, bytes, now()).map(Permit::Turn);
+        let turn = |backlog: &Arc<Backlog>, bytes, now| {
+            let turn = backlog.admit_of(client, bytes, now).map(Permit::Turn);
             turn.ok_or_else(|| refused(Reason::Backlog, "too many requests wait for the disks or the other nodes"))
         };
         match class {
@@ -91,22 +95,24 @@ impl HttpState {
                 Ok(()) => Ok(Permit::Free),
             },
             Class::Upload => take(Limited::UploadBytes, 0).map(Permit::Held),
-            Class::Download => match limits.expected_read(client, now()) {
+            Class::Download(now) => match limits.expected_read(client, now) {
                 0 => Ok(Permit::Free),
                 bytes => take(Limited::ReadBytes, bytes).map(Permit::Held),
             },
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
             Class::Response(bytes) => take(Limited::ResponseBytes, bytes).map(Permit::Held),
-            Class::Read => turn(&self.reads, 0),
+            Class::Read(now) => turn(&self.reads, 0, now),
             Class::Write(bytes) => {
-                turn(&self.shared.writes, bytes).map_err(|refused| refused.outcome(Outcome::NotApplied))
+                turn(&self.shared.writes, bytes, now()).map_err(|refused| refused.outcome(Outcome::NotApplied))
             }
-            Class::Page(bytes) => turn(&self.shared.listings, bytes),
+            Class::Page(bytes) => turn(&self.shared.listings, bytes, now()),
         }
     }
 
-    /// Counts a request towards the limits of its bucket, and returns them.
-    pub(crate) fn admit_to(&self, bucket: &str) -> Result<Option<Arc<RateLimits>>, Problem> {
+    /// Counts a request towards the limits of its bucket, and returns them. A bucket that is lost refuses it.
+    pub(crate) fn admit_to(&self, bucket: &str, client: &Client) -> Result<Option<Arc<RateLimits>>, Problem> {
+        path::check_upgraded(self, bucket)?;
+        restoring::check(self, bucket, client)?;
         self.service().count_operation(bucket);
         let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };
         self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;

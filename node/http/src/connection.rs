@@ -23,6 +23,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rondo_config::HttpLimits;
+use rondo_host::workers::{MovingStream, PerWorker};
 use rondo_tls::{HTTP2, TlsIdentity, is_handshake};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -46,14 +47,17 @@ const GRACE: Duration = Duration::from_secs(2);
 
 /// Serves one connection until it ends. Once `drain` is true, the next response is the last one, and a connection
 /// without a request closes after two seconds. It closes at once when it has to give its place to a new one.
+///
+/// The future may move between workers. Each request goes to the server of the worker on which it begins.
 pub async fn serve_connection(
     stream: TcpStream,
     tls: Option<Arc<TlsIdentity>>,
     permit: ConnectionPermit,
-    http: Arc<Http>,
+    http: Arc<PerWorker<Arc<Http>>>,
     drain: watch::Receiver<bool>,
 ) {
     let client = stream.peer_addr().ok();
+    let stream = MovingStream::new(stream);
     match tls {
         None => serve(stream, client, permit, http, drain).await,
         // Boxed, because the state of a plain connection takes less memory.
@@ -62,15 +66,15 @@ pub async fn serve_connection(
 }
 
 async fn serve_tls(
-    stream: TcpStream,
+    stream: MovingStream,
     client: Option<SocketAddr>,
     identity: Arc<TlsIdentity>,
     permit: ConnectionPermit,
-    http: Arc<Http>,
+    http: Arc<PerWorker<Arc<Http>>>,
     drain: watch::Receiver<bool>,
 ) {
     let accepted = tokio::select! {
-        accepted = timeout(http.state().limits().head_timeout(), accept_tls(stream, &identity, &http)) => accepted,
+        accepted = timeout(http.here().state().limits().head_timeout(), accept_tls(stream, &identity, http.here())) => accepted,
         () = permit.close_requested() => return,
     };
     match accepted {
@@ -84,11 +88,16 @@ async fn serve_tls(
 }
 
 /// Accepts a TLS connection. A client that speaks plain HTTP is told so.
-async fn accept_tls(stream: TcpStream, identity: &TlsIdentity, http: &Http) -> io::Result<TlsStream<TcpStream>> {
+async fn accept_tls(
+    mut stream: MovingStream,
+    identity: &TlsIdentity,
+    http: &Http,
+) -> io::Result<TlsStream<MovingStream>> {
     let mut first = [0];
-    if stream.peek(&mut first).await? == 1 && !is_handshake(first[0]) {
+    let socket = stream.here()?;
+    if socket.peek(&mut first).await? == 1 && !is_handshake(first[0]) {
         let problem = Problem::new(Kind::BadRequest, "this port speaks TLS: use https://");
-        stream.try_write(&problem.raw(&http.state().ids().request_id()))?;
+        socket.try_write(&problem.raw(&http.state().ids().request_id()))?;
         return Err(io::Error::other("the client speaks no TLS"));
     }
     TlsAcceptor::from(identity.current().server.clone()).accept(stream).await
@@ -98,13 +107,13 @@ async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     client: Option<SocketAddr>,
     permit: ConnectionPermit,
-    http: Arc<Http>,
+    http: Arc<PerWorker<Arc<Http>>>,
     mut drain: watch::Receiver<bool>,
 ) {
-    let state = http.state();
+    let state = http.here().state();
     let _connected = state.counters().connected();
     let busy = ActivityFlag::default();
-    let refusing = http.clone();
+    let refusing = http.here().clone();
     let guard = Guard::new(stream, state.limits().clone(), busy.clone(), permit.clone(), move |why| {
         let state = refusing.state();
         state.counters().head_refused();
@@ -112,14 +121,15 @@ async fn serve(
     });
     let (draining, last_refusal) = (AtomicBool::new(false), LastRefusal::default());
     let age = AgeLimit::new(state.limits(), client);
+    let http = &*http;
     let service = service_fn(|request| {
         let (working, draining, last_refusal) = (busy.begin(), &draining, &last_refusal);
-        let answer = http.answer(request, client);
+        let answer = http.here().answer(request, client);
         async move {
             let mut response = answer.await;
             // The rest of a large upload is only read for a short time. A later response could be lost in a reset.
             if response.status() == StatusCode::TOO_MANY_REQUESTS && !response.headers().contains_key(CONNECTION) {
-                state.refusals.wait(response.status(), last_refusal).await;
+                http.here().state().refusals.wait(response.status(), last_refusal).await;
             }
             if draining.load(Ordering::Relaxed) || age.is_reached() {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

@@ -8,12 +8,15 @@ use http::header::{ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use rondo_api::Problem as Members;
+use rondo_api::transaction::FailedLine;
 use rondo_coordinator::Outcome;
 use rondo_server::panics::Panicked;
 use serde::Serialize;
 use smallvec::SmallVec;
 
 use crate::admission::Reason;
+
+const NOT_APPLIED: &str = "not-applied";
 
 macro_rules! kinds {
     ($($kind:ident = $status:literal, $name:literal, $title:literal;)+) => {
@@ -58,6 +61,7 @@ kinds! {
     NoSuchVersion = 404, "no-such-version", "The key has no such version";
     NoSuchField = 404, "no-such-field", "The value has no such field";
     NoSuchMember = 404, "no-such-member", "The cluster has no such member";
+    NoSuchIndex = 404, "no-such-index", "The bucket has no such index";
     NoSuchToken = 404, "no-such-token", "The cluster has no such access token";
     NoSuchRoute = 404, "no-such-route", "There is no such path";
     MethodNotAllowed = 405, "method-not-allowed", "The path does not support this method";
@@ -66,11 +70,13 @@ kinds! {
     TooManySiblings = 409, "too-many-siblings", "The key would have too many versions";
     TooManyBuckets = 409, "too-many-buckets", "There are too many buckets or tokens";
     BucketHoldsData = 409, "bucket-holds-data", "The bucket holds data";
+    IndexExists = 409, "index-exists", "There is another index of this name";
     TokenExists = 409, "token-exists", "There is an access token of this name";
     ContextTooOld = 409, "context-too-old", "The write cannot be merged exactly";
     NotANumber = 409, "not-a-number", "The value cannot be added to";
     OutOfBounds = 409, "out-of-bounds", "The sum would be out of bounds";
     PatchFailed = 409, "patch-failed", "The JSON Patch does not fit the value";
+    Overtaken = 409, "overtaken", "A later line of the batch has taken effect";
     NotJson = 409, "not-json", "The stored value is not JSON";
     ChangeRefused = 409, "change-refused", "The members cannot change like this now";
     ConditionFailed = 412, "condition-failed", "The condition of the request does not hold";
@@ -89,7 +95,9 @@ kinds! {
     Unavailable = 503, "quorum-unavailable", "Not enough of the key's owners can be reached";
     ContextNotReached = 503, "context-not-reached", "No reachable owner has the write in the context";
     OutcomeForgotten = 503, "outcome-forgotten", "The key may have forgotten the first attempt";
+    BucketLost = 503, "bucket-lost", "The bucket has lost keys, and waits for an operator";
     IndexBuilding = 503, "index-building", "The index is being built";
+    TransactionsHeld = 503, "transactions-held", "A backup holds transactions back";
     NotReady = 503, "not-ready", "The node is not ready";
     NotStored = 503, "not-stored", "The change could not be stored";
     TimedOut = 504, "timed-out", "The deadline passed";
@@ -164,6 +172,13 @@ impl Problem {
         self
     }
 
+    /// Names the line of a transaction that is the cause.
+    pub(crate) fn in_line(mut self, line: &FailedLine) -> Self {
+        self.0.members.detail = format!("line {}: {}", line.line, self.0.members.detail);
+        let object = serde_json::to_vec(line).expect("a line has a number and texts");
+        self.raw_members(&object[1..object.len() - 1])
+    }
+
     pub(crate) fn naming(mut self, name: &str, value: &str) -> Self {
         self.0.members.parameter = Some(name.into());
         self.0.members.value = Some(value.into());
@@ -184,7 +199,7 @@ impl Problem {
     /// Adds whether a failed write may have been applied.
     pub(crate) fn outcome(mut self, outcome: Outcome) -> Self {
         self.0.members.outcome = Some(match outcome {
-            Outcome::NotApplied => "not-applied".into(),
+            Outcome::NotApplied => NOT_APPLIED.into(),
             Outcome::Unknown => "unknown".into(),
         });
         self
@@ -250,6 +265,15 @@ impl Problem {
 
     pub(crate) fn kind(&self) -> Kind {
         self.0.kind
+    }
+
+    /// Whether a queue may have turned the write away before it began. A disk with too many jobs makes its owner count as unavailable.
+    pub(crate) fn is_turned_away(&self) -> bool {
+        match self.0.kind {
+            Kind::Refused(_) => true,
+            Kind::Unavailable => self.0.members.outcome.as_deref() == Some(NOT_APPLIED),
+            _ => false,
+        }
     }
 
     /// The body without the appended members.
@@ -333,6 +357,14 @@ mod tests {
         let mut listed: Vec<&str> = table.lines().filter_map(name).collect();
         listed.sort_unstable();
         assert_eq!(listed, names());
+    }
+
+    #[test]
+    fn a_write_that_may_be_stored_was_not_turned_away() {
+        let is_turned_away = |kind, outcome| Problem::new(kind, "").outcome(outcome).is_turned_away();
+        assert!(is_turned_away(Kind::Unavailable, Outcome::NotApplied));
+        assert!(!is_turned_away(Kind::Unavailable, Outcome::Unknown));
+        assert!(!is_turned_away(Kind::OutcomeForgotten, Outcome::NotApplied));
     }
 
     fn shown(problem: &Problem) -> Value {

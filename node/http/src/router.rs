@@ -26,7 +26,7 @@ use crate::auth::{access, cluster, cross_origin, hosts, proxies};
 use crate::connection::unread_body::{self, RequestBody, UnreadBody};
 use crate::problem::{Kind, Problem};
 use crate::request::rare_headers::RareHeaders;
-use crate::request::{body, min_version, path, write_headers};
+use crate::request::{body, min_version, path, restoring, write_headers};
 use crate::routes::Call;
 use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
@@ -80,7 +80,7 @@ impl Http {
         AuditedRequest::begin(&mut request, client, found.audit());
         let headers = request.headers();
         let cross_origin = self.state.shared.cross_origin.as_ref().filter(|_| headers.contains_key(ORIGIN));
-        let is_long = matches!(found.metric(), Operation::List | Operation::Batch);
+        let is_long = matches!(found.metric(), Operation::List | Operation::Batch | Operation::Transaction);
         let compresses = is_long && headers.contains_key(ACCEPT_ENCODING);
         if cross_origin.is_none() && !compresses {
             return Box::pin(self.answer_uncompressed(request, found));
@@ -190,6 +190,7 @@ impl Http {
             proxies::check_path(parts)?;
             write_headers::check(parts, body)?;
             min_version::check(state, &mut parts.headers)?;
+            restoring::take(parts)?;
         }
         let route = found.route(parts.uri.path())?;
         Ok((route, state.admit(route.class, &client)?))

@@ -15,8 +15,10 @@ use rondo_storage::versions::ContextTokens;
 use tower_http::cors::CorsLayer;
 
 use crate::admission::backlog::Backlog;
+use crate::admission::catch_ups::CatchUps;
 use crate::admission::in_flight::Limits;
 use crate::admission::refusal_pace::RefusalPace;
+use crate::admission::spare_room::SpareRoom;
 use crate::auth::access::Client;
 use crate::auth::cross_origin;
 use crate::problem::{Kind, Problem};
@@ -33,6 +35,8 @@ pub struct SharedHttpState {
     pub(crate) in_flight: Arc<Limits>,
     pub(crate) writes: Arc<Backlog>,
     pub(crate) listings: Arc<Backlog>,
+    pub(crate) spare_room: SpareRoom,
+    pub(crate) catch_ups: Arc<CatchUps>,
     pub(crate) cross_origin: Option<CorsLayer>,
     pub(crate) cors_origins: Vec<String>,
     /// Empty if clients need access tokens, which no foreign page has.
@@ -64,12 +68,14 @@ impl SharedHttpState {
         let cross_origin = cross_origin::allowing(&settings.cors_origins);
         let (public_metrics, slow) = (settings.public_metrics, SlowLog::new(settings.log.slow()));
         Arc::new(Self {
+            catch_ups: CatchUps::new(limits.body_bytes_in_flight),
             limits: Arc::new(limits),
             metrics,
             counters,
             in_flight,
             writes: Backlog::of_objects(),
             listings: Backlog::of_listings(),
+            spare_room: SpareRoom::new(settings),
             cross_origin,
             cors_origins: settings.cors_origins.clone(),
             allowed_hosts: if settings.requires_tokens() { Vec::new() } else { settings.allowed_hosts.clone() },

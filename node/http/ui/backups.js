@@ -51,12 +51,15 @@ function where(target, node) {
   return el("p", { class: "note" }, text);
 }
 
+const shown = (state, transactions) =>
+  transactions === "maybe-split" ? badge("may split transactions", "warn") : badge(state, TONES[state]);
+
 function list({ target, backups, running }) {
   if (!backups.length) return target && empty("There is no backup in this place yet.");
-  const row = ({ name, started, state, keys, stored_bytes: size }, place) => [
+  const row = ({ name, started, state, keys, stored_bytes: size, transactions }, place) => [
     el("code", {}, name),
     ago(started),
-    running && place === 0 && state === "incomplete" ? badge("running", "info") : badge(state, TONES[state]),
+    running && place === 0 && state === "incomplete" ? badge("running", "info") : shown(state, transactions),
     number(keys),
     bytes(size),
   ];

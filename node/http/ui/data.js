@@ -1,6 +1,8 @@
 // Buckets and their keys.
 
 import { get } from "./api.js";
+import { bucketPath, isGrouped, kindOf } from "./buckets.js";
+import { columnsForm, columnsOf } from "./columns.js";
 import { badge, bar, button, el, empty, field, form, patch, table } from "./dom.js";
 import { createKey } from "./editor.js";
 import { ago, bytes, count, number } from "./format.js";
@@ -47,20 +49,24 @@ async function bucketsPage(page) {
 
 function bucketsTable(buckets) {
   const largest = Math.max(...buckets.map((bucket) => bucket.bytes));
-  const row = ({ name, keys, bytes: size, tombstones, siblings, properties: { n, r, w, mode } }) => [
-    el("a", { href: address("data", { bucket: name }) }, name),
+  const hasRegions = buckets.some(({ regions }) => regions);
+  const quorums = ({ mode, n, r, w }) => (mode === "eventual" ? `N ${n}, R ${r}, W ${w}` : `N ${n}`);
+  const row = ({ name, lost, regions = [], keys, bytes: size, tombstones, siblings, properties }) => [
+    [
+      el("a", { href: address("data", { bucket: name }) }, name),
+      lost && [" ", badge("lost", "bad", "It refuses requests until it is restored, or its loss is accepted.")],
+    ],
+    ...(hasRegions ? [regions.join(", ")] : []),
+    [kindOf(properties), isGrouped(name) && ", grouped"],
     number(keys),
     [bytes(size), bar(size / largest)],
     number(tombstones),
     siblings ? el("a", { href: address("data", { bucket: name, siblings: true }) }, badge(number(siblings), "warn"))
       : "0",
-    el(
-      "a",
-      { href: address("admin", { bucket: name }), class: "note" },
-      mode === "eventual" ? `N ${n}, R ${r}, W ${w}` : `N ${n}, ${mode}`,
-    ),
+    el("a", { href: address("admin", { bucket: name }), class: "note" }, quorums(properties)),
   ];
-  const columns = { Bucket: 12, Keys: 6, Size: 8, Tombstones: 7, "Keys with siblings": 9, Properties: 14 };
+  const first = hasRegions ? { Bucket: 12, Regions: 8 } : { Bucket: 12 };
+  const columns = { ...first, Kind: 12, Keys: 6, Size: 8, Tombstones: 7, "Keys with siblings": 9, Properties: 14 };
   return table("Buckets", columns, buckets.map(row));
 }
 
@@ -79,23 +85,26 @@ async function listed(page, bucket, parameters, cursor) {
 async function keysPage(page, bucket) {
   const [index, cursor] = [page.query.get("index"), page.query.get("cursor") ?? ""];
   const [prefix, siblings] = index ? ["", false] : [page.query.get("prefix") ?? "", page.query.has("siblings")];
+  const names = { prefix, siblings, reverse: page.query.has("reverse") };
+  const asked = index ? queryOf(page.query) : Object.entries(names).filter(([, value]) => value);
   // Keys with siblings are few, so they are shown from all folders.
-  const byName = Object.entries(siblings ? { prefix, siblings } : { prefix, delimiter: "/" });
-  const asked = index ? queryOf(page.query) : Object.entries({ prefix, siblings });
-  // The form stays if its query is refused, or the index is still being built.
-  const listing = index
-    ? listed(page, bucket, asked, cursor).catch((error) => ({ entries: [], error }))
-    : listed(page, bucket, byName, cursor);
-  const properties = get(`/v1/buckets/${encodeURIComponent(bucket)}`);
+  const parameters = index || siblings ? asked : [...asked, ["delimiter", "/"]];
+  // The forms stay if a query is refused, or if the whole bucket cannot be listed. One group of it may still answer.
+  const listing = listed(page, bucket, parameters, cursor).catch((error) => ({ entries: [], error }));
+  const properties = get(bucketPath(bucket));
   const [{ entries, next, skipped, error }, { indexes }] = await Promise.all([listing, properties, page.follow()]);
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   const turn = (to) => (location.hash = address("data", [["bucket", bucket], ...asked, ["cursor", to]]));
   const none = empty(next ? "There are no such keys so far." : "There are no such keys.");
+  const list = el("div");
+  const draw = () => list.replaceChildren(entries.length ? keysTable(bucket, folder, entries) : none);
+  draw();
   const keys = el(
     "div",
     { class: "card" },
-    index ? queryNote(bucket, page.query, skipped) : namesForm(bucket, prefix, siblings),
-    error ? el("p", { class: "bad" }, error.message) : entries.length ? keysTable(bucket, folder, entries) : none,
+    index && queryNote(bucket, page.query, skipped),
+    el("div", { class: "title" }, !index && namesForm(bucket, names), columnsForm(bucket, draw)),
+    error ? el("p", { class: "bad" }, error.message) : list,
     el(
       "div",
       { class: "buttons" },
@@ -109,46 +118,57 @@ async function keysPage(page, bucket) {
       "div",
       { class: "title" },
       el("h1", {}, folderLinks(bucket, folder)),
-      button("New key", () => createKey(bucket, folder), { class: "primary" }),
+      el(
+        "div",
+        { class: "buttons" },
+        el("a", { class: "button", href: address("admin", { bucket }) }, "Properties and indexes"),
+        button("New key", () => createKey(bucket, folder), { class: "primary" }),
+      ),
     ),
-    ...(indexes ? [queryForm(bucket, indexes, page.query)] : []),
+    ...(indexes ? [queryForm(bucket, indexes, page.query, folder)] : []),
     keys,
   );
 }
 
-function namesForm(bucket, prefix, siblings) {
-  const typed = el("input", { type: "search", value: prefix });
-  const go = (parameters) => (location.hash = address("data", { bucket, prefix, siblings, ...parameters }));
+function namesForm(bucket, names) {
+  const { prefix, siblings, reverse } = names;
+  const typed = el("input", { type: "search", value: prefix, placeholder: isGrouped(bucket) && "group/" });
+  const go = (parameters) => (location.hash = address("data", { bucket, ...names, ...parameters }));
   return form(
     { class: "row" },
     () => go({ prefix: typed.value }),
     field("Keys that begin with", typed),
     el("button", {}, "Show"),
+    button(reverse ? "From the start" : "From the end", () => go({ reverse: !reverse })),
     button(siblings ? "All keys" : "Only keys with siblings", () => go({ siblings: !siblings })),
   );
 }
 
 function queryNote(bucket, query, skipped) {
   if (query.has("skipped")) return el("p", {}, "These keys exceed a limit of the index, so a query can miss them.");
-  const href = address("data", { bucket, index: query.get("index"), skipped: true });
+  const href = address("data", { bucket, index: query.get("index"), group: query.get("group"), skipped: true });
   const link = el("a", { href }, count(skipped, "key"));
   return skipped > 0 && el("p", { class: "warn" }, "This query can miss ", link, " over a limit of the index.");
 }
 
 function keysTable(bucket, folder, entries) {
-  const cells = previews(bucket, entries.filter(({ key }) => key));
+  const pointers = columnsOf(bucket);
+  const cells = previews(bucket, entries.filter(({ key }) => key), pointers);
+  const values = pointers.length ? Object.fromEntries(pointers.map((pointer) => [pointer, 9])) : { Value: 26 };
+  const columns = { Key: 14, ...values, Size: 5, Versions: 7, Changed: 7, Expires: 6 };
+  const kind = isGrouped(bucket) && !folder ? "group" : "folder";
   const link = (name, parameters) =>
     el("a", { href: address("data", { bucket, ...parameters }), title: name }, name.slice(folder.length) || name);
   const row = ({ folder: inner, key, bytes: size, siblings: versions, modified }) =>
     inner
-      ? [link(inner, { prefix: inner }), badge("folder"), "–", "–", "–", "–"]
+      ? [link(inner, { prefix: inner }), badge(kind), ...Object.keys(columns).slice(2).fill("–")]
       : [
           link(key, { key }),
-          cells.get(key)[0],
+          ...cells.get(key).values,
           bytes(size),
           versions > 1 ? badge(`${versions} siblings`, "warn") : "1",
           el("time", { datetime: modified, title: modified }, ago(modified)),
-          cells.get(key)[1],
+          cells.get(key).expiry,
         ];
-  return table("Keys", { Key: 14, Value: 26, Size: 5, Versions: 7, Changed: 7, Expires: 6 }, entries.map(row));
+  return table("Keys", columns, entries.map(row));
 }

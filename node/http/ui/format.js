@@ -11,7 +11,7 @@ const TIMES = [
 
 export const number = (value) => (value == null ? "–" : (value < 10 ? SMALL : WHOLE).format(value));
 
-export const count = (value, one, many = `${one}s`) => `${number(value)} ${value === 1 ? one : many}`;
+export const count = (value, one, many = `${one}s`) => `${number(value)} ${number(value) === "1" ? one : many}`;
 
 export const percent = (share, digits = 1) => `${(100 * share).toFixed(digits)} %`;
 

@@ -3,6 +3,7 @@
 import { chart } from "./chart.js";
 import { badge, bar, button, card, el, empty, patch, table } from "./dom.js";
 import { ago, bytes, count, duration, latency, number, percent, secondsUntil, sum } from "./format.js";
+import { regionBadge } from "./members.js";
 import { address } from "./page.js";
 import { workList } from "./work.js";
 
@@ -59,13 +60,14 @@ export async function home(page) {
   });
 }
 
-function verdict({ verdict, advice, health, members, partitions, n }) {
+function verdict({ verdict, advice, health, members, partitions }) {
   const fails = health === "unavailable" || advice.some(({ severity }) => severity === "critical");
   const tone = fails ? "bad" : advice.length ? "warn" : "good";
   const up = members.filter(({ state }) => state !== "down").length;
   const facts =
     `${up} of ${count(members.length, "member")} up. ` +
-    `${number(partitions.all_owners)} of ${number(partitions.total)} partitions have all their ${count(n, "owner")}.`;
+    `${number(partitions.all_owners)} of ${count(partitions.total, "partition")} ` +
+    (partitions.all_owners === 1 ? "has all its owners." : "have all their owners.");
   const lines = advice.map(({ problem, remedy }) =>
     el("p", { "data-key": problem }, el("b", {}, `${problem}. `), `${remedy}.`),
   );
@@ -109,7 +111,7 @@ function pointsOf(history, recent, { all, errors_per_second: errors }) {
 }
 
 function trafficTiles({ all, reads, writes, errors_per_second: errors }, points) {
-  const rates = `${number(reads.per_second)} reads, ${number(writes.per_second)} writes`;
+  const rates = `${count(reads.per_second, "read")}, ${count(writes.per_second, "write")}`;
   const hasFailed = points.some((at) => at.errors_per_second);
   const failed = errors ? `${percent(errors / all.per_second)} of the requests` : "no request fails";
   return [
@@ -152,7 +154,7 @@ function regions(all) {
   const row = ({ name, places, members, up, lag_seconds: lag }) => [
     name,
     number(places),
-    up ? badge(`${up} of ${members} up`, up === members ? "good" : "warn") : badge("out of reach", "bad"),
+    regionBadge({ up, members }),
     lag ? duration(lag) : "none",
   ];
   return card("Regions", table("Regions", { Region: 6, Places: 4, Members: 8, Lag: 5 }, all.map(row)));

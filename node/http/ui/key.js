@@ -1,6 +1,7 @@
 // One key: its value or its siblings, and the copy of each replica.
 
 import { ask, get, keyPath } from "./api.js";
+import { bucketPath } from "./buckets.js";
 import { attempt, openDialog, tell } from "./dialog.js";
 import { badge, button, card, el, empty, field } from "./dom.js";
 import { editValue, mergeSiblings } from "./editor.js";
@@ -102,7 +103,7 @@ async function keep({ bucket, key, context, reload }, version) {
     tell("The conflict is resolved.");
     await reload();
   };
-  const { ttl } = version.expires ? {} : await get(`/v1/buckets/${encodeURIComponent(bucket)}`);
+  const { ttl } = version.expires ? {} : await get(bucketPath(bucket));
   if (!ttl) return run();
   const content = el("p", {}, `It has no lifetime now. Its bucket will let it expire in ${duration(ttl)}.`);
   openDialog({ title: "Keep this sibling?", content, action: "Keep", run });

@@ -2,9 +2,9 @@
 
 import { changeButtons } from "./changes.js";
 import { bar, el, patch, table } from "./dom.js";
-import { bytes, duration, latency, number, percent, some } from "./format.js";
+import { bytes, count, duration, latency, number, percent, some } from "./format.js";
 import { HeatMap } from "./heat-map.js";
-import { colour, fullZone, nameTag, stateBadge } from "./members.js";
+import { colour, fullZone, nameTag, regionBadge, stateBadge } from "./members.js";
 
 const COLUMNS = { Member: 8, State: 10, Zone: 6, Weight: 6, Disk: 7.5, Requests: 7.5, Load: 7, Changes: 16 };
 
@@ -24,11 +24,35 @@ export async function nodes(page) {
     if (nodes === drawn.nodes && states === drawn.states) return;
     drawn = { nodes, states };
     const activities = new Map(nodes.nodes.map((node) => [node.name, node]));
-    const rows = cluster.members.map((member) => cells(member, activities.get(member.name), page));
-    patch(list, table("Members", COLUMNS, rows));
-    heatMap.draw(nodes.nodes);
+    const groups = byRegion(cluster);
+    const shown = ({ region, members }) => {
+      const rows = members.map((member) => cells(member, activities.get(member.name), page));
+      if (!region) return table("Members", COLUMNS, rows);
+      return [heading(region), table(`Members in ${region.name}`, COLUMNS, rows)];
+    };
+    patch(list, groups.flatMap(shown));
+    heatMap.draw(
+      nodes.nodes,
+      groups.flatMap(({ members }) => members),
+    );
   });
 }
+
+/** The members of each region, in the order of the places. A cluster without regions is one group. */
+function byRegion({ regions = [], members }) {
+  const groups = regions.map((region) => ({ region, members: members.filter((it) => it.region === region.name) }));
+  const others = members.filter((member) => !regions.some(({ name }) => name === member.region));
+  return [...groups, { members: others }].filter((group) => group.members.length);
+}
+
+const heading = (region) =>
+  el(
+    "div",
+    { class: "region" },
+    el("h2", {}, `Region ${region.name}`),
+    regionBadge(region),
+    el("span", { class: "note" }, count(region.places, "place")),
+  );
 
 const twoLines = (first, second) => [el("div", {}, first), el("small", { title: second }, second)];
 

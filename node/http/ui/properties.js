@@ -1,14 +1,18 @@
 // The form for the properties of a bucket. It sends only what was changed.
 
-import { ask, get, send } from "./api.js";
+import { get, send } from "./api.js";
+import { bucketPath } from "./buckets.js";
+import { restoreDefaults, UNSHOWN } from "./defaults.js";
 import { attempt, openDialog, tell } from "./dialog.js";
 import { button, el, field, form, select } from "./dom.js";
+import { duration } from "./format.js";
+import { indexesCard } from "./indexes.js";
 import { address } from "./page.js";
 
 /** The label, the hint, and perhaps the allowed values of each property. */
 const PROPERTIES = {
   mode: ["Mode", "It can change only while the bucket is empty.", ["eventual", "linearizable"]],
-  n: ["N", "Copies of each key, 1 to 7."],
+  n: ["N", "Copies of each key, 1 to 9."],
   r: ["R", "A number, one, quorum, all or local-quorum."],
   w: ["W", "As R, or each-quorum."],
   quorum: ["Quorum", "Sloppy: fallbacks count for absent owners.", ["strict", "sloppy"]],
@@ -19,6 +23,7 @@ const PROPERTIES = {
   max_siblings: ["Most siblings", "1 to 1,000 versions of a key."],
   durability: ["Durability", "With fsync, an acknowledged write is on disk.", ["fsync", "interval"]],
   ttl: ["Lifetime", "Seconds, or such as 7d. Empty: for ever."],
+  keep_changes: ["Keep changes", "How long a watch can go back: seconds, or such as 7d. Empty: not kept."],
   lease_reads: ["Reads with leases", "The leader of a key answers by itself.", ["false", "true"]],
 };
 const LIMITS = {
@@ -26,10 +31,7 @@ const LIMITS = {
   bytes_per_second: ["Bytes per second", "On each node. Empty: no limit."],
   value_bytes: ["Largest value", "In bytes. Empty: the limit of the node."],
 };
-const UNSHOWN = { conditions: "global" };
 const ONLY_EVENTUAL = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
-
-const pathOf = (bucket) => `/v1/buckets/${encodeURIComponent(bucket)}`;
 
 export async function propertiesPart(page) {
   const { buckets, defaults } = await get("/v1/buckets");
@@ -41,16 +43,17 @@ export async function propertiesPart(page) {
     buckets.map((each) => el("option", { value: each.name })),
   );
   const open = () => (location.hash = address("admin", { bucket: bucket.value }));
-  const place = el("div");
-  const show = (properties) => place.replaceChildren(editor(name, { ...UNSHOWN, ...defaults, ...properties }, show));
-  if (name) show(await get(pathOf(name)));
+  const [place, indexes] = [el("div"), el("div")];
+  const show = (properties) => {
+    place.replaceChildren(editor(name, { ...UNSHOWN, ...defaults, ...properties }, show));
+    indexes.replaceChildren(indexesCard(name, properties.indexes));
+  };
+  if (name) show(await get(bucketPath(name)));
   await page.follow();
-  return el(
-    "div",
-    { class: "card" },
-    form({ class: "row" }, open, field("Bucket", bucket), names, el("button", {}, "Open")),
-    place,
-  );
+  const chooser = form({ class: "row" }, open, field("Bucket", bucket), names, el("button", {}, "Open"));
+  const cards = new DocumentFragment();
+  cards.append(el("div", { class: "card" }, chooser, place), indexes);
+  return cards;
 }
 
 function editor(bucket, properties, show) {
@@ -65,8 +68,12 @@ function editor(bucket, properties, show) {
   const save = attempt(async () => {
     const changed = valuesOf(controls, (control) => !control.disabled && isChanged(control));
     if ([...limits.values()].some(isChanged)) changed.limits = valuesOf(limits, isChanged);
-    show(await send("PUT", pathOf(bucket), changed));
-    tell(`The properties of ${bucket} are saved.`);
+    const run = async () => {
+      show(await send("PUT", bucketPath(bucket), changed));
+      tell(`The properties of ${bucket} are saved.`);
+    };
+    if (properties.keep_changes && "keep_changes" in changed) confirmKeeping(properties, changed, run);
+    else await run();
   });
   const fields = (specs, made) =>
     Object.entries(specs).map(([name, [label, hint]]) => field(label, made.get(name), hint));
@@ -81,9 +88,16 @@ function editor(bucket, properties, show) {
       "div",
       { class: "buttons" },
       el("button", { class: "primary" }, "Save"),
-      button("Restore the defaults", () => reset(bucket, show)),
+      button("Restore the defaults", attempt(() => restoreDefaults(bucket, { ...PROPERTIES, ...LIMITS }, show))),
     ),
   );
+}
+
+function confirmKeeping({ keep_changes: before }, { keep_changes: after }, run) {
+  const dropped = after ? `Those older than ${after}${typeof after === "number" ? " s" : ""}` : "All of them";
+  const text = `Changes are kept for ${duration(before)} now. ${dropped} will be dropped.`;
+  const content = el("p", {}, `${text} A follower that needs one gets a gap.`);
+  openDialog({ title: "Keep changes for another time?", content, action: "Save", tone: "danger", run });
 }
 
 function controlsOf(specs, values) {
@@ -102,10 +116,4 @@ function valuesOf(controls, isWanted) {
   const typed = (text) => (/^(0|[1-9]\d*|true|false)$/.test(text) ? JSON.parse(text) : text || null);
   const wanted = [...controls].filter(([, control]) => isWanted(control));
   return Object.fromEntries(wanted.map(([name, control]) => [name, typed(control.value.trim())]));
-}
-
-function reset(bucket, show) {
-  const run = async () => show(await (await ask(pathOf(bucket), { method: "DELETE" })).json());
-  const content = el("p", {}, "The bucket gets the default properties of the cluster. Its data stays.");
-  openDialog({ title: `Restore the defaults of ${bucket}?`, content, action: "Restore", tone: "danger", run });
 }

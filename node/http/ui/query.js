@@ -1,26 +1,30 @@
 // The form that finds keys by the fields of an index.
 
+import { indexOf } from "./buckets.js";
 import { el, field, form, select } from "./dom.js";
 import { address } from "./page.js";
 
 /** The conditions on the first field that is left open. */
 const RANGES = { gte: "At least", lt: "Less than", prefix: "Begins with" };
 const FLAGS = { reverse: "Highest first", typed: 'Values are JSON: 42 is a number, "42" a text' };
-const NAMES = ["index", "eq", "skipped", ...Object.keys({ ...RANGES, ...FLAGS })];
+const NAMES = ["index", "group", "eq", "skipped", ...Object.keys({ ...RANGES, ...FLAGS })];
 
 /** The parameters of the query in an address, as pairs. They have the names of the API. */
 export const queryOf = (parameters) => [...parameters].filter(([name]) => NAMES.includes(name));
 
-export function queryForm(bucket, indexes, shown) {
+/** `folder` is the one that the page lists. Its group is offered to an index that needs one. */
+export function queryForm(bucket, indexes, shown, folder) {
   const index = select(Object.keys(indexes), shown.get("index"));
   const place = el("div", { class: "row" });
+  const group = el("input", { value: shown.get("group") ?? folder.split("/")[0], required: true });
   let [equals, ranges] = [[], []];
   const draw = (given) => {
     const input = (value) => el("input", { value, oninput: check });
-    const pointers = indexes[index.value];
+    const { pointers, hasGroup } = indexOf(indexes[index.value]);
     equals = pointers.map((_, at) => input(given.getAll("eq")[at]));
     ranges = Object.keys(RANGES).map((name) => [name, input(given.get(name))]);
     place.replaceChildren(
+      ...(hasGroup ? [field("Group", group)] : []),
       ...equals.map((control, at) => field(`${pointers[at] || "The value"} is`, control)),
       ...ranges.map(([name, control]) => field(RANGES[name], control)),
     );
@@ -32,7 +36,8 @@ export function queryForm(bucket, indexes, shown) {
   const find = () => {
     const values = [...equals.map((control) => ["eq", control]), ...ranges].map(([name, { value }]) => [name, value]);
     const checked = flags.map(([name, control]) => [name, control.checked]);
-    location.hash = address("data", [["bucket", bucket], ["index", index.value], ...values, ...checked]);
+    const where = { bucket, index: index.value, group: indexOf(indexes[index.value]).hasGroup && group.value };
+    location.hash = address("data", [...Object.entries(where), ...values, ...checked]);
   };
   index.onchange = () => draw(new URLSearchParams());
   draw(shown.has("index") ? shown : new URLSearchParams());

@@ -64,7 +64,8 @@ export class RingDrawing {
     patch(this.#layers.patterns, patterns(partitions.members, members));
     patch(this.#layers.arcs, arcsByOwner(partitions).map(arcs));
     patch(this.#layers.moves, this.#moves());
-    this.element.ariaLabel = `A ring of ${partitions.owners.length} partitions on ${count(members.length, "member")}`;
+    this.element.ariaLabel =
+      `A ring of ${count(partitions.owners.length, "partition")} on ${count(members.length, "member")}`;
   }
 
   /** Lights up the member under the pointer. Without one, lights up the owners and fallbacks of a key. */

@@ -6,7 +6,7 @@ import { count, percent, some } from "./format.js";
 import { colour, fullZone, nameTag, stateBadge } from "./members.js";
 import { RingDrawing, zoneSwatch } from "./ring-drawing.js";
 
-const BUCKET_NAME = "[A-Za-z0-9._\\-]{1,255}";
+const BUCKET_NAME = "(?=.{1,255}$)[A-Za-z0-9._\\-]+(~grouped)?";
 
 export async function ring(page) {
   /** The place of the key that was typed, and the name of the member under the pointer. */

@@ -32,16 +32,24 @@ export async function readVersions(bucket, key) {
 async function readOnce(path) {
   const response = await ask(`${path}?siblings=json`).catch((error) => {
     if (error.status !== 404) throw error;
-    return { headers: error.headers, json: () => ({ siblings: [] }) };
+    return { headers: error.headers, text: () => '{"siblings":[]}' };
   });
   // For a document, only the context in the header says which values were seen.
-  const [context, { siblings }] = [response.headers.get("Rondo-Context"), await response.json()];
+  const [context, list] = [response.headers.get("Rondo-Context"), await response.text()];
+  const siblings = JSON.parse(list).siblings.map((sibling, at) => {
+    if (!isFalselyEncoded(sibling)) return sibling;
+    const { value, ...rest } = sibling;
+    return { ...rest, text: print(parse(list).get('"siblings"')[at].get('"value"')) };
+  });
   const conflicts = response.headers.has("Rondo-Conflicts") && (await conflictsOf(path));
   const versions = await Promise.all(siblings.map((sibling) => withContent(path, sibling)));
   versions.sort((one, other) => one.modified.localeCompare(other.modified));
   if (versions.length === 1) remember(path, versions[0]);
   return { context, versions, conflicts };
 }
+
+/** JSON that claims to be compressed. A browser would fail to decompress it, so it is taken from the list. */
+const isFalselyEncoded = (version) => "value" in version && (version.content_encoding ?? "identity") !== "identity";
 
 /** The values that a document keeps but does not show, as JSON text. */
 async function conflictsOf(path) {

@@ -78,7 +78,7 @@ impl Scaling {
         let highest = *gone.last()?;
         let names: Vec<String> = gone.iter().map(|pod| format!("{set}-{pod}")).collect();
         let problem = format!(
-            "the StatefulSet has {} replicas, so these members have no pod: {}",
+            "the StatefulSet is scaled to {}, so these members have no pod: {}",
             self.set.replicas(),
             names.join(", ")
         );

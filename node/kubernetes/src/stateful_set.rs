@@ -72,12 +72,12 @@ impl StatefulSet {
         self.spec.replicas
     }
 
-    /// Whether an autoscaler has set the number of replicas.
+    /// Whether an autoscaler has set the number of replicas. It runs in the program that also writes the set's status, whose name
+    /// differs between distributions.
     pub fn is_autoscaled(&self) -> bool {
-        self.metadata
-            .managed_fields
-            .iter()
-            .any(|by| by.manager == "kube-controller-manager" && by.subresource == "scale")
+        let managers = &self.metadata.managed_fields;
+        let of = |subresource: &'static str| managers.iter().filter(move |by| by.subresource == subresource);
+        of("scale").any(|scaler| of("status").any(|controller| controller.manager == scaler.manager))
     }
 
     /// The number of replicas with which the set includes this ordinal.
@@ -114,6 +114,22 @@ mod tests {
         assert_eq!(from_five(4), ScaleDown::Stay(StayReason::BelowFirst));
         assert_eq!([5, 6].map(from_five), [ScaleDown::Stay(StayReason::Restart); 2]);
         assert_eq!(from_five(7), ScaleDown::Leave);
+    }
+
+    #[test]
+    fn the_autoscaler_is_known_whatever_its_program_is_called() {
+        let is_autoscaled = |controller: &str, scaler: &str| {
+            let managers = json!([
+                {"manager": "helm"},
+                {"manager": scaler, "subresource": "scale"},
+                {"manager": controller, "subresource": "status"},
+            ]);
+            let set = json!({"metadata": {"managedFields": managers}, "spec": {"replicas": 3}});
+            serde_json::from_value::<StatefulSet>(set).unwrap().is_autoscaled()
+        };
+        for controller in ["kube-controller-manager", "k3s"] {
+            assert!(is_autoscaled(controller, controller) && !is_autoscaled(controller, "kubectl"), "{controller}");
+        }
     }
 
     #[test]

@@ -21,6 +21,8 @@
 //! ```
 //!
 //! How the search works, and why it may leave out most orders, is in `search.rs` (L1 to L6).
+//!
+//! [`transactions`] checks histories in which a request has several keys.
 
 mod configuration;
 mod contradiction;
@@ -33,6 +35,7 @@ mod reason;
 mod search;
 mod slots;
 mod step;
+pub mod transactions;
 mod violation;
 
 /// The generator of the tests in `tests`. It names this crate as they do.

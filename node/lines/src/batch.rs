@@ -8,6 +8,8 @@ mod version;
 use bytes::Bytes;
 use rondo_storage::Key;
 use rondo_storage::key::KeyError;
+use rondo_storage::store::Condition;
+use rondo_storage::versions::document::{FieldTest, PATH_BYTES_MAX};
 use rondo_text::is_word;
 
 use fields::Fields;
@@ -28,6 +30,7 @@ const FIELDS: &[&str] = &[
     "ttl",
     "if_match",
     "if_none_match",
+    "if_fields",
     "r",
     "w",
     "field",
@@ -130,6 +133,7 @@ pub struct Options {
     pub context: Option<String>,
     pub if_match: Option<String>,
     pub if_none_match: Option<String>,
+    pub if_fields: Vec<FieldTest>,
     pub field: Option<String>,
     pub keep_ttl: bool,
 }
@@ -166,6 +170,36 @@ impl Line {
         self.has_op("add") || self.has_op("patch")
     }
 
+    /// Whether the line puts one value, whatever the key has.
+    pub fn is_blind_put(&self) -> bool {
+        const DEPENDENT: [&str; 5] = ["siblings", "context", "if_match", "if_none_match", "if_fields"];
+        self.has_op("put") && DEPENDENT.iter().all(|name| self.fields.get(name).is_none())
+    }
+
+    /// Whether the line only has a condition. Only a transaction takes such a line.
+    pub fn is_check(&self) -> bool {
+        self.has_op("check")
+    }
+
+    /// Refuses what a line cannot have in a transaction. A check has no [`operation`](Self::operation), so this is all for it.
+    pub fn check_for_transaction(&self) -> Result<(), LineError> {
+        const CONDITIONS: &[&str] = &["if_match", "if_none_match", "if_fields", "context"];
+        let fields = &self.fields;
+        // A client that sends back what it has read expects a condition. Without one, the put would replace the writes of others.
+        if let Some(etag) = &fields.ignored_etag {
+            return Err(LineError::field("etag", etag, "if_match in its place, which makes it a condition"));
+        }
+        match &*rondo_text::word(&self.op) {
+            "put" | "delete" | "patch" | "add" => fields.refuse(&[&["siblings"]], "in a batch only"),
+            "get" => fields.refuse(&[CONDITIONS], "not on a get of a transaction"),
+            "check" => {
+                let others = OPS_OF_FIELDS.map(|(name, _)| name);
+                fields.refuse(&[version::FIELDS, &others, &["siblings", "ttl"]], "not on a check")
+            }
+            _ => Err(LineError::field("op", &self.op, "put, delete, patch, add, check, get")),
+        }
+    }
+
     /// Checks that the fields fit the operation, and builds the value of a put.
     pub fn operation(&self, value_bytes_max: usize) -> Result<Operation, LineError> {
         let fields = &self.fields;
@@ -190,7 +224,7 @@ impl Line {
                 Content::read(fields, value_bytes_max).map(Operation::Put)
             }
             ("put", Some(list)) => {
-                let options = &["ttl", "context", "if_match", "if_none_match"];
+                let options = &["ttl", "context", "if_match", "if_none_match", "if_fields"];
                 fields.refuse(&[version::FIELDS, options], "not beside siblings")?;
                 let versions = list.items(SIBLINGS_MAX).map_err(|error| LineError::unread("siblings", list, &error))?;
                 if versions.is_empty() {
@@ -242,6 +276,7 @@ impl Line {
             context: self.visible("context")?.filter(|context| !context.is_empty()),
             if_match: self.visible("if_match")?.map(quoted),
             if_none_match: self.visible("if_none_match")?.map(quoted),
+            if_fields: self.if_fields()?,
             field: self.fields.text("field")?,
             keep_ttl: match self.fields.get("keep_ttl") {
                 Some(flag) if flag.raw() == b"true" => true,
@@ -250,6 +285,24 @@ impl Line {
                 }
                 _ => false,
             },
+        })
+    }
+
+    /// Reads an object with the expected value for each pointer. An empty one is refused, because it would protect nothing.
+    fn if_fields(&self) -> Result<Vec<FieldTest>, LineError> {
+        let Some(json) = self.fields.get("if_fields") else { return Ok(Vec::new()) };
+        if self.is_read() {
+            self.fields.refuse(&[&["if_fields"]], "not on a get")?;
+        }
+        self.fields.refuse(&[&["if_match", "if_none_match"]], "or if_fields, not both")?;
+        let (count_max, bytes_max) = (Condition::FIELDS_MAX, FieldTest::VALUE_BYTES_MAX);
+        let members = json.fields_within(count_max, 2 * PATH_BYTES_MAX).unwrap_or_default();
+        let tests: Option<Vec<_>> = members.iter().map(|(pointer, it)| FieldTest::new(pointer, &[it.raw()])).collect();
+        tests.filter(|tests| !tests.is_empty()).ok_or_else(|| {
+            let allowed = format!(
+                "an object with 1 to {count_max} JSON Pointers such as /status, each with a value of up to {bytes_max} bytes"
+            );
+            LineError::field("if_fields", &json.shown(), allowed)
         })
     }
 
@@ -307,6 +360,23 @@ pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<u64>, LineError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_put_is_blind_unless_it_depends_on_what_the_key_has() {
+        for (fields, expected) in [
+            (r#""op":"put","text":"x","w":3,"ttl":60"#, true),
+            (r#""op":"delete""#, false),
+            (r#""op":"get""#, false),
+            (r#""op":"patch","value":{}"#, false),
+            (r#""op":"put","siblings":[{"text":"x"}]"#, false),
+            (r#""op":"put","text":"x","context":"c""#, false),
+            (r#""op":"put","text":"x","if_none_match":"*""#, false),
+            (r#""op":"put","text":"x","if_match":"*""#, false),
+        ] {
+            let line = Line::parse(&format!(r#"{{"bucket":"b","key":"k",{fields}}}"#).into()).unwrap().unwrap();
+            assert_eq!(line.is_blind_put(), expected, "{fields}");
+        }
+    }
 
     fn parse(line: &str) -> Result<Option<Line>, LineError> {
         Line::parse(&Bytes::copy_from_slice(line.as_bytes()))

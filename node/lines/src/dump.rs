@@ -7,9 +7,42 @@ use rondo_storage::Key;
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::{Conflict, Metadata, Object, Sibling};
 
+/// How a line has a value that is JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Spelling {
+    /// Byte for byte. JSON with a line end, or with white space around it, is a text then.
+    Exact,
+    /// Always as JSON, without those bytes.
+    Readable,
+    /// Readable, with `base64` beside a `value` that lacks bytes. All released libraries take `base64` if it is there.
+    Both,
+}
+
+impl Spelling {
+    fn push(self, out: &mut Vec<u8>, value: &[u8], content_type: &str) {
+        let exact = ValueForm::exact(value, content_type);
+        if self == Self::Exact || matches!(exact, ValueForm::Json(_)) {
+            return exact.push(out);
+        }
+        let json @ ValueForm::Json(_) = ValueForm::readable(value, content_type) else { return exact.push(out) };
+        json.push(out);
+        if self == Self::Both {
+            out.push(b',');
+            ValueForm::Base64(value).push(out);
+        }
+    }
+}
+
 /// Writes the line that stores the versions of a key again. Empty if there is none. `conflict` and `blind_put` are
 /// properties of the key's bucket.
-pub fn dump_line(key: &Key, object: &Object, conflict: Conflict, blind_put: BlindPut, now_us: u64) -> Vec<u8> {
+pub fn dump_line(
+    key: &Key,
+    object: &Object,
+    conflict: Conflict,
+    blind_put: BlindPut,
+    now_us: u64,
+    spelling: Spelling,
+) -> Vec<u8> {
     let live: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let mut out = Vec::new();
     if live.is_empty() {
@@ -22,28 +55,28 @@ pub fn dump_line(key: &Key, object: &Object, conflict: Conflict, blind_put: Blin
     out.push(b',');
     match live[..] {
         // Without `siblings`, a write into such a bucket would be a sibling of what is there.
-        [one] if blind_put == BlindPut::Overwrite => push_version(&mut out, one),
-        _ => push_siblings(&mut out, &live),
+        [one] if blind_put == BlindPut::Overwrite => push_version(&mut out, one, spelling),
+        _ => push_siblings(&mut out, &live, spelling),
     }
     out.extend_from_slice(b"}\n");
     out
 }
 
 /// Appends the field `siblings`.
-pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling]) {
+pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
     out.extend_from_slice(b"\"siblings\":[");
     for (index, version) in versions.iter().enumerate() {
         out.extend_from_slice(if index == 0 { b"{" } else { b",{" });
-        push_version(out, version);
+        push_version(out, version, spelling);
         out.push(b'}');
     }
     out.push(b']');
 }
 
 /// Appends the fields of a version. Only those that it has, except for the content type.
-pub fn push_version(out: &mut Vec<u8>, version: &Sibling) {
+pub fn push_version(out: &mut Vec<u8>, version: &Sibling, spelling: Spelling) {
     let Metadata { content_encoding, user, expires_us, .. } = &version.metadata;
-    ValueForm::exact(version.value.as_deref().unwrap_or_default(), &content_type(&version.metadata)).push(out);
+    spelling.push(out, version.value.as_deref().unwrap_or_default(), &content_type(&version.metadata));
     out.push(b',');
     let stored_type: &[u8] = &version.metadata.content_type;
     push(
@@ -94,7 +127,8 @@ mod tests {
     }
 
     fn shown(object: &Object, blind_put: BlindPut) -> Value {
-        let text = dump_line(&Key::new("b", "a\n\u{e9}").unwrap(), object, Conflict::Siblings, blind_put, 5);
+        let text =
+            dump_line(&Key::new("b", "a\n\u{e9}").unwrap(), object, Conflict::Siblings, blind_put, 5, Spelling::Exact);
         assert!(text.iter().filter(|&&byte| byte == b'\n').count() == 1 && text.ends_with(b"\n"));
         serde_json::from_slice(&text).unwrap()
     }
@@ -102,7 +136,10 @@ mod tests {
     #[test]
     fn a_line_has_what_was_stored_and_nothing_else() {
         let (mut object, replaces) = (Object::default(), BlindPut::Overwrite);
-        assert!(dump_line(&Key::new("b", "k").unwrap(), &object, Conflict::Siblings, replaces, 5).is_empty());
+        assert!(
+            dump_line(&Key::new("b", "k").unwrap(), &object, Conflict::Siblings, replaces, 5, Spelling::Exact)
+                .is_empty()
+        );
         written(&mut object, 1, b"", Metadata::default());
         let expected = json!({"op":"put","bucket":"b","key":"a\n\u{e9}","text":"",
             "content_type":DEFAULT_TYPE,"expires":null});
@@ -134,6 +171,18 @@ mod tests {
         written(&mut object, 1, b"v", Metadata::default());
         let beside = shown(&object, BlindPut::Sibling);
         assert_eq!(beside["siblings"].as_array().map(Vec::len), Some(1), "{beside}");
+    }
+
+    #[test]
+    fn readable_json_stays_json_and_on_its_line() {
+        let field = |value: &[u8]| {
+            let mut out = Vec::new();
+            Spelling::Readable.push(&mut out, value, "application/json");
+            String::from_utf8(out).unwrap()
+        };
+        assert_eq!(field(b"{\r\n \"a\": 1.10\n}\n"), r#""value":{ "a": 1.10}"#);
+        assert_eq!(field(b"{broken\n"), r#""text":"{broken\n""#);
+        assert!(field(&[0; 100]).starts_with("\"base64\""));
     }
 
     #[test]

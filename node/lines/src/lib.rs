@@ -5,4 +5,4 @@
 pub mod batch;
 mod dump;
 
-pub use dump::{content_type, dump_line, push_siblings, push_version};
+pub use dump::{Spelling, content_type, dump_line, push_siblings, push_version};

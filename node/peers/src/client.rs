@@ -7,8 +7,11 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
-use rondo_coordinator::{Now, ReplicaError, ReplicaRequest, Replicas, ReplyTo, Trace};
-use rondo_ring::{Epoch, NodeId};
+use rondo_coordinator::pace::Awaited;
+use rondo_coordinator::register::RegisterMessage;
+use rondo_coordinator::{Now, ReplicaError, ReplicaRequest, Replicas, ReplyTo, Trace, Want};
+use rondo_ring::{ClusterVersion, Epoch, NodeId};
+use rondo_storage::Key;
 use rondo_storage::store::{DiskReport, Store};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -20,11 +23,17 @@ use super::flights::Flights;
 use super::further_connections::{self, Allowance, CHECK_INTERVAL, PER_QUEUE_MAX};
 use super::identity::Identity;
 use super::options::PeerOptions;
+use super::pace::{self, OwnPace, Work};
 use super::refusal::{Cause, RefusalLog};
 use super::reply::Reply;
 use super::resolver::Resolver;
 use super::stats::{Evidence, Health, PeerStats};
 use super::traffic_class::{ClassQueue, TrafficClass};
+
+/// A write that is unanswered for this long is a reason to measure this node's own disk. Its peer is not suspect yet by then.
+const LATE_AFTER: Duration = Duration::from_millis(100);
+/// The deadline of a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State that all workers of this node share.
 pub struct Network {
@@ -34,6 +43,7 @@ pub struct Network {
     own_ip: ArcSwapOption<IpAddr>,
     options: PeerOptions,
     health: Health,
+    own_pace: Arc<OwnPace>,
     refusals: RefusalLog,
     origin: Instant,
     store: OnceLock<Arc<Store>>,
@@ -60,6 +70,7 @@ impl Network {
             own_ip,
             options,
             health,
+            own_pace: OwnPace::new(origin.into()),
             refusals,
             origin,
             store,
@@ -132,7 +143,50 @@ impl Network {
 
     /// Evidence about a peer; default for one that was never contacted. Costs under a microsecond.
     pub fn evidence(&self, node: NodeId) -> Evidence {
-        self.health.get(node).map(|peer| peer.evidence(&self.options, || self.health.farthest())).unwrap_or_default()
+        let (farthest, excused) = (|| self.health.farthest(), |class| self.excused(node, class));
+        self.health.get(node).map(|peer| peer.evidence(&self.options, farthest, excused)).unwrap_or_default()
+    }
+
+    /// How long a batch to this peer may take, at the pace of all other nodes. Slow disks excuse no read, so a peer that hangs is
+    /// noticed as soon as among quick ones.
+    pub(super) fn excused(&self, node: NodeId, class: TrafficClass) -> Duration {
+        let pace = |works| self.pace(works, |other| other != node);
+        match class {
+            TrafficClass::Read | TrafficClass::List => Awaited::Step.limit(pace(&[Work::Answer])),
+            TrafficClass::Write | TrafficClass::Background | TrafficClass::Hint => {
+                Awaited::Step.limit(pace(&Work::ALL))
+            }
+            TrafficClass::Forward | TrafficClass::LocalForward => Awaited::Request.limit(pace(&Work::ALL)),
+        }
+    }
+
+    /// Whether all nodes answer late, and this peer has last answered no longer ago than that explains.
+    pub fn is_as_slow_as_others(&self, node: NodeId) -> bool {
+        let excused = self.excused(node, TrafficClass::Read);
+        let has_answered = |peer: Arc<PeerStats>| peer.was_alive_since(peer.now().saturating_sub(excused));
+        excused > self.options.read.suspect_after && self.health.get(node).is_some_and(has_answered)
+    }
+
+    /// The pace of this node or of most of the chosen peers, whichever is slower.
+    fn pace(&self, works: &[Work], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
+        let peers = self.health.all();
+        let chosen = || peers.iter().filter(|(node, _)| is_chosen(**node));
+        let of_peers = |work| pace::of_most(chosen().filter_map(|(_, peer)| peer.pace(work)));
+        works.iter().map(|&work| self.own_pace.of(work).max(of_peers(work))).max().unwrap_or_default()
+    }
+
+    /// Finds out whether this node is short of CPU, and whether its disk is as slow as that of a late peer. Call it every 50 ms.
+    pub fn measure_own_pace(&self) {
+        self.own_pace.note_running();
+        let classes = [TrafficClass::Write, TrafficClass::Forward, TrafficClass::LocalForward];
+        let is_late = |peer: &Arc<PeerStats>| classes.iter().any(|class| peer.lateness(*class) > Some(LATE_AFTER));
+        if self.health.all().values().any(is_late) {
+            self.probe_own_disk();
+        }
+    }
+
+    fn probe_own_disk(&self) {
+        self.store.get().into_iter().for_each(|store| self.own_pace.probe(store));
     }
 
     /// The measured round trip to a far peer. Zero for a near one, and for one that has never answered.
@@ -262,6 +316,21 @@ impl Peers {
         }
     }
 
+    /// Gives a peer some work, unless it was measured lately. Only the time of its answer matters.
+    fn probe(&self, node: NodeId, work: Work, key: &Key) {
+        let is_understood =
+            work == Work::Answer || self.network.identity.cluster_version() >= ClusterVersion::CONFIRMATIONS;
+        let peer = self.network.health.entry(node);
+        if !is_understood || !peer.claim_probe(work) {
+            return;
+        }
+        let request = match work {
+            Work::Answer => ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
+            Work::Sync => ReplicaRequest::Register(Box::new(RegisterMessage::Sync)),
+        };
+        self.send_on(work.class(), node, &request, Epoch::ANY, None, peer.now() + PROBE_TIMEOUT, Box::new(drop));
+    }
+
     fn channels_to(&self, node: NodeId) -> Arc<PeerChannels> {
         loop {
             if let Some(classes) = self.peers.load().get(&node) {
@@ -317,5 +386,23 @@ impl Replicas for Peers {
 
     fn is_silent(&self, node: NodeId) -> bool {
         self.network.evidence(node).suspect()
+    }
+
+    fn pace_beside(&self, key: &Key, awaited: NodeId, others: &[NodeId]) -> Duration {
+        self.network.probe_own_disk();
+        self.probe(awaited, Work::Answer, key);
+        for &node in others {
+            Work::ALL.into_iter().for_each(|work| self.probe(node, work, key));
+        }
+        if self.is_silent(awaited) {
+            Duration::ZERO
+        } else {
+            self.network.pace(&Work::ALL, |node| others.contains(&node))
+        }
+    }
+
+    fn pace(&self) -> Duration {
+        self.network.probe_own_disk();
+        self.network.pace(&Work::ALL, |_| true)
     }
 }

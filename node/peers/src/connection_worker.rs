@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{ReplicaError, ReplicaReply};
+use rondo_host::workers;
 use rondo_ring::NodeId;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -28,6 +29,9 @@ pub(super) const TICK: Duration = Duration::from_millis(10);
 const SLOW_CONNECT_FACTOR: u32 = 3;
 /// The round trips of a new connection: one for TCP, one for TLS, and two for the handshake.
 const CONNECT_TRIPS: u32 = 4;
+/// A batch of reads that takes this long, beside the distance, strains its worker fully. One cold read may have held up the others,
+/// and it would hold up no read of another worker. Writes wait for the same sync in any case.
+const READS_HELD_UP: Duration = Duration::from_millis(100);
 /// Maximum size of an answer in bytes.
 const ANSWER_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20) + BATCH_OPS_MAX * 64;
 
@@ -185,6 +189,13 @@ impl Channel {
             }
             answer => {
                 (connection.used, connection.last_answer) = (true, Instant::now());
+                if answer.is_ok() {
+                    self.stats.note_pace(self.class, connection.last_answer - now);
+                }
+                if self.class == TrafficClass::Read {
+                    let waited = (connection.last_answer - now).saturating_sub(self.stats.distance());
+                    workers::note_strain(waited.div_duration_f64(READS_HELD_UP));
+                }
                 self.adapt_window(sealed.bytes.len(), now, connection.last_answer - now);
                 self.deliver(wire, sealed, answer)
             }
@@ -235,7 +246,9 @@ impl Channel {
             }
             let now = Instant::now();
             let silence_max = self.queue.options().batch_timeout + self.stats.round_trips.allowance();
-            if now >= progress.last().max(sent) + silence_max && !is_answered.load(Relaxed) {
+            let silence = now.saturating_duration_since(progress.last().max(sent));
+            let is_excused = || silence < self.network.excused(self.node, self.class);
+            if silence >= silence_max && !is_answered.load(Relaxed) && !is_excused() {
                 return Err(PeerError::TimedOut);
             }
             waiting.refresh();

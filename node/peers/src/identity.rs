@@ -84,6 +84,11 @@ impl Identity {
         self.cluster_version.store(version.0, Ordering::Relaxed);
     }
 
+    /// The cluster version. 0 before it is set.
+    pub(super) fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion(self.cluster_version.load(Ordering::Relaxed))
+    }
+
     /// This node's id.
     pub fn node(&self) -> NodeId {
         self.node

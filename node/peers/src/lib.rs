@@ -36,6 +36,7 @@ mod identity;
 mod latency;
 mod latency_window;
 mod options;
+mod pace;
 mod progress;
 mod refusal;
 mod reply;

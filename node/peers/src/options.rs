@@ -129,7 +129,8 @@ impl Default for PeerOptions {
         };
         Self {
             read: ClassOptions::FOREGROUND,
-            write: ClassOptions::FOREGROUND,
+            // Each batch waits for syncs, so one takes all writes that a client's batch has in progress.
+            write: ClassOptions { batch_ops_max: 512, ..ClassOptions::FOREGROUND },
             forward,
             background,
             list,

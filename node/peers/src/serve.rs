@@ -13,6 +13,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use rondo_coordinator::{ReplicaRequest, ReplyTo, Trace};
+use rondo_host::workers::{MovingStream, PerWorker};
 use rondo_ring::{Epoch, NodeId};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -57,7 +58,22 @@ pub trait PeerHandler: Send + Sync + 'static {
     }
 }
 
-/// The peer port of a node. All workers share it.
+/// A connection can move to another worker. Its requests then go to the handler of that one.
+impl<H: PeerHandler> PeerHandler for PerWorker<H> {
+    fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
+        self.here().replica(from, request, arrival, reply);
+    }
+
+    fn control(&self, from: NodeId, from_addr: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
+        self.here().control(from, from_addr, body)
+    }
+
+    fn epoch_seen(&self, from: NodeId, epoch: Epoch) {
+        self.here().epoch_seen(from, epoch);
+    }
+}
+
+/// The peer port of a node, with the limits of one worker.
 pub struct PeerServer {
     pub(super) network: Arc<Network>,
     pub(super) handler: Arc<dyn PeerHandler>,
@@ -106,10 +122,11 @@ impl PeerServer {
         if stream.set_nodelay(true).is_err() {
             return;
         }
+        let mut stream = MovingStream::new(stream);
         let mut session = Session::new(Arc::clone(&self), from_addr, handshake);
         let Some(tls) = self.network.identity().tls() else { return serve(stream, session, drain).await };
         let limit = session.next_check();
-        match timeout_at(limit, begins_with_tls(&stream)).await {
+        match timeout_at(limit, begins_with_tls(&mut stream)).await {
             Ok(Ok(true)) => {}
             // The session decides whether it serves a node without TLS. If not, the node gets a refusal that it can read.
             Ok(Ok(false)) => return serve(stream, session, drain).await,

@@ -30,6 +30,8 @@ use super::{ROUTE_CONTROL, ROUTE_HELLO, ROUTE_OPS, ROUTE_PROOF, body};
 const REMAINING_MAX: Duration = Duration::from_secs(60);
 /// How long a reply may exceed the operation's deadline. A later one indicates a fault in this node.
 const GRACE: Duration = Duration::from_millis(100);
+/// A larger batch is decoded on another thread, because that reads the JSON of forwarded edits. Batches of small values stay below it.
+const DECODED_HERE_BYTES_MAX: usize = 512 << 10;
 /// Size of an answer from which on further values in the same batch are refused.
 const VALUES_BYTES_MAX: usize = OP_BYTES_MAX + (8 << 20);
 
@@ -245,7 +247,12 @@ impl Session {
     }
 
     async fn operations(&self, peer: ProvedPeer, received: Bytes) -> Result<Bytes, Denied> {
-        let batch::Request { sender, idle, ops } = batch::decode_request(peer.wire, received)?;
+        let batch::Request { sender, idle, ops } = if received.len() > DECODED_HERE_BYTES_MAX {
+            let decoding = rondo_host::spawn_blocking(move || batch::decode_request(peer.wire, received));
+            decoding.await.map_err(|_| Denied::Status(StatusCode::SERVICE_UNAVAILABLE))??
+        } else {
+            batch::decode_request(peer.wire, received)?
+        };
         let (handler, network) = (&self.server.handler, &self.server.network);
         handler.epoch_seen(peer.node, sender.epoch);
         // This can reveal that the local disk is an older copy, so it comes before any read.

@@ -1,4 +1,4 @@
-//! Statistics of each peer, for the metrics and the failure detector. All workers share them. Recording takes no lock.
+//! Statistics of each peer, for the metrics and the failure detector. All workers share them. Recording waits for no lock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use super::TrafficClass;
 use super::latency::Latency;
 use super::latency_window::{Latencies, LatencyWindow};
 use super::options::PeerOptions;
+use super::pace::{Pace, Work};
 use super::round_trips::RoundTrips;
 
 /// The round trips that a batch to a far peer may take beyond `suspect_after`. A new connection with TLS takes four.
@@ -27,7 +28,7 @@ pub struct Evidence {
     pub last_failure: Option<Now>,
     /// Age of the oldest unanswered batch.
     pub oldest_unanswered: Option<Duration>,
-    /// Whether a batch has been unanswered for longer than its traffic class allows.
+    /// Whether a batch has been unanswered for longer than its traffic class allows, and than the pace of the other nodes explains.
     pub overdue: bool,
 }
 
@@ -87,6 +88,8 @@ pub struct PeerStats {
     /// When the peer last connected to this node. A connection to it is worth an attempt then, but may still fail.
     last_greeting: AtomicU64,
     classes: [ClassStats; TrafficClass::ALL.len()],
+    /// For each kind of [`Work`].
+    paces: [Pace; 2],
     /// How far away the peer is.
     pub round_trips: RoundTrips,
     /// The bytes that all workers have queued, for each traffic class.
@@ -101,6 +104,7 @@ impl PeerStats {
             last_failure: AtomicU64::new(0),
             last_greeting: AtomicU64::new(0),
             classes: std::array::from_fn(|_| ClassStats::default()),
+            paces: Default::default(),
             round_trips: RoundTrips::default(),
             queued_bytes: Default::default(),
         }
@@ -127,8 +131,13 @@ impl PeerStats {
     }
 
     /// The current evidence on whether the peer is alive. `farthest` returns the greatest distance of all peers: a near one may
-    /// need far owners for a forwarded write.
-    pub(crate) fn evidence(&self, options: &PeerOptions, farthest: impl Fn() -> Duration) -> Evidence {
+    /// need far owners for a forwarded write. `excused` returns how long a batch may take at the pace of the other nodes.
+    pub(crate) fn evidence(
+        &self,
+        options: &PeerOptions,
+        farthest: impl Fn() -> Duration,
+        excused: impl Fn(TrafficClass) -> Duration,
+    ) -> Evidence {
         let now = self.now();
         let mut evidence = Evidence {
             last_success: time(self.last_success.load(Relaxed)),
@@ -136,15 +145,48 @@ impl PeerStats {
             ..Evidence::default()
         };
         for class in TrafficClass::ALL {
-            let Some(since) = time(self.classes[class as usize].waiting_since.load(Relaxed)) else { continue };
+            let Some(since) = self.waiting_since(class) else { continue };
             let age = now.saturating_sub(since);
             evidence.oldest_unanswered = evidence.oldest_unanswered.max(Some(age));
             let is_forward = matches!(class, TrafficClass::Forward | TrafficClass::LocalForward);
             let distance = || if is_forward { farthest() } else { self.distance() };
-            let excess = age.checked_sub(options.class(class).suspect_after);
-            evidence.overdue |= excess.is_some_and(|excess| excess > distance() * OVERDUE_TRIPS);
+            let exceeds = |limit| age.checked_sub(limit).is_some_and(|excess| excess > distance() * OVERDUE_TRIPS);
+            evidence.overdue |= exceeds(options.class(class).suspect_after) && exceeds(excused(class));
         }
         evidence
+    }
+
+    fn waiting_since(&self, class: TrafficClass) -> Option<Now> {
+        time(self.classes[class as usize].waiting_since.load(Relaxed))
+    }
+
+    /// By how much a batch that took this long was slower than the distance explains.
+    fn beyond_distance(&self, took: Duration) -> Duration {
+        took.saturating_sub(self.distance() * OVERDUE_TRIPS)
+    }
+
+    /// How long the oldest batch of a class has waited, beyond the distance.
+    pub(super) fn lateness(&self, class: TrafficClass) -> Option<Duration> {
+        self.waiting_since(class).map(|since| self.beyond_distance(self.now().saturating_sub(since)))
+    }
+
+    /// The time that the peer takes at present. An unanswered batch counts only if the peer has shown since that it is there.
+    /// Otherwise nodes that are cut off would excuse each other.
+    pub(super) fn pace(&self, work: Work) -> Option<Duration> {
+        let is_there = self.waiting_since(work.class()).is_some_and(|since| self.was_alive_since(since));
+        self.paces[work as usize].at(self.now()).max(self.lateness(work.class()).filter(|_| is_there))
+    }
+
+    /// Notes the time from the departure of a batch to its answer.
+    pub(super) fn note_pace(&self, class: TrafficClass, took: Duration) {
+        if let Some(work) = Work::ALL.into_iter().find(|work| work.class() == class) {
+            self.paces[work as usize].note(self.beyond_distance(took), self.now());
+        }
+    }
+
+    /// Whether the caller is to send a probe, because no other batch measures this work.
+    pub(super) fn claim_probe(&self, work: Work) -> bool {
+        self.waiting_since(work.class()).is_none() && self.paces[work as usize].claim_probe(self.now())
     }
 
     /// 95th percentile of the answer times of read batches, queueing included. `None` with too few samples. Costs one
@@ -318,12 +360,27 @@ impl Health {
 mod tests {
     use super::*;
 
+    fn quick(_: TrafficClass) -> Duration {
+        Duration::ZERO
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unanswered_batch_is_a_pace_only_if_its_peer_is_there() {
+        let (peer, late) =
+            (Arc::new(PeerStats::new(tokio::time::Instant::now().into_std())), Duration::from_millis(200));
+        let _batch = InFlightBatch::new(&peer, TrafficClass::Write);
+        tokio::time::advance(late).await;
+        assert_eq!(peer.pace(Work::Sync), None);
+        peer.succeeded();
+        assert_eq!(Work::ALL.map(|work| peer.pace(work)), [None, Some(late)]);
+    }
+
     #[test]
     fn the_oldest_waiting_batch_is_what_shows() {
         let health = Health::new(Instant::now());
         let peer = health.entry(NodeId(1));
         let options = PeerOptions::default();
-        assert_eq!(peer.evidence(&options, Duration::default).oldest_unanswered, None);
+        assert_eq!(peer.evidence(&options, Duration::default, quick).oldest_unanswered, None);
         let first = InFlightBatch::new(&peer, TrafficClass::Read);
         let second = InFlightBatch { peer: Arc::clone(&peer), class: TrafficClass::Read, since: first.since + 1_000 };
         second.refresh();
@@ -335,7 +392,7 @@ mod tests {
         second.refresh();
         assert_eq!(held(), since);
         drop(second);
-        assert_eq!(peer.evidence(&options, Duration::default).oldest_unanswered, None);
+        assert_eq!(peer.evidence(&options, Duration::default, quick).oldest_unanswered, None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -349,7 +406,8 @@ mod tests {
             let _batch = InFlightBatch::new(&peer, class);
             for (time, is_overdue) in [(limit, false), (1, true)] {
                 tokio::time::advance(ms(time)).await;
-                assert_eq!(peer.evidence(&PeerOptions::default(), || ms(300)).overdue, is_overdue, "{class}");
+                assert_eq!(peer.evidence(&PeerOptions::default(), || ms(300), quick).overdue, is_overdue, "{class}");
+                assert!(!peer.evidence(&PeerOptions::default(), || ms(300), |_| ms(3_000)).overdue, "all are slow");
             }
         }
     }
@@ -359,12 +417,12 @@ mod tests {
         let options = PeerOptions::default();
         let origin = Instant::now().checked_sub(Duration::from_secs(9)).unwrap();
         let peer = PeerStats::new(origin);
-        assert!(!peer.evidence(&options, Duration::default).suspect());
+        assert!(!peer.evidence(&options, Duration::default, quick).suspect());
         peer.connect_failed(TrafficClass::Write);
-        assert!(peer.evidence(&options, Duration::default).suspect());
+        assert!(peer.evidence(&options, Duration::default, quick).suspect());
         peer.answered(TrafficClass::Read, 1, 10, Duration::from_millis(1));
-        assert!(!peer.evidence(&options, Duration::default).suspect());
+        assert!(!peer.evidence(&options, Duration::default, quick).suspect());
         peer.classes[TrafficClass::Write as usize].waiting_since.store(stamp(Duration::from_secs(8)), Relaxed);
-        assert!(peer.evidence(&options, Duration::default).overdue);
+        assert!(peer.evidence(&options, Duration::default, quick).overdue);
     }
 }

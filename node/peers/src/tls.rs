@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_host::workers::MovingStream;
 use rondo_tls::{Followed, PeerCertificates, is_handshake};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::TcpStream;
@@ -73,7 +74,7 @@ impl PeerTls {
     }
 
     /// Begins TLS on an accepted connection.
-    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<(server::TlsStream<TcpStream>, Exporter)> {
+    pub(super) async fn accept(&self, stream: MovingStream) -> io::Result<(server::TlsStream<MovingStream>, Exporter)> {
         let acceptor = TlsAcceptor::from(self.certificates.current().server.clone());
         match acceptor.accept(stream).into_fallible().await {
             Ok(stream) => {
@@ -89,14 +90,14 @@ impl PeerTls {
 }
 
 /// Whether the other end of an accepted connection begins with TLS. Waits for its first byte.
-pub(super) async fn begins_with_tls(stream: &TcpStream) -> io::Result<bool> {
+pub(super) async fn begins_with_tls(stream: &mut MovingStream) -> io::Result<bool> {
     let mut first = [0];
-    Ok(stream.peek(&mut first).await? == 1 && is_handshake(first[0]))
+    Ok(stream.here()?.peek(&mut first).await? == 1 && is_handshake(first[0]))
 }
 
 /// Closes a refused connection. The other node may have sent its first request. If this one were closed with unread
 /// bytes, the system would reset the connection, and the other node would not learn the reason.
-async fn linger(mut stream: TcpStream) {
+async fn linger(mut stream: MovingStream) {
     let reading = async {
         stream.shutdown().await?;
         copy(&mut stream, &mut sink()).await

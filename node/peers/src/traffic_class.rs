@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{Now, ReplicaError, ReplicaRequest, Trace};
+use rondo_host::workers;
 use rondo_ring::Epoch;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -54,7 +55,10 @@ impl TrafficClass {
             ReplicaRequest::Deliver { .. } => Self::Hint,
             ReplicaRequest::Register(message) => match &**message {
                 RegisterMessage::Consult { .. } | RegisterMessage::Lease { .. } => Self::Read,
-                RegisterMessage::Promise { .. } | RegisterMessage::Accept { .. } => Self::Write,
+                RegisterMessage::Promise { .. }
+                | RegisterMessage::Accept { .. }
+                | RegisterMessage::Confirm { .. }
+                | RegisterMessage::Sync => Self::Write,
                 RegisterMessage::Learn { .. } => Self::Background,
                 // The leader may have to wait for other nodes.
                 RegisterMessage::Propose(_) => Self::Forward,
@@ -210,6 +214,9 @@ impl ClassQueue {
         state.bytes -= batch.frames_bytes();
         self.share_bytes(&mut state);
         state.capacity = batch.frames_bytes();
+        // Once batches are full, only the queues of further workers can carry more.
+        workers::note_strain(batch.ops.len() as f64 / self.options.batch_ops_max as f64);
+        workers::note_strain(batch.frames_bytes() as f64 / state.window.bytes() as f64);
         if !state.batches.is_empty() {
             self.arrivals.notify_one();
         }

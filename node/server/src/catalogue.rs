@@ -4,4 +4,8 @@ pub(crate) mod access;
 pub(crate) mod amendments;
 pub(crate) mod bucket_change;
 pub(crate) mod buckets;
+pub(crate) mod defaults;
+pub(crate) mod gaps;
 pub(crate) mod late_writes;
+pub(crate) mod losses;
+pub(crate) mod quorums;

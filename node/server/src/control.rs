@@ -16,12 +16,12 @@ use rondo_host::spawn_blocking;
 use rondo_peers::{Cause, Control, PeerError};
 use rondo_ring::view::Distances;
 use rondo_ring::{NodeId, Token, Topology};
-use rondo_storage::store::kept::{KeptPage, KeptQuestion};
+use rondo_storage::store::kept::{KeptPage, KeptQuestion, Origin};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::background::handoff;
+use crate::background::{handoff, origins};
 use crate::membership::{Network, OnReply};
 use crate::observe::events::Event;
 use crate::observe::events::inherit::PAGE_EVENTS;
@@ -51,6 +51,8 @@ const OVERVIEW: u8 = 13;
 const EVENTS: u8 = 14;
 /// Precedes a question for the kept changes of a bucket, or its answer.
 const KEPT_CHANGES: u8 = 15;
+/// Precedes the question when rows that have moved were last changed, or its answer.
+const ORIGINS: u8 = 20;
 /// Maximum size of an answer about a node's disk. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
 /// Time limit for a control message, except those below. All limits grow with the distance.
@@ -118,10 +120,18 @@ impl Handler {
             Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
             Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
             Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
-            Some(&KEPT_CHANGES) => match postcard::from_bytes(&body[1..]) {
-                Ok(question) => framed(KEPT_CHANGES, &encode(&changes.kept_page(store, question).await)),
+            Some(&KEPT_CHANGES) => match postcard::take_from_bytes(&body[1..]) {
+                Ok((question, prefix)) => {
+                    let page = changes.kept_page(store, question, str::from_utf8(prefix).unwrap_or_default()).await;
+                    framed(KEPT_CHANGES, &encode(&page))
+                }
                 Err(_) => Bytes::new(),
             },
+            Some(&ORIGINS) => {
+                let question = body.slice(1..);
+                let answer = spawn_blocking(move || origins::answer(&store, &question)).await.ok().flatten();
+                framed(ORIGINS, &answer.map(|origins| encode(&origins)).unwrap_or_default())
+            }
             Some(&OVERVIEW) => framed(OVERVIEW, &reporter.answer(&driver.local, &body[1..]).await),
             Some(&EVENTS) => {
                 let page = postcard::from_bytes(&body[1..]).map(|before| self.history.newest(before, PAGE_EVENTS));
@@ -246,10 +256,18 @@ impl PeerControl {
         question.decode_answer(answer.strip_prefix(&[WATCH])?)
     }
 
-    /// Returns the kept changes of a bucket on a node. `None` if it did not answer, or cannot read them.
-    pub(crate) async fn kept_changes(&self, node: NodeId, question: &KeptQuestion) -> Option<KeptPage> {
-        let answer = self.control.call_node(node, framed(KEPT_CHANGES, &encode(question)), WATCH_LIMIT).await.ok()?;
+    /// Returns the kept changes of a bucket on a node. `None` if it did not answer, or cannot read them. The prefix of
+    /// the wanted keys follows the question, where release 0.3.0 ignores it.
+    pub(crate) async fn kept_changes(&self, node: NodeId, question: &KeptQuestion, prefix: &str) -> Option<KeptPage> {
+        let message = [&encode(question), prefix.as_bytes()].concat();
+        let answer = self.control.call_node(node, framed(KEPT_CHANGES, &message), WATCH_LIMIT).await.ok()?;
         postcard::from_bytes(answer.strip_prefix(&[KEPT_CHANGES])?).ok()?
+    }
+
+    /// Returns the origins of these rows on a node. `None` if it did not answer.
+    pub(crate) async fn origins(&self, node: NodeId, rows: &[Bytes]) -> Option<Vec<Option<Origin>>> {
+        let answer = self.control.call_node(node, framed(ORIGINS, &encode(&rows)), USAGE_LIMIT).await.ok()?;
+        postcard::from_bytes(answer.strip_prefix(&[ORIGINS])?).ok()
     }
 
     /// Returns the answer to a question of anti-entropy. `None` if there was none.
@@ -288,6 +306,14 @@ impl Network for PeerControl {
 
     fn is_suspect(&self, node: NodeId) -> bool {
         self.network.evidence(node).suspect()
+    }
+
+    fn is_as_slow_as_others(&self, node: NodeId) -> bool {
+        self.network.is_as_slow_as_others(node)
+    }
+
+    fn measure_own_pace(&self) {
+        self.network.measure_own_pace();
     }
 
     fn distances(&self) -> Distances {

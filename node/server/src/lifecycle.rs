@@ -9,6 +9,7 @@ pub(crate) mod fork;
 pub(crate) mod join;
 pub mod memory;
 pub mod panics;
+pub(crate) mod premises;
 pub(crate) mod reexec;
 pub(crate) mod restores;
 pub(crate) mod start;

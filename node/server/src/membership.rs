@@ -58,6 +58,12 @@ pub(crate) trait Network: Send + Sync + 'static {
     /// Whether requests to this node currently fail or stay unanswered.
     fn is_suspect(&self, node: NodeId) -> bool;
 
+    /// Whether all nodes answer late, and this one no later than that explains.
+    fn is_as_slow_as_others(&self, node: NodeId) -> bool;
+
+    /// Called at each tick, so that this node knows when it is slow itself.
+    fn measure_own_pace(&self);
+
     /// The nodes that are far away.
     fn distances(&self) -> Distances;
 
@@ -152,6 +158,11 @@ pub(crate) enum ProcessEnd {
     Left,
     /// The node was removed while it was away. It must begin again as a new one.
     Removed,
+    /// The members remember a later start of this node at this very address. That process has ended, and the disk is an old copy.
+    Outdated {
+        /// Number of that start.
+        start: u64,
+    },
     /// Another process runs as this node, with a newer start.
     Succeeded {
         /// Address of the other process.

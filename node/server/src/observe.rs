@@ -4,5 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod events;
 pub(crate) mod metrics;
 pub(crate) mod overview;
+pub(crate) mod regions;
 pub(crate) mod staleness;
+pub(crate) mod transactions;
 pub(crate) mod usage;

@@ -1,5 +1,6 @@
 //! Work for a client: as the coordinator of its request, or as a replica.
 
+pub(crate) mod aside;
 pub(crate) mod disk;
 pub(crate) mod drive;
 pub(crate) mod list;
@@ -12,5 +13,6 @@ pub(crate) mod recent_size;
 pub(crate) mod register;
 pub(crate) mod replica;
 pub(crate) mod steps;
+pub(crate) mod transaction;
 pub(crate) mod transit;
 pub(crate) mod watch;

@@ -21,6 +21,7 @@ use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
 use crate::background::workers::Workers;
 use crate::catalogue::buckets::Buckets;
+use crate::catalogue::quorums::level_in_force;
 use crate::membership::Membership;
 use crate::membership::admin::Admin;
 use crate::observe::events::EventLog;
@@ -28,6 +29,7 @@ use crate::observe::overview::{BucketTally, Overview, Reporter};
 use crate::observe::staleness::{Estimator, Report};
 use crate::observe::usage::UsageCounter;
 use crate::request::drive::Driver;
+use crate::request::transaction::Transactions;
 use crate::request::watch::Watches;
 use crate::time::Clock;
 
@@ -63,6 +65,7 @@ pub(crate) struct SharedServices {
     pub(crate) watches: Arc<Watches>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) workers: Workers,
+    pub(crate) transactions: Arc<Transactions>,
     /// Makes and checks causal contexts. Set when the cluster is formed, and again when its secret changes.
     pub(crate) tokens: ArcSwapOption<ContextTokens>,
     /// Readiness, as `/readyz` reports it.
@@ -100,6 +103,11 @@ impl Service {
     /// The time of most members, in µs since 1970.
     pub fn wall_us(&self) -> u64 {
         self.driver.local.store().clock().now_us()
+    }
+
+    /// How many reads and writes of this node have had to wait for the disk since the start.
+    pub fn disk_jobs_total(&self) -> u64 {
+        self.driver.local.disk_jobs_total()
     }
 
     /// The current view. `None` until this node serves requests.
@@ -164,8 +172,8 @@ impl Service {
 
     /// The level for a request. A number is meant for the property `n`, so it becomes a word until a resize has reached that.
     pub fn level(&self, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
-        let is_behind = |first| self.view().is_some_and(|view| view.replication(name, first) != bucket.n.into());
-        if bucket.state.resized_from.is_some_and(is_behind) { level.for_any_n(bucket.n) } else { level }
+        let view = (level.for_any_n(bucket.n) != level).then(|| self.view()).flatten();
+        view.map_or(level, |view| level_in_force(&view, name, bucket, level))
     }
 
     /// Waits until this node shuts down.
@@ -220,6 +228,11 @@ impl Service {
     /// The check of everything on this node's disk.
     pub fn scrubber(&self) -> &Scrubber {
         &self.shared.scrubber
+    }
+
+    /// The transactions that this node coordinates, and the intents on its disk.
+    pub fn transactions(&self) -> &Arc<Transactions> {
+        &self.shared.transactions
     }
 
     /// Counts what the buckets hold.

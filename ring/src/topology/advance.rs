@@ -27,6 +27,8 @@ pub struct Facts {
     pub complete: BTreeSet<Copied>,
     /// The buckets that may need a resize: the N with which each began, and the N that it is to have.
     pub factors: BTreeMap<String, Replication>,
+    /// Those of them that began with the [default](super::FirstN::Default), if that has ever changed.
+    pub began_with_default: BTreeSet<String>,
     /// Every N that a bucket has. No change may give up most of its owners.
     pub factors_in_force: BTreeSet<ReplicationFactor>,
     /// For each member the [resize](Topology::shedding) whose rows it has removed.
@@ -70,12 +72,14 @@ impl Topology {
     /// The result depends only on this topology and the facts. Repeated with new facts, it ends in a topology without
     /// moves whose layout has the invariants R1 to R8.
     pub fn advance(&self, facts: &Facts) -> Option<Self> {
-        if facts.changes.is_empty() && !self.is_changing() && !self.is_resize_due(facts) {
+        let is_at_rest = !self.is_changing() && !self.is_resize_due(facts) && !self.are_voters_due(&facts.down);
+        if facts.changes.is_empty() && is_at_rest {
             return None;
         }
         let mut new = self.clone();
         new.change_members(facts);
-        if new.members != self.members || new.n != self.n || new.places != self.places {
+        let has_other_members = new.members != self.members || new.places != self.places;
+        if has_other_members || new.n != self.n {
             new.plan_moves();
         }
         new.withdraw_resize(facts);
@@ -88,6 +92,9 @@ impl Topology {
             new.begin_resize(facts);
         }
         new.begin_moves(facts);
+        if has_other_members || new.are_voters_due(&facts.down) {
+            new.choose_voters(&facts.down);
+        }
         // A member that leaves must know that it was asked to, and not removed, before it is none any more. It also stays
         // while it has hints or is down, because its hints may be the only copies of writes.
         let may_have_hints = |id: &NodeId| facts.down.contains(id) || facts.with_hints.contains(id);
@@ -101,9 +108,8 @@ impl Topology {
         Some(new.decided_after(self, self.epoch.next_version()?))
     }
 
-    /// Carries out the requested changes that are allowed, and replaces voters that leave or are lost.
+    /// Carries out the requested changes that are allowed.
     fn change_members(&mut self, facts: &Facts) {
-        let (members, places) = (self.members.clone(), self.places.clone());
         let is_due = |topology: &Self, change: &Change| match change {
             Change::Regions(places) => topology.check_reach(places, &facts.down).is_ok(),
             Change::Remove(id) | Change::Replace { lost: id, .. } => facts.down.contains(id),
@@ -115,9 +121,6 @@ impl Topology {
                 _ = self.check_majorities([], change, &facts.factors_in_force).and_then(|()| self.apply(change));
             }
         }
-        if self.members != members || self.places != places {
-            self.choose_voters(&facts.down);
-        }
     }
 
     /// Ends each phase whose condition holds. A partition whose source or receiver went down while it was copied goes
@@ -128,12 +131,20 @@ impl Topology {
             if !matches!(phase, Phase::Filling | Phase::Filled) {
                 continue;
             }
-            let handovers = self.handovers(partition);
+            let handovers = self.least_handovers(partition);
             let copied = |h: &Handover| facts.complete.contains(&Copied { receiver: h.receiver, partition, since });
+            let knows = |h: &Handover| facts.have_installed(&h.sources, since);
             let next = match phase {
                 Phase::Filling if !handovers.iter().all(|h| facts.permit(h)) => Phase::Old,
                 Phase::Filling if handovers.iter().all(copied) => Phase::Filled,
-                Phase::Filled if handovers.iter().all(|h| facts.have_installed(&h.sources, since)) => Phase::New,
+                Phase::Filled if self.handovers(partition).iter().all(knows) => {
+                    self.ahead.remove(&partition);
+                    Phase::New
+                }
+                Phase::Filled if handovers.iter().all(knows) && !self.ahead.contains_key(&partition) => {
+                    self.ahead.extend(self.n_without_absent(partition, &facts.down).map(|n| (partition, n)));
+                    Phase::Filled
+                }
                 unchanged => unchanged,
             };
             self.phases[usize::from(partition.0)] = next;
@@ -156,8 +167,16 @@ impl Topology {
             |receiver| (4 * completed.get(&receiver).unwrap_or(&0)).clamp(Self::FILLING_USUAL, Self::FILLING_MAX);
         let waits = |p: &PartitionId| self.phase(*p) == Phase::Old && self.moves(*p);
         for partition in self.partitions().filter(waits).collect::<Vec<_>>() {
-            let handovers = self.handovers(partition);
-            let has_room = |h: &Handover| copying.get(&h.receiver).is_none_or(|count| *count < limit(h.receiver));
+            // Handovers take long to compute, and the driver comes here ten times a second for each partition that waits.
+            let is_full = |owner: &NodeId| copying.get(owner).is_some_and(|count| *count >= Self::FILLING_MAX);
+            if self.owners(partition).1.iter().all(is_full) {
+                continue;
+            }
+            let handovers = self.least_handovers(partition);
+            // Requests that fail until the move has ended lose nothing by a further receiver.
+            let is_urgent = facts.factors_in_force.iter().any(|n| self.lacks_majority(partition, *n));
+            let room = |receiver| if is_urgent { Self::FILLING_MAX } else { limit(receiver) };
+            let has_room = |h: &Handover| copying.get(&h.receiver).is_none_or(|count| *count < room(h.receiver));
             let serves = |h: &Handover| facts.installed.contains_key(&h.receiver);
             if handovers.iter().all(|h| facts.permit(h) && serves(h) && has_room(h)) {
                 handovers.iter().for_each(|h| *copying.entry(h.receiver).or_default() += 1);
@@ -194,9 +213,8 @@ impl Topology {
     /// Sets the epoch, and for each partition whether the decision changed who serves it.
     pub(super) fn decided_after(mut self, previous: &Self, epoch: Epoch) -> Self {
         // In a resize, O and O′ can be different parts of the same list.
-        let is_filled = |topology: &Self, p| topology.phase(p) == Phase::Filled;
-        let changed =
-            |&p: &PartitionId| self.rule(p) != previous.rule(p) || is_filled(&self, p) != is_filled(previous, p);
+        let filled = |topology: &Self, p| (topology.phase(p) == Phase::Filled, topology.ahead.contains_key(&p));
+        let changed = |&p: &PartitionId| self.rule(p) != previous.rule(p) || filled(&self, p) != filled(previous, p);
         let changed: Vec<PartitionId> = self.partitions().filter(changed).collect();
         changed.into_iter().for_each(|partition| self.since[usize::from(partition.0)] = epoch);
         Self { epoch, ..self }

@@ -89,7 +89,10 @@ pub enum ChangeRefused {
     #[error("a name of {0} bytes: 1 to 255 are allowed")]
     NameLength(usize),
     /// Too few members would hold the data.
-    #[error("{remain} members would remain, but a bucket has {n} owners: replace the member, or add another one first")]
+    #[error(
+        "{remain} {} would remain, but a bucket has {n} owners: replace the member, or add another one first",
+        if *remain == 1 { "member" } else { "members" }
+    )]
     TooFewMembers {
         /// The number of members that would own data.
         remain: usize,
@@ -99,7 +102,7 @@ pub enum ChangeRefused {
     /// Most owners of a partition would be lost. They may have writes that no other owner has. If they are only cut off, they
     /// go on with a quorum of their own.
     #[error(
-        "buckets with n={n} would lose most copies of {partitions} partitions: start {name} with its data, or make sure that \
+        "buckets with n={n} would lose most copies of some partitions ({partitions}): start {name} with its data, or make sure that \
          all lost nodes are off and confirm the loss with `rondo recover --lost {name}`"
     )]
     Majority {
@@ -186,10 +189,11 @@ impl Topology {
     }
 
     /// Returns the change with which a new node becomes a member. If a member with its name is down, the node takes its
-    /// place, unless they are in different regions.
+    /// place. It is refused if they are in different regions.
     pub fn admission(&self, new: TopologyMember, is_down: impl Fn(NodeId) -> bool) -> Result<Change, ChangeRefused> {
         let namesake = self.members.iter().find(|m| m.role != Role::Lost && m.name == new.name && m.id != new.id);
         let new = self.located(new, namesake);
+        self.check_meant(&new, namesake)?;
         let change = match namesake {
             Some(lost) if is_down(lost.id) && lost.region() == new.region() => {
                 Change::Replace { lost: lost.id, by: new }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Phase, Topology};
+use super::{FirstN, Phase, Topology};
 use crate::ids::{NodeId, PartitionId, ReplicationFactor};
 
 /// The buckets of which reads do not ask a node, in one partition.
@@ -17,8 +17,9 @@ pub struct ForeignBuckets {
 
 impl ForeignBuckets {
     /// Whether a bucket that began with the N `first` is one of them.
-    pub fn contains(&self, bucket: &str, first: ReplicationFactor) -> bool {
-        self.resized.get(bucket).unwrap_or(&first).get() <= self.place
+    pub fn contains(&self, bucket: &str, first: impl Into<FirstN>) -> bool {
+        let first = first.into();
+        first.find(bucket, &self.resized).unwrap_or(first.n()).get() <= self.place
     }
 }
 

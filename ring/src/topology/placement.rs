@@ -51,7 +51,7 @@ impl Topology {
         let n = if n.changes() && !self.is_resize_pending(partition) { n.after.into() } else { n };
         let first = |owners: &[NodeId], n: ReplicationFactor| owners.len().min(n.get().into());
         Placement {
-            phase: self.phase(partition),
+            phase: self.phase_for(partition, n),
             since: self.since.get(usize::from(partition.0)).copied().unwrap_or(self.epoch),
             n,
             topology: self,
@@ -116,7 +116,8 @@ impl<'a> Placement<'a> {
 
     /// Whether the bucket gets fewer owners, in all or in one region.
     fn shrinks(&self) -> bool {
-        if self.topology.places.is_empty() {
+        // The look-up of the regions is most of the cost of a handover, which is computed for each N and partition.
+        if self.topology.places.is_empty() || self.new.len() < self.old.len() {
             return self.new.len() < self.old.len();
         }
         let regions =
@@ -156,11 +157,12 @@ impl<'a> Placement<'a> {
     /// they are all owners. The same holds for the owners in each region (T10).
     pub fn sources_and_receivers(&self) -> impl Iterator<Item = Handover> + use<'a> {
         let (topology, old) = (self.topology, self.old);
-        let takes_over = (old.len() == self.new.len() && !self.shrinks())
+        let shrinks = self.shrinks();
+        let takes_over = (old.len() == self.new.len() && !shrinks)
             || (mutant("copies one owner for a wider set") && !self.is_resized());
         // The voters wait for each receiver, so all releases in the cluster must name the same ones.
         let all_receive = match topology.cluster_version() >= ClusterVersion::UPGRADES {
-            true => self.shrinks(),
+            true => shrinks,
             false => self.is_resized() && old.len() > 1,
         };
         let (mut leave, join) = (without(old, self.new), without(self.new, if all_receive { &[] } else { old }));

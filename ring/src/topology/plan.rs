@@ -1,18 +1,20 @@
 //! What moves after a change of the members.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::placement::without;
 use super::{Change, ChangeRefused, Phase, Topology, TopologyMember};
-use crate::ids::{NodeId, PartitionId};
+use crate::ids::{NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, Member};
-use crate::view::NodeList;
 
 /// What a change would move, for an operator who decides on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// Each member, sorted by id.
     pub nodes: Vec<NodePlan>,
+    /// For each N, how many copies of partitions the buckets with that N would get on other nodes.
+    pub copies: BTreeMap<ReplicationFactor, usize>,
 }
 
 /// What a change would move to and from one node.
@@ -20,40 +22,41 @@ pub struct Plan {
 pub struct NodePlan {
     /// The node.
     pub node: NodeId,
-    /// The number of partitions that the node would get.
+    /// The number of partitions of which the node would get buckets.
     pub receives: usize,
-    /// The number of partitions that the node would give up.
+    /// The number of partitions of which the node would give buckets up.
     pub gives: usize,
     /// The number of partitions that the node would own in the end.
     pub owns: usize,
 }
 
 impl Topology {
-    /// Returns what these changes would move, together with what moves already. Returns an error if one is refused.
-    pub fn plan(&self, changes: &[Change]) -> Result<Plan, ChangeRefused> {
+    /// Returns what these changes would move of buckets with these `factors`, together with what moves already. Returns an error
+    /// if one is refused.
+    pub fn plan(&self, changes: &[Change], factors: &BTreeSet<ReplicationFactor>) -> Result<Plan, ChangeRefused> {
         let mut planned = self.clone();
         in_order(changes).into_iter().try_for_each(|change| planned.apply(change))?;
         planned.plan_moves();
-        Ok(Plan { nodes: planned.node_plans() })
+        Ok(planned.moves_of(factors))
     }
 
-    fn node_plans(&self) -> Vec<NodePlan> {
+    /// A bucket has only the first owners. So it can move although the same nodes own the partition.
+    fn moves_of(&self, factors: &BTreeSet<ReplicationFactor>) -> Plan {
+        let (mut received, mut given, mut copies) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        for (partition, &n) in self.partitions().flat_map(|partition| factors.iter().map(move |n| (partition, n))) {
+            let [old, new] = <[_; 2]>::from(self.owners(partition)).map(|row| &row[..row.len().min(n.get().into())]);
+            *copies.entry(n).or_default() += without(new, old).len();
+            received.extend(without(new, old).into_iter().map(|node| (node, partition)));
+            given.extend(without(old, new).into_iter().map(|node| (node, partition)));
+        }
+        let count = |of: &BTreeSet<_>, node| of.range((node, PartitionId(0))..=(node, PartitionId(u16::MAX))).count();
         let plan = |m: &TopologyMember| NodePlan {
             node: m.id,
-            receives: 0,
-            gives: 0,
+            receives: count(&received, m.id),
+            gives: count(&given, m.id),
             owns: self.goal().owned_partitions(m.id),
         };
-        let mut plans: Vec<NodePlan> = self.members.iter().map(plan).collect();
-        let mut count = |nodes: NodeList, change: fn(&mut NodePlan)| {
-            let known = nodes.iter().filter_map(|id| self.members.binary_search_by_key(id, |m| m.id).ok());
-            known.for_each(|index| change(&mut plans[index]));
-        };
-        for (old, new) in self.partitions().map(|partition| self.owners(partition)) {
-            count(without(new, old), |plan| plan.receives += 1);
-            count(without(old, new), |plan| plan.gives += 1);
-        }
-        plans
+        Plan { nodes: self.members.iter().map(plan).collect(), copies }
     }
 
     /// Computes `next` for the present members, from where the data is.

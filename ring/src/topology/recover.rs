@@ -48,6 +48,7 @@ impl Topology {
         new.keep_most_copies();
         let survives = |partition: &PartitionId| new.rule(*partition).0.iter().any(|owner| survivors.contains(owner));
         let lost = self.partitions().filter(|partition| !survives(partition)).collect();
+        new.note_losses(epoch.recovery());
         new.plan_moves();
         new.release_members(|_| true);
         new.since.fill(epoch);
@@ -73,7 +74,9 @@ impl Topology {
         let survivors = |owners: &[NodeId]| owners.iter().filter(|owner| self.has_role(**owner, Role::Normal)).count();
         let back = |partition: &PartitionId| {
             let (old, new) = self.owners(*partition);
-            self.phase(*partition) == Phase::Filled && survivors(old) > survivors(new)
+            // In a partition that is ahead, the old owners lack writes of small buckets.
+            let have_all = self.phase(*partition) == Phase::Filled && !self.ahead.contains_key(partition);
+            have_all && survivors(old) > survivors(new)
         };
         let back: Vec<PartitionId> = self.partitions().filter(back).collect();
         back.into_iter().for_each(|partition| self.phases[usize::from(partition.0)] = Phase::Old);

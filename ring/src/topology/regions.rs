@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{Change, ChangeRefused, Role, Topology, TopologyError, TopologyMember};
 use crate::ClusterVersion;
-use crate::ids::NodeId;
-use crate::regions::{Places, full_zone};
+use crate::ids::{NodeId, PartitionId};
+use crate::regions::{FAULT_TOLERANT, Places, full_zone};
 
 /// Why the regions do not allow a change.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -13,6 +13,32 @@ pub enum RegionRefused {
     /// A member may not know of regions.
     #[error("regions need cluster version 8: finish the upgrade first, as `rondo upgrade` shows")]
     Version,
+    /// A member may not know of so many owners.
+    #[error("more than 7 places need cluster version 9: finish the upgrade first, as `rondo upgrade` shows")]
+    TooManyPlaces,
+    /// A new node has the name of a member in another region.
+    #[error(
+        "the node is in region {set}, but the member {name} is in region {region}: to replace it, start the node with \
+         `--region {region}`. Otherwise give the node another name"
+    )]
+    Elsewhere {
+        /// The name of both.
+        name: String,
+        /// The region of the member.
+        region: String,
+        /// The region of the new node.
+        set: String,
+    },
+    /// The region of a new node differs from one of the cluster only in capital letters.
+    #[error(
+        "the node is in region {set}, but the cluster calls that region {region}: start it with `--region {region}`"
+    )]
+    Spelling {
+        /// The region of the cluster.
+        region: String,
+        /// The region of the new node.
+        set: String,
+    },
     /// No region was named.
     #[error("at least one region must have places")]
     NoPlaces,
@@ -30,7 +56,7 @@ pub enum RegionRefused {
     Moving,
     /// A region would lack members for its places.
     #[error(
-        "region {region} would have {members} members for {places} places: start nodes with `--region {region}` first, or \
+        "region {region} would have fewer members ({members}) than places ({places}): start nodes with `--region {region}` first, or \
          give it fewer places with `rondo regions`"
     )]
     TooFewMembers {
@@ -89,20 +115,44 @@ impl Topology {
         }
     }
 
+    /// The places with which every region has a copy of each key: three if it has the members, so that a local quorum
+    /// outlives the failure of a node. If they do not all fit, the first regions come first. No region loses a place.
+    pub fn places_everywhere(&self) -> Places {
+        let size = |region| self.normal_in(Some(region)).count();
+        let regions = self.regions().into_iter().filter(|region| size(region) > 0);
+        let mut places = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
+        let mut free = usize::from(self.version.owners_max()).saturating_sub(self.places.total());
+        for least in [1, FAULT_TOLERANT] {
+            for (region, count) in &mut places {
+                let more = least.min(size(region)).saturating_sub(*count);
+                if more <= free {
+                    (*count, free) = (*count + more, free - more);
+                }
+            }
+        }
+        let places = places.into_iter().filter(|(_, count)| *count > 0);
+        let places = Vec::from_iter(places.map(|(region, count)| (region.to_owned(), count as u8)));
+        places.try_into().unwrap_or_else(|_| self.places.clone())
+    }
+
     /// Refuses new places while a region is away that has or gets some, or most of the voters that they bring. The moves
     /// could not end, or nothing could be decided any more.
     pub fn check_reach(&self, places: &Places, down: &BTreeSet<NodeId>) -> Result<(), ChangeRefused> {
         let mut after = self.clone();
         after.apply(&Change::Regions(places.clone()))?;
-        after.choose_voters(down);
         let is_away = |(region, _): (&str, u8)| after.members_in(region).all(|m| down.contains(&m.id));
-        let has_majority = after.voters.iter().filter(|voter| !down.contains(voter)).count() > after.voters.len() / 2;
-        if has_majority && !self.places.iter().chain(places.iter()).any(is_away) {
+        if after.are_final_voters_up(down) && !self.places.iter().chain(places.iter()).any(is_away) {
             return Ok(());
         }
         let away = self.members.iter().filter(|m| m.role != Role::Lost && down.contains(&m.id));
         let names = BTreeSet::from_iter(away.map(|m| m.name.as_str()));
         Err(RegionRefused::Away(Vec::from_iter(names).join(",")).into())
+    }
+
+    /// Whether a place of the partition is in another region after the move, or comes or goes.
+    pub(super) fn changes_regions(&self, partition: PartitionId) -> bool {
+        let ((old, new), region) = (self.owners(partition), |owner: &NodeId| self.region(*owner));
+        !old.iter().map(region).eq(new.iter().map(region))
     }
 
     pub(super) fn normal_in<'a>(&'a self, region: Option<&'a str>) -> impl Iterator<Item = &'a TopologyMember> {
@@ -124,6 +174,22 @@ impl Topology {
         TopologyMember { zone: full_zone(implied, &new.zone), ..new }
     }
 
+    /// Refuses a new node whose region is probably a mistake. A member keeps its region for good.
+    pub(super) fn check_meant(
+        &self,
+        new: &TopologyMember,
+        namesake: Option<&TopologyMember>,
+    ) -> Result<(), RegionRefused> {
+        let (Some(set), regions) = (new.region(), self.regions()) else { return Ok(()) };
+        if let Some(region) = namesake.and_then(TopologyMember::region).filter(|region| *region != set) {
+            return Err(RegionRefused::Elsewhere { name: new.name.clone(), region: region.into(), set: set.into() });
+        }
+        match regions.iter().find(|region| region.eq_ignore_ascii_case(set)).filter(|_| !regions.contains(&set)) {
+            Some(&region) => Err(RegionRefused::Spelling { region: region.into(), set: set.into() }),
+            None => Ok(()),
+        }
+    }
+
     /// Refuses a member with a region if the others have none, and the reverse.
     pub(super) fn check_region(&self, member: &TopologyMember) -> Result<(), RegionRefused> {
         match (member.region(), self.places.is_empty()) {
@@ -137,6 +203,9 @@ impl Topology {
     /// Puts members without a region into the only one of `places`, or into that with the name of their zone.
     pub(super) fn name_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
         let only = Some(places.first().ok_or(RegionRefused::NoPlaces)?).filter(|_| places.iter().len() == 1);
+        if places.total() > self.version.owners_max().into() {
+            return Err(RegionRefused::TooManyPlaces);
+        }
         if !self.places.is_empty() {
             return Ok(());
         }

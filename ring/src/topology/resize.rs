@@ -35,10 +35,39 @@ impl Replication {
     }
 }
 
+/// The N with which a bucket began. It holds until the topology names the bucket in a resize.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FirstN {
+    /// An N of its own.
+    Own(ReplicationFactor),
+    /// The default N, whatever resizes make of that. The number is the N with which the cluster was founded.
+    Default(ReplicationFactor),
+}
+
+impl From<ReplicationFactor> for FirstN {
+    fn from(n: ReplicationFactor) -> Self {
+        Self::Own(n)
+    }
+}
+
+impl FirstN {
+    /// The N that the bucket has if there was no resize.
+    pub fn n(self) -> ReplicationFactor {
+        let (Self::Own(n) | Self::Default(n)) = self;
+        n
+    }
+
+    /// What counts for the bucket, of the values that resized buckets have.
+    pub(super) fn find<T: Copy>(self, bucket: &str, resized: &BTreeMap<String, T>) -> Option<T> {
+        let default = || resized.get(Topology::DEFAULTS).filter(|_| matches!(self, Self::Default(_)));
+        resized.get(bucket).or_else(default).copied()
+    }
+}
+
 /// The buckets whose N the voters decide. One resize is under way at a time, for any number of buckets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Resizes {
-    /// Every bucket that was ever resized.
+    /// Every bucket that was ever resized, or has parted from the default N.
     pub(super) buckets: BTreeMap<String, Replication>,
     /// The topology from which the last resize began. It names that resize.
     pub(super) since: Epoch,
@@ -47,25 +76,33 @@ pub(super) struct Resizes {
 }
 
 impl Topology {
-    /// The N of a bucket. `first` is the N with which it began. It holds until the bucket is resized.
-    pub fn replication(&self, bucket: &str, first: ReplicationFactor) -> Replication {
-        self.resized(bucket).unwrap_or(first.into())
+    /// The name under which the default N is resized. No bucket has it.
+    pub const DEFAULTS: &str = "";
+
+    /// The N of a bucket that began with `first`.
+    pub fn replication(&self, bucket: &str, first: impl Into<FirstN>) -> Replication {
+        let first = first.into();
+        self.resize_of(bucket, first).unwrap_or(first.n().into())
     }
 
-    /// The N of a bucket that was ever resized.
+    /// The N of a bucket that was ever resized, by its name or with the default N.
+    pub fn resize_of(&self, bucket: &str, first: FirstN) -> Option<Replication> {
+        first.find(bucket, &self.resizes.buckets)
+    }
+
+    /// The N of a bucket that was ever resized by its name.
     pub fn resized(&self, bucket: &str) -> Option<Replication> {
         self.resizes.buckets.get(bucket).copied()
     }
 
-    /// All buckets that were ever resized, by name.
+    /// All buckets that were ever resized, by name. [`DEFAULTS`](Self::DEFAULTS) can be among them.
     pub fn resized_buckets(&self) -> impl Iterator<Item = (&str, Replication)> {
         self.resizes.buckets.iter().map(|(name, replication)| (name.as_str(), *replication))
     }
 
-    /// For each of these buckets, the N of the owners that have all its writes: the old one until every partition has moved.
-    pub fn filled_factors(&self) -> impl Iterator<Item = (&str, ReplicationFactor)> {
-        let has_moved = self.resizes.pending.is_empty();
-        self.resized_buckets().map(move |(name, n)| (name, if has_moved { n.after } else { n.before }))
+    /// The N of the owners that have all writes of a bucket with this N: the old one until every partition has moved.
+    pub fn filled(&self, n: Replication) -> ReplicationFactor {
+        if self.resizes.pending.is_empty() { n.after } else { n.before }
     }
 
     /// Whether a resize is under way.
@@ -102,10 +139,13 @@ impl Topology {
         self.next.is_none() && !self.is_resizing() && self.wanted_resizes(facts).next().is_some()
     }
 
+    /// A bucket that parts from the default N is named even if its N stays, so that no resize of the default takes it along.
     fn wanted_resizes<'a>(&'a self, facts: &'a Facts) -> impl Iterator<Item = (String, Replication)> + 'a {
         facts.factors.iter().filter_map(|(name, wanted)| {
-            let before = self.replication(name, wanted.before).after;
-            (before != wanted.after).then(|| (name.clone(), Replication { before, ..*wanted }))
+            let parts = facts.began_with_default.contains(name) && self.resized(name).is_none();
+            let first = if parts { FirstN::Default(wanted.before) } else { FirstN::Own(wanted.before) };
+            let before = self.replication(name, first).after;
+            (before != wanted.after || parts).then(|| (name.clone(), Replication { before, ..*wanted }))
         })
     }
 
@@ -113,6 +153,9 @@ impl Topology {
     pub(super) fn begin_resize(&mut self, facts: &Facts) {
         let wanted: Vec<_> = self.wanted_resizes(facts).collect();
         self.resizes.buckets.extend(wanted);
+        if !self.is_resizing() {
+            return;
+        }
         (self.resizes.since, self.resizes.pending) = (self.epoch, self.partitions().collect());
         self.n = self.table_n(self.n);
         self.plan_moves();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FormerMembers, Phase, Resizes, Role, Topology, TopologyMember};
+use super::{FormerMembers, Losses, Phase, Resizes, Role, Topology, TopologyMember};
 use crate::cluster_version::{ClusterVersion, only_in_json};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
@@ -48,6 +48,9 @@ pub enum TopologyError {
     /// A founder has a region, and another one may not know of regions.
     #[error("regions need cluster version 8")]
     Version,
+    /// N is above seven, and a founder may not know of that.
+    #[error("more than 7 owners need cluster version 9")]
+    Owners,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -61,7 +64,7 @@ pub(super) struct StoredTopology {
     current: Layout,
     next: Option<Layout>,
     /// Empty if there is no next layout.
-    phases: Vec<Phase>,
+    phases: Vec<StoredPhase>,
     since: Vec<Epoch>,
     #[serde(default)]
     requested_by: String,
@@ -73,11 +76,51 @@ pub(super) struct StoredTopology {
     former: FormerMembers,
     #[serde(default, skip_serializing_if = "Places::is_empty", with = "only_in_json")]
     places: Places,
+    #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
+    losses: Losses,
+}
+
+/// The phase of a partition for all buckets.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename = "Phase")]
+enum StoredPhase {
+    Old,
+    Filling,
+    Filled,
+    New,
+    /// `New` for buckets with up to this N, and `Filled` for the others. From cluster version 9 on.
+    NewUpTo(ReplicationFactor),
+}
+
+impl StoredPhase {
+    fn of(phase: Phase, ahead: Option<&ReplicationFactor>) -> Self {
+        match phase {
+            Phase::Old => Self::Old,
+            Phase::Filling => Self::Filling,
+            Phase::Filled => ahead.map_or(Self::Filled, |n| Self::NewUpTo(*n)),
+            Phase::New => Self::New,
+        }
+    }
+
+    fn phase(self) -> Phase {
+        match self {
+            Self::Old => Phase::Old,
+            Self::Filling => Phase::Filling,
+            Self::Filled | Self::NewUpTo(_) => Phase::Filled,
+            Self::New => Phase::New,
+        }
+    }
+
+    fn ahead(self) -> Option<ReplicationFactor> {
+        if let Self::NewUpTo(n) = self { Some(n) } else { None }
+    }
 }
 
 impl From<Topology> for StoredTopology {
     fn from(topology: Topology) -> Self {
-        let Topology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } = topology;
+        let stored = |(partition, phase): (_, &Phase)| StoredPhase::of(*phase, topology.ahead.get(&partition));
+        let phases = topology.partitions().zip(&topology.phases).map(stored).collect();
+        let Topology { epoch, recovery_id, voters, members, n, current, next, since, version, .. } = topology;
         let (requested_by, resizes, former) = (topology.requested_by, topology.resizes, topology.former);
         let (current, next) = (Arc::unwrap_or_clone(current), next.map(Arc::unwrap_or_clone));
         Self {
@@ -95,6 +138,7 @@ impl From<Topology> for StoredTopology {
             version,
             former,
             places: topology.places,
+            losses: topology.losses,
         }
     }
 }
@@ -106,7 +150,8 @@ impl TryFrom<StoredTopology> for Topology {
         let StoredTopology { epoch, recovery_id, voters, members, n, current, next, phases, since, version, .. } =
             stored;
         let (requested_by, resizes, former) = (stored.requested_by, stored.resizes, stored.former);
-        let (current, next) = (Arc::new(current), next.map(Arc::new));
+        let ahead = current.partitions().all().zip(&phases).filter_map(|(at, phase)| Some((at, phase.ahead()?)));
+        let (ahead, current, next) = (ahead.collect(), Arc::new(current), next.map(Arc::new));
         Self {
             epoch,
             recovery_id,
@@ -115,13 +160,15 @@ impl TryFrom<StoredTopology> for Topology {
             n,
             current,
             next,
-            phases,
+            phases: phases.into_iter().map(StoredPhase::phase).collect(),
+            ahead,
             since,
             requested_by,
             resizes,
             version,
             former,
             places: stored.places,
+            losses: stored.losses,
         }
         .checked()
     }

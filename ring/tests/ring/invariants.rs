@@ -11,7 +11,7 @@ proptest! {
 
     #[test]
     fn founding_layouts_keep_every_invariant(members in any_members(), partitions in any_partition_count()) {
-        for replicas in 1..=7 {
+        for replicas in 1..=9 {
             check(&Layout::found(members.clone(), partitions, n(replicas)).unwrap());
         }
     }
@@ -24,7 +24,7 @@ proptest! {
         third in any_members(),
         partitions in any_partition_count(),
     ) {
-        for replicas in 1..=7 {
+        for replicas in 1..=9 {
             let mut layout = Layout::found(first.clone(), partitions, n(replicas)).unwrap();
             for members in [&second, &third] {
                 layout = layout.successor(members.clone()).unwrap();
@@ -48,7 +48,7 @@ proptest! {
 
 #[test]
 fn r3_load_is_proportional_to_weight_where_no_limit_binds() {
-    for replicas in 1..=7_u8 {
+    for replicas in 1..=9_u8 {
         // The heaviest of the 24 nodes has a share of at most 7 · 6 / 84 of the partitions.
         let weighted = |(number, m): (usize, Member)| Member { weight: 1 + number as u32 % 6, ..m };
         let members: Vec<Member> = equal_members(24).into_iter().enumerate().map(weighted).collect();

@@ -2,7 +2,7 @@
 
 use crate::common::{n, q};
 use proptest::prelude::*;
-use rondo_ring::{LayoutError, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
+use rondo_ring::{KeyGroup, LayoutError, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
@@ -14,6 +14,19 @@ proptest! {
         let (first, last) = count.tokens(partition);
         prop_assert!(first.0 <= token && token <= last.0);
         prop_assert!(partition.0 < count.get());
+    }
+
+    /// R10
+    #[test]
+    fn the_keys_of_a_group_share_their_partition(name in "[^/]{0,8}", rest in "[a/é]{0,8}", bits in 0_u32..=14) {
+        let (count, key) = (q(1 << bits), format!("{name}/{rest}"));
+        let group = KeyGroup::of_key("b~grouped", &key).unwrap();
+        prop_assert_eq!(group.name(), &name);
+        prop_assert_eq!(KeyGroup::of_key("b~grouped", &name), Some(group));
+        prop_assert_eq!(KeyGroup::of_prefix("b~grouped", &key), Some(group));
+        prop_assert_eq!(KeyGroup::of_prefix("b~grouped", &name), None);
+        prop_assert_eq!(KeyGroup::of_key("grouped", &key), None);
+        prop_assert_eq!(count.partition_of(Token::of(b"b~grouped", key.as_bytes())), group.partition(count));
     }
 
     #[test]
@@ -41,13 +54,22 @@ fn the_token_of_a_key_is_xxh3_of_bucket_zero_and_key() {
 }
 
 #[test]
+fn a_grouped_key_has_14_bits_of_its_groups_hash_and_50_of_its_own() {
+    let hash = xxhash_rust::xxh3::xxh3_64;
+    let token = Token::of(b"b~grouped", b"room/1/2").0;
+    assert_eq!((token >> 50, token << 14), (hash(b"b~grouped\0room") >> 50, hash(b"b~grouped\0room/1/2") << 14));
+    assert_eq!(Token::of(b"b~grouped", b"room").0, hash(b"b~grouped\0room"));
+    assert_eq!(Token::of(b"b", b"room/1").0, hash(b"b\0room/1"));
+}
+
+#[test]
 fn counts_out_of_range_are_refused() {
     for refused in [0, 3, 255, 32_768] {
         assert_eq!(PartitionCount::new(refused), Err(LayoutError::PartitionCount(refused)));
     }
     assert_eq!(ReplicationFactor::new(0), Err(LayoutError::ReplicationFactor(0)));
-    assert_eq!(ReplicationFactor::new(8), Err(LayoutError::ReplicationFactor(8)));
-    assert_eq!((n(7).get(), q(16_384).get()), (7, 16_384));
+    assert_eq!(ReplicationFactor::new(10), Err(LayoutError::ReplicationFactor(10)));
+    assert_eq!((n(9).get(), q(16_384).get()), (9, 16_384));
 }
 
 #[test]

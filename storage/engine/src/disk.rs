@@ -8,7 +8,8 @@
 //! `copies` bypass the log. Design: `docs/decisions/0028-a-table-layer-of-our-own.md`. File formats: `docs/internals/formats.md`.
 //!
 //! These rules protect acknowledged data when any file call fails:
-//! - A file is created under a unique name, written once, and never renamed or reused.
+//! - A file is created under a unique name, and written once under it. Only the file of a log segment gets a second life,
+//!   with another name and salt (`spares`).
 //! - A file is removed only after the manifest that named it is durably gone.
 //! - A failure is reported only after everything that the failed write may have left on disk is durably gone. If that
 //!   is impossible, the process ends, and the next start reads what is on disk.
@@ -41,6 +42,7 @@ mod scrub;
 mod segment;
 mod signal;
 mod space;
+mod spares;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -110,7 +112,7 @@ impl DiskEngine {
         }
         let (published, replay) = (recovered.end.last, replay::of(&catalogue.now(), flushed));
         let (wake_syncer, woken) = bounded(1);
-        let log = Log::new(&log_dir(dir), options.log_segment_bytes, recovered.end, wake_syncer);
+        let log = Log::new(dir, options.log_segment_bytes, recovered.end, wake_syncer);
         let core = Arc::new(Core::new(options.clone(), catalogue, log.shared(), published, summarize));
         Self::start(core, log, woken, replay).map_err(|error| unopenable(dir, &error))
     }
@@ -381,7 +383,7 @@ impl Engine for DiskEngine {
                 return Err(EngineError::Write("an engine thread panicked".to_owned()));
             }
         }
-        self.core.log.give_up_next();
+        self.core.log.give_up_unused();
         if let Err(error) = self.core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");
         }

@@ -23,7 +23,7 @@ pub struct EngineOptions {
     pub memtable_bytes: u64,
     /// Approximate size of a merged table. 16 KiB to 4 GiB. Each table uses a file descriptor.
     pub table_bytes: u64,
-    /// Size of a commit log segment. 16 KiB to 1 GiB. The next segment is filled with zeros before it is needed.
+    /// Size of a commit log segment. 16 KiB to 1 GiB. The next segment is prepared before it is needed.
     pub log_segment_bytes: u64,
     /// The memtables are also flushed when half of this size has been written to the log since the last flush. This
     /// happens when the same keys are written repeatedly. A start reads the log back into memory. At least four

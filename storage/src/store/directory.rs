@@ -7,6 +7,7 @@ pub(super) mod identity;
 pub(super) mod lifecycle;
 pub(super) mod migration;
 pub(super) mod notes;
+pub(super) mod old_disks;
 pub(super) mod starts;
 
 use std::fs::{self, File, OpenOptions};
@@ -41,6 +42,8 @@ const IDENTITY_FILE: &str = "node.json";
 const ENGINE_DIR: &str = "engine";
 const QUARANTINE_PREFIX: &str = "quarantine-";
 const LEFT_PREFIX: &str = "left-";
+/// A folder with this record belonged to a node that gave all its data to others.
+const HANDED_OVER_FILE: &str = "handed-over.json";
 /// A record with this name [stays](DataDirectory::leave) when the node leaves its cluster.
 pub const SEEDS_FILE: &str = "seeds.json";
 
@@ -126,14 +129,20 @@ impl DataDirectory {
     /// declared lost. This process can go on as before.
     ///
     /// The next [`open`](Self::open) moves everything of the node into a folder `left-<seconds>`, and begins with a new
-    /// id and without a cluster. Nothing reads the folder, because its data has missed deletes. It is there for
-    /// operators, who can delete it at any time. Only the last such folder is kept. The record [`SEEDS_FILE`] stays where
-    /// it is, so the new node can find the cluster.
+    /// id and without a cluster. No node reads the folder, because its data has missed deletes. It is there for
+    /// operators, who can [read](super::OldDisks) or delete it at any time. It replaces earlier such folders. The record
+    /// [`SEEDS_FILE`] stays where it is, so the new node can find the cluster.
     pub fn leave(&self) -> Result<(), DirectoryError> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut folders = (now.as_secs()..).map(|seconds| format!("{LEFT_PREFIX}{seconds}"));
         let unused = folders.find(|folder| !self.path.join(folder).exists());
         self.change(|identity| identity.left = identity.left.take().or(unused))
+    }
+
+    /// Notes before [`leave`](Self::leave) that other nodes have all data of this one. Its folder then does not replace one
+    /// that may have the only copies of writes.
+    pub fn note_handed_over(&self) -> Result<(), DirectoryError> {
+        self.put_record(HANDED_OVER_FILE, &true)
     }
 
     /// The starts that the directory remembers, for [`judge_start`](super::judge_start).
@@ -271,11 +280,12 @@ fn lock(path: &Path) -> Result<File, DirectoryError> {
 }
 
 /// Moves everything of a node into a folder of its directory. `node.json` comes last: as long as it is not there, each
-/// start repeats what is missing. Deletes the folders of earlier nodes.
+/// start repeats what is missing. Deletes the folders of earlier nodes, unless they have data and this one has none.
 fn set_aside(path: &Path, folder: &str) -> Result<(), DirectoryError> {
     let (mut names, aside) = (names_in(path)?, path.join(folder));
-    for earlier in names.iter().filter(|name| name.starts_with(LEFT_PREFIX) && *name != folder) {
-        let earlier = path.join(earlier);
+    let has_data = !is_handed_over(path) && !is_handed_over(&aside);
+    let earlier = names.iter().filter(|name| name.starts_with(LEFT_PREFIX) && *name != folder);
+    for earlier in earlier.map(|name| path.join(name)).filter(|earlier| has_data || is_handed_over(earlier)) {
         fs::remove_dir_all(&earlier).map_err(DirectoryError::io("remove", &earlier))?;
     }
     fs::create_dir_all(&aside).map_err(DirectoryError::io("create", &aside))?;
@@ -288,6 +298,16 @@ fn set_aside(path: &Path, folder: &str) -> Result<(), DirectoryError> {
     names.retain(|name| !stays(name));
     move_into(&aside, &names)?;
     move_into(&aside, &[IDENTITY_FILE.into()])
+}
+
+fn is_handed_over(folder: &Path) -> bool {
+    folder.join(HANDED_OVER_FILE).exists()
+}
+
+/// The folders in a data directory that belonged to nodes which were given up with their data.
+pub fn folders_set_aside(path: &Path) -> Result<Vec<PathBuf>, DirectoryError> {
+    let folders = names_in(path)?.into_iter().filter(|name| name.starts_with(LEFT_PREFIX)).map(|name| path.join(name));
+    Ok(folders.filter(|folder| !is_handed_over(folder)).collect())
 }
 
 /// Moves files and folders into a folder beside them, durably.

@@ -56,6 +56,8 @@ pub enum StoreError {
     Undecided,
     #[error("an earlier attempt of the request may have been carried out, and its outcome is forgotten")]
     OutcomeForgotten,
+    #[error("a later line of the same batch has taken effect; nothing was written")]
+    Overtaken,
     #[error("the object may have been replaced; this node cannot tell until it has copied the partition")]
     Late,
     #[error("the caller gave up while it waited for this node's disk; nothing was written")]
@@ -78,6 +80,8 @@ pub enum DirectoryError {
         "the data directory {0} holds other files but no FORMAT file of Rondo: use an empty directory or one made by Rondo"
     )]
     NotOurs(PathBuf),
+    #[error("{0} has no data of a member: name its data directory, or a folder left-… in that")]
+    NoData(PathBuf),
     #[error("the data directory {path} has format {found}; this release reads up to format {supported}")]
     Newer { path: PathBuf, found: u32, supported: u32 },
     #[error("the data directory {path} belongs to the cluster {here:032x}, not to {asked:032x}")]

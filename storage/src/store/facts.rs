@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::partitions::stable::KeyContexts;
+use super::reclaim::removed_receipts::Removal;
 use super::status::add_one;
 use super::{Inner, ServingState, Session, StoreError};
 use crate::Key;
@@ -38,6 +39,7 @@ impl Inner {
             Refusal::Behind(missing) => StoreError::Behind(missing),
             Refusal::IdempotencyKeyReused => StoreError::IdempotencyKeyReused,
             Refusal::OutcomeForgotten => StoreError::OutcomeForgotten,
+            Refusal::Overtaken => StoreError::Overtaken,
             Refusal::Distrusted => StoreError::Distrusted,
             Refusal::Late => StoreError::Late,
             Refusal::NoDotLeft => StoreError::Damaged,
@@ -55,7 +57,7 @@ impl Knowledge<'_> {
             stable: &self.contexts.stable,
             expected: self.contexts.expected.as_deref(),
             has_exact_writes: self.store.has_exact_writes.load(Ordering::Relaxed),
-            is_trusted: self.store.eligibility.covers(self.key.token()),
+            is_trusted: self.store.is_trusted(self.key.token(), self.key.bucket()),
             node: self,
         }
     }
@@ -74,5 +76,17 @@ impl Node for Knowledge<'_> {
 
     fn keeps_hints(&self) -> bool {
         self.store.keeps_hints(self.key)
+    }
+
+    fn removed_until_us(&self, reapable_us: u64) -> u64 {
+        let until_us = |removal| self.store.removed_receipts.until_us(self.key, removal);
+        let (reaped_us, ended_us) = (until_us(Removal::Reaped), until_us(Removal::Ended));
+        // The other owners may have reaped a row that this node has never had.
+        let is_whole = self.contexts.expected.is_none() && self.store.eligibility.covers(self.key.token());
+        ended_us.max(if is_whole { reaped_us.min(reapable_us) } else { reapable_us })
+    }
+
+    fn has_ended_request(&self, id: u64) -> bool {
+        self.store.removed_receipts.has_ended_request(self.key, id, || self.store.clock.now_us())
     }
 }

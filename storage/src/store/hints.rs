@@ -8,11 +8,12 @@
 //! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may
 //!   exist, including hints that are being removed. A tombstone may be removed only if no older hint exists.
 //!
-//! Hints are separate from the objects, because a fallback is not an owner. They are in no listing and no Merkle tree,
-//! and only reads that ask for hints return them.
+//! Hints are separate from the objects, because a fallback is not an owner. They are in no Merkle tree, and only reads and
+//! listings that ask for hints return them.
 
 mod account;
 mod ledger;
+mod omissions;
 mod page;
 mod row;
 
@@ -26,6 +27,7 @@ use smallvec::SmallVec;
 
 pub(super) use account::HintAccount;
 pub use ledger::HintCount;
+pub use omissions::Omission;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
@@ -165,7 +167,8 @@ impl Hints<'_> {
     ) -> Result<(), StoreError> {
         let inner = self.inner;
         let object = Object::decode(incoming)?;
-        inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
+        let space = inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)));
+        space.inspect_err(|_| self.omit(target, inner.clock.now_us()))?;
         let access = inner.access(key, Epoch::ANY, IoMode::Blocking)?;
         access.gate.check(Writer::Eventual, Some(object.generation))?;
         let kept = inner.stored_hints(&access, key, &[target], IoMode::Blocking)?;
@@ -289,7 +292,7 @@ impl Inner {
         };
         let removes = held.map(|held| entry(held.since_us, row::HEADER + held.envelope.len()));
         let change = HintRow { adds: Some(entry(since_us, value.len())), removes, row, value };
-        self.hints.admit(&change)?;
+        self.hints.admit(&change).inspect_err(|_| self.hints.omissions.note(target, now_us))?;
         Ok(change)
     }
 

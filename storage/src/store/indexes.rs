@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use rondo_ring::ClusterVersion;
 
 use super::Indexes;
 use crate::engine::{Damage, Engine, EngineError, Keyspace};
@@ -34,6 +35,7 @@ pub(super) struct LocalIndexes {
     maintained: ArcSwap<HashMap<String, Arc<[Maintained]>>>,
     /// Spares the writes of a node without indexes the look into `maintained`.
     maintains_any: AtomicBool,
+    are_lean: AtomicBool,
 }
 
 #[derive(Default)]
@@ -110,7 +112,17 @@ impl LocalIndexes {
         if !self.maintains_any.load(Ordering::SeqCst) {
             return None;
         }
-        self.maintained.load().get(bucket).cloned().map(Indexing::new)
+        self.maintained.load().get(bucket).cloned().map(|indexes| Indexing::new(indexes, self.are_lean()))
+    }
+
+    pub(super) fn follow_cluster_version(&self, version: ClusterVersion) {
+        self.are_lean.fetch_or(version >= ClusterVersion::LEAN_INDEXES, Ordering::Relaxed);
+    }
+
+    /// Whether entries name their neighbours, and go with the name of their key. An earlier release would neither keep the
+    /// neighbours up to date, nor give a renewed document its entries again.
+    pub(super) fn are_lean(&self) -> bool {
+        self.are_lean.load(Ordering::Relaxed)
     }
 }
 

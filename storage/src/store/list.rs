@@ -1,11 +1,14 @@
 //! Listings: the keys of a bucket in order, each with a summary of its object.
 
+mod hinted;
 mod names;
 mod nominations;
 mod selection;
 
+use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId, PartitionSet};
 use rondo_simulation::{mutant, reached};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{IndexId, Inner, StoreError, Stored};
 use crate::Key;
@@ -20,6 +23,8 @@ pub use selection::Selection;
 const NAMES_MAX: usize = 16 << 10;
 /// The approximate size of one version in a summary.
 const SUMMARY_BYTES: usize = 80;
+/// The maximum size of an envelope in a page. Every owner sends it, so for a larger one a read of the key is cheaper.
+const ENVELOPE_BYTES_MAX: usize = 16 << 10;
 
 /// The keys of a bucket to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +48,8 @@ pub struct Listed {
     pub key: String,
     /// The summary of the object ([`Object::summary`], or [`Search::reduce`]). `None` if the object is damaged here, which is not a vote.
     pub summary: Option<Object>,
+    /// The stored row, if the listing is [with values](Selection::with_values) and the row is small.
+    pub envelope: Option<Bytes>,
 }
 
 /// A page of keys, in the order of the listing.
@@ -73,6 +80,57 @@ pub enum IndexState {
     Building(u8),
 }
 
+impl ListPage {
+    /// Equal pages have equal digests. Others collide with a probability of 2⁻⁶⁴.
+    pub fn digest(&self) -> u64 {
+        let text = |text: &String| xxh3_64(text.as_bytes());
+        let index = match self.index {
+            None => 0,
+            Some(IndexState::Ready { has_skipped }) => 1 + u64::from(has_skipped),
+            Some(IndexState::Building(percent)) => 3 + u64::from(percent),
+        };
+        let mut parts = vec![index, self.through.as_ref().map_or(0, text), self.rows.len() as u64];
+        for Listed { key, summary, envelope } in &self.rows {
+            // The summary follows from the envelope.
+            let row = envelope.clone().or_else(|| summary.as_ref().map(Object::encode));
+            parts.extend([text(key), row.and_then(|row| Object::digest(&row)).unwrap_or(0)]);
+        }
+        parts.extend(self.untrusted.words());
+        parts.extend(self.skips.iter().map(text));
+        xxh3_64(&Vec::from_iter(parts.into_iter().flat_map(u64::to_le_bytes)))
+    }
+}
+
+impl ListRange {
+    /// What a page has of a stored row, and about its size there.
+    fn row_at(&self, position: &str, stored: Stored, nominations: Option<&mut Nominations>) -> Option<(Listed, usize)> {
+        let (selection, key) = (&self.selection, position.to_owned());
+        let found = match stored {
+            Stored::Missing => return None,
+            Stored::Found(envelope) => Object::decode(&envelope).ok().zip(Some(envelope)),
+            Stored::Unknown(_) => None,
+        };
+        let Some((object, stored)) = found else {
+            return Some((Listed { key, summary: None, envelope: None }, position.len() + SUMMARY_BYTES));
+        };
+        let (summary, further) = match &selection.search {
+            None => (object.summary(), 0),
+            Some(search) => {
+                if nominations.is_some_and(|known| !known.confirm(search, &object, position, selection.order)) {
+                    return None;
+                }
+                let reduced = search.reduce(object, selection.order);
+                let further = if reduced.is_document() { stored.len() } else { reduced.values_bytes() };
+                (reduced, further)
+            }
+        };
+        let envelope = Some(stored).filter(|it| selection.with_values && it.len() <= ENVELOPE_BYTES_MAX);
+        let further = further + envelope.as_ref().map_or(0, Bytes::len);
+        let size = position.len() + SUMMARY_BYTES * summary.siblings.len() + further;
+        Some((Listed { key, summary: Some(summary), envelope }, size))
+    }
+}
+
 impl Inner {
     pub(super) fn list(
         &self,
@@ -84,7 +142,7 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        let untrusted = self.uncounted(&range.partitions, planned);
+        let untrusted = self.uncounted(range, planned);
         let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None };
         match &range.selection.search {
             _ if !range.keys.is_empty() => self.fill_requested(&mut page, range, bytes_max),
@@ -93,7 +151,7 @@ impl Inner {
             None => self.fill(&mut page, range, rows_max, bytes_max)?,
         }
         // A partition that was distrusted or moved meanwhile may have lost rows before they were read.
-        self.uncounted(&range.partitions, planned).iter().for_each(|partition| page.untrusted.insert(partition));
+        self.uncounted(range, planned).iter().for_each(|partition| page.untrusted.insert(partition));
         let ListPage { rows, untrusted, .. } = &mut page;
         rows.retain(|row| !untrusted.covers(range.selection.token_of(&range.bucket, &row.key)));
         Ok(page)
@@ -137,8 +195,7 @@ impl Inner {
     }
 
     fn has_skipped(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
-        let selection =
-            Selection { search: Some(Search::skipped(search.fields.clone()).into()), ..Selection::default() };
+        let selection = range.selection.skipped_by(search);
         let first = Walk::new(&*self.engine, &ListRange { selection, ..range.clone() }).next();
         Ok(first.map_err(|error| self.damaged_or(error))? != Step::End)
     }
@@ -189,41 +246,23 @@ impl Inner {
         position: &str,
         nominations: Option<&mut Nominations>,
     ) -> Option<(Listed, usize)> {
-        let (selection, key) = (&range.selection, position.to_owned());
+        let selection = &range.selection;
         let known = selection.search.as_ref().zip(nominations.as_ref());
         let is_ruled_out = known.is_some_and(|(search, known)| known.rule_out(search, position));
         if is_ruled_out || !range.partitions.covers(selection.token_of(&range.bucket, position)) {
             return None;
         }
-        let found = match self.read_uncached(&Key::new(&range.bucket, selection.key_of(position)).ok()?) {
-            Stored::Missing => return None,
-            Stored::Found(envelope) => Object::decode(&envelope).ok().zip(Some(envelope.len())),
-            Stored::Unknown(_) => None,
-        };
-        let Some((object, stored)) = found else {
-            return Some((Listed { key, summary: None }, position.len() + SUMMARY_BYTES));
-        };
-        let (summary, further) = match &selection.search {
-            None => (object.summary(), 0),
-            Some(search) => {
-                if nominations.is_some_and(|known| !known.confirm(search, &object, position, selection.order)) {
-                    return None;
-                }
-                let reduced = search.reduce(object, selection.order);
-                let further = if reduced.is_document() { stored } else { reduced.values_bytes() };
-                (reduced, further)
-            }
-        };
-        let size = position.len() + SUMMARY_BYTES * summary.siblings.len() + further;
-        Some((Listed { key, summary: Some(summary) }, size))
+        let stored = self.read_uncached(&Key::new(&range.bucket, selection.key_of(position)).ok()?);
+        range.row_at(position, stored, nominations)
     }
 
-    /// The partitions among these whose reads do not count, or that have moved on since the listing was planned.
-    fn uncounted(&self, partitions: &PartitionSet, planned: Epoch) -> PartitionSet {
+    /// The partitions of the range whose reads do not count, or that have moved on since the listing was planned.
+    fn uncounted(&self, range: &ListRange, planned: Epoch) -> PartitionSet {
+        let partitions = &range.partitions;
         let mut uncounted = PartitionSet::empty(partitions.of());
         let counts = |partition: &PartitionId| {
             let (first, _) = partitions.of().tokens(*partition);
-            self.eligibility.covers(first) && self.accepts_read(first, planned)
+            self.is_trusted(first, &range.bucket) && self.accepts_read(first, planned)
         };
         partitions.iter().filter(|partition| !counts(partition)).for_each(|partition| uncounted.insert(partition));
         uncounted

@@ -9,15 +9,19 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
+use super::kept::Origin;
 use super::partitions::merkle::ReplacedRow;
 use super::partitions::stable::KeyContexts;
+use super::reclaim::removed_receipts::Removal;
 use super::rows::index::{IndexChange, IndexEntries};
+use super::rows::large_json::Sent;
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
+use crate::versions::register::Appearance;
 use crate::versions::row::{self, Merged, Row, Sender};
 use crate::versions::{ConcurrentDots, Object};
 
@@ -35,7 +39,7 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        self.inner.merge(key, incoming, Sender::Any, durability, planned, mode, claim)
+        self.inner.merge(key, incoming, (Sender::Any, Cause::Write), durability, planned, mode, claim)
     }
 
     /// Like [`merge`](Self::merge), for a node that copies the row from an owner because it lacks some: what it has not
@@ -47,7 +51,20 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        self.inner.merge(key, incoming, Sender::Source, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
+        self.merge_moved(key, incoming, None, durability, done)
+    }
+
+    /// Like [`merge_copy`](Self::merge_copy). With an origin, the row keeps its place among the kept changes.
+    pub fn merge_moved(
+        &self,
+        key: &Key,
+        incoming: &Bytes,
+        origin: Option<Origin>,
+        durability: Durability,
+        done: WriteCallback,
+    ) -> Result<MergeOutcome, StoreError> {
+        let from = (Sender::Source, Cause::Copy(origin));
+        self.inner.merge(key, incoming, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
     /// Like [`merge`](Self::merge), for a version of a register that a majority has: every owner may have it.
@@ -59,8 +76,15 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        self.inner.merge(key, incoming, Sender::Witness, Durability::Fsync, planned, mode, |_| claim())
+        self.inner.merge(key, incoming, (Sender::Witness, Cause::Write), Durability::Fsync, planned, mode, |_| claim())
     }
+}
+
+/// Whether a version decides or ends the intent that is held here. That needs only the room of a delete: the intent has brought the
+/// value already. If it were refused, a full disk would lock keys, also those on other nodes, and no client could delete them.
+fn resolves_intent(held: &StoredState, incoming: &Object) -> bool {
+    let has_intent = matches!(held, StoredState::Found { object, .. } if object.intent().is_some());
+    has_intent && incoming.intent().is_none_or(|intent| intent.is_committed())
 }
 
 fn writer(sender: Sender, planned: Epoch) -> Writer {
@@ -77,7 +101,7 @@ impl Inner {
         self: &Arc<Self>,
         key: &Key,
         incoming: &Bytes,
-        sender: Sender,
+        (sender, cause): (Sender, Cause),
         durability: Durability,
         planned: Epoch,
         mode: IoMode,
@@ -86,9 +110,16 @@ impl Inner {
         let (inner, mut object) = (self, Object::decode(incoming)?);
         // Another replica may drop an expired value later than this one. Here it would be dropped again.
         let has_dropped_values = object.drop_expired(inner.dropped_until_us());
-        inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)))?;
+        let needed = AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value));
+        let is_short = object.register().is_some() && inner.check_space(needed).is_err();
+        inner.check_space(if is_short { AllowedWrites::Deletes } else { needed })?;
         let (access, state) = inner.admit(key, writer(sender, planned), Some(object.generation), planned, mode)?;
+        if is_short && !resolves_intent(&state, &object) {
+            return Err(StoreError::LowDisk);
+        }
+        inner.check_json(&access, key, &state, Sent::Envelope(incoming), mode)?;
         if access.gate.has_ended(&object) {
+            inner.note_removal(&access, key, &object, Removal::Ended)?;
             inner.keep_late_write(&access, key, &object, claim(None).ok_or(StoreError::GivenUp)?)?;
             return Ok(MergeOutcome::Unchanged);
         }
@@ -100,12 +131,17 @@ impl Inner {
         let is_register = access.gate.is_register(&object);
         let contexts = &inner.serving.get().ok_or(StoreError::NotBegun)?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
+        // An owner lacks such a row only if it has lost it, so that is no proof that it was replaced.
+        let is_missed =
+            sender == Sender::Any && matches!(state, StoredState::Nothing) && inner.keeps_settled_row(key, &object);
+        let sender = if is_missed { Sender::Source } else { sender };
+        let cause = if sender == Sender::Source { cause } else { inner.cause_of_merge(&state, &object) };
         let (row, old) = OldRow::take_apart(state);
         let merged = row::merge(row, object, sender, &stable, expected.as_deref()).map_err(|it| inner.refused(it))?;
         let as_sent = || match sender {
             _ if has_dropped_values => None,
             // Rows of a page have buffers of their own.
-            Sender::Source => Some(incoming.clone()),
+            Sender::Source if !is_missed => Some(incoming.clone()),
             // A copy, because the bytes are a slice of a large network buffer and would keep it in memory.
             _ => Some(Bytes::copy_from_slice(incoming)),
         };
@@ -142,12 +178,31 @@ impl Inner {
         }
         let MergedObject { replaced, object, mut index, .. } = joined;
         index.forget_unless(inner.eligibility.covers(key.token()));
-        let cause = if sender == Sender::Source { Cause::Copy } else { Cause::Write };
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
         inner.commit(access, key, row, done)?;
         contexts.note_merge(key);
         add_one(&inner.counters.merges);
         Ok(MergeOutcome::Queued)
+    }
+
+    fn cause_of_merge(&self, held: &StoredState, incoming: &Object) -> Cause {
+        // Owners shrink an expired document at different moments, and repairs go both ways. Watches have had its expiry long ago.
+        let brings_no_news = |document: &Object| {
+            let noted_us = self.dropped_until_us().min(self.unnoted_expiries_us().saturating_sub(1));
+            document.siblings.iter().any(|version| version.has_expired(noted_us))
+                && document.context.covers(&incoming.context)
+        };
+        match held {
+            StoredState::Found { object, .. } if object.is_document() && brings_no_news(object) => Cause::Upkeep,
+            StoredState::Nothing if incoming.register().is_some() => {
+                Cause::of_register(Appearance::default(), incoming.appearance())
+            }
+            StoredState::Found { object, .. } if incoming.register().is_some() => {
+                let after = if object.context.covers(&incoming.context) { object } else { incoming };
+                Cause::of_register(object.appearance(), after.appearance())
+            }
+            _ => Cause::Write,
+        }
     }
 
     /// Acknowledges an object that is already stored. If the write that stores it is still in the queue, the

@@ -2,4 +2,5 @@
 
 pub(super) mod expiry;
 pub(super) mod reap;
+pub(super) mod removed_receipts;
 pub(super) mod sweep;

@@ -10,9 +10,11 @@ pub(super) mod read_eligibility;
 pub(super) mod rebuild;
 pub(super) mod troubled_keys;
 
-use rondo_ring::PartitionId;
+use std::collections::BTreeMap;
 
-use super::{DirectoryError, PartitionSyncStatus, Recovery, Stability};
+use rondo_ring::{PartitionId, ReplicationFactor, Token};
+
+use super::{DirectoryError, Inner, PartitionSyncStatus, Recovery, Stability};
 use crate::engine::{EngineError, ScrubProgress};
 
 impl Recovery<'_> {
@@ -32,16 +34,41 @@ impl Recovery<'_> {
         };
         let refilled: Vec<_> = partitions.iter().copied().filter(is_refilled).collect();
         if status != PartitionSyncStatus::Complete && !refilled.is_empty() {
-            self.store.kept().note_gap();
+            self.inner.note_gap_of_unknown_buckets();
         }
         self.inner.eligibility.add(&refilled, |untrusted| self.inner.save_untrusted(untrusted))?;
         Stability { inner: self.inner }.accept_copies(&refilled);
         Ok(())
     }
 
+    /// Trusts partitions for the buckets with up to this N, when the data of their other owners has been merged here durably.
+    /// That has no effect where more data was lost meanwhile.
+    pub fn trust_partly(&self, partitions: &[PartitionId], n: ReplicationFactor) {
+        self.inner.eligibility.add_partly(partitions, n.get());
+    }
+
+    /// The untrusted partitions whose reads count for small buckets, each with the greatest such N.
+    pub fn partly_trusted(&self) -> BTreeMap<PartitionId, u8> {
+        self.inner.eligibility.partly()
+    }
+
+    /// Distrusts partitions until they are refilled, durably, because they were copied without some of their sources. Waits for
+    /// the disk.
+    pub fn distrust(&self, partitions: &[PartitionId]) -> Result<(), DirectoryError> {
+        self.inner.serving.get().map_or(Ok(()), |serving| self.inner.record_loss(serving, partitions))
+    }
+
     /// Reads and checks the next part of the files, about `bytes_max` bytes. Waits for the disk. [`tick`](super::Store::tick)
     /// handles the damage that it finds.
     pub fn scrub(&self, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
         self.inner.engine.scrub(bytes_max)
+    }
+}
+
+impl Inner {
+    /// Whether reads of a bucket count in the partition of this token.
+    pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
+        let n = || self.serving.get().map_or(u8::MAX, |serving| serving.stable.n_of(bucket));
+        self.eligibility.covers_bucket(token, n)
     }
 }

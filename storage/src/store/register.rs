@@ -15,6 +15,7 @@ use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
 use super::partitions::merkle::ReplacedRow;
 use super::rows::index::{IndexChange, IndexEntries};
+use super::rows::large_json::Sent;
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
@@ -22,7 +23,7 @@ use super::{Change, Inner, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::row::Sender;
-use crate::versions::row::register::{Judgement, Operation, Verdict, judge};
+use crate::versions::row::register::{Judgement, Kept, Operation, Verdict, judge};
 use crate::versions::{ActorId, Dot, Generation, Object, Round};
 
 /// A request for the leader.
@@ -59,13 +60,30 @@ pub struct Proposed {
     pub object: Option<Bytes>,
     /// Whether a majority has this version already. Otherwise a majority must accept it first.
     pub is_decided: bool,
+    /// The dot of the version, if an earlier request of this round has written it. Then the other owners most likely have it, and
+    /// need only [confirm](Registers::confirm) that.
+    pub kept: Option<Dot>,
     /// The round in which to send it.
     pub round: Round,
+}
+
+impl Proposed {
+    fn decided(judgement: Judgement, object: Option<Bytes>, round: Round) -> Self {
+        Self { judgement, object, is_decided: true, kept: None, round }
+    }
 }
 
 impl Proposal {
     fn change(&self) -> Option<&Change> {
         self.operation.change()
+    }
+
+    /// Even the intent of a check or a delete makes the owners store the present value again.
+    fn room(&self) -> AllowedWrites {
+        match self.operation {
+            Operation::Prepare(_) => AllowedWrites::Everything,
+            _ => AllowedWrites::for_values(self.change().map(|change| &change.value)),
+        }
     }
 
     fn durability(&self) -> Durability {
@@ -116,10 +134,11 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Proposed, StoreError> {
         let (inner, key) = (self.inner, &proposal.key);
-        inner.check_space(AllowedWrites::for_values(proposal.change().map(|change| &change.value)))?;
+        inner.check_space(proposal.room())?;
         let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
         let (access, state) = inner.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
-        if !inner.eligibility.covers(key.token()) {
+        inner.check_json(&access, key, &state, Sent::Change(proposal.change()), mode)?;
+        if !inner.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
             return Err(StoreError::Distrusted);
         }
         let round =
@@ -155,7 +174,37 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        self.inner.merge(key, object, Sender::Leader { n, round }, durability, planned, mode, |_| claim()).map(drop)
+        let from = (Sender::Leader { n, round }, Cause::Write);
+        self.inner.merge(key, object, from, durability, planned, mode, |_| claim()).map(drop)
+    }
+
+    /// Like [`accept`](Self::accept), for a version that is here already, or was replaced by a later one.
+    ///
+    /// # Errors
+    /// [`StoreError::Behind`] if this node lacks the version.
+    #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
+    pub fn confirm(
+        &self,
+        key: &Key,
+        n: ReplicationFactor,
+        dot: Dot,
+        durability: Durability,
+        planned: Epoch,
+        mode: IoMode,
+        claim: impl FnOnce() -> Option<WriteCallback>,
+    ) -> Result<(), StoreError> {
+        let (inner, behind) = (self.inner, || StoreError::Behind([dot].into_iter().collect()));
+        let (access, state) = inner.admit(key, Writer::Leader(n), None, planned, mode)?;
+        if !mutant("accepts from any leader") {
+            inner.check_promise(key, n, Round::of(dot))?;
+        }
+        let held = Held::of(state, access.gate.generation()).map_err(|_| behind())?;
+        if held.object.register().is_none_or(|version| version.dot.counter < dot.counter) {
+            return Err(behind());
+        }
+        // A copy is less durable than any write of a client.
+        let durability = if inner.sync_progress.has_unsynced_copies() { Durability::Fsync } else { durability };
+        inner.write_again(access, key, durability, held, claim().ok_or(StoreError::GivenUp)?).map(drop)
     }
 }
 
@@ -196,22 +245,23 @@ impl Inner {
         let done = claim().ok_or(StoreError::GivenUp)?;
         // An earlier attempt may be on a minority of the owners. After this answer it must not come back, so a majority has
         // to get a later version.
-        let has_rival =
-            proposal.change().is_some_and(|it| it.attempt.is_repeated || proposal.attempted_after.is_some());
+        let has_rival = proposal.change().is_some_and(|change| change.attempt.is_repeated)
+            || proposal.operation.writes() && proposal.attempted_after.is_some();
         let agreed = !has_rival && first_touch.is_some_and(|(consulted, digest)| consulted.agree_with == Some(digest));
         let next = match verdict {
             Verdict::Write(next) => next,
             Verdict::Keep(kept) if agreed => {
                 done(Ok(()));
-                return Ok(Proposed { judgement: kept.judgement, object: held.envelope, is_decided: true, round });
+                return Ok(Proposed::decided(kept.judgement, held.envelope, round));
             }
-            Verdict::Keep(kept) if first_touch.is_none() => {
-                let object = self.write_again(access, proposal, held, done)?;
-                return Ok(Proposed { judgement: kept.judgement, object: Some(object), is_decided: false, round });
+            Verdict::Keep(Kept { judgement, .. }) if first_touch.is_none() => {
+                let kept = held.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
+                let object = self.write_again(access, &proposal.key, proposal.durability(), held, done)?;
+                return Ok(Proposed { judgement, object: Some(object), is_decided: false, kept, round });
             }
             Verdict::Keep(kept) if current.register().is_none() && !has_rival => {
                 done(Ok(()));
-                return Ok(Proposed { judgement: kept.judgement, object: None, is_decided: true, round });
+                return Ok(Proposed::decided(kept.judgement, None, round));
             }
             // The version may be one that an earlier leader could not complete. It becomes one of this round.
             Verdict::Keep(kept) => kept.write_again(&current),
@@ -219,7 +269,7 @@ impl Inner {
         let dot = self.next_dot(proposal, round, &current)?;
         let judgement = next.write(&mut current, dot);
         let object = self.write_version(access, proposal, &held, &current, done)?;
-        Ok(Proposed { judgement, object: Some(object), is_decided: false, round })
+        Ok(Proposed { judgement, object: Some(object), is_decided: false, kept: None, round })
     }
 
     /// The dot is above the `current` version even if voters with old disks have given this round to another leader as well.
@@ -242,15 +292,9 @@ impl Inner {
         let (key, replaced, before) = (&proposal.key, held.replaced(), IndexEntries::of(&held.object));
         let mut index = IndexChange { before: Some(before), after: IndexEntries::of(object) };
         index.forget_unless(self.eligibility.covers(key.token()));
+        let cause = Cause::of_register(held.object.appearance(), object.appearance());
         let (object, durability) = (object.encode(), proposal.durability());
-        let row = QueuedRow {
-            replaced,
-            object: object.clone(),
-            durability,
-            hints: SmallVec::new(),
-            index,
-            cause: Cause::Write,
-        };
+        let row = QueuedRow { replaced, object: object.clone(), durability, hints: SmallVec::new(), index, cause };
         self.commit(access, key, row, done)?;
         add_one(&self.counters.updates);
         Ok(object)
@@ -260,18 +304,18 @@ impl Inner {
     fn write_again(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
-        proposal: &Proposal,
+        key: &Key,
+        durability: Durability,
         held: Held,
         done: WriteCallback,
     ) -> Result<Bytes, StoreError> {
-        let durability = proposal.durability();
         let Some(object) = held.envelope.clone() else { return Err(StoreError::NotLeader(Round(0))) };
         if let Err(done) = self.wait_for(&access, held.queued_write, durability, done) {
             let entries = IndexEntries::of(&held.object);
             let index = IndexChange { before: Some(entries.clone()), after: entries };
             let (replaced, hints) = (held.replaced(), SmallVec::new());
-            let row = QueuedRow { replaced, object: object.clone(), durability, hints, index, cause: Cause::Write };
-            self.commit(access, &proposal.key, row, done)?;
+            let row = QueuedRow { replaced, object: object.clone(), durability, hints, index, cause: Cause::Upkeep };
+            self.commit(access, key, row, done)?;
         }
         Ok(object)
     }

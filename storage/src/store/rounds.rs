@@ -229,7 +229,7 @@ impl Registers<'_> {
         // Counted, so that a new owner of the partition takes this promise over.
         let accepts = || self.inner.accepts_write(token, planned);
         let entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
-        if candidacy == Candidacy::New && !self.inner.eligibility.covers(token) {
+        if candidacy == Candidacy::New && !self.inner.eligibility.covers_bucket(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }
         let mut groups = serving.rounds.of(group.partition);
@@ -363,7 +363,7 @@ impl Inner {
     /// Returns an error unless this node has promised the round of a leader that sends a version.
     pub(super) fn check_promise(&self, key: &Key, n: ReplicationFactor, round: Round) -> Result<(), StoreError> {
         let rounds = &self.serving.get().ok_or(StoreError::NotBegun)?.rounds;
-        if !self.eligibility.covers(key.token()) {
+        if !self.eligibility.covers_bucket(key.token(), || n.get()) {
             return Err(StoreError::Distrusted);
         }
         rounds.check(rounds.group(key.token(), n), round)

@@ -3,6 +3,7 @@
 pub(super) mod clock;
 pub(super) mod in_flight;
 pub(super) mod index;
+pub(super) mod large_json;
 pub(super) mod observer;
 pub(super) mod pass;
 pub(super) mod session;

@@ -15,7 +15,7 @@ const ROWS_AT_ONCE: usize = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoMode {
     /// Memory only. The call never waits for the disk, or for a lock whose holder may wait for the disk. It returns
-    /// [`StoreError::NeedsDisk`] instead.
+    /// [`StoreError::NeedsDisk`] instead, and also if it would have to read much JSON.
     NonBlocking,
     /// Memory and disk. The call may wait.
     Blocking,
@@ -85,7 +85,7 @@ impl Inner {
         let found =
             if matches!(&found, Stored::Found(envelope) if has_ended(envelope)) { Stored::Missing } else { found };
         match found {
-            counted if self.serving.get().is_some() && self.eligibility.covers(key.token()) => counted,
+            counted if self.serving.get().is_some() && self.is_trusted(key.token(), key.bucket()) => counted,
             Stored::Found(envelope) => Stored::Unknown(Some(envelope)),
             _ => Stored::Unknown(None),
         }

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use rondo_text::counted;
+
 use super::Store;
 use crate::engine::EngineStatus;
 use crate::versions::ActorId;
@@ -72,11 +74,21 @@ impl StoreStatus {
             self.low_disk.then(|| "the disk is nearly full, and writes are refused".into()),
             self.engine.trouble.clone(),
             (*untrusted_partitions > 0).then(|| {
-                format!("{untrusted_partitions} partitions may lack writes until other owners have refilled them")
+                let partitions = counted(untrusted_partitions, "partition", "partitions");
+                format!("{partitions} may lack writes until a refill by other owners has ended")
             }),
-            (*digests_failed > 0)
-                .then(|| format!("{digests_failed} partitions cannot be read for anti-entropy at the moment")),
-            (*quarantined_engines > 0).then(|| format!("{quarantined_engines} damaged engines were moved aside")),
+            (*digests_failed > 0).then(|| {
+                format!(
+                    "{digests_failed} cannot be read for anti-entropy at the moment",
+                    digests_failed = counted(digests_failed, "partition", "partitions")
+                )
+            }),
+            (*quarantined_engines > 0).then(|| {
+                format!(
+                    "{quarantined_engines} moved aside",
+                    quarantined_engines = counted(quarantined_engines, "damaged engine was", "damaged engines were")
+                )
+            }),
         ];
         let troubles: Vec<String> = troubles.into_iter().flatten().collect();
         (!troubles.is_empty()).then(|| troubles.join("; "))

@@ -14,11 +14,13 @@ use super::buckets::generations::{Gate, Writer};
 use super::directory::disk_space::AllowedWrites;
 use super::hints::{HintRow, QueuedHint, StoredHints};
 use super::indexes::Indexing;
+use super::kept::Origin;
 use super::partitions::merkle::ReplacedRow;
 use super::recovery::read_eligibility::UntrustedPartitions;
 use super::recovery::troubled_keys;
 use super::rows::in_flight::{EnteredWrite, Turn};
 use super::rows::index::{Counters, IndexChange, IndexEntries};
+use super::rows::large_json::Sent;
 use super::rows::stripes::{StripeGuard, notify};
 use super::rows::sync_progress::SyncPoint;
 use super::scan::IoMode;
@@ -26,6 +28,7 @@ use super::status::add_one;
 use super::{Change, DirectoryError, Inner, Session, Store, StoreError, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
+use crate::versions::register::Appearance;
 use crate::versions::row::{self, Applied};
 use crate::versions::{EnvelopeError, Object};
 
@@ -39,7 +42,7 @@ pub(super) struct KeyAccess<'a> {
     /// The rule of the key's bucket, read after that (S10).
     pub(super) gate: Gate,
     /// Set if the bucket has indexes. They are looked up after the write is in flight, so a new build waits for it.
-    indexing: Option<Indexing>,
+    pub(super) indexing: Option<Indexing>,
 }
 
 /// The stored state that a write builds on.
@@ -71,10 +74,18 @@ pub(super) struct QueuedRow {
 pub(super) enum Cause {
     /// A client has written it, here or on another node. Only then does the observer learn of it.
     Write,
-    /// This node copies it from an owner.
-    Copy,
-    /// It has expired, is reaped, or belongs here no longer.
+    /// This node copies it from an owner, which may have said when it last changed.
+    Copy(Option<Origin>),
+    /// It has expired, is reaped, or belongs here no longer. Or it is a register that appears as before.
     Upkeep,
+}
+
+impl Cause {
+    /// The cause of a register's next version. One that a refusal or a new leader writes is no news: this disk has reported the
+    /// write when it first stored it.
+    pub(super) fn of_register(before: Appearance, after: Appearance) -> Self {
+        if before == after { Self::Upkeep } else { Self::Write }
+    }
 }
 
 /// The data needed when the write of a row is done.
@@ -122,6 +133,7 @@ impl Store {
         let inner = &self.inner;
         inner.check_space(AllowedWrites::for_values([&change.value]))?;
         let (access, state) = inner.admit(key, Writer::Eventual, None, planned, mode)?;
+        inner.check_json(&access, key, &state, Sent::Change(Some(change)), mode)?;
         access.gate.check_kind(change)?;
         let hints = inner.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
@@ -244,15 +256,15 @@ impl Inner {
         let row = Bytes::copy_from_slice(key.row());
         let id = stripe.push(row.clone(), session.generation, durability, object.clone());
         let (after, turn) = (Object::digest(&object), entered.into_turn());
-        let is_bulk = interval && cause == Cause::Copy;
+        let is_bulk = interval && matches!(cause, Cause::Copy(_));
         if is_bulk {
             self.sync_progress.begin_copy()
         } else {
             self.sync_progress.begin(interval)
         }
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
-        let entries = indexing.map(|indexing| indexing.changes(key, &object, index.before.is_some()));
-        let kept = gate.rule.keep_changes.map(|_| self.kept_change(key, &object, cause));
+        let entries = indexing.map(|indexing| indexing.changes(key, &object, index.has_field_entries()));
+        let kept = gate.rule.keep_changes.map(|_| self.kept_change(key, &object, replaced, cause));
         let value = (!object.is_empty()).then_some(object);
         let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
         if let Some(entries) = entries {
@@ -309,17 +321,21 @@ impl Inner {
             }
             _ => add_one(&self.counters.failures),
         }
+        let mut written = None;
         let waiters = self.stripes.finish(queueing.token, queueing.id, |row, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
-            if let Some(observer) = self.observer.get().filter(|_| is_stored && queueing.cause == Cause::Write) {
-                observer.written(&row, &envelope);
-            }
+            let observer = self.observer.get().filter(|_| is_stored && queueing.cause == Cause::Write);
+            written = observer.map(|observer| (observer, envelope.clone()));
             // No client has asked for a copy. It would push out the values that clients use.
-            match is_stored && is_last && queueing.cause != Cause::Copy {
+            match is_stored && is_last && !matches!(queueing.cause, Cause::Copy(_)) {
                 true => self.value_cache.put(row, envelope),
                 false => self.value_cache.forget(&row),
             }
         });
+        // Only now, because a watcher reads the key at once, and the cache had the value before.
+        if let Some((observer, envelope)) = written {
+            observer.written(&queueing.row, &envelope);
+        }
         self.finish_hints(queueing.token, &queueing.hints, result);
         self.in_flight.leave(queueing.turn);
         done(if mutant("acknowledges failed writes") { Ok(()) } else { result.clone() });

@@ -173,3 +173,17 @@ fn an_identity_of_the_first_format_still_opens() {
     let history: StartHistory = directory.starts();
     assert_eq!(history.instance(), Some(rondo_storage::versions::ActorId(0x1234_5678_9abc_def0)));
 }
+
+#[test]
+fn a_node_that_has_handed_its_data_over_does_not_displace_one_that_was_given_up() {
+    let machine = Machine::new();
+    let given_up = begin_anew(&machine, leave(&machine));
+    let path = given_up.parent().unwrap();
+    for _ in 0..2 {
+        machine.directory().unwrap().note_handed_over().unwrap();
+        leave(&machine);
+        drop(machine.directory().unwrap());
+        assert_eq!(rondo_storage::store::folders_set_aside(path).unwrap(), std::slice::from_ref(&given_up));
+        assert_eq!(names_in(path).iter().filter(|name| name.starts_with("left-")).count(), 2);
+    }
+}

@@ -4,9 +4,11 @@
 
 use std::sync::Arc;
 
+use crate::store_reaping::settle;
 use crate::store_support::*;
 use bytes::Bytes;
 use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
+use rondo_storage::store::kept::KeptSince;
 use rondo_storage::store::{BucketRule, BucketRules, Change, Findings, StableContext, Store, Ttl};
 use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
@@ -180,4 +182,49 @@ fn a_document_gets_its_name_back_when_wrong_clocks_are_put_right() {
     store.stability().join(vec![agreed], store.stability().moment(), Box::new(Result::unwrap)).unwrap();
     seconds(&store, 12);
     assert_eq!((names(&engine), store.status().expired_documents), (vec!["a".into()], 0));
+}
+
+/// An owner of documents whose changes are kept for an hour.
+fn keeping(clock: &Arc<TestClock>, actor: u64) -> (Arc<MemoryEngine>, Store) {
+    let (engine, kept_since) = (Arc::default(), KeptSince { began_us: 1, after_us: 1 });
+    let store = store_at(&engine, clock, actor);
+    let rule =
+        BucketRule { holds_documents: true, keep_changes: Ttl::new(3_600).ok(), kept_since, ..BucketRule::default() };
+    store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
+    (engine, store)
+}
+
+#[test]
+fn a_document_whose_expiry_is_kept_shrinks_once_the_owners_agree_and_that_is_no_change() {
+    let (clock, large) = (TestClock::at(NOW_US), format!(r#"{{"a":"{}"}}"#, "x".repeat(10_000)));
+    let [(engine, store), (other_engine, other)] = [1, 2].map(|actor| keeping(&clock, actor));
+    let edit = Edit::new(Action::Replace(Fields::of_document(large.as_bytes()).unwrap()));
+    let whole = write(&store, &key("a"), Change { edit: Some(edit.into()), ..document(10) }).object;
+    merge(&other, &key("a"), &whole);
+    let pass = |until_us| {
+        clock.set(until_us);
+        [&store, &other].into_iter().for_each(|store| seconds(store, 25));
+    };
+    let changes =
+        || [&engine, &other_engine].map(|it| it.scan(Keyspace::Names, b"\x02fruit\0", Some(&[3]), 99).unwrap());
+    [100, 110].into_iter().for_each(|second| pass(NOW_US + second * SECOND_US));
+    assert_eq!((stored_bytes(&store, "a"), store.status().expired_documents), (whole.len(), 1));
+
+    let before = changes();
+    settle(&store, &key("a"), NOW_US + 110 * SECOND_US, &[]);
+    pass(NOW_US + 110 * SECOND_US);
+    let tombstone = object(&store, &key("a"));
+    assert!(tombstone.encode().len() < 200 && !tombstone.has_value());
+    assert_eq!(tombstone.siblings[0].metadata.expires_us, NOW_US + 10 * SECOND_US);
+    assert_eq!((store.status().expired_documents, expiries(&engine)), (0, 0));
+    merge(&store, &key("a"), &whole);
+    merge(&other, &key("a"), &tombstone.encode());
+    assert_eq!([&store, &other].map(|it| object(it, &key("a"))), [tombstone.clone(), tombstone.clone()]);
+    assert_eq!(changes(), before);
+
+    for (second, left) in [(3_600, tombstone), (4_000, Default::default())] {
+        settle(&store, &key("a"), NOW_US + second * SECOND_US, &[]);
+        pass(NOW_US + second * SECOND_US);
+        assert_eq!(object(&store, &key("a")), left, "after {second} s");
+    }
 }

@@ -9,12 +9,13 @@ use std::sync::{Arc, mpsc};
 use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::RngExt;
-use rondo_ring::{NodeId, PartitionId};
+use rondo_ring::{NodeId, PartitionCount, PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
-use rondo_storage::engine::{Durability, EngineError, EngineOptions, Keyspace, MemoryEngine};
+use rondo_storage::engine::{Durability, EngineError, EngineOptions, Keyspace, MemoryEngine, Order};
 use rondo_storage::store::{
-    Condition, DataDirectory, Hint, HintPage, IoMode, StartVerdict, Store, StoreError, StoreOptions, Stored, Updated,
+    Condition, DataDirectory, Hint, HintPage, IoMode, ListRange, Selection, StartVerdict, Store, StoreError,
+    StoreOptions, Stored, Updated,
 };
 use rondo_storage::versions::Object;
 
@@ -57,6 +58,32 @@ fn beside(store: &Store, key: &Key, value: &str, targets: &[NodeId]) -> Updated 
     let updated = store.update(key, &put(value), targets, ANY, IoMode::Blocking, || Some(acks.done())).unwrap();
     assert_eq!(acks.take(), [Ok(())]);
     updated
+}
+
+#[test]
+fn the_hints_of_a_group_are_listed_in_the_order_of_their_keys_for_all_targets() {
+    let (store, bucket) = (store_over(&Arc::new(MemoryEngine::new()), 1), "chat~grouped");
+    let names = Vec::from_iter((0..300).map(|number| format!("room/{number:03}")));
+    let (value, rival) = (written(2, "v"), written(3, "rival"));
+    for (name, target) in names.iter().map(String::as_str).chain(["room", "rooms/1"]).zip([A, B].repeat(151)) {
+        keep(&store, target, &Key::new(bucket, name).unwrap(), &value).unwrap();
+    }
+    keep(&store, B, &Key::new(bucket, &names[0]).unwrap(), &rival).unwrap();
+    for (order, rows_max, bytes_max) in [(Order::Ascending, 70, usize::MAX), (Order::Descending, 500, 9_000)] {
+        let selection = Selection { order, ..Selection::with_prefix("room/") };
+        let partitions = PartitionSet::of_group(PartitionCount::new(8).unwrap(), selection.group(bucket));
+        let mut range = ListRange { bucket: bucket.into(), selection, after: None, partitions, keys: Vec::new() };
+        let mut listed = Vec::new();
+        while listed.is_empty() || range.after.is_some() {
+            let page = store.hints().list(&range, rows_max, bytes_max).unwrap();
+            assert!((1..150).contains(&page.rows.len()));
+            listed.extend(page.rows.into_iter().map(|row| (row.key, row.summary.unwrap().siblings.len())));
+            range.after = page.through;
+        }
+        let mut expected = Vec::from_iter(names.iter().map(|name| (name.clone(), 1 + usize::from(*name == names[0]))));
+        expected.sort_by(|one, other| order.compare(one, other));
+        assert_eq!(listed, expected);
+    }
 }
 
 #[test]

@@ -6,15 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use rondo_ring::{PartitionId, PartitionSet};
+use rondo_ring::{ClusterVersion, PartitionId, PartitionSet};
 use rondo_storage::engine::memory::CrashLoss;
-use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine};
-use rondo_storage::index::{ENTRIES_MAX, IndexFields, Literal, Range, Search, TERM_BYTES_MAX};
+use rondo_storage::engine::{Engine, EngineError, Keyspace, MemoryEngine, Order};
+use rondo_storage::index::{Bound, ENTRIES_MAX, IndexFields, Literal, Range, Search, TERM_BYTES_MAX};
 use rondo_storage::store::{
     BucketRule, BucketRules, Change, Findings, IndexId, IndexState, ListPage, ListRange, Rebuild, Selection, Store, Ttl,
 };
-use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
+use rondo_storage::versions::{ActorId, Conflict};
 use serde_json::json;
 
 use crate::engine_hooks::{Hooks, hooked};
@@ -47,11 +47,15 @@ fn filled() -> (Arc<MemoryEngine>, Store) {
 }
 
 fn page(store: &Store, search: Search) -> ListPage {
+    page_after(store, (search, Order::Ascending), None, usize::MAX)
+}
+
+fn page_after(store: &Store, (search, order): (Search, Order), after: Option<String>, rows_max: usize) -> ListPage {
     let mut partitions = PartitionSet::empty(q(8));
     (0..8).for_each(|partition| partitions.insert(PartitionId(partition)));
-    let selection = Selection { search: Some(search.into()), ..Selection::default() };
-    let range = ListRange { bucket: "fruit".into(), selection, after: None, partitions, keys: Vec::new() };
-    store.list(&range, ANY, usize::MAX, usize::MAX).unwrap()
+    let selection = Selection { search: Some(search.into()), order, ..Selection::default() };
+    let range = ListRange { bucket: "fruit".into(), selection, after, partitions, keys: Vec::new() };
+    store.list(&range, ANY, rows_max, usize::MAX).unwrap()
 }
 
 fn open(store: &Store) -> ListPage {
@@ -92,6 +96,19 @@ fn a_build_goes_on_after_a_crash_at_any_step_and_misses_no_write() {
     assert_eq!(Vec::from_iter(percentages), [0, 25, 51, 76, 99]);
     assert!(is_complete(&engine, &store));
     assert_eq!(store.buckets().names(None, 10).unwrap(), ["fruit"]);
+}
+
+#[test]
+fn a_step_of_a_build_ends_early_if_its_keys_have_many_entries() {
+    let engine = Arc::new(MemoryEngine::new());
+    let (store, tags) = (store_over(&engine, 1), json!({ "status": Vec::from_iter(0..ENTRIES_MAX) }).to_string());
+    (0..12).for_each(|number| drop(write(&store, &key(&number.to_string()), put(&tags))));
+    want(&store);
+    let mut sizes = BTreeSet::new();
+    while store.indexes().advance().unwrap() != Rebuild::Finished {
+        sizes.insert(entries(&engine).len() / ENTRIES_MAX);
+    }
+    assert_eq!(Vec::from_iter(sizes), [0, 5, 10, 12]);
 }
 
 #[test]
@@ -194,12 +211,17 @@ impl Hooks for Counting {
     }
 }
 
-#[test]
-fn a_range_over_arrays_reads_each_row_once() {
+fn counting_at(version: ClusterVersion) -> (Arc<Counting>, Store) {
     let engine = Arc::new(Counting(MemoryEngine::new(), AtomicUsize::new(0)));
-    let store = store_on(hooked(engine.clone()), TestClock::at(NOW_US), 1);
+    let store = Store::over_at(version, hooked(engine.clone()), TestClock::at(NOW_US), ActorId(1), q(8));
     want(&store);
     finish(&store);
+    (engine, store)
+}
+
+#[test]
+fn a_page_reads_each_row_once_even_if_its_entries_name_no_neighbours() {
+    let (engine, store) = counting_at(ClusterVersion::PREVIOUS);
     // Equal values are one entry.
     let value = json!({ "status": Vec::from_iter((0..2 * ENTRIES_MAX).map(|number| number / 2)) });
     for name in ["a", "b", "c"] {
@@ -208,26 +230,98 @@ fn a_range_over_arrays_reads_each_row_once() {
     engine.1.store(0, Ordering::SeqCst);
     assert_eq!(page(&store, Search::new(fields(), &[], &Range::Between(None, None))).rows.len(), 3);
     assert_eq!(engine.1.load(Ordering::SeqCst), 3);
+    let stored = engine.0.scan(Keyspace::Names, &[1, 1], Some(&[2]), usize::MAX).unwrap();
+    assert!(stored.iter().all(|(_, value)| value.is_empty()), "the previous release would not keep them up to date");
 }
 
-/// X1: another owner may have renewed it.
+/// X6. The second round of writes keeps half of the tags, and gives them other neighbours.
 #[test]
-fn an_expired_document_gets_its_entries_although_it_has_no_name() {
-    let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
-    let store = store_at(&engine, &clock, 1);
+fn all_pages_of_a_range_over_arrays_together_read_each_row_about_once() {
+    const TAGGED: usize = 40;
+    let (engine, store) = counting_at(ClusterVersion::HIGHEST);
+    let bound = |text| Some(Bound { meanings: vec![Literal::of_text(text).unwrap()], is_inclusive: true });
+    let ranges = [
+        (Range::Prefix(Literal::of_text("t1").unwrap()), 1),
+        (Range::Between(None, None), 1),
+        (Range::Between(bound("t0555"), bound("t2777")), 3),
+    ];
+    for stride in [40, 60] {
+        for number in 0..TAGGED {
+            let tags = Vec::from_iter((number..4_000).step_by(stride).map(|tag| format!("t{tag:04}")));
+            write(&store, &key(&format!("{number:02}")), put(&json!({ "status": tags }).to_string()));
+        }
+        for ((range, reads_max), order) in
+            ranges.iter().flat_map(|it| [(it, Order::Ascending), (it, Order::Descending)])
+        {
+            let (search, mut found, mut after) = (Search::new(fields(), &[], range), Vec::new(), None);
+            engine.1.store(0, Ordering::SeqCst);
+            loop {
+                let page = page_after(&store, (search.clone(), order), after, 3);
+                found.extend(page.rows.iter().map(|row| search.key_of(&row.key).parse::<usize>().unwrap()));
+                let Some(through) = page.through else { break };
+                after = Some(through);
+            }
+            found.sort_unstable();
+            assert_eq!(found, Vec::from_iter(0..TAGGED), "{range:?} {order:?}");
+            let reads = engine.1.load(Ordering::SeqCst);
+            assert!(reads <= reads_max * TAGGED, "{reads} reads for {range:?} {order:?}");
+        }
+    }
+}
+
+const MINUTES_LATER_US: u64 = NOW_US + 100_000_000;
+
+fn of_documents(store: Store) -> Store {
     let rule = BucketRule { holds_documents: true, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
-    let edit = Some(Edit::new(Action::Replace(Fields::of_document(br#"{"status":"open"}"#).unwrap())).into());
-    let (findings, ttl) = (Findings { learnt: Some(Arc::default()), ..Findings::default() }, Ttl::new(1).unwrap());
-    write(
-        &store,
-        &key("old"),
-        Change { edit, findings, conflict: Conflict::Merge, ttl: Some(ttl.into()), ..put("{}") },
-    );
-    clock.set(NOW_US + 100_000_000);
-    seconds(&store, 12);
-    assert_eq!(store.buckets().names(None, 1).unwrap(), [""; 0]);
+    store
+}
+
+fn open_for(seconds: u64) -> Change {
+    let edit = Some(Edit::new(Action::Replace(Fields::of_document(br#"{"status":["new","open"]}"#).unwrap())).into());
+    let (findings, ttl) =
+        (Findings { learnt: Some(Arc::default()), ..Findings::default() }, Ttl::new(seconds).unwrap());
+    Change { edit, findings, conflict: Conflict::Merge, ttl: Some(ttl.into()), ..put("{}") }
+}
+
+/// X1. The previous release would not bring the entries back, so they stay until there is no way back to it.
+#[test]
+fn an_expired_document_loses_its_entries_with_its_name_and_a_late_renewal_brings_both_back() {
+    for (version, left) in [(ClusterVersion::HIGHEST, 0), (ClusterVersion::PREVIOUS, 2)] {
+        for is_built_later in [false, true] {
+            let (engine, clock) = (Arc::default(), TestClock::at(NOW_US));
+            let (store, absent) =
+                (of_documents(store_held_at(version, &engine, &clock)), of_documents(store_over(&Arc::default(), 2)));
+            if !is_built_later {
+                want(&store);
+                finish(&store);
+            }
+            merge(&absent, &key("k"), &write(&store, &key("k"), open_for(1)).object);
+            let renewal = Change { edit: Some(Edit::new(Action::Refresh).into()), ..open_for(3_600) };
+            let renewed = write(&absent, &key("k"), renewal).object;
+            clock.set(MINUTES_LATER_US);
+            seconds(&store, 12);
+            want(&store);
+            finish(&store);
+            assert_eq!((store.buckets().names(None, 1).unwrap().len(), entries(&engine).len()), (0, 1 + left));
+            merge(&store, &key("k"), &renewed);
+            assert_eq!((keys(open(&store)), entries(&engine).len()), (vec!["k".into()], 1 + 2));
+        }
+    }
+}
+
+#[test]
+fn a_document_gets_its_entries_back_when_wrong_clocks_are_put_right() {
+    let (engine, clock) = (Arc::default(), TestClock::at(NOW_US));
+    let store = of_documents(store_at(&engine, &clock, 1));
     want(&store);
     finish(&store);
-    assert_eq!(keys(open(&store)), ["old"]);
+    write(&store, &key("k"), open_for(10));
+    clock.set(MINUTES_LATER_US);
+    seconds(&store, 1);
+    assert!(open(&store).rows.is_empty());
+    clock.set(NOW_US);
+    crate::store_reaping::settle(&store, &key("k"), NOW_US, &[]);
+    seconds(&store, 12);
+    assert_eq!(keys(open(&store)), ["k"]);
 }

@@ -1,18 +1,20 @@
 //! The kept changes of a bucket on one disk (S11).
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
+use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{
     Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
 };
-use rondo_storage::store::kept::{KeptPage, KeptQuestion, KeptSince};
-use rondo_storage::store::{BucketRule, BucketRules, Change, IoMode, StableContext, Store, Stored, Ttl};
+use rondo_storage::store::kept::{KeptPage, KeptQuestion, KeptSince, Origin};
+use rondo_storage::store::{BucketRule, BucketRules, Change, IoMode, StableContext, Store, Stored, Ttl, WriteObserver};
 
+use crate::store_disk::{put_durably, start};
 use crate::store_support::{
     ANY, NOW_US, TestClock, WriteResults, delete, key, object, put, q, seconds, store_at, store_on, store_over, write,
 };
@@ -219,6 +221,108 @@ fn copies_are_read_only_on_request() {
     assert_eq!((keys(&without), &without.copied), (vec![], &vec![partition]));
     let with = |partition| answer(&store, &KeptQuestion { copies: vec![partition], ..question(0) }).changes.len();
     assert_eq!([with(partition), with(PartitionId(partition.0 ^ 1))], [1, 0]);
+}
+
+/// Copies a row with its origin, as in a move.
+fn hand_over(name: &str, from: &Store, to: &Store) {
+    let origin = from.kept().origins(&[key(name)])[0];
+    assert!(origin.is_some());
+    to.merge_moved(&key(name), &object(from, &key(name)).encode(), origin, Durability::Fsync, Box::new(drop)).unwrap();
+}
+
+#[test]
+fn a_row_that_moves_twice_keeps_its_place_among_the_changes() {
+    let (_, clock, first) = keeping();
+    write(&first, &key("tidied"), put("1"));
+    wait_until(&first, &clock, NOW_US + 10 * SECOND_US);
+    write(&first, &key("recent"), put("1"));
+    let id = page(&first, 0).upto;
+    write(&first, &key("later"), delete());
+    let mut source = first;
+    for minutes in [1, 2] {
+        let (_, clock, receiver) = keeping();
+        write(&receiver, &key("own"), put("1"));
+        wait_until(&receiver, &clock, NOW_US + minutes * 60 * SECOND_US);
+        ["tidied", "recent", "later"].into_iter().for_each(|name| hand_over(name, &source, &receiver));
+        let after = page(&receiver, id);
+        assert_eq!((keys(&after), after.copied.len(), page(&receiver, 0).changes.len()), (vec!["later"], 0, 4));
+        source = receiver;
+    }
+}
+
+#[test]
+fn a_row_that_may_have_changed_later_takes_a_later_stamp() {
+    let (_, clock, source) = keeping();
+    let brief = Change { ttl: Some(Ttl::new(10).unwrap().into()), ..put("1") };
+    write(&source, &key("expired"), brief);
+    let first = write(&source, &key("known"), put("1")).object;
+    write(&source, &key("known"), put("2"));
+    let id = page(&source, 0).upto;
+    clock.set(NOW_US + 60 * SECOND_US);
+    source.merge_copy(&key("refilled"), &first, Durability::Fsync, Box::new(drop)).unwrap();
+
+    let (_, clock, receiver) = keeping();
+    receiver.merge_moved(&key("known"), &first, Some(Origin::NEW), Durability::Fsync, Box::new(drop)).unwrap();
+    assert_eq!(keys(&page(&receiver, 0)), ["known"]);
+    clock.set(NOW_US + 70 * SECOND_US);
+    ["refilled", "expired", "known"].into_iter().for_each(|name| hand_over(name, &source, &receiver));
+    assert_eq!(keys(&page(&receiver, id)), ["refilled", "expired", "known"]);
+}
+
+#[test]
+fn a_page_does_not_end_among_entries_with_one_stamp() {
+    let ((_, _, source), (_, _, receiver)) = (keeping(), keeping());
+    let row = write(&source, &key("a"), put("1")).object;
+    let origin = source.kept().origins(&[key("a")])[0];
+    for number in 0..510 {
+        receiver.merge_moved(&key(&format!("k{number}")), &row, origin, Durability::Fsync, Box::new(drop)).unwrap();
+    }
+    assert_eq!(page(&receiver, 0).changes.len(), 510);
+}
+
+#[test]
+fn a_gap_concerns_its_bucket_and_stays_until_the_rule_has_it() {
+    let (engine, clock, store) = keeping();
+    let id = page(&store, 0).upto;
+    store.kept().note_gaps(vec!["other".into()]);
+    assert_eq!((page(&store, id).gap_upto, store.kept().unshared_gaps().len()), (0, 0));
+    store.kept().note_gaps(vec!["fruit".into()]);
+    let store = store_at(&Arc::new(engine.crash(CrashLoss::Power)), &clock, 2);
+    keep(&store, Some("1h"));
+    let gap = store.kept().unshared_gaps()["fruit"];
+    assert_eq!((gap > id, page(&store, id).gap_upto), (true, gap));
+    let kept_since = KeptSince { began_us: 1, after_us: gap };
+    let rule = BucketRule { keep_changes: "1h".parse().ok(), kept_since, ..BucketRule::default() };
+    store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
+    assert_eq!((store.kept().unshared_gaps().len(), page(&store, id).since), (0, gap));
+}
+
+/// Reads each key as soon as it learns of its write, and notes whether it has found that write.
+#[derive(Default)]
+struct Rereading(OnceLock<Weak<Store>>, Mutex<Vec<bool>>);
+
+impl WriteObserver for Rereading {
+    fn written(&self, row: &Bytes, envelope: &Bytes) {
+        let stored = self.0.get().and_then(Weak::upgrade).unwrap().stored(&Key::from_row(row.clone()).unwrap());
+        self.1.lock().unwrap().push(stored == Stored::Found(envelope.clone()));
+    }
+
+    fn observes(&self, _: &str) -> bool {
+        true
+    }
+
+    fn expired(&self, _: &Key, _: &Bytes, _: u64) {}
+}
+
+#[test]
+fn a_read_shows_a_write_by_the_time_that_it_is_reported() {
+    // Only a store with a directory has a cache of values.
+    let directory = tempfile::tempdir().unwrap();
+    let (store, observer) = (Arc::new(start(directory.path())), Arc::<Rereading>::default());
+    assert!(observer.0.set(Arc::downgrade(&store)).is_ok());
+    store.observe(observer.clone());
+    ["1", "2"].into_iter().for_each(|value| put_durably(&store, "a", value));
+    assert_eq!(*observer.1.lock().unwrap(), [true, true]);
 }
 
 #[test]

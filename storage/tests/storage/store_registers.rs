@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod intents;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::store_reaping::settle;
 use crate::store_support::{
@@ -16,7 +19,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{
     Candidacy, Change, Condition, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict,
-    Store, StoreError, Stored, Ttl,
+    Store, StoreError, Stored, Ttl, WriteObserver,
 };
 use rondo_storage::versions::register::{Bounds, NO_VALUE};
 use rondo_storage::versions::{CausalContext, ETag, Metadata, PastWrite, Receipts, Round};
@@ -272,7 +275,7 @@ fn no_version_is_written_below_a_seal() {
     store.registers().seal(partition, sealed).unwrap();
     assert_eq!(counter(&decide(&store, &proposal(&pear, write("a")), 4, None)), sealed + 1, "the leader stays");
     machine.crash(store, CrashLoss::Power);
-    assert_eq!(machine.start(StartVerdict::Confirmed).registers().promises(partition), [Round(4); 7]);
+    assert_eq!(machine.start(StartVerdict::Confirmed).registers().promises(partition), [Round(4); 9]);
 }
 
 #[test]
@@ -296,4 +299,75 @@ fn an_owner_follows_one_leader_in_each_round() {
     assert_eq!([follow(5, 1), follow(5, 2)], [Ok(()), outvoted(6)]);
     lead(&store, &pear, 6);
     assert_eq!(follow(6, 1), outvoted(7));
+}
+
+fn create(id: u64) -> Operation {
+    Operation::Write(named(id, Change { condition: Some(Condition::Absent), ..put("new") }))
+}
+
+#[test]
+fn an_owner_confirms_only_what_it_has_and_only_to_its_leader() {
+    let (leader, owner, pear) = (store_over(&Arc::default(), 1), store_over(&Arc::default(), 2), key("pear"));
+    lead(&leader, &pear, 1);
+    promise(&owner, &pear, 1).unwrap();
+    let first = decide(&leader, &proposal(&pear, create(1)), 1, None);
+    let refused = propose(&leader, &proposal(&pear, create(2)), None).unwrap();
+    assert!(first.kept.is_none() && !refused.is_decided, "a refusal needs a majority too: {refused:?}");
+    let confirm = |dot| {
+        let acks = WriteResults::default();
+        let done = || Some(acks.done());
+        owner.registers().confirm(&pear, n(), dot, Durability::Fsync, ANY, IoMode::Blocking, done).map(|()| acks.take())
+    };
+    let dot = refused.kept.unwrap();
+    assert!(matches!(confirm(dot), Err(StoreError::Behind(_))));
+    accept(&owner, &pear, 1, &first.object.unwrap()).unwrap();
+    assert_eq!(confirm(dot).unwrap(), [Ok(())]);
+    propose(&leader, &proposal(&pear, write("second")), None).unwrap();
+    let later = propose(&leader, &proposal(&pear, create(3)), None).unwrap().kept.unwrap();
+    assert!(matches!(confirm(later), Err(StoreError::Behind(_))));
+    promise(&owner, &pear, 2).unwrap();
+    assert_eq!(confirm(dot), Err(StoreError::Outvoted(Round(2))));
+}
+
+#[derive(Default)]
+struct Reports(AtomicUsize);
+
+impl WriteObserver for Reports {
+    fn written(&self, _: &Bytes, _: &Bytes) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn observes(&self, _: &str) -> bool {
+        true
+    }
+
+    fn expired(&self, _: &Key, _: &Bytes, _: u64) {}
+}
+
+#[test]
+fn only_a_version_that_clients_can_tell_from_the_last_one_is_reported() {
+    let (stores, pear) = ([1, 2].map(|actor| store_over(&Arc::default(), actor)), key("pear"));
+    let reports = [(); 2].map(|()| Arc::new(Reports::default()));
+    stores.iter().zip(&reports).for_each(|(store, reports)| store.observe(reports.clone()));
+    let mut round = 0;
+    // Each request has a new round and a rival, so each writes a version.
+    let mut carry_out = |operation| {
+        round += 1;
+        lead(&stores[0], &pear, round);
+        promise(&stores[1], &pear, round).unwrap();
+        let proposed =
+            decide(&stores[0], &Proposal { attempted_after: Some(0), ..proposal(&pear, operation) }, round, None);
+        accept(&stores[1], &pear, round, &proposed.object.unwrap()).unwrap();
+        (reports.each_ref().map(|reports| reports.0.swap(0, Ordering::Relaxed)), proposed.judgement)
+    };
+    let replace = |id| Operation::Write(named(id, Change { condition: Some(Condition::Present), ..put("other") }));
+    assert_eq!(carry_out(replace(1)).0, [0, 0], "a refusal on a key that has never existed");
+    let ([1, 1], Judgement::Written { dot, .. }) = carry_out(create(2)) else { panic!("a write is reported") };
+    for operation in [create(3), create(2), Operation::Read] {
+        assert_eq!(carry_out(operation).0, [0, 0], "a refusal, a repetition and a read");
+    }
+    let (condition, ttl) = (ETag::of([dot]).map(Condition::Renewing), Ttl::new(60).ok().map(Into::into));
+    assert_eq!(carry_out(Operation::Write(named(4, Change { condition, ttl, ..put("") }))).0, [1, 1], "a renewal");
+    assert_eq!(carry_out(Operation::Write(named(5, delete()))).0, [1, 1]);
+    assert_eq!(carry_out(replace(6)).0, [0, 0], "a refusal on a deleted key");
 }

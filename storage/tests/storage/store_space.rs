@@ -14,7 +14,7 @@ use rondo_storage::store::{
     DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Store, StoreError, StoreOptions, judge_start,
 };
 
-fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
+pub(crate) fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
     let options = StoreOptions { reserve_bytes: Some(reserve_bytes), ..Default::default() };
     let (directory, engine) = (Arc::new(DataDirectory::open(dir)?), engine.clone());
     let store = Store::open_with(directory, &options, TestClock::at(NOW_US), move |path| {

@@ -8,7 +8,7 @@ use rondo_simulation::mutant;
 
 use super::{Condition, Lifetime};
 use crate::document::{Action, Edit};
-use crate::{CausalContext, Citations, Conflict, Dot, Metadata, Object, Series};
+use crate::{CausalContext, Citations, Conflict, Dot, Metadata, Object, Place, Series};
 use rondo_storage_engine::Durability;
 
 /// What a bucket does with writes without a context.
@@ -45,6 +45,10 @@ pub struct Change {
     pub siblings_max: u16,
     /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
     pub edit: Option<Box<Edit>>,
+    /// Set if the write replaces all that the owner has, and all that its context covers. It then stores these versions beside its
+    /// own, in the same step. Of each, only the value, the metadata, the lifetime, the edit and the fingerprint count. Only from
+    /// cluster version 9 on.
+    pub beside: Option<Box<[Change]>>,
     /// The durability of the write when it is acknowledged.
     pub durability: Durability,
     /// What tells this attempt from others of the same request.
@@ -68,6 +72,11 @@ pub struct Attempt {
     pub citations: Bytes,
     /// The [fingerprint](crate::Receipt::fingerprint) of the request. Only from cluster version 9 on.
     pub fingerprint: Option<NonZeroU64>,
+    /// The place of the request, if it is a line of a batch. Only from cluster version 9 on.
+    pub place: Option<Place>,
+    /// For a register: a time in µs since 1970 that all attempts of one node share, and below which none leaves its receipt. 0 if
+    /// there is none, as before cluster version 9.
+    pub asked_us: u64,
 }
 
 /// What the coordinator has found out before it asks its store to write. The default is that of a write that reads nothing.
@@ -103,6 +112,26 @@ impl Change {
     /// Whether the write only gives a version a new lifetime.
     pub fn renews(&self) -> bool {
         matches!(self.condition, Some(Condition::Renewing(_))) && !mutant("renews as a new version")
+    }
+
+    /// Whether the write has to read the JSON of the stored value.
+    pub fn reads_json(&self) -> bool {
+        self.edit.is_some() || matches!(self.condition, Some(Condition::Fields(_)))
+    }
+
+    /// The size of the values that the write stores, in bytes.
+    pub fn value_bytes(&self) -> usize {
+        let all = self.beside.iter().flatten().chain([self]);
+        all.filter_map(|change| change.value.as_ref()).map(Bytes::len).sum()
+    }
+
+    /// The versions [beside](Self::beside) its own, each as a write of this attempt.
+    pub(crate) fn writes_beside(&self) -> impl Iterator<Item = Self> {
+        self.beside.iter().flatten().map(|version| Self {
+            attempt: Attempt { fingerprint: version.attempt.fingerprint, ..self.attempt.clone() },
+            findings: self.findings.clone(),
+            ..version.clone()
+        })
     }
 
     /// The lifetime of the version that the write makes. A tombstone has none.

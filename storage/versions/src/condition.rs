@@ -1,5 +1,6 @@
 //! Conditions of a client's write.
 
+use crate::document::FieldTest;
 use crate::{Conflict, ETag, Object};
 
 /// A condition of a write. It is judged under the key's lock, in one step with the write, against the versions that a
@@ -15,11 +16,15 @@ pub enum Condition {
     AnyOf(Box<[ETag]>),
     /// The key shows only the version with this ETag, and the write only gives it a new lifetime (V9).
     Renewing(ETag),
+    /// The key has a JSON value whose fields pass all these tests. Only for registers, from cluster version 9 on.
+    Fields(Box<[FieldTest]>),
 }
 
 impl Condition {
     /// The maximum number of ETags in one condition.
     pub const ETAGS_MAX: usize = 32;
+    /// The maximum number of fields in one condition.
+    pub const FIELDS_MAX: usize = 16;
 
     /// Returns true if the condition holds for the object at this time (µs since 1970).
     pub fn holds(&self, object: &Object, now_us: u64, conflict: Conflict) -> bool {
@@ -37,6 +42,10 @@ impl Condition {
                 names.any(|current| etags.contains(&current))
             }
             Self::Renewing(etag) => object.etag(now_us, conflict).as_ref() == Some(etag),
+            Self::Fields(tests) => {
+                let value = object.shown(now_us, conflict).next().and_then(|version| version.value.as_deref());
+                value.is_some_and(|json| FieldTest::all_hold(tests, json))
+            }
         }
     }
 
@@ -44,7 +53,7 @@ impl Condition {
     pub(crate) fn names_versions(&self) -> bool {
         match self {
             Self::Absent | Self::AnyOf(_) | Self::Renewing(_) => true,
-            Self::Present => false,
+            Self::Present | Self::Fields(_) => false,
         }
     }
 }

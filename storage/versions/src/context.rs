@@ -153,6 +153,11 @@ impl CausalContext {
         self.ranges.chunk_by(|a, b| a.actor == b.actor).filter_map(last)
     }
 
+    /// Keeps only the writes of these actors.
+    pub fn keep_actors(&mut self, is_kept: impl Fn(ActorId) -> bool) {
+        self.ranges.retain(|range| is_kept(range.actor));
+    }
+
     /// Removes what `known` covers, from the beginning of each range.
     pub(crate) fn settle(&mut self, known: &Self) {
         for range in &mut self.ranges {

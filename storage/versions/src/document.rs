@@ -48,6 +48,7 @@ mod counter;
 mod draft;
 mod edit;
 mod entries;
+mod field_test;
 mod head;
 mod json;
 mod json_patch;
@@ -68,7 +69,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use author::{Author, Footing};
 pub use edit::{Action, Edit};
-pub use json::{Fields, select};
+pub use field_test::FieldTest;
+pub(crate) use json::Cursor;
+pub use json::{Fields, Selected, select, select_each};
 pub use json_patch::{JsonPatch, Mismatch};
 pub use path::Path;
 pub use shown::Conflicts;
@@ -87,6 +90,8 @@ pub const DEPTH_MAX: usize = 32;
 pub const FIELDS_MAX: usize = 10_000;
 /// The maximum length of the names on the way to a value, in bytes, with one more for each name.
 pub const PATH_BYTES_MAX: usize = 1_024;
+/// Work on more JSON than this can take milliseconds. A thread that serves many clients leaves it to another one.
+pub const LARGE_JSON_BYTES: usize = 128 << 10;
 
 const JSON_TYPE: Bytes = Bytes::from_static(b"application/json");
 
@@ -162,6 +167,9 @@ impl Document {
             let user = at_root.filter(|entry| entry.kind == Kind::Meta && life.has(entry)).max_by_key(Entry::rank);
             metadata.user = user.and_then(|entry| envelope::decode_user(entry.data).ok()).unwrap_or_default();
             (metadata.content_type, metadata.expires_us) = (JSON_TYPE, life.span.expires_us);
+        } else if !life.heads.iter().any(|head| head.is_deletion) {
+            // The document has shrunk. Like a plain value that was dropped, it still tells a watch when it has expired.
+            metadata.expires_us = life.span.expires_us;
         }
         // The heads determine the state, so their names make its ETag.
         let others = heads.iter().filter(|head| head.dot != last).flat_map(|head| [head.dot.actor.0, head.dot.counter]);
@@ -190,6 +198,11 @@ impl Object {
     /// Whether the object is a document.
     pub fn is_document(&self) -> bool {
         self.document.is_some()
+    }
+
+    /// About the size of the object's encoding if it is a document, or else 0.
+    pub fn document_bytes(&self) -> usize {
+        self.document.as_deref().map_or(0, Document::bytes_expected)
     }
 
     /// Gives the version of a document its JSON. Any other object stays as it is.
@@ -230,20 +243,38 @@ impl Object {
         shown::number_at(&self.entries().to_vec(), path).ok().flatten()
     }
 
-    /// Every value that a document stores at the field with these names, shown or not, and the sum of a counter there.
-    pub fn stored_at(&self, names: &[String]) -> Vec<Cow<'_, [u8]>> {
-        let Ok(path) = Path::new(names) else { return Vec::new() };
-        let on_the_way = self.as_document().entries.iter().filter(|entry| path.0.starts_with(entry.path));
-        let mut values = Vec::from_iter(on_the_way.clone().filter(|entry| entry.kind.is_value()).filter_map(|entry| {
-            // An array is one value, and the field may be inside it.
-            select(entry.data, &names[path::steps(entry.path).count()..]).ok()?.map(Cow::Borrowed)
-        }));
-        if on_the_way.clone().any(|entry| entry.kind == Kind::Tally) {
-            values.extend(self.number_at(&path).map(|sum| sum.to_string().into_bytes().into()));
+    /// For each pointer, every value that a document stores at its field, shown or not, and the sum of a counter there.
+    ///
+    /// `read` decides what a stored value has. It gets the number of a pointer, the part that this leads to, the value, and the
+    /// names that lead into it.
+    pub(crate) fn stored_at<'a>(
+        &'a self,
+        pointers: &[&[String]],
+        read: impl Fn(usize, Option<&'a [u8]>, &[u8], &[String]) -> Option<Cow<'a, [u8]>>,
+    ) -> Vec<Vec<Cow<'a, [u8]>>> {
+        let paths = Vec::from_iter(pointers.iter().map(|names| Path::new(names).ok()));
+        let meets =
+            |number: usize, entry: &Entry<'_>| paths[number].as_ref().is_some_and(|it| it.0.starts_with(entry.path));
+        let (entries, mut found) = (&self.as_document().entries, vec![Vec::new(); pointers.len()]);
+        for entry in entries.iter().filter(|entry| entry.kind.is_value()) {
+            // An array is one value, and the fields may be inside it.
+            let numbers = Vec::from_iter((0..pointers.len()).filter(|number| meets(*number, &entry)));
+            let inside = Vec::from_iter(numbers.iter().map(|it| &pointers[*it][path::steps(entry.path).count()..]));
+            if !inside.is_empty() {
+                let parts = select_each(entry.data, &inside).unwrap_or_default();
+                for ((number, names), part) in numbers.into_iter().zip(inside).zip(parts) {
+                    found[number].extend(part.ok().and_then(|part| read(number, part, entry.data, names)));
+                }
+            }
         }
-        values.sort_unstable();
-        values.dedup();
-        values
+        for (number, (values, path)) in found.iter_mut().zip(&paths).enumerate() {
+            let has_counter = entries.iter().any(|entry| entry.kind == Kind::Tally && meets(number, &entry));
+            let sum = path.as_ref().filter(|_| has_counter).and_then(|path| self.number_at(path));
+            values.extend(sum.map(|sum| sum.to_string().into_bytes().into()));
+            values.sort_unstable();
+            values.dedup();
+        }
+        found
     }
 
     /// Makes the object this document. Without entries it is an empty object.
@@ -263,6 +294,19 @@ impl Object {
         let entries = document.entries.iter().take_while(|entry| entry.kind.is_summarized());
         let entries = entries.filter(|entry| !redundant.contains(&entry.dot)).collect();
         self.set_document(Document { entries, summarized: Some(u32::try_from(length.0).unwrap_or(u32::MAX)) });
+    }
+
+    /// Leaves of a dead document only a tombstone: its heads and lifetime marks. Returns whether it had more.
+    pub(crate) fn shrink_document(&mut self) -> bool {
+        let (held, has_expired) = (&self.as_document().entries, self.has_value());
+        // The head of a concurrent delete would make an expired document look deleted.
+        let stays = |entry: &Entry<'_>| entry.kind.is_summarized() && !(has_expired && entry.kind == Kind::Deletion);
+        let entries: Entries = held.iter().filter(stays).collect();
+        let has_shrunk = entries.len() < held.len();
+        if has_shrunk {
+            self.set_document(Document { entries, summarized: None });
+        }
+        has_shrunk
     }
 
     /// The context of a document without its earlier lives, if it has any. A reader has not seen them, and they may yet turn out

@@ -1,14 +1,16 @@
 //! The envelope: the encoded form of an object, on disk and between peers. Byte table: `docs/internals/formats.md`.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::document::Document;
+use super::intent::encoding::{put_intent, read_intent};
 use super::wire::{self, Length, Reader, Sink, from_zigzag, zigzag};
-use super::{CausalContext, Dot, Generation, Metadata, Object, PastWrite, Sibling};
+use super::{ActorId, CausalContext, Dot, Generation, Metadata, Object, PastWrite, Sibling};
 
 /// The reason why bytes cannot be decoded as an object. The object's state is then unknown here, not missing.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
@@ -53,8 +55,18 @@ const RENEWED: u8 = 2;
 /// From cluster version 8 on.
 const REWRITTEN: u8 = 4;
 const SITE: u8 = 8;
+/// From cluster version 9 on.
+const INTENT: u8 = 16;
 /// The smallest past write: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
+
+/// Where an encoded version stands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    Row,
+    /// Inside an intent. Such a version has no intent of its own.
+    Intent,
+}
 
 /// Encodes an object. `siblings` must be in the order of their dots.
 pub(crate) fn encode(object: &Object, siblings: &[&Sibling]) -> Bytes {
@@ -130,7 +142,7 @@ pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
         if siblings.last().is_some_and(|before| before.dot >= dot) {
             return Err(EnvelopeError::Content("siblings out of order"));
         }
-        siblings.push(read_sibling(&mut reader, dot, envelope)?);
+        siblings.push(read_sibling(&mut reader, dot, envelope, Place::Row)?);
     }
     reader.end()?;
     Ok(Object::from_parts(generation, siblings, context, receipts))
@@ -201,7 +213,7 @@ fn put_dot(sink: &mut impl Sink, context: &CausalContext, dot: Dot) {
     sink.put_varint(context.highest(dot.actor) - dot.counter);
 }
 
-pub(crate) fn read_dot(reader: &mut Reader<'_>, actors: &[(super::ActorId, u64)]) -> Result<Dot, EnvelopeError> {
+pub(crate) fn read_dot(reader: &mut Reader<'_>, actors: &[(ActorId, u64)]) -> Result<Dot, EnvelopeError> {
     let (place, distance) = (reader.varint()?, reader.varint()?);
     let found = usize::try_from(place).ok().and_then(|place| actors.get(place));
     let &(actor, highest) = found.ok_or(EnvelopeError::Content("a sibling of an unknown actor"))?;
@@ -209,7 +221,7 @@ pub(crate) fn read_dot(reader: &mut Reader<'_>, actors: &[(super::ActorId, u64)]
     Ok(Dot { actor, counter })
 }
 
-fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
+pub(crate) fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     let metadata = &sibling.metadata;
     sink.put_u8(flags_of(sibling));
     if more_flags_of(metadata) != 0 {
@@ -241,6 +253,9 @@ fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
     }
     if !metadata.user.is_empty() {
         put_user(sink, &metadata.user);
+    }
+    if let Some(intent) = &metadata.intent {
+        put_intent(sink, intent);
     }
     if let Some(value) = &sibling.value {
         sink.put_sized(value);
@@ -277,15 +292,24 @@ fn more_flags_of(metadata: &Metadata) -> u8 {
     (if metadata.is_overwrite { OVERWRITE } else { 0 })
         | (if metadata.renewed_us != 0 { RENEWED } else { 0 })
         | metadata.site.map_or(0, |_| SITE)
+        | metadata.intent.as_ref().map_or(0, |_| INTENT)
         | if metadata.first_counter != 0 { REWRITTEN } else { 0 }
 }
 
-fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibling, EnvelopeError> {
+pub(crate) fn read_sibling(
+    reader: &mut Reader<'_>,
+    dot: Dot,
+    whole: &Bytes,
+    place: Place,
+) -> Result<Sibling, EnvelopeError> {
     let flags = reader.u8()?;
     let has = |flag: u8| flags & flag != 0;
     let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
-    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE) != 0) {
+    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT) != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
+    }
+    if more & INTENT != 0 && (place == Place::Intent || dot.actor != ActorId::REGISTER) {
+        return Err(EnvelopeError::Content("an intent where there can be none"));
     }
     let modified_us = reader.u64()?;
     let metadata = Metadata {
@@ -300,6 +324,7 @@ fn read_sibling(reader: &mut Reader<'_>, dot: Dot, whole: &Bytes) -> Result<Sibl
         content_type: if has(CONTENT_TYPE) { non_empty(reader, whole)? } else { Bytes::new() },
         content_encoding: if has(CONTENT_ENCODING) { non_empty(reader, whole)? } else { Bytes::new() },
         user: if has(USER) { read_user(reader, whole)? } else { SmallVec::new() },
+        intent: if more & INTENT != 0 { Some(Arc::new(read_intent(reader, whole)?)) } else { None },
     };
     let value = if has(VALUE) { Some(reader.sized_shared(whole)?) } else { None };
     Ok(Sibling { dot, value, metadata })

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+pub use rondo_ring::KeyGroup;
 use rondo_ring::Token;
 
 /// The checked bucket and key of an object. Clones share one allocation. The [`row`](Key::row) is the key of the
@@ -17,7 +18,9 @@ pub struct Key {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum KeyError {
-    #[error("bucket {0:?}: 1 to 255 bytes of A-Z a-z 0-9 . _ - are allowed, but not \".\" or \"..\"")]
+    #[error(
+        "bucket {0:?}: 1 to 255 bytes of A-Z a-z 0-9 . _ - are allowed, but not \".\" or \"..\"; it may end in ~grouped"
+    )]
     Bucket(String),
     #[error("the key is empty: 1 to 1,024 bytes are allowed")]
     Empty,
@@ -87,6 +90,11 @@ impl Key {
         std::str::from_utf8(&self.row[start..]).expect("a checked key is UTF-8")
     }
 
+    /// The group of the key. `None` if the bucket has no groups.
+    pub fn group(&self) -> Option<KeyGroup<'_>> {
+        KeyGroup::of_key(self.bucket(), self.key())
+    }
+
     /// The position of the key on the ring.
     #[inline]
     pub fn token(&self) -> Token {
@@ -104,7 +112,8 @@ impl fmt::Debug for Key {
 pub fn check_bucket(bucket: &str) -> Result<(), KeyError> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     let length = (1..=Key::BUCKET_BYTES_MAX).contains(&bucket.len());
-    if length && bucket.bytes().all(allowed) && bucket != "." && bucket != ".." {
+    let stem = bucket.strip_suffix(KeyGroup::SUFFIX).unwrap_or(bucket);
+    if length && stem.bytes().all(allowed) && !matches!(stem, "" | "." | "..") {
         Ok(())
     } else {
         Err(KeyError::Bucket(bucket.chars().take(64).collect()))
@@ -136,6 +145,10 @@ mod tests {
         assert!(matches!(Key::new("a/b", "k"), Err(KeyError::Bucket(_))));
         assert!(matches!(Key::new("..", "k"), Err(KeyError::Bucket(_))));
         assert!(matches!(Key::new(&"b".repeat(256), "k"), Err(KeyError::Bucket(_))));
+        for bucket in ["~grouped", "b~", "b~group", "b~grouped~grouped", "b~grouped.late", "b~Grouped"] {
+            assert!(matches!(Key::new(bucket, "k"), Err(KeyError::Bucket(_))), "{bucket}");
+        }
+        assert!(Key::new("b~grouped", "k").is_ok());
         assert_eq!(Key::new("b", ""), Err(KeyError::Empty));
         assert_eq!(Key::new("b", &"k".repeat(1_025)), Err(KeyError::TooLong(1_025)));
         assert!(Key::new(&"b".repeat(255), &"k".repeat(1_024)).is_ok());

@@ -18,7 +18,7 @@
 //!   and none whose majority was that of another site.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
 //!
-//! V10 to V15 are about repeated requests ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
+//! V10 to V16 are about repeated requests ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
 
 mod change;
 mod condition;
@@ -30,6 +30,7 @@ pub mod envelope;
 pub mod etag;
 pub mod generation;
 pub mod index;
+pub mod intent;
 pub mod key;
 mod object;
 pub mod receipts;
@@ -52,7 +53,7 @@ pub use etag::{ETag, ETagError};
 pub use generation::Generation;
 pub use key::Key;
 pub use object::{Concurrent, ConcurrentDots, Object};
-pub use receipts::{Citations, Receipt, Receipts, Series};
+pub use receipts::{Citations, Place, Receipt, Receipts, Series, Turn};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
 pub use size::{LARGE_ROW_BYTES, siblings_bytes_max};

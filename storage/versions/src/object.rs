@@ -88,7 +88,9 @@ impl Object {
         let is_replaced = |s: &Sibling| {
             // Two owners have carried out one request. Its client has read one attempt, and would get the other as a sibling.
             let is_twin_of_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
-            s.is_tombstone() || is_twin_of_seen || s.is_seen_in(context)
+            // A delete that came between the two rounds of an overwrite is the later write.
+            let is_old_tombstone = s.is_tombstone() && !written.is_second_round();
+            is_old_tombstone || is_twin_of_seen || s.is_seen_in(context)
         };
         self.siblings.retain(|s| !is_replaced(s));
         self.context.join(context);
@@ -97,6 +99,15 @@ impl Object {
         self.siblings.insert(place, written);
         self.set_twins_apart();
         debug_assert!(self.all().all(|s| self.context.contains(s.dot)), "the context covers each version");
+    }
+
+    /// Adds further versions of the last write. The context covers their dots already.
+    pub(crate) fn add_beside(&mut self, versions: Vec<Sibling>) {
+        debug_assert!(versions.iter().all(|s| self.context.contains(s.dot) && !self.holds(s.dot)), "a dot used twice");
+        self.rejoin_twins();
+        self.siblings.extend(versions);
+        self.siblings.sort_unstable_by_key(|s| s.dot);
+        self.set_twins_apart();
     }
 
     /// Gives a version another lifetime (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
@@ -250,7 +261,7 @@ impl Object {
     pub fn shown(&self, now_us: u64, conflict: Conflict) -> impl Iterator<Item = &Sibling> {
         let last = match conflict {
             Conflict::Siblings | Conflict::Merge => None,
-            Conflict::Lww => self.siblings.iter().max_by_key(|s| s.rank()).map(|s| s.dot),
+            Conflict::Lww => self.siblings.iter().max_by_key(|s| s.timestamp()).map(|s| s.dot),
         };
         let has_won = move |s: &&Sibling| match last {
             Some(last) => s.dot == last,
@@ -311,12 +322,12 @@ impl Object {
     }
 
     /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
-    /// document keeps its fields to the end.
+    /// document keeps its fields until the owners agree on that. A register with an intent is not dead.
     pub fn is_dead(&self, expired_us: u64) -> bool {
         if self.is_document() {
             return self.live(expired_us).next().is_none();
         }
-        self.all().all(|s| s.value.is_none() && s.metadata.expires_us <= expired_us)
+        !self.is_in_use() && self.all().all(|s| s.metadata.expires_us <= expired_us)
     }
 
     /// The times at which values of this object expire or have expired, in µs since 1970.

@@ -9,12 +9,14 @@
 //!   request stay until every owner has seen them, because an absent owner may hold another attempt.
 //! - **V15** The age of a repetition includes the time that it may have spent on its way (`node/server/src/request/transit.rs`).
 
+mod batches;
 mod citations;
 mod encoding;
 mod series;
 
 use std::num::NonZeroU64;
 
+pub use batches::{Place, Turn};
 pub use citations::Citations;
 pub use series::Series;
 
@@ -46,10 +48,13 @@ pub struct Receipt {
     /// A hash of the `Idempotency-Key` and the content, from cluster version 9 on. The id has only 47 bits of the one and 16 of the
     /// other, which is too little to skip a write.
     pub fingerprint: Option<NonZeroU64>,
+    /// The place of the request, if it is a line of a batch. From cluster version 9 on.
+    pub place: Option<Place>,
 }
 
 impl Receipt {
-    const CLIENT_WINDOW_US: u64 = 60_000_000;
+    /// The [window](Self::window_us) of a request with an `Idempotency-Key`.
+    pub const CLIENT_WINDOW_US: u64 = 60_000_000;
 
     /// The receipt of a first attempt.
     pub fn new(id: u64, dot: Dot, at_us: u64) -> Self {
@@ -65,6 +70,7 @@ impl Receipt {
             is_superseded: false,
             series: None,
             fingerprint: None,
+            place: None,
         }
     }
 
@@ -186,9 +192,21 @@ impl Receipts {
         self.forgotten[chooser(id)].at_us >= since_us.max(1)
     }
 
+    /// The time up to which the receipts of repeated requests may be forgotten, in µs since 1970.
+    pub(crate) fn settled_us(&self) -> u64 {
+        self.settled_us
+    }
+
     /// Whether an attempt of this request with a counter above this one may be forgotten.
     pub(crate) fn may_lack_after(&self, id: u64, counter: u64) -> bool {
         self.forgotten[chooser(id)].counter > counter
+    }
+
+    /// The time of the latest request with an `Idempotency-Key`, even if that is forgotten.
+    pub fn latest_of_clients_us(&self) -> Option<u64> {
+        let kept = self.iter().rfind(|receipt| Metadata::is_chosen_by_client(receipt.id));
+        let forgotten_us = Some(self.forgotten[usize::from(true)].at_us).filter(|at_us| *at_us > 0);
+        kept.map(|receipt| receipt.at_us).max(forgotten_us)
     }
 
     /// Whether there is no room for a further repeated request.
@@ -202,6 +220,9 @@ impl Receipts {
         let times = self.kept.last().map(|last| last.at_us).into_iter().chain(self.forgotten.map(|it| it.at_us));
         receipt.at_us = receipt.at_us.max(times.fold(self.settled_us, u64::max).saturating_add(1));
         self.insert(receipt);
+        if let Some(series) = receipt.series {
+            self.drop_passed(series);
+        }
     }
 
     /// Notes that the attempt with this dot has taken the place of the request's other attempts. Otherwise a merge would take the
@@ -221,7 +242,7 @@ impl Receipts {
         }
         let settled = self.iter().filter(|receipt| receipt.is_repeated && receipt.at_us <= settled_us);
         self.settled_us = settled.fold(self.settled_us, |latest, receipt| latest.max(receipt.at_us));
-        self.drop_forgotten();
+        self.drop_forgotten(is_answered);
     }
 
     /// Adds what another replica remembers, and forgets what it has forgotten.
@@ -236,7 +257,14 @@ impl Receipts {
         }
         self.settled_us = self.settled_us.max(other.settled_us);
         self.answered_us = self.answered_us.max(other.answered_us);
-        self.drop_forgotten();
+        self.drop_forgotten(self.answered());
+    }
+
+    /// Whether a [join](Self::join) would change nothing.
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        let mut joined = self.clone();
+        joined.join(other);
+        joined == *self
     }
 
     fn insert(&mut self, receipt: Receipt) {
@@ -249,7 +277,7 @@ impl Receipts {
         let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
         // An instance carries out a request again only to replace its own earlier version. A cited receipt lacks its series.
         attempts.sort_unstable_by_key(|it| {
-            std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series, it.fingerprint))
+            std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series, it.fingerprint, it.place))
         });
         attempts.dedup_by_key(|attempt| attempt.dot.actor);
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
@@ -258,8 +286,8 @@ impl Receipts {
         debug_assert_eq!(self.kept[place].id, receipt.id, "a request keeps at least one receipt");
     }
 
-    fn drop_forgotten(&mut self) {
-        let is_answered = self.answered();
+    /// `is_answered` is [`answered`](Self::answered) for the present receipts. Most callers have needed it before.
+    fn drop_forgotten(&mut self, is_answered: impl Fn(&Receipt) -> bool) {
         let Self { kept, forgotten, settled_us, answered_us } = self;
         kept.retain(|receipt| receipt.at_us > *answered_us || !is_answered(receipt));
         kept.retain(|receipt| {

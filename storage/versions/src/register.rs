@@ -96,7 +96,31 @@ impl Sibling {
     }
 }
 
+/// What tells one state of a register from another for its clients. A version that is written again keeps it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Appearance {
+    /// `None` if no client has written the register.
+    name: Option<Dot>,
+    expires_us: u64,
+}
+
+impl Sibling {
+    /// A refusal can leave a version that no client wrote, to shut out an earlier attempt.
+    fn is_unwritten(&self) -> bool {
+        self.value.is_none() && self.metadata.past_writes.is_empty()
+    }
+}
+
 impl Object {
+    /// How the register appears to clients. A watch reports only changes of that.
+    pub fn appearance(&self) -> Appearance {
+        let written = self.register().filter(|version| !version.is_unwritten());
+        written.map_or_else(Appearance::default, |version| Appearance {
+            name: Some(version.name()),
+            expires_us: version.metadata.expires_us,
+        })
+    }
+
     /// The version of a register. `None` if it was never written.
     pub fn register(&self) -> Option<&Sibling> {
         self.siblings.iter().find(|sibling| sibling.dot.actor == ActorId::REGISTER)
@@ -116,8 +140,7 @@ impl Object {
     pub(crate) fn is_register_as_seen(&self, seen: &CausalContext) -> bool {
         let highest = seen.highest(ActorId::REGISTER);
         let version = self.register();
-        // A refusal can leave a version that no client wrote, to shut out an earlier attempt.
-        let is_unwritten = version.is_none_or(|it| it.value.is_none() && it.metadata.past_writes.is_empty());
+        let is_unwritten = version.is_none_or(Sibling::is_unwritten);
         version.is_some_and(|version| seen.contains(version.name()) && highest <= version.dot.counter)
             || is_unwritten && (highest == 0 || seen.contains(NO_VALUE))
     }

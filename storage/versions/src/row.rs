@@ -69,7 +69,7 @@ fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated
     let facts = &Facts { now_us, ..*facts };
     let mut memory = Memory::if_needed(row, change, facts);
     if let Some(memory) = &mut memory
-        && let Some(first_answer) = memory.repeat(row, change)?
+        && let Some(first_answer) = memory.repeat(row, change, facts)?
     {
         return Ok(first_answer);
     }
@@ -83,6 +83,7 @@ fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated
     }
     facts.stable.forget_actors(row, &Object::default());
     let updated = match &change.edit {
+        Some(_) if change.beside.is_some() => document::write_all(row, change, facts)?,
         Some(edit) => document::write(row, change, edit, memory, facts)?,
         None => value::write(row, change, memory, facts)?,
     };

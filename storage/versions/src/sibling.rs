@@ -1,12 +1,14 @@
 //! One version of an object, and its metadata.
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::intent::Intent;
 use super::{ActorId, CausalContext, Dot, PastWrite};
 
 /// Overwrites that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
@@ -40,6 +42,8 @@ pub struct Metadata {
     pub renewed_us: u64,
     /// For an overwrite that was written again in its second round: the counter of its first dot. Otherwise 0.
     pub first_counter: u64,
+    /// The intent of a transaction on a register. Only from cluster version 9 on.
+    pub intent: Option<Arc<Intent>>,
 }
 
 impl Metadata {
@@ -106,11 +110,14 @@ impl Sibling {
         let summary = self.value.as_ref().map(|value| [&(value.len() as u32).to_le_bytes()[..], &note(value)].concat());
         self.drop_value();
         self.value = summary.map(Bytes::from);
+        self.metadata.intent = self.metadata.intent.as_ref().map(|intent| Arc::new(intent.summary()));
     }
 
     /// Whether this is the same version, with a later lifetime, or else with the value that the other one has dropped.
     pub(crate) fn has_more_than(&self, other: &Self) -> bool {
-        let state = |it: &Self| (it.metadata.renewed_us, it.metadata.expires_us, it.value.is_some());
+        // Of two renewals that race each other, the longer lifetime counts. None at all is the longest.
+        let end_us = |it: &Self| if it.metadata.expires_us == 0 { u64::MAX } else { it.metadata.expires_us };
+        let state = |it: &Self| (it.metadata.renewed_us, end_us(it), it.value.is_some());
         self.dot == other.dot && state(self) > state(other) && !mutant("merges no lifetimes")
     }
 
@@ -133,7 +140,7 @@ impl Sibling {
     /// Whether a client with this context has seen the version, under either of its dots.
     pub(crate) fn is_seen_in(&self, context: &CausalContext) -> bool {
         let first = Dot { counter: self.metadata.first_counter, ..self.dot };
-        context.contains(self.dot) || first.counter != 0 && context.contains(first)
+        context.contains(self.dot) || self.is_second_round() && context.contains(first)
     }
 
     /// Returns true if both are the same client request, coordinated twice.
@@ -142,8 +149,22 @@ impl Sibling {
     }
 
     /// The order of versions by time: first by counter, which is a time, then by actor. Readers get the highest of
-    /// several twins. In a last-writer-wins bucket they get the highest of all versions.
+    /// several twins.
     pub(crate) fn rank(&self) -> (u64, ActorId) {
         (self.dot.counter, self.dot.actor)
+    }
+
+    /// Readers of a last-writer-wins bucket get the version with the highest timestamp (V7).
+    ///
+    /// A second round keeps the timestamp of the first. It covers every earlier write, so it need not outrank any. With its later
+    /// dot, it would win over the write of a client that has read the first round and replaced it.
+    pub(crate) fn timestamp(&self) -> (u64, ActorId, u64) {
+        let counter = if self.is_second_round() { self.metadata.first_counter } else { self.dot.counter };
+        (counter, self.dot.actor, self.dot.counter)
+    }
+
+    /// Whether this is an overwrite that was written again with a later dot.
+    pub(crate) fn is_second_round(&self) -> bool {
+        self.metadata.first_counter != 0
     }
 }

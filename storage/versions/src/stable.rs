@@ -1,5 +1,6 @@
 //! What every owner of a partition has seen, which lets rows and the names of writers go (docs/internals/deletes.md).
 
+use rondo_simulation::mutant;
 use serde::{Deserialize, Serialize};
 
 use crate::{ActorId, CausalContext, Object};
@@ -53,6 +54,13 @@ impl StableContext {
         object.is_dead(self.expired_us)
             && self.seen.covers(&object.context)
             && object.receipts().iter().all(|receipt| receipt.at_us < self.expired_us)
+    }
+
+    /// Shrinks a document that [could be reaped](Self::can_reap) to a tombstone, for a row that has to stay. Returns whether it
+    /// has changed. The loss of its fields spreads like any removal, so no owner may have a renewal that this one lacks (D4).
+    pub fn shrink(&self, object: &mut Object) -> bool {
+        let is_certain = self.can_reap(object) || mutant("shrinks before the agreement") && object.is_dead(u64::MAX);
+        is_certain && object.shrink_document()
     }
 }
 

@@ -50,6 +50,18 @@ pub struct ContextTokens {
     other: Option<Box<Self>>,
 }
 
+/// The context and the sight in the authenticated part of a token.
+fn content(signed: &[u8]) -> Option<(CausalContext, &[u8])> {
+    let (head, rest) = signed.split_first_chunk::<HEAD_BYTES>()?;
+    let mut reader = Reader::new(rest);
+    let sight = match head[0] {
+        VERSION => &[][..],
+        VERSION_WITH_SIGHT => reader.sized().ok()?,
+        _ => return None,
+    };
+    Some((CausalContext::decode(&rest[rest.len() - reader.remaining()..]).ok()?, sight))
+}
+
 impl ContextTokens {
     /// The maximum length of a token in characters.
     pub const CHARS_MAX: usize = 4_096;
@@ -126,18 +138,17 @@ impl ContextTokens {
         if !bool::from(self.mac(signed).ct_eq(mac)) {
             return Err(TokenError::Forged);
         }
-        let (head, rest) = signed.split_first_chunk::<HEAD_BYTES>().ok_or(TokenError::Forged)?;
-        let mut reader = Reader::new(rest);
-        let sight = match head[0] {
-            VERSION => &[][..],
-            VERSION_WITH_SIGHT => reader.sized().map_err(|_| TokenError::Forged)?,
-            _ => return Err(TokenError::Forged),
-        };
-        if head[1..] != self.key_hash(key) {
+        let (context, sight) = content(signed).ok_or(TokenError::Forged)?;
+        if signed[1..HEAD_BYTES] != self.key_hash(key) {
             return Err(TokenError::Foreign);
         }
-        let context = CausalContext::decode(&rest[rest.len() - reader.remaining()..]);
-        Ok((context.map_err(|_| TokenError::Forged)?, Bytes::copy_from_slice(sight)))
+        Ok((context, Bytes::copy_from_slice(sight)))
+    }
+
+    /// Decodes a token without the secret, and so without any check. Only for a program that has just got it from a node.
+    pub fn peek(token: &str) -> Option<CausalContext> {
+        let bytes = URL_SAFE_NO_PAD.decode(token).ok()?;
+        content(bytes.split_last_chunk::<MAC_BYTES>()?.0).map(|(context, _)| context)
     }
 
     fn key_hash(&self, key: &Key) -> [u8; KEY_HASH_BYTES] {

@@ -4,7 +4,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::process::program;
+use crate::process::{Cluster, program};
 use crate::{Result, Sizes};
 
 /// The results of a run that the tables show.
@@ -69,6 +69,13 @@ pub(crate) fn rounds(sizes: &Sizes, endpoints: &str, line: &str) -> Result<Figur
 pub(crate) fn preload(sizes: &Sizes, endpoints: &str, line: &str) -> Result<()> {
     let short = Sizes { duration: "1ms".into(), warmup: "0s".into(), ..sizes.clone() };
     run(&short, endpoints, &format!("{line} --preload --w all --mix get")).map(drop)
+}
+
+/// Makes the linearizable bucket `registers`, and stores all keys in it.
+pub(crate) fn preload_registers(sizes: &Sizes, cluster: &Cluster) -> Result<()> {
+    cluster.rondo(&["bucket", "set", "registers", "mode=linearizable"])?;
+    let line = format!("--keys {} --preload --mix get --bucket registers", sizes.keys);
+    run_requests(sizes, &cluster.endpoints(), sizes.keys, &line).map(drop)
 }
 
 /// Returns the median of each result.

@@ -8,13 +8,7 @@ use crate::{Result, Sizes};
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     let cluster = Cluster::start(sizes, 3)?;
-    cluster.rondo(&["bucket", "set", "documents", "conflict=merge"])?;
-    // The fields that `rondo bench` patches.
-    let document = Value::from_iter((0..32).map(|field| (format!("field-{field:02}"), "x".repeat(18))));
-    let line = |key| json!({"key": format!("{key:016}"), "value": document}).to_string() + "\n";
-    let file = cluster.directory.path().join("documents.jsonl");
-    std::fs::write(&file, String::from_iter((0..sizes.keys).map(line)))?;
-    cluster.rondo(&["load", &file.to_string_lossy(), "--bucket", "documents"])?;
+    load(sizes, &cluster, "documents")?;
     let (endpoints, keys) = (cluster.endpoints(), format!("--keys {} --key-size 16 --value-size 1024", sizes.keys));
     preload(sizes, &endpoints, &keys)?;
 
@@ -29,4 +23,14 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
         table += &format!("\n| {name} | {rate:.0} | {:.2} | {cpu_us:.1} |", rate / median(&puts).requests_per_second);
     }
     Ok(table)
+}
+
+/// Makes a bucket of documents with the keys and the fields that `rondo bench` patches.
+pub(crate) fn load(sizes: &Sizes, cluster: &Cluster, bucket: &str) -> Result<()> {
+    cluster.rondo(&["bucket", "set", bucket, "conflict=merge"])?;
+    let document = Value::from_iter((0..32).map(|field| (format!("field-{field:02}"), "x".repeat(18))));
+    let line = |key| json!({"key": format!("{key:016}"), "value": document}).to_string() + "\n";
+    let file = cluster.directory.path().join("documents.jsonl");
+    std::fs::write(&file, String::from_iter((0..sizes.keys).map(line)))?;
+    cluster.rondo(&["load", &file.to_string_lossy(), "--bucket", bucket])
 }

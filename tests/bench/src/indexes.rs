@@ -1,5 +1,7 @@
 //! What an index costs: a query among many keys, a build, and a PUT.
 
+mod builds;
+
 use std::cell::Cell;
 use std::time::Instant;
 
@@ -18,7 +20,11 @@ const QUERY: &str = "/v1/kv/orders?index=status&eq=open&reverse=true&limit=10";
 const QUERIES: usize = 301;
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
-    Ok(format!("{}\n\n{}", queries(sizes)?, puts(sizes)?))
+    match &sizes.rows[..] {
+        "" => Ok(format!("{}\n\n{}", queries(sizes)?, puts(sizes)?)),
+        "builds" => builds::run(sizes),
+        other => Err(format!("BENCH_ROWS: {other:?} is not valid; this benchmark has only \"builds\"").into()),
+    }
 }
 
 /// A single node for each number of keys.

@@ -1,6 +1,7 @@
 //! One node with much more data than memory, compared with a tenth of it. The node runs in a control group, so that the
 //! page cache cannot hide the disk. Making one needs root.
 
+use std::fmt::Display;
 use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
@@ -106,7 +107,7 @@ impl<'a> Filled<'a> {
 
     fn put_further(&mut self, keys: u64) -> Result<()> {
         if self.turns.is_empty() {
-            self.before = (self.site.metric("process_cpu_seconds_total")?, io_bytes(self.node.id(), "wchar")?);
+            self.before = (self.site.metric("process_cpu_seconds_total")?, file_bytes(self.node.id())?);
         }
         let line = format!("--bucket further-{} --keys {keys} --value-size {}", self.turns.len(), self.value_bytes);
         self.turns.push(self.site.bench(keys, &format!("{line} --distribution sequential --mix put"))?);
@@ -116,7 +117,7 @@ impl<'a> Filled<'a> {
 
     /// Returns the first four figures. They include the flushes and merges between the turns.
     fn further_costs(&self) -> Result<[f64; 4]> {
-        let (cpu, written) = (self.site.metric("process_cpu_seconds_total")?, io_bytes(self.node.id(), "wchar")?);
+        let (cpu, written) = (self.site.metric("process_cpu_seconds_total")?, file_bytes(self.node.id())?);
         Ok([
             written / self.data_bytes(),
             bench::median(&self.turns).requests_per_second,
@@ -201,22 +202,22 @@ fn overwritten(sizes: &Sizes, keys: u64) -> Result<String> {
 }
 
 /// The directory and the control group of a node. Both are removed on drop.
-struct Site<'a> {
+pub(crate) struct Site<'a> {
     sizes: &'a Sizes,
     binary: PathBuf,
-    client: SocketAddr,
+    pub(crate) client: SocketAddr,
     directory: tempfile::TempDir,
     group: Option<Group>,
 }
 
 impl<'a> Site<'a> {
-    fn new(sizes: &'a Sizes, number: u16, binary: PathBuf) -> Result<Self> {
+    pub(crate) fn new(sizes: &'a Sizes, number: u16, binary: PathBuf) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("rondo-bench-").tempdir_in(&sizes.directory)?;
         let group = (sizes.large_memory_mib > 0).then(|| Group::new(number, sizes.large_memory_mib << 20));
         Ok(Self { sizes, binary, client: local(sizes.port + 10 * number), directory, group: group.transpose()? })
     }
 
-    fn start(&self) -> Result<Running> {
+    pub(crate) fn start(&self) -> Result<Running> {
         let members = self.group.as_ref().map_or_else(|| "/dev/null".into(), |group| group.0.join("cgroup.procs"));
         let mut command = Command::new("sh");
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(members).arg(&self.binary);
@@ -250,7 +251,7 @@ impl<'a> Site<'a> {
         Ok(self.metric("rondo_engine_tables_bytes")? + self.metric("rondo_engine_log_bytes")?)
     }
 
-    fn settled_bytes(&self) -> Result<f64> {
+    pub(crate) fn settled_bytes(&self) -> Result<f64> {
         loop {
             let before = self.metric("rondo_engine_tables_bytes")?;
             sleep(SETTLED);
@@ -286,9 +287,25 @@ impl Drop for Group {
     }
 }
 
-/// Returns a counter of what a process has read or written. `wchar` is what it has passed to `write` and its like: `write_bytes` is
+/// Returns what a node has written to files. `wchar` includes sockets, but only workers write to those, and to nothing else.
+fn file_bytes(node: u32) -> Result<f64> {
+    let mut sent = Vec::new();
+    for thread in fs::read_dir(format!("/proc/{node}/task"))? {
+        let thread = thread?;
+        // Other threads may end at any time.
+        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.starts_with("worker-")) {
+            sent.push(io_bytes(format!("{node}/task/{}", thread.file_name().to_string_lossy()), "wchar")?);
+        }
+    }
+    if sent.is_empty() {
+        return Err("the node has no thread named worker-N, so its sockets would count as disk".into());
+    }
+    Ok(io_bytes(node, "wchar")? - sent.iter().sum::<f64>())
+}
+
+/// Returns a counter of what a process or thread has read or written. `wchar` is what it has passed to `write` and its like: `write_bytes` is
 /// several times too high where the kernel counts a whole large folio for each small sync.
-fn io_bytes(process: u32, name: &str) -> Result<f64> {
+fn io_bytes(process: impl Display, name: &str) -> Result<f64> {
     let counters = fs::read_to_string(format!("/proc/{process}/io"))?;
     let found = counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok());
     found.ok_or_else(|| format!("the kernel does not count {name}").into())

@@ -9,7 +9,9 @@ mod bench;
 mod catalogue;
 mod compare;
 mod copy;
+mod costs;
 mod documents;
+mod groups;
 mod growth;
 mod indexes;
 mod instructions;
@@ -43,6 +45,8 @@ fn main() -> ExitCode {
         "backup" => backup::run(&sizes),
         "catalogue" => catalogue::run(&sizes),
         "compare" => compare::run(&sizes),
+        "costs" => costs::run(&sizes),
+        "groups" => groups::run(&sizes),
         "growth" => growth::run(&sizes),
         "indexes" => indexes::run(&sizes),
         "instructions" => instructions::run(&sizes),

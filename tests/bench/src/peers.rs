@@ -3,68 +3,144 @@
 mod etcd;
 mod load;
 mod nats;
+mod transfers;
 mod valkey;
 
 use crate::bench::{self, Figures, median, preload};
 use crate::process::Cluster;
 use crate::{Result, Sizes};
-use load::{Read, Servers, Workload};
+use load::{Protocol, Read, Servers, Workload};
 
 const YCSB_A: Workload = Workload { put_percent: 50, read: Read::Latest, zipf: Some(0.99) };
 
-/// Reads come first, so that no system is still busy with earlier writes. The last part names a further row, in which a
-/// linearizable bucket promises what etcd does.
-const WORKLOADS: [(&str, Workload, Option<&str>); 6] = [
-    ("GET R=1", Workload { read: Read::AnyCopy, ..Workload::GET }, None),
-    ("GET R=2", Workload::GET, Some("linearizable GET")),
-    ("YCSB C", Workload { put_percent: 0, ..YCSB_A }, None),
-    ("YCSB B", Workload { put_percent: 5, ..YCSB_A }, None),
-    ("YCSB A", YCSB_A, None),
-    ("durable PUT", Workload::PUT, Some("linearizable PUT")),
+/// What all systems do, and how Rondo does it.
+#[derive(Clone, Copy)]
+struct Row {
+    name: &'static str,
+    workload: Workload,
+    /// Further arguments for `rondo bench`.
+    line: &'static str,
+}
+
+impl Row {
+    const fn new(name: &'static str, workload: Workload, line: &'static str) -> Self {
+        Self { name, workload, line }
+    }
+
+    /// Only etcd promises the same as such a bucket.
+    fn is_linearizable(&self) -> bool {
+        self.line.contains("registers")
+    }
+}
+
+const GET: Row = Row::new("GET R=2", Workload::GET, "--r 2");
+const PLAIN_PUT: Row = Row::new("plain PUT", Workload::PUT, "--w 2");
+/// It has a bucket of its own, because its receipts would make the other requests dearer.
+const LIBRARY_PUT: Row =
+    Row::new("PUT as the libraries send it", Workload::PUT, "--w 2 --bucket keyed --idempotency-keys --route");
+const LEADER_PUT: Row = Row::new("linearizable PUT, sent to the leader", Workload::PUT, "--bucket registers --route");
+
+const HEADLINE: [Row; 4] = [GET, LIBRARY_PUT, PLAIN_PUT, LEADER_PUT];
+const ALL: [Row; 10] = [
+    Row::new("GET R=1", Workload { read: Read::AnyCopy, ..Workload::GET }, "--r 1"),
+    GET,
+    Row::new("linearizable GET", Workload::GET, "--bucket registers"),
+    Row::new("YCSB C", Workload { put_percent: 0, ..YCSB_A }, "--r 2"),
+    Row::new("YCSB B", Workload { put_percent: 5, ..YCSB_A }, "--r 2 --w 2"),
+    Row::new("YCSB A", YCSB_A, "--r 2 --w 2"),
+    LIBRARY_PUT,
+    PLAIN_PUT,
+    Row::new("linearizable PUT", Workload::PUT, "--bucket registers"),
+    LEADER_PUT,
 ];
 
-const SYSTEMS: [&str; 4] = ["Rondo", "etcd", "NATS", "Valkey"];
-const REGISTERS: &str = "--bucket registers";
+/// A system that Rondo is compared with.
+struct Peer<'a> {
+    name: &'static str,
+    version: &'a str,
+    run: Box<dyn Fn(Workload) -> Result<Figures> + 'a>,
+}
 
-/// The medians of one workload, in the order of `SYSTEMS`. The last systems may be missing.
-type Row = Vec<Figures>;
+impl<'a> Peer<'a> {
+    fn new<P: Protocol>(name: &'static str, servers: &'a Servers<P>, sizes: &'a Sizes) -> Self {
+        Self { name, version: &servers.version, run: Box::new(|workload| servers.run(sizes, workload)) }
+    }
+}
+
+/// The medians of one row: Rondo's, and then those of the peers. The last peers may be missing.
+type Results = (&'static str, Vec<Figures>);
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
+    let (rows, has_transfers): (&[Row], _) = match sizes.rows.as_str() {
+        "" => (&ALL, true),
+        "requests" => (&ALL, false),
+        "headline" => (&HEADLINE, false),
+        "transfers" => (&[], true),
+        other => return Err(format!("BENCH_ROWS: {other:?} is none of requests, headline and transfers").into()),
+    };
     let cluster = Cluster::start(sizes, 3)?;
-    cluster.rondo(&["bucket", "set", "registers", "mode=linearizable"])?;
     let directory = cluster.directory.path();
-    let etcd = Servers::<etcd::Etcd>::start(sizes, directory)?;
-    let nats = Servers::<nats::Nats>::start(sizes, directory)?;
-    let valkey = Servers::<valkey::Valkey>::start(sizes, directory)?;
-    preload(sizes, &cluster.endpoints(), &format!("--keys {}", sizes.keys))?;
-    bench::run(sizes, &cluster.endpoints(), &format!("{} --preload {REGISTERS}", arguments(sizes, Workload::GET)))?;
+    let preloaded = Sizes { keys: if rows.is_empty() { 0 } else { sizes.keys }, ..sizes.clone() };
+    let etcd = Servers::<etcd::Etcd>::start(&preloaded, directory)?;
+    let has_others = rows.len() > HEADLINE.len();
+    let nats = has_others.then(|| Servers::<nats::Nats>::start(sizes, directory)).transpose()?;
+    let valkey = has_others.then(|| Servers::<valkey::Valkey>::start(sizes, directory)).transpose()?;
+    let mut peers = vec![Peer::new("etcd", &etcd, sizes)];
+    peers.extend(nats.as_ref().map(|nats| Peer::new("NATS", nats, sizes)));
+    peers.extend(valkey.as_ref().map(|valkey| Peer::new("Valkey", valkey, sizes)));
 
-    let mut rows = Vec::new();
-    for (name, workload, linearizable) in WORKLOADS {
-        let (mut runs, mut of_registers) = (SYSTEMS.map(|_| Vec::new()), Vec::new());
-        let (line, r) = (arguments(sizes, workload), if workload.read == Read::AnyCopy { 1 } else { 2 });
-        for round in 1..=sizes.rounds {
-            eprintln!("{name}, round {round} of {}", sizes.rounds);
-            runs[0].push(bench::run(sizes, &cluster.endpoints(), &format!("{line} --r {r} --w 2"))?);
-            if linearizable.is_some() {
-                of_registers.push(bench::run(sizes, &cluster.endpoints(), &format!("{line} {REGISTERS}"))?);
-            }
-            runs[1].push(etcd.run(sizes, workload)?);
-            runs[2].push(nats.run(sizes, workload)?);
-            runs[3].push(valkey.run(sizes, workload)?);
-        }
-        rows.push((name, Row::from_iter(runs.iter().map(|runs| median(runs)))));
-        rows.extend(linearizable.map(|name| (name, vec![median(&of_registers), median(&runs[1])])));
+    let requests = (!rows.is_empty()).then(|| requests(sizes, &cluster, &peers, rows)).transpose()?;
+    let transfers = has_transfers.then(|| transfers::run(sizes, &cluster, &etcd)).transpose()?;
+    let versions = Vec::from_iter(peers.iter().map(|peer| peer.version)).join("\n");
+    Ok(Vec::from_iter([requests, transfers, Some(versions)].into_iter().flatten()).join("\n\n"))
+}
+
+/// The tables of single reads and writes.
+fn requests(sizes: &Sizes, cluster: &Cluster, peers: &[Peer<'_>], rows: &[Row]) -> Result<String> {
+    for bucket in ["bench", "keyed"] {
+        preload(sizes, &cluster.endpoints(), &format!("--keys {} --bucket {bucket}", sizes.keys))?;
     }
-    let tables = [
-        table("requests/s", &rows, 0, |figures| figures.requests_per_second),
-        table("CPU µs, all servers", &rows, 1, |figures| figures.cpu_us),
-        table("p99 ms", &rows, 1, |figures| figures.p99_ms),
+    bench::preload_registers(sizes, cluster)?;
+    // Reads come first, so that no system is still busy with earlier writes.
+    let (reads, writes): (Vec<Row>, Vec<Row>) = rows.iter().partition(|row| row.workload.put_percent == 0);
+    let results = [measure(sizes, cluster, peers, &reads)?, measure(sizes, cluster, peers, &writes)?].concat();
+    let mut parts = vec![
+        table("requests/s", peers, &results, 0, |figures| figures.requests_per_second),
+        table("CPU µs, all servers", peers, &results, 1, |figures| figures.cpu_us),
+        table("p99 ms", peers, &results, 1, |figures| figures.p99_ms),
     ];
-    let cpu_us = |name| rows.iter().find(|(row, _)| *row == name).map_or(f64::NAN, |(_, row)| row[0].cpu_us);
-    let mixed = 2.0 * cpu_us("YCSB A") / (cpu_us("GET R=2") + cpu_us("durable PUT"));
-    let (tables, versions) = (tables.join("\n\n"), [etcd.version.as_str(), &nats.version, &valkey.version].join("\n"));
-    Ok(format!("{tables}\n\nYCSB A takes Rondo {mixed:.2} times the mean CPU time of a GET and a PUT.\n\n{versions}"))
+    let cpu_us = |name| results.iter().find(|(row, _)| *row == name).map(|(_, figures)| figures[0].cpu_us);
+    if let [Some(mixed), Some(get), Some(put)] = ["YCSB A", GET.name, PLAIN_PUT.name].map(cpu_us) {
+        let ratio = 2.0 * mixed / (get + put);
+        parts.push(format!("YCSB A takes Rondo {ratio:.2} times the mean CPU time of a GET and a PUT."));
+    }
+    Ok(parts.join("\n\n"))
+}
+
+/// Each round has all rows, so that a slow minute of the machine distorts no comparison between them.
+fn measure(sizes: &Sizes, cluster: &Cluster, peers: &[Peer<'_>], rows: &[Row]) -> Result<Vec<Results>> {
+    let mut workloads = Vec::from_iter(rows.iter().map(|row| row.workload));
+    workloads.dedup();
+    let mut ours = vec![Vec::new(); rows.len()];
+    let mut theirs = vec![vec![Vec::new(); peers.len()]; workloads.len()];
+    for round in 1..=sizes.rounds {
+        for (row, runs) in rows.iter().zip(&mut ours) {
+            eprintln!("{}, round {round} of {}", row.name, sizes.rounds);
+            let line = format!("{} {}", arguments(sizes, row.workload), row.line);
+            runs.push(bench::run(sizes, &cluster.endpoints(), &line)?);
+        }
+        for (workload, runs) in workloads.iter().zip(&mut theirs) {
+            for (peer, runs) in peers.iter().zip(runs) {
+                runs.push((peer.run)(*workload)?);
+            }
+        }
+    }
+    let results = |(row, ours): (&Row, &Vec<Figures>)| {
+        let same = workloads.iter().zip(&theirs).filter(|(workload, _)| **workload == row.workload);
+        let theirs = same.flat_map(|(_, runs)| runs).take(if row.is_linearizable() { 1 } else { peers.len() });
+        (row.name, Vec::from_iter([ours].into_iter().chain(theirs).map(|runs| median(runs))))
+    };
+    Ok(rows.iter().zip(&ours).map(results).collect())
 }
 
 /// The same workload for `rondo bench`.
@@ -75,13 +151,14 @@ fn arguments(sizes: &Sizes, Workload { put_percent, zipf, .. }: Workload) -> Str
 }
 
 /// Each peer's figure is followed by Rondo's, as a multiple of it.
-fn table(title: &str, rows: &[(&str, Row)], decimals: usize, figure: fn(&Figures) -> f64) -> String {
-    let mut table = format!("| {title} | {} |\n|---|---|---|---|---|", SYSTEMS.join(" | "));
+fn table(title: &str, peers: &[Peer<'_>], rows: &[Results], decimals: usize, figure: fn(&Figures) -> f64) -> String {
+    let names = Vec::from_iter(peers.iter().map(|peer| peer.name)).join(" | ");
+    let mut table = format!("| {title} | Rondo | {names} |\n|{}", "---|".repeat(2 + peers.len()));
     for (name, row) in rows {
         let ours = figure(&row[0]);
         let cell = |theirs: f64| format!("{theirs:.decimals$} ({:.2}×)", ours / theirs);
-        let peers = Vec::from_iter((1..SYSTEMS.len()).map(|at| row.get(at).map(figure).map_or("–".into(), cell)));
-        table.push_str(&format!("\n| {name} | {ours:.decimals$} | {} |", peers.join(" | ")));
+        let cells = Vec::from_iter((1..=peers.len()).map(|at| row.get(at).map(figure).map_or("–".into(), cell)));
+        table.push_str(&format!("\n| {name} | {ours:.decimals$} | {} |", cells.join(" | ")));
     }
     table
 }

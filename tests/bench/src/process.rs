@@ -17,8 +17,12 @@ use crate::{Result, Sizes};
 const READY_WITHIN: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Returns the path of `rondo` or of a bare server, from the same build.
+/// Returns the path of `rondo` or of a bare server, from the same build. `BENCH_RONDO` names another `rondo`, such as that of a package.
 pub(crate) fn program(name: &str) -> Result<PathBuf> {
+    if let Some(path) = std::env::var_os("BENCH_RONDO").filter(|path| name == "rondo" && !path.is_empty()) {
+        return std::fs::canonicalize(&path)
+            .map_err(|error| format!("BENCH_RONDO: {}: {error}", path.display()).into());
+    }
     let path = std::env::current_exe()?.with_file_name(name);
     let found = path.exists().then_some(path.clone());
     found.ok_or_else(|| format!("{} is not built; `make bench` builds it", path.display()).into())

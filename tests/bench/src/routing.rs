@@ -120,7 +120,7 @@ async fn measure(cluster: &Cluster, client: &Client, kind: Kind, keys: u64, time
 }
 
 /// Returns the sums of all nodes since their start.
-fn totals(cluster: &Cluster) -> Result<Costs> {
+pub(crate) fn totals(cluster: &Cluster) -> Result<Costs> {
     let pages = cluster.clients.iter().map(|client| get(*client, "/metrics")).collect::<Option<String>>();
     let pages = pages.ok_or("a node has no metrics")?;
     Ok(COLUMNS.map(|(_, metric, factor)| {

@@ -2,7 +2,7 @@
 //! the nodes.
 
 use std::env;
-use std::num::NonZeroU64;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::str::FromStr;
 
@@ -23,10 +23,14 @@ pub(crate) struct Sizes {
     pub(crate) connections: u16,
     /// `BENCH_KEYS`: number of keys in the comparisons, and the small number in `growth`.
     pub(crate) keys: u64,
-    /// `BENCH_KEYS_MANY`: the large number of keys in `growth`.
+    /// `BENCH_KEYS_MANY`: the large number of keys in `growth`, and in the builds of `indexes`.
     pub(crate) keys_many: u64,
-    /// `BENCH_OBJECTS`: number of objects in `memory`, `listing` and `indexes`.
+    /// `BENCH_OBJECTS`: number of objects in `memory`, `listing` and `indexes`, and in the large group of `groups`.
     pub(crate) objects: u64,
+    /// `BENCH_GROUPS`: number of the other groups in `groups`.
+    pub(crate) groups: u64,
+    /// `BENCH_GROUP_KEYS`: number of keys in each of them.
+    pub(crate) group_keys: u64,
     /// `BENCH_BACKUP_KEYS`: the large number of keys in `backup`. The small one is a tenth of it.
     pub(crate) backup_keys: u64,
     /// Nodes of each cluster in `backup`.
@@ -37,16 +41,17 @@ pub(crate) struct Sizes {
     pub(crate) large_gib: f64,
     /// `BENCH_LARGE_KEYS`: number of the small values in `large`. 0 leaves them out.
     pub(crate) large_keys: u64,
-    /// `BENCH_LARGE_MEMORY_MIB`: memory of the node in `large`, with its page cache. 0: no limit of its own,
+    /// `BENCH_LARGE_MEMORY_MIB`: memory of the node in `large` and in the builds of `indexes`, with its page cache. 0: no limit of its own,
     /// as in a container that has one.
     pub(crate) large_memory_mib: u64,
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
     pub(crate) parts: usize,
-    /// `BENCH_ROWS`: the measurements of `regions`, separated by commas. Empty: all.
+    /// `BENCH_ROWS`: the measurements of `regions`, separated by commas. Empty: all. For `indexes`, `builds` measures only
+    /// the memory of builds. For `peers`, it is `requests`, `headline` or `transfers`.
     pub(crate) rows: String,
     /// `BENCH_REQUESTS`: number of requests of each kind in `instructions`.
     pub(crate) requests: u64,
-    /// `BENCH_OTHER`: another `rondo`, which `instructions` and `large` measure too.
+    /// `BENCH_OTHER`: another `rondo`, which `instructions` and `large` measure too, and the builds of `indexes` instead.
     pub(crate) other_binary: Option<PathBuf>,
     /// `BENCH_PORT`: the first port. Ports up to 900 above it are used.
     pub(crate) port: u16,
@@ -62,11 +67,13 @@ impl Sizes {
             duration: read("BENCH_DURATION", "10s")?,
             warmup: read("BENCH_WARMUP", "2s")?,
             overload: read("BENCH_OVERLOAD", "60s")?,
-            rounds: read("BENCH_ROUNDS", "3")?,
+            rounds: read::<NonZeroUsize>("BENCH_ROUNDS", "3")?.get(),
             connections: read("BENCH_CONNECTIONS", "64")?,
             keys: read("BENCH_KEYS", "10000")?,
             keys_many: read("BENCH_KEYS_MANY", "10000000")?,
             objects: read("BENCH_OBJECTS", "1000000")?,
+            groups: read::<NonZeroU64>("BENCH_GROUPS", "48")?.get(),
+            group_keys: read("BENCH_GROUP_KEYS", "1000")?,
             backup_keys: read("BENCH_BACKUP_KEYS", "2000000")?,
             backup_nodes: read("BENCH_BACKUP_NODES", "3")?,
             join_gib: read("BENCH_JOIN_GIB", "2")?,

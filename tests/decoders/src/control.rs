@@ -46,8 +46,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (key, envelope) = row();
     let rows = vec![PageRow::Known((1, u64::MAX)), PageRow::New(key, envelope)];
     let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
-    let page = Page { digest: None, source: u128::MAX, rows, next: Some(Bytes::new()), buckets };
-    let asked = PageRequest { source: Some(1), after: Bytes::from("key"), known: vec![(1, 2)], known_upto: None };
+    let page = Page { digest: None, has_commit: false, source: u128::MAX, rows, next: Some(Bytes::new()), buckets };
+    let asked =
+        PageRequest { source: Some(1), after: Bytes::from("key"), known: vec![(1, 2)], ..PageRequest::default() };
     [vec![encoded(&record), encoded(&stable), encoded(&progress), encoded(&page), encoded(&asked)], reports(), checks()]
         .concat()
 }

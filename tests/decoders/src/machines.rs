@@ -37,7 +37,7 @@ impl WallClock for Clock {
 }
 
 pub(crate) fn n() -> ReplicationFactor {
-    ReplicationFactor::new(3).expect("3 is from 1 to 7")
+    ReplicationFactor::new(3).expect("3 is from 1 to 9")
 }
 
 /// A cluster of five nodes with eight partitions, as seen by node 1.
@@ -83,6 +83,7 @@ pub(crate) fn change() -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     }
 }
@@ -134,7 +135,7 @@ pub(crate) fn take(reply: &ReplicaReply) {
     let (options, key, quorum) = (CoordinatorOptions::default(), own_key(), QuorumKind::Strict);
     let request = ReadRequest {
         key: key.clone(),
-        n: n(),
+        n: n().into(),
         r: ConsistencyLevel::All,
         quorum,
         at_least: Some(object().context),
@@ -149,7 +150,7 @@ pub(crate) fn take(reply: &ReplicaReply) {
     let request = WriteRequest {
         key,
         change: change(),
-        n: n(),
+        n: n().into(),
         w,
         quorum,
         deadline: DEADLINE,
@@ -226,8 +227,9 @@ fn list(reply: &ReplicaReply, options: &CoordinatorOptions) {
         only_siblings: false,
         after: None,
         limit: 10,
-        n: n(),
+        n: n().into(),
         r: ConsistencyLevel::Quorum,
+        quorum: QuorumKind::Strict,
         conflict: Conflict::Siblings,
         now_us: 1,
         deadline: DEADLINE,

@@ -83,6 +83,7 @@ pub(crate) fn sample_objects() -> [Object; 3] {
         site: None,
         renewed_us: 4,
         first_counter: 1,
+        intent: None,
     };
     let (mut one, mut several, mut register) = (Object::default(), Object::default(), Object::default());
     one.update(&CausalContext::default(), sibling(1, 1, metadata));

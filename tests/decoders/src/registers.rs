@@ -30,6 +30,13 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
             }
             drop(store.registers().accept(&key, n, round, &object, durability, Epoch::ANY, IoMode::Blocking, done));
         }
+        RegisterMessage::Confirm { key, n, dot, durability } => {
+            if let Some(group) = store.registers().group(key.token(), n) {
+                promise(store, group, Round::of(dot), Candidacy::Elected);
+            }
+            drop(store.registers().confirm(&key, n, dot, durability, Epoch::ANY, IoMode::Blocking, done));
+        }
+        RegisterMessage::Sync => drop(store.sync(callback())),
         RegisterMessage::Learn { key, object } => {
             drop(store.merge_decided(&key, &object, Epoch::ANY, IoMode::Blocking, done));
         }
@@ -117,5 +124,5 @@ fn drive(key: Key, operation: Operation, origin: Origin, reply: &ReplicaReply) {
 fn proposed() -> Proposed {
     let [.., register] = sample_objects();
     let judgement = Judgement::Written { dot: Round(7).dot(1), sum: None };
-    Proposed { judgement, object: Some(register.encode()), is_decided: false, round: Round(7) }
+    Proposed { judgement, object: Some(register.encode()), is_decided: false, kept: None, round: Round(7) }
 }

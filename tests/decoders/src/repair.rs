@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rondo_antientropy::answer::{Reply, reply};
 use rondo_antientropy::round::{Action, Event};
 use rondo_antientropy::{Answer, AntiEntropyOptions, Pair, PairState, Question, Round};
-use rondo_ring::{Epoch, Liveness, NodeId, ReplicationFactor, View};
+use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{IoMode, Rebuild, Store};
@@ -48,8 +48,7 @@ fn pair(index: usize) -> Pair<'static> {
     });
     let (store, view) = &nodes[index];
     let peer = nodes[1 - index].1.this();
-    let n_of: &(dyn Fn(&str) -> ReplicationFactor + Send + Sync) = &|_| n();
-    Pair { store, view, peer, n: n_of, n_max: n(), replication: 1 }
+    Pair { store, view, peer, n: &|_| n().into(), n_max: n(), replication: 1 }
 }
 
 fn put(store: &Store, number: u32) {

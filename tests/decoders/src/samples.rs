@@ -87,12 +87,14 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
         RegisterMessage::Accept { key: key.clone(), n: n(), round: Round(7), object: register.clone(), durability },
         RegisterMessage::Learn { key: key.clone(), object: register },
         RegisterMessage::Propose(proposal),
+        RegisterMessage::Confirm { key: key.clone(), n: n(), dot: Round(7).dot(1), durability },
+        RegisterMessage::Sync,
     ];
     let requests = [
         ReplicaRequest::Merge { key: key.clone(), object: object.clone(), durability },
         ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
         ReplicaRequest::Forward(Box::new(write)),
-        ReplicaRequest::List(Box::new(ListQuery { range, rows_max: 10 })),
+        ReplicaRequest::List(Box::new(ListQuery { range, rows_max: 10, want: Want::Object })),
         ReplicaRequest::Hint { target, key: key.clone(), object, durability },
         ReplicaRequest::Deliver { key, object: several },
     ];
@@ -120,7 +122,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         citations: Default::default(),
     };
     let rows = [("apple", Some(several.clone().summary())), ("fig", None)];
-    let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary }).into();
+    let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary, envelope: None }).into();
     let read = ReadAnswer { object: Box::new(register), acks: 2, n: 3, sloppy: false, is_unanimous: true, store: None };
     let moved = Box::new(MovedOwners::new(view(), own_key().token(), Epoch(1)));
     let failures = [

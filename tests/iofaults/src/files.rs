@@ -15,7 +15,7 @@ pub(crate) fn purpose(class: &Class) -> &'static str {
     match class.call() {
         "open" | "read" | "list" | "mmap" | "stat" => "read",
         _ if path.starts_with('*') => "any",
-        _ if path.starts_with("engine/log") => "log",
+        _ if path.starts_with("engine/log") || path.starts_with("engine/spare") => "log",
         _ if path.starts_with("engine/tables") => "tables",
         _ if path.starts_with("engine") => "manifests",
         _ => "the store's own",

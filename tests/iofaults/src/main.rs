@@ -11,6 +11,7 @@ use clap::Parser;
 use rondo_iofaults::case::{Case, Stage};
 use rondo_iofaults::clock::now;
 use rondo_iofaults::lab::Lab;
+use rondo_iofaults::record::Class;
 use rondo_iofaults::sweep::Sweep;
 use rondo_tests::Disk;
 
@@ -25,6 +26,9 @@ struct Options {
     /// Minutes after which a sweep begins no more cases
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
+    /// Sweep only the calls that fit one of these patterns, such as '* engine/log*'
+    #[arg(long, value_name = "THREAD CALL PATH")]
+    only: Vec<String>,
     /// Seed of all random choices
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -68,7 +72,8 @@ fn run(options: &Options) -> io::Result<bool> {
     }
     let workers = options.workers.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let until = now() + Duration::from_secs_f64(60.0 * options.minutes);
-    let sweep = Sweep { binary: options.bin.clone(), seed: options.seed, keep: options.keep.clone(), until, workers };
+    let (binary, only) = (options.bin.clone(), options.only.iter().map(Class::new).collect());
+    let sweep = Sweep { binary, seed: options.seed, keep: options.keep.clone(), until, workers, only };
     let results = sweep.everything()?;
     println!("{}", results.text(options.seed));
     Ok(results.is_good())

@@ -62,6 +62,8 @@ pub struct Sweep {
     pub until: Duration,
     /// Number of workers. Each has its own lab.
     pub workers: usize,
+    /// Patterns of the calls to test. Empty: all.
+    pub only: Vec<Class>,
 }
 
 #[derive(Debug, Default)]
@@ -127,8 +129,12 @@ impl Sweep {
     fn carry_out(&self, lab: &mut Lab, work: &Work) -> io::Result<Vec<Tested>> {
         match work {
             Work::One(case) => Ok(one(lab, case)?.into_iter().collect()),
-            Work::Ends(ends) => ends.run(lab),
+            Work::Ends(ends) => ends.run(lab, |class| self.covers(class)),
         }
+    }
+
+    fn covers(&self, class: &Class) -> bool {
+        self.only.is_empty() || self.only.iter().any(|pattern| class.fits(pattern))
     }
 
     /// Plans a turn: one fault for each class of calls, and the ends. Turn 0 has EIO at the first call, later turns
@@ -137,7 +143,10 @@ impl Sweep {
         let mut random = Random::new(self.seed.wrapping_add(turn as u64));
         let mut work = Vec::new();
         for stage in Stage::ALL {
-            let classes = lab.record(stage)?.classes(|record| record.class.is_call());
+            let classes = lab.record(stage)?.classes(|record| record.class.is_call() && self.covers(&record.class));
+            if stage == Stage::New && classes.is_empty() {
+                return Err(io::Error::other("no call of a new node fits the patterns"));
+            }
             let cases = classes.iter().filter_map(|(class, many)| fault(stage, class, *many, turn, &mut random));
             let mut cases: Vec<Work> = cases.map(Work::One).collect();
             random.shuffle(&mut cases);
@@ -182,10 +191,10 @@ impl EndRun {
         }
     }
 
-    fn run(&self, lab: &mut Lab) -> io::Result<Vec<Tested>> {
+    fn run(&self, lab: &mut Lab, covers: impl Fn(&Class) -> bool) -> io::Result<Vec<Tested>> {
         let recorded = lab.record(self.stage)?;
         let mut random = lab.random(&format!("{self:?}"));
-        let classes = recorded.classes(|record| record.class.is_change());
+        let classes = recorded.classes(|record| record.class.is_change() && covers(&record.class));
         let mut cases = Vec::new();
         for (class, many) in classes.into_iter().skip(self.part).step_by(self.parts) {
             let n = pick(many, self.turn, &mut random);

@@ -18,6 +18,10 @@ const ATTEMPTS_MAX: usize = 8;
 const TEAM: usize = 3;
 /// After this many writes with an unknown outcome the clients leave a key, because these would explain almost any answer.
 const GIVEN_UP_MAX: usize = 2;
+/// The most lines of a batch.
+const LINES_MAX: usize = 4;
+/// The batches of several lines whose first answer is lost, per thousand.
+const LOST_BATCHES: u64 = 400;
 
 /// What the clients do.
 #[derive(Clone, Debug)]
@@ -38,6 +42,8 @@ pub struct Workload {
     pub has_guards: bool,
     /// The requests that go into a batch, per thousand.
     pub batches: u64,
+    /// The requests that are a batch with several lines on their key, per thousand. Their order needs cluster version 9.
+    pub long_batches: u64,
     /// The bytes by which each plain value is longer.
     pub padding: usize,
     /// How many of three clients number their writes, as the libraries do.
@@ -59,6 +65,7 @@ impl Workload {
             renews: false,
             has_guards: false,
             batches: 0,
+            long_batches: 0,
             padding: 0,
             numbering: 2,
             regions: 1,
@@ -70,7 +77,8 @@ impl Workload {
 struct Client {
     /// The index of its usage in the workload. `None` if it only reads a key for a survey.
     team: Option<usize>,
-    open: Option<OpenCall>,
+    /// Its present call, or the lines of its present batch.
+    open: Vec<OpenCall>,
     /// The number of its repetitions. Each ends its series.
     repetitions: usize,
 }
@@ -79,7 +87,7 @@ struct Client {
 struct OpenCall {
     key: usize,
     call: usize,
-    /// Whether an attempt had an unknown outcome.
+    /// Whether an attempt has succeeded, or had an unknown outcome.
     may_be_applied: bool,
     /// Whether that is more than a response which the client has lost on purpose. Such an attempt may still be under way.
     may_be_running: bool,
@@ -120,7 +128,7 @@ impl Clients {
         for (team, usage) in all.workload.usages.clone().into_iter().enumerate() {
             let (key, size) = (all.new_key(usage), if usage == Usage::Alone { 1 } else { TEAM });
             all.keys.push(key);
-            all.clients.extend((0..size).map(|_| Client { team: Some(team), open: None, repetitions: 0 }));
+            all.clients.extend((0..size).map(|_| Client { team: Some(team), open: Vec::new(), repetitions: 0 }));
         }
         all
     }
@@ -148,7 +156,7 @@ impl Clients {
 
     /// Whether no call is in progress.
     pub fn are_idle(&self) -> bool {
-        self.clients.iter().all(|client| client.open.is_none())
+        self.clients.iter().all(|client| client.open.is_empty())
     }
 
     /// Begins a survey of a cluster at rest: each key is read at each of its `nodes` with R=1, which repairs nothing. Returns a
@@ -161,7 +169,7 @@ impl Clients {
             let quorum = if is_linearizable { Quorum::Majority } else { Quorum::One };
             for node in nodes(&self.histories[key]) {
                 let client = self.clients.len();
-                self.clients.push(Client { team: None, open: None, repetitions: 0 });
+                self.clients.push(Client { team: None, open: Vec::new(), repetitions: 0 });
                 self.begin(client, key, Request { quorum, ..Request::default() }, now).survey = Some(self.surveys);
                 readers.push((client, node));
             }
@@ -171,18 +179,18 @@ impl Clients {
 
     /// Returns the next attempt of a client, and the one of `nodes` that gets it. `None` once the client has finished.
     pub fn attempt(&mut self, client: usize, nodes: &[usize], now: Time) -> Option<(usize, HttpRequest)> {
-        if self.clients[client].open.is_none() {
+        if self.clients[client].open.is_empty() {
             let key = self.key_of(self.clients[client].team.filter(|_| !self.is_stopped)?);
-            let request = self.habits[key].request(&mut self.random, &self.histories[key], client);
-            self.begin(client, key, request, now);
+            self.draw(client, key, now);
         }
-        let OpenCall { key, call, may_be_applied, .. } = self.clients[client].open?;
-        let asked = &mut self.histories[key].calls[call].nodes;
-        let others: Vec<usize> = nodes.iter().copied().filter(|node| asked.last() != Some(node)).collect();
+        let open = &self.clients[client].open;
+        let (OpenCall { key, call, .. }, may_be_applied) = (open[0], open.iter().any(|it| it.may_be_applied));
+        let (history, calls) = (&mut self.histories[key], call..call + open.len());
+        let last = history.calls[call].nodes.last();
+        let others: Vec<usize> = nodes.iter().copied().filter(|node| last != Some(node)).collect();
         let node = *self.random.pick(&others).or(nodes.first())?;
-        asked.push(node);
-        let (mut http, age) =
-            (self.codec.request(&self.histories[key], call), now - self.histories[key].calls[call].began);
+        history.calls[calls.clone()].iter_mut().for_each(|call| call.nodes.push(node));
+        let (mut http, age) = (self.codec.request(history, calls), now - history.calls[call].began);
         http.headers.extend(may_be_applied.then(|| ("Idempotency-Age", age.as_millis().to_string())));
         if may_be_applied {
             self.clients[client].repetitions += 1;
@@ -193,33 +201,56 @@ impl Clients {
         Some((node, http))
     }
 
-    /// Takes the response to the last attempt of a client, or `None` if none has come. Returns the pause before its next one.
+    /// Takes the response to the last attempt of a client, or `None` if none has come. Returns the pause before its next one. If
+    /// any line of a batch has failed, the client sends the whole batch again.
     pub fn receive(&mut self, client: usize, response: Option<&HttpResponse>, now: Time) -> Duration {
-        let mut open = self.clients[client].open.take().expect("the client has made an attempt");
-        let (history, habits) = (&self.histories[open.key], &self.habits[open.key]);
-        let Call { request, nodes, .. } = &history.calls[open.call];
-        let is_lost = request.has_key && nodes.len() == 1 && self.random.chance(habits.lost_answers);
+        let mut open = std::mem::take(&mut self.clients[client].open);
+        let OpenCall { key, call: first, .. } = *open.first().expect("the client has made an attempt");
+        let (history, habits) = (&self.histories[key], &self.habits[key]);
+        let calls = &history.calls[first..first + open.len()];
+        let (has_key, attempts) = (calls.iter().any(|call| call.request.has_key), calls[0].nodes.len());
+        let lost_answers = if calls.len() > 1 { LOST_BATCHES } else { habits.lost_answers };
+        let is_lost = has_key && attempts == 1 && self.random.chance(lost_answers);
         let is_long = !self.is_stopped && self.random.chance(if is_lost { 200 } else { habits.long_pauses });
-        let reply = response.map(|it| self.codec.reply(history, request, it)).unwrap_or_default();
-        open.may_be_running |= reply.answer == Answer::Unknown;
-        let was_served = !matches!(reply.answer, Answer::NotApplied | Answer::Unknown);
-        let reply = if is_lost { Reply::default() } else { reply };
-        open.may_be_applied |= reply.answer == Answer::Unknown && history.calls[open.call].is_given_up();
-        let has_failed = matches!(reply.answer, Answer::NotApplied | Answer::Unknown) && !reply.is_forgotten;
-        if has_failed && nodes.len() < ATTEMPTS_MAX && (request.has_key || !open.may_be_applied) {
-            self.clients[client].open = Some(open);
-        } else {
-            self.end(open, reply, now);
+        let reply_to = |call| response.map(|it| self.codec.reply(history, call, it)).unwrap_or_default();
+        let mut replies = Vec::from_iter(calls.iter().map(reply_to));
+        for (open, reply) in open.iter_mut().zip(&mut replies) {
+            let call = &mut self.histories[key].calls[open.call];
+            open.may_be_running |= reply.answer == Answer::Unknown;
+            if is_lost {
+                call.is_first_answer_lost |= !matches!(reply.answer, Answer::NotApplied | Answer::Unknown);
+                *reply = Reply::default();
+            }
+            open.may_be_applied |= matches!(reply.answer, Answer::Unknown | Answer::Written(_)) && call.is_given_up();
         }
-        self.histories[open.key].calls[open.call].is_first_answer_lost |= is_lost && was_served;
+        let may_repeat = attempts < ATTEMPTS_MAX && (has_key || !open[0].may_be_applied);
+        if may_repeat && replies.iter().any(Reply::may_pass) {
+            self.clients[client].open = open;
+        } else {
+            open.into_iter().zip(replies).for_each(|(open, reply)| self.end(open, reply, now));
+        }
         let most = if is_long { self.workload.pause_max } else { 2 * self.workload.think };
         self.random.duration(Duration::from_millis(1), most)
+    }
+
+    /// Begins the next call of a client, or a batch of several.
+    fn draw(&mut self, client: usize, key: usize, now: Time) {
+        let may_be_long = self.workload.long_batches > 0 && self.histories[key].usage != Usage::Counter;
+        if !may_be_long || !self.random.chance(self.workload.long_batches) {
+            let request = self.habits[key].request(&mut self.random, &self.histories[key], client);
+            self.begin(client, key, request, now);
+            return;
+        }
+        for place in 0..2 + self.random.index(LINES_MAX - 1) {
+            let request = self.habits[key].line(&mut self.random, &self.histories[key], client, place);
+            self.begin(client, key, request, now).line = Some(place);
+        }
     }
 
     fn begin(&mut self, client: usize, key: usize, request: Request, began: Time) -> &mut Call {
         let (region, calls) = (self.region_of(client), &mut self.histories[key].calls);
         let call = calls.len();
-        self.clients[client].open = Some(OpenCall { key, call, may_be_applied: false, may_be_running: false });
+        self.clients[client].open.push(OpenCall { key, call, may_be_applied: false, may_be_running: false });
         calls.push(Call { client, region, request, began, ended: NEVER, ..Call::default() });
         &mut calls[call]
     }
@@ -227,10 +258,12 @@ impl Clients {
     fn end(&mut self, open: OpenCall, reply: Reply, now: Time) {
         let history = &mut self.histories[open.key];
         let is_single_copy = history.usage == Usage::Alone || history.bucket.kind == Kind::Linearizable;
+        // An earlier attempt may pass later. In an eventual bucket, it may also have passed at an owner that is away now.
+        let is_refusal_final = !open.may_be_applied || is_single_copy && !open.may_be_running;
         let is_final = match reply.answer {
             Answer::Read(_) | Answer::Written(_) | Answer::Unexpected(_) => true,
-            // An earlier attempt may pass later. In an eventual bucket, it may also have passed at an owner that is away now.
-            Answer::Refused(_) => !open.may_be_applied || is_single_copy && !open.may_be_running,
+            Answer::Refused(_) => is_refusal_final,
+            Answer::NotApplied if reply.is_overtaken => is_refusal_final,
             Answer::NotApplied | Answer::Unknown => !open.may_be_applied,
         };
         if is_final {
@@ -243,7 +276,7 @@ impl Clients {
     fn key_of(&mut self, team: usize) -> usize {
         let key = self.keys[team];
         let KeyHistory { calls, usage, .. } = &self.histories[key];
-        let is_open = |call| self.clients.iter().flat_map(|it| it.open).any(|it| (it.key, it.call) == (key, call));
+        let is_open = |call| self.clients.iter().flat_map(|it| &it.open).any(|it| (it.key, it.call) == (key, call));
         let given_up = (0..calls.len()).filter(|&call| calls[call].is_given_up() && !is_open(call));
         if *usage != Usage::Counter && (calls.len() >= self.habits[key].calls_max || given_up.count() >= GIVEN_UP_MAX) {
             self.keys[team] = self.new_key(*usage);
@@ -259,7 +292,7 @@ impl Clients {
         };
         let buckets: Vec<Bucket> = self.workload.buckets.iter().copied().filter(suits).collect();
         let bucket = *self.random.pick(&buckets).expect("the workload has a bucket for each usage");
-        let history = KeyHistory { bucket, key: format!("k{}", self.histories.len()), usage, calls: Vec::new() };
+        let history = KeyHistory { bucket, key: bucket.key(self.histories.len()), usage, calls: Vec::new() };
         self.habits.push(Habits::draw(&mut self.random, &history, &self.workload));
         self.histories.push(history);
         self.histories.len() - 1

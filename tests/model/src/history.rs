@@ -38,12 +38,14 @@ pub struct Bucket {
     pub ttl: Option<Duration>,
     /// Whether its `quorum` is sloppy.
     pub is_sloppy: bool,
+    /// Whether its keys have groups.
+    pub is_grouped: bool,
 }
 
 impl Bucket {
     /// A strict bucket without a `ttl`.
     pub fn of(kind: Kind) -> Self {
-        Self { kind, ttl: None, is_sloppy: false }
+        Self { kind, ttl: None, is_sloppy: false, is_grouped: false }
     }
 
     /// Each kind by itself, with a `ttl`, and with a sloppy quorum if it can have one.
@@ -57,7 +59,17 @@ impl Bucket {
     /// A name that says what the bucket is.
     pub fn name(self) -> String {
         let (ttl, sloppy) = (self.ttl.map_or("", |_| "-ttl"), if self.is_sloppy { "-sloppy" } else { "" });
-        format!("{:?}{ttl}{sloppy}", self.kind).to_lowercase()
+        format!("{:?}{ttl}{sloppy}{}", self.kind, if self.is_grouped { "~grouped" } else { "" }).to_lowercase()
+    }
+
+    /// The group of the key with this number. There are few, so that keys share them.
+    pub(crate) fn group_of(self, number: usize) -> Option<String> {
+        self.is_grouped.then(|| format!("g{}", number % 3))
+    }
+
+    /// The key with this number.
+    pub(crate) fn key(self, number: usize) -> String {
+        self.group_of(number).map_or_else(|| format!("k{number}"), |group| format!("{group}/k{number}"))
     }
 
     /// The body of the request that creates the bucket.

@@ -10,6 +10,8 @@
 //! - A busy counter counts each increment once (`counter.rs`).
 //! - A query of an index says of each key what a GET says (`queries.rs`).
 //! - In the end, all nodes give the same answer.
+//!
+//! [`transactions`] has clients of its own.
 
 mod clients;
 mod concurrent;
@@ -18,6 +20,7 @@ mod counter;
 mod history;
 mod orders;
 mod queries;
+pub mod transactions;
 
 use std::fmt;
 use std::ops::RangeInclusive;

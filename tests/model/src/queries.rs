@@ -17,6 +17,9 @@ const INDEXES: [(&str, &[&str]); 5] = [
     ("pair", &["/count", "/price"]),
 ];
 
+/// The indexes that span a grouped bucket. The others begin with the group.
+const SPANNING: [&str; 2] = ["price", "sum"];
+
 /// A query with all its pages.
 #[derive(Clone, Debug)]
 pub struct Query {
@@ -52,9 +55,13 @@ impl Query {
     pub const INDEXES: usize = INDEXES.len();
 
     /// The property `indexes`, with those whose number is wanted.
-    pub fn indexes(mut is_wanted: impl FnMut(usize) -> bool) -> Value {
+    pub fn indexes(bucket: Bucket, mut is_wanted: impl FnMut(usize) -> bool) -> Value {
+        let definition = |name: &str, fields: &[&str]| {
+            let group = (bucket.is_grouped && !SPANNING.contains(&name)).then_some("group");
+            Value::from_iter(group.into_iter().chain(fields.iter().copied()))
+        };
         let wanted = INDEXES.iter().enumerate().filter(|(number, _)| is_wanted(*number));
-        json!({ "indexes": Value::from_iter(wanted.map(|(_, (name, fields))| (*name, json!(fields)))) })
+        json!({ "indexes": Value::from_iter(wanted.map(|(_, (name, fields))| (*name, definition(name, fields)))) })
     }
 
     /// Draws a query of a client in a region.
@@ -86,9 +93,15 @@ impl Query {
         let Self { name, is_reversed, limit, .. } = self;
         let mut target = format!("/v1/kv/{}?index={name}&reverse={is_reversed}&limit={limit}", self.bucket.name());
         target.extend(self.range.iter().map(|(from, to)| format!("&typed&gte={from}&lt={to}").replace('"', "%22")));
+        target.extend(self.group().map(|group| format!("&group={group}")));
         target.extend((self.call.request.quorum == Quorum::One).then_some("&r=one"));
         target.extend(self.cursor.iter().map(|cursor| format!("&cursor={cursor}")));
         HttpRequest { method: "GET", target, headers: Vec::new(), body: String::new() }
+    }
+
+    /// The group to which the query is limited. It follows from the limit, which is drawn anyway.
+    fn group(&self) -> Option<String> {
+        self.bucket.group_of(self.limit as usize).filter(|_| !SPANNING.contains(&self.name))
     }
 
     /// Takes the response to that request.
@@ -114,11 +127,12 @@ impl Query {
     pub fn judge(&self, history: &KeyHistory, circumstances: &Circumstances) -> Result<bool, String> {
         let is_comparable = |get: &&Call| matches!(get.answer, Answer::Read(_)) && self.sees_the_same(get, history);
         let Some(get) = history.calls.iter().rev().find(is_comparable) else { return Ok(false) };
-        let found = || get.versions().iter().filter(|version| self.finds(version));
+        let is_asked = self.group().is_none_or(|group| history.key.starts_with(&format!("{group}/")));
+        let found = || get.versions().iter().filter(|version| is_asked && self.finds(version));
         let end = self.call.ended + 2 * circumstances.clock_error;
         let least = found().any(|version| version.expires.is_none_or(|at| at > end)) && !self.may_miss(history);
         // A value may have expired between the query and the GET.
-        let most = found().next().is_some() || history.has_lifetimes();
+        let most = found().next().is_some() || is_asked && history.has_lifetimes();
         let times = self.hits.iter().filter(|key| **key == history.key).count();
         if (usize::from(least)..=usize::from(most)).contains(&times) {
             return Ok(true);

@@ -8,4 +8,5 @@ pub mod modes;
 pub(crate) mod objects;
 pub mod queries;
 pub mod registers;
+pub mod transactions;
 pub mod watchers;

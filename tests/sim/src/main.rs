@@ -59,7 +59,7 @@ fn measure(nodes: usize, partitions: Option<u16>) -> bool {
 }
 
 fn one(setup: Setup) -> bool {
-    let report = run(setup);
+    let report = run(setup.grouped_by_seed());
     report.lines.iter().for_each(|line| println!("{line}"));
     println!("{:?}\n{:?}\nhash {:016x}", report.setup, report.happened, report.hash);
     let holds = report.violations.is_empty();

@@ -2,6 +2,7 @@
 
 pub(crate) mod advice;
 pub mod catalogue;
+pub mod long_cuts;
 mod members;
 pub mod recovery;
 mod regions;

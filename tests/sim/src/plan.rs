@@ -2,7 +2,10 @@
 
 pub mod faults;
 pub mod geography;
+pub(crate) mod groups;
 pub mod incidents;
 pub mod kinds;
 pub mod members;
+mod resizing;
 pub(crate) mod setup;
+pub mod transactions;

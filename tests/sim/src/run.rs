@@ -1,9 +1,13 @@
 //! One run: nodes found a cluster, clients use it during faults, everything heals, and the checkers judge it.
 
 pub mod advised;
+pub mod aftermath;
 mod coverage;
+pub mod deaths;
+pub mod groups;
 pub mod many;
 pub mod sizes;
+pub mod slowness;
 pub mod starvation;
 mod topology;
 
@@ -54,7 +58,12 @@ pub struct Report {
 /// Runs a setup on this thread.
 #[must_use]
 pub fn run(setup: Setup) -> Report {
-    if setup.incidents.is_empty() { run_with(setup, World::live) } else { run_with(setup, World::live_on_advice) }
+    match setup.kind {
+        deaths::KIND => run_with(setup, World::live_through_deaths),
+        slowness::KIND => run_with(setup, World::live_slowly),
+        _ if setup.incidents.is_empty() => run_with(setup, World::live),
+        _ => run_with(setup, World::live_on_advice),
+    }
 }
 
 fn run_with(setup: Setup, live: impl AsyncFnOnce(&mut World)) -> Report {
@@ -92,6 +101,7 @@ impl World {
             return;
         }
         if self.run_until(self.setup.rests_within, Self::is_at_rest).await {
+            self.judge_intents().await;
             self.everything_is_read();
             self.run_until(SETTLING, |world| world.is_answered() && world.has_converged()).await;
             // The table becomes narrower long after a resize.
@@ -112,6 +122,7 @@ impl World {
         self.judge_watchers(since, SETTLING).await;
         answers::in_the_end(&mut self.history, self.now);
         self.judge_registers();
+        self.judge_transactions().await;
         self.judge_races().await;
         self.judge_contract().await;
     }
@@ -138,6 +149,7 @@ impl World {
             }
         }
         self.create_contract_buckets().await;
+        self.create_transaction_buckets().await;
         if self.setup.splits_registries {
             self.split_registries().await;
         }
@@ -171,6 +183,7 @@ impl World {
             self.race(interval);
         }
         self.begin_contract();
+        self.begin_transactions();
         if self.setup.changes_catalogue {
             self.change_catalogue();
         }

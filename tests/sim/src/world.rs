@@ -32,6 +32,7 @@ use crate::clients::ledger::Ledger;
 use crate::clients::modes::Race;
 use crate::clients::objects::Client;
 use crate::clients::registers::RegisterHistory;
+use crate::clients::transactions::Transactions;
 use crate::clients::watchers::Watcher;
 use crate::history::{At, History};
 use crate::operator::catalogue::CatalogueHistory;
@@ -91,6 +92,7 @@ pub(crate) struct World {
     pub(crate) followers: Vec<Follower>,
     pub(crate) races: Vec<Race>,
     pub(crate) contract: Option<Contract>,
+    pub(crate) transactions: Option<Transactions>,
     /// The queries that got all their pages.
     pub(crate) queries: Vec<rondo_model::Query>,
     pub(crate) ledger: Ledger,
@@ -135,6 +137,7 @@ impl World {
             followers: Vec::new(),
             races: Vec::new(),
             contract: None,
+            transactions: None,
             queries: Vec::new(),
             ledger: Ledger::default(),
             history: History { is_calm: setup.is_calm(), is_healthy: setup.is_healthy(), ..History::default() },

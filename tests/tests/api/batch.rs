@@ -197,6 +197,31 @@ fn lines_on_one_key_are_carried_out_one_after_the_other() {
     assert_eq!((&answers[200]["status"], &answers[200]["value"]), (&json!(200), &json!(199)));
 }
 
+/// Lines this far apart are in progress together only in a batch that has become wide.
+#[test]
+fn a_long_batch_of_small_writes_keeps_the_order_of_each_key() {
+    const KEYS: usize = 100;
+    const ROUNDS: usize = 4;
+    let cluster = cluster();
+    let key = |number: usize| format!("wide-{}", number % KEYS);
+    let puts = (0..ROUNDS * KEYS).map(|number| put(&key(number), &json!(number / KEYS)));
+    let sent = Vec::from_iter(puts.chain((0..KEYS).map(|number| get(&key(number)))));
+    let answers = lines(&cluster[0], &sent);
+    assert!(answers.iter().zip(&sent).all(|(answer, line)| answer["key"] == line["key"]));
+    assert_eq!(statuses(&answers[..ROUNDS * KEYS]), [204; ROUNDS * KEYS]);
+    for read in &answers[ROUNDS * KEYS..] {
+        assert_eq!(read["value"], ROUNDS - 1, "{read}");
+    }
+}
+
+#[test]
+fn a_long_batch_needs_no_more_of_the_limit_on_requests_than_a_short_one() {
+    let cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_LIMITS__REQUESTS_IN_FLIGHT", 33).start();
+    let sent = Vec::from_iter((0..300).map(|number| put(&number.to_string(), &json!(number))));
+    assert_eq!(statuses(&lines(&cluster[0], &sent)), [204; 300]);
+    assert!(cluster[0].metric("rondo_http_refusals_total{reason=\"requests\"}") < 1.0);
+}
+
 #[test]
 fn a_batch_has_limits() {
     let cluster = cluster();

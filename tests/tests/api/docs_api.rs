@@ -5,7 +5,7 @@
 use std::fs;
 use std::process::Command;
 
-use rondo_tests::{Cluster, workspace};
+use rondo_tests::{Cluster, rondo, workspace};
 
 use crate::tidy::manual::pages;
 
@@ -67,7 +67,32 @@ fn count(statuses: &[u16], status: u16) -> usize {
 #[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
 fn the_examples_of_indexes_work_as_they_stand() {
     let statuses = run("docs/guides/indexes.md", &Cluster::start(3));
-    assert_eq!(statuses, [200, 204, 204, 204, 200, 200, 200, 200]);
+    assert_eq!(statuses, [201, 201, 204, 204, 204, 200, 200, 200, 200, 201, 200, 200, 200]);
+}
+
+#[test]
+#[cfg_attr(not(all(has = "bash", has = "curl")), ignore = "needs bash and curl")]
+fn the_examples_of_groups_work_as_they_stand() {
+    assert_eq!(run("docs/guides/groups.md", &Cluster::start(3)), [204, 204, 200, 200, 200, 200, 200]);
+}
+
+/// The tests of the Python client run the other half of these pages.
+#[test]
+#[cfg_attr(not(all(has = "bash", has = "curl", has = "jq")), ignore = "needs bash, curl and jq")]
+fn the_examples_of_the_chat_work_as_they_stand() {
+    let cluster = Cluster::start(3);
+    let page = read("docs/app/buckets.md");
+    let buckets = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&buckets, page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap()).unwrap();
+    rondo(["apply", buckets.path().to_str().unwrap()]).env("RONDO_ENDPOINT", cluster[0].url("")).run().expect(0);
+
+    let of_chat = pages().into_iter().filter(|page| page.starts_with("docs/app/"));
+    let with_examples = of_chat.filter(|page| !examples(&read(page)).is_empty());
+    let statuses: Vec<Vec<u16>> = with_examples.map(|page| run(&page, &cluster)).collect();
+    assert_eq!(statuses, [&[204, 204, 200][..], &[204, 200, 200], &[200, 200], &[200], &[200, 204, 200], &[412]]);
+    let value = |bucket: &str, key: &str| cluster[2].object("GET", bucket, key).send().expect(200).text();
+    assert_eq!(value("users", "bob"), r#"{"visits":1}"#, "the retry counts once");
+    assert_eq!(value("rooms", "tea"), r#"{"free":1,"topic":"Tea"}"#);
 }
 
 #[test]

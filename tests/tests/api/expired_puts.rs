@@ -81,7 +81,7 @@ fn a_load_and_a_restore_pass_over_it_and_keep_the_live_value() {
     run(&["backup", &backup]);
     eventually(Duration::from_secs(60), "the expiry", || holds(node.get("/v1/kv/b/k").status == 404, String::new));
     at(node, "PUT", "b/k").body("live").send().expect(204);
-    assert!(run(&["restore", &backup]).text().contains("1 have expired"));
+    assert!(run(&["restore", &backup]).text().contains("1 has expired"));
     let put = line("b", "k", json!({"text": "old", "expires": PAST}));
     std::fs::write(&dump, format!("{put}\n{{\"end\":true,\"count\":1}}\n")).unwrap();
     run(&["load", &dump]);

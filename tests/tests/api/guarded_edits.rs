@@ -12,7 +12,7 @@ use super::documents::{at, cluster, get, problem};
 
 const SOON: Duration = Duration::from_secs(60);
 
-fn json_patch(node: &Node, path: &str, patch: &Value) -> Request {
+pub(super) fn json_patch(node: &Node, path: &str, patch: &Value) -> Request {
     at(node, "PATCH", path).header("Content-Type", "application/json-patch+json").body(patch.to_string())
 }
 

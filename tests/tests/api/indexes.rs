@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 static CLUSTER: Shared = Shared::new();
 const BUILT: Duration = Duration::from_secs(120);
 
-fn cluster() -> Arc<Cluster> {
+pub(super) fn cluster() -> Arc<Cluster> {
     CLUSTER.get(|| Cluster::start(3))
 }
 
-fn put(node: &Node, bucket: &str, key: &str, value: impl ToString) {
+pub(super) fn put(node: &Node, bucket: &str, key: &str, value: impl ToString) {
     node.object("PUT", bucket, key).body(value.to_string()).send().expect(204);
 }
 
 /// The first page of a query, once the index is built.
-fn page(node: &Node, query: &str) -> Value {
+pub(super) fn page(node: &Node, query: &str) -> Value {
     eventually(BUILT, "the index", || {
         let answer = node.get(&format!("/v1/kv/{query}")).expect_any(&[200, 503]).json();
         holds(answer["type"] != "urn:rondo:problem:index-building", || answer.to_string()).map(|()| answer)
@@ -31,7 +31,7 @@ fn page(node: &Node, query: &str) -> Value {
 }
 
 /// The keys of all pages, each from another node.
-fn hits(nodes: &[Node], query: &str) -> Vec<String> {
+pub(super) fn hits(nodes: &[Node], query: &str) -> Vec<String> {
     let (mut keys, mut cursor) = (Vec::new(), String::new());
     for node in nodes.iter().cycle() {
         let page = page(node, &format!("{query}&cursor={cursor}"));

@@ -178,6 +178,49 @@ fn a_restore_is_writes_in_the_same_cluster_and_a_gap_in_another() {
 }
 
 #[test]
+fn the_end_of_one_sibling_leaves_the_key_and_another_conflict_is_a_gap() {
+    let cluster = Cluster::start(1);
+    let node = &cluster[0];
+    let mut follower = Follower::begin(node, "b", json!({"blind_put": "sibling"}));
+    put(node, "b", "k");
+    node.object("PUT", "b", "k").header("Rondo-TTL", "1").body("brief").send().expect(204);
+    let has_expiry = |text: &String| text.matches("event: put").count() == 2;
+    let path = format!("/v1/watch/b?once=true&after={}", follower.id);
+    let text = eventually(SOON, "the expiry", || Some(node.get(&path).text()).filter(has_expiry).ok_or("none".into()));
+    assert!(!text.contains("event: expire"), "{text}");
+    node.set_bucket("b", &json!({"conflict": "lww"})).expect(200);
+    assert_eq!(follower.changes(node), ["gap"]);
+}
+
+#[test]
+fn the_deletes_of_an_empty_bucket_reach_its_new_owners() {
+    let mut cluster = Cluster::start(4);
+    let mut follower = Follower::begin(&cluster[0], "b", json!({"n": 1}));
+    for key in names(0..40) {
+        put(&cluster[0], "b", &key);
+        cluster[0].object("DELETE", "b", &key).send().expect(204);
+    }
+    cluster[0].set_bucket("b", &json!({"n": 3})).expect(200);
+    request("POST", &cluster[0].url("/v1/admin/leave")).body(r#"{"node":"n4"}"#).send().expect(202);
+    cluster[3].wait_end();
+    assert_eq!(follower.distinct(&cluster[1]), Vec::from_iter(names(0..40).map(|key| format!("delete {key}"))));
+}
+
+#[test]
+fn a_lost_disk_is_a_gap_only_where_it_was_the_only_owner_also_after_its_node_has_left() {
+    let mut cluster = Cluster::start(4);
+    let buckets = [("single", json!({"n": 1})), ("weak", json!({"w": 1})), ("usual", json!({}))];
+    let mut followers = buckets.map(|(bucket, properties)| Follower::begin(&cluster[0], bucket, properties));
+    cluster[3].kill();
+    std::fs::remove_dir_all(cluster[3].data_dir().join("engine")).unwrap();
+    cluster.start_missing();
+    cluster.settled(&[0, 1, 2, 3], "healthy");
+    request("POST", &cluster[0].url("/v1/admin/leave")).body(r#"{"node":"n4"}"#).send().expect(202);
+    cluster[3].wait_end();
+    assert_eq!(followers.each_mut().map(|follower| follower.changes(&cluster[1]).concat()), ["gap", "", ""]);
+}
+
+#[test]
 fn disks_that_are_lost_together_are_a_gap() {
     let mut cluster = Cluster::start(3);
     let mut follower = Follower::begin(&cluster[0], "b", json!({}));

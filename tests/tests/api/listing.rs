@@ -192,7 +192,7 @@ fn bad_listings_are_refused_by_name() {
         ("ttl=60", "ttl"),
         ("prefix=a&after=x", "after"),
         (&format!("after=x&cursor={other}"), "after"),
-        ("values=true", "values"),
+        ("values=true&count=true", "values"),
         ("values=some", "values"),
     ] {
         let problem = node.get(&format!("/v1/kv/bad?{query}")).problem(400);

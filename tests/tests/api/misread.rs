@@ -19,8 +19,12 @@ fn the_steps_of_a_json_patch_replace_a_value_only_as_a_declared_merge_patch() {
             check_refused(patch(), status, "JSON Patch");
             check_refused(patch().header("Content-Type", "application/json"), status, "JSON Patch");
             assert_eq!(line(node, path, json!({"op": "patch", "value": steps}))["error"]["parameter"], "value");
-            let command = rondo(["patch", path, &steps.to_string(), "--endpoint", &node.url("")]);
-            command.run().expect(2).says(&["--json-patch"]);
+            let saved_by_editor = format!("\u{feff} {steps}\r\n");
+            check_refused(at(node, "PATCH", path).body(saved_by_editor.clone()), status, "JSON Patch");
+            for text in [steps.to_string(), saved_by_editor] {
+                let command = rondo(["patch", path, &text, "--endpoint", &node.url("")]);
+                command.run().expect(2).says(&["--json-patch"]);
+            }
             assert_eq!(get(node, path).json(), value);
             if status == 415 {
                 patch().header("Content-Type", MERGE_PATCH).send().expect(204);

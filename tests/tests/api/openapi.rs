@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_tests::{Answer, Cluster, Shared, eventually, holds, request};
+use rondo_tests::{Answer, Cluster, Node, Shared, eventually, holds, request};
 use serde_json::{Value, json};
 
 static CLUSTER: Shared = Shared::new();
@@ -292,10 +292,17 @@ fn buckets_are_answered_as_it_says() {
     document.check("PUT", PATH, set("application/json", json!({"conflict": "lww", "ttl": 7})).expect(200));
     document.get(&cluster, PATH, "/v1/buckets/contract-b", 200);
     document.get(&cluster, "/v1/buckets", "/v1/buckets", 200);
-    document.check("PUT", PATH, set("application/json", json!({"n": 9, "colour": 1})).expect(400));
+    document.check("PUT", PATH, set("application/json", json!({"n": 10, "colour": 1})).expect(400));
     document.check("PUT", PATH, set("application/json", json!([])).expect(400));
     document.check("PUT", PATH, set("text/xml", json!({})).expect(415));
     document.check("PUT", PATH, set("application/json", json!({"n": "x".repeat(70_000)})).expect(413));
+    for (method, status) in [("PUT", 201), ("PUT", 200), ("GET", 200), ("HEAD", 200), ("DELETE", 200), ("GET", 404)] {
+        let body = if method == "PUT" { r#"{"fields":["/a"]}"# } else { "" };
+        let answer = request(method, &format!("{url}/indexes/a")).body(body).send();
+        document.check(method, "/v1/buckets/{bucket}/indexes/{name}", answer.expect(status));
+    }
+    document.check("PUT", PATH, set("application/json", json!({"indexes": {"b": {"fields": ["/b"]}}})).expect(200));
+    document.get(&cluster, "/v1/buckets/{bucket}/indexes", "/v1/buckets/contract-b/indexes", 200);
     document.check("DELETE", PATH, request("DELETE", &url).send().expect(200));
     document.get(&cluster, PATH, "/v1/buckets/not%20a%20name", 400);
     every_success_was_seen(&document, "Buckets");
@@ -348,7 +355,7 @@ fn the_rest_is_answered_as_it_says() {
     document.get(&cluster, LOCAL, "/v1/local/contract-l/k", 200);
     document.get(&cluster, "/v1/replicas/{bucket}/{key}", "/v1/replicas/contract-l/k", 200);
     document.get(&cluster, "/v1/staleness", "/v1/staleness?n=2", 200);
-    document.get(&cluster, "/v1/staleness", "/v1/staleness?n=8", 400);
+    document.get(&cluster, "/v1/staleness", "/v1/staleness?n=10", 400);
     const LOG: &str = "/v1/admin/log";
     document.get(&cluster, LOG, LOG, 200);
     let level = |body: Value| request("POST", &cluster[0].url(LOG)).body(body.to_string()).send();
@@ -385,6 +392,7 @@ fn backups_are_answered_as_it_says() {
     document.check("POST", PAGE, page("60000", binary).expect(400));
     document.check("POST", PAGE, page("3", "text/plain").expect(415));
     document.check("POST", "/v1/admin/backup/survey", page("survey", binary).expect(200));
+    document.check("POST", "/v1/admin/backup/transactions", page("transactions", binary).expect(200));
     const FINDING: &str = "/v1/admin/backup/finding";
     for (finding, status) in [("plain", 200), ("other", 400)] {
         let report = request("POST", &cluster[0].url(FINDING)).body(json!({"finding": finding}).to_string());
@@ -417,6 +425,7 @@ fn backups_are_answered_as_it_says() {
 fn changes_of_the_members_are_answered_as_it_says() {
     let mut cluster = Cluster::start(4);
     cluster.settled(&[0, 1, 2, 3], "healthy");
+    cluster.make_linearizable("registers");
     let mut document = Document::of(&cluster);
     let voters = cluster[0].get("/v1/cluster").expect(200).json()["voters"].clone();
     let is_lost = |name: &str| voters.as_array().unwrap()[1..].contains(&json!(name));
@@ -450,6 +459,8 @@ fn changes_of_the_members_are_answered_as_it_says() {
     post("join?plan=true", json!({"node": "x".repeat(70_000)}), 413);
     post("join", json!({"node": "n99"}), 400);
     post("remove", json!({"node": "n99"}), 404);
+    post("accept-loss", json!({"bucket": "never-made"}), 400);
+    post("accept-loss", json!({"bucket": "registers"}), 200);
     post("recover", json!({"lost": []}), 400);
     post("recover", json!({"lost": ["n99"]}), 404);
     post("recover", json!({"lost": [one, two]}), 200);
@@ -463,10 +474,26 @@ fn changes_of_the_members_are_answered_as_it_says() {
         }
     }
     let named = Cluster::builder(1).arguments(&["--region", "eu"]).start();
-    for (query, places, status) in [("?plan=true", 1, 200), ("", 0, 400), ("", 8, 400), ("", 4, 409), ("", 1, 202)] {
+    for (query, places, status) in [("?plan=true", 1, 200), ("", 0, 400), ("", 10, 400), ("", 4, 409), ("", 1, 202)] {
         let body = json!({"regions": [{"name": "eu", "places": places}]}).to_string();
         let sent = request("POST", &named[0].url(&format!("/v1/admin/regions{query}"))).body(body);
         document.check("POST", "/v1/admin/regions", sent.send().expect(status));
+    }
+    let mut two = Cluster::builder(1).arguments(&["--region", "eu"]).start();
+    let mut post = |node: &Node, command: &str, query: &str, body: Value, status| {
+        let path = format!("/v1/admin/{command}");
+        let sent = request("POST", &node.url(&format!("{path}{query}"))).body(body.to_string());
+        document.check("POST", &path, sent.send().expect(status));
+    };
+    two[0].object("PUT", "b", "k").body("v").send().expect(204);
+    post(&two[0], "spread", "", json!({}), 409);
+    two.add(&["--region", "us"]);
+    two[1].wait_ready();
+    two.still();
+    for (command, body) in [("spread", json!({})), ("defaults", json!({"w": "all"}))] {
+        post(&two[0], command, "", json!({"ttl": 1}), 400);
+        post(&two[0], command, "?plan=true", body.clone(), 200);
+        post(&two[0], command, "", body, 202);
     }
     for path in ["/v1/cluster", "/v1/partitions"] {
         document.check("GET", path, named[0].get(path).expect(200));
@@ -512,6 +539,8 @@ fn listings_and_batches_are_answered_as_it_says() {
     limited.body(&b"\xff"[..]).send().expect(204);
     let dump = request("GET", &cluster[0].url("/v1/kv/listed?values=true")).header("Accept", "application/x-ndjson");
     let dumped = document.check("GET", path, dump.send().expect(200));
+    document.get(&cluster, path, "/v1/kv/listed?values=true", 200);
+    document.get(&cluster, path, "/v1/kv/listed?count=true", 200);
     document.check("POST", "/v1/batch", batch(&dumped.text()).expect(200));
     let delete = |query: &str| request("DELETE", &cluster[0].url(&format!("/v1/kv/listed{query}"))).send();
     document.check("DELETE", path, delete("?prefix=").expect(200));
@@ -533,6 +562,18 @@ fn listings_and_batches_are_answered_as_it_says() {
         answered.text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["status"].clone()).collect();
     assert_eq!(statuses, [204, 200, 412, 412, 204, 404, 412, 400, 400]);
     document.check("POST", "/v1/batch", batch(&"{}\n".repeat(10_001)).expect(413));
+    cluster.make_linearizable("together");
+    for (fields, status) in [
+        (r#""op":"add","add":1"#, 200),
+        (r#""op":"get""#, 200),
+        (r#""op":"add","add":1,"max":1"#, 409),
+        (r#""op":"check","if_none_match":"*""#, 412),
+        (r#""op":"check""#, 400),
+    ] {
+        let body = format!(r#"{{"bucket":"together","key":"k",{fields}}}"#);
+        let answer = request("POST", &cluster[0].url("/v1/transaction")).body(body).send().expect(status);
+        document.check("POST", "/v1/transaction", answer);
+    }
     every_success_was_seen(&document, "Many keys");
 }
 

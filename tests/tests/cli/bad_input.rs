@@ -108,7 +108,7 @@ fn exit_codes_are_those_of_the_documentation() {
     at(&["put", "b/k", "v", "--context", "forged"]).expect(1).says(&["Rondo-Context"]);
     at(&["put", "b", "", "v"]).expect(2).says(&["key"]);
     at(&["put", "b", &"k".repeat(1_025), "v"]).expect(1).says(&["1,024"]);
-    at(&["bucket", "set", "b", "n=9", "colour=1"]).expect(1).says(&["n", "colour", "1 to 7"]);
+    at(&["bucket", "set", "b", "n=10", "colour=1"]).expect(1).says(&["n", "colour", "1 to 9"]);
     assert_eq!(at(&["get", "b/k"]).expect(0).stdout, b"v");
 
     for usage in

@@ -16,9 +16,13 @@ fn report(output: &Output) -> Value {
 
 /// Returns how many requests the nodes answered with this status. A status that never occurred is not in the metrics.
 fn answered(cluster: &Cluster, operation: &str, status: u16) -> f64 {
+    answered_by_each(cluster, operation, status).iter().sum()
+}
+
+fn answered_by_each(cluster: &Cluster, operation: &str, status: u16) -> Vec<f64> {
     let name = format!("rondo_http_requests_total{{operation=\"{operation}\",status=\"{status}\"}} ");
     let pages = cluster.nodes().iter().map(|node| node.get("/metrics").expect(200).text());
-    pages.flat_map(|page| page.lines().find_map(|line| line.strip_prefix(&name)?.parse::<f64>().ok())).sum()
+    pages.map(|page| page.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok()).unwrap_or(0.0)).collect()
 }
 
 #[test]
@@ -45,6 +49,15 @@ fn a_run_counts_what_the_nodes_count() {
     let sum: f64 = nodes.iter().map(|node| node["us_per_request"].as_f64().unwrap()).sum();
     assert!((report["cpu"]["nodes_us_per_request"].as_f64().unwrap() - sum).abs() < 0.1);
     assert!(report["cpu"]["generator_us_per_request"].as_f64().unwrap() > 0.0);
+
+    // Key 0 has one first owner. A second run with the same seed is no repetition of the first.
+    for _ in 0..2 {
+        let before = answered_by_each(&cluster, "put", 204);
+        bench(&cluster.endpoints(), "--requests 30 --mix put --keys 1 --route --idempotency-keys").expect(0);
+        let grown =
+            answered_by_each(&cluster, "put", 204).into_iter().zip(before).map(|(after, before)| after - before);
+        assert_eq!(grown.filter(|puts| *puts > 0.0).collect::<Vec<_>>(), [30.0]);
+    }
 
     // The command finds the other nodes through the first, and measures their processor time too.
     let one = bench(&cluster[0].url(""), "--duration 100ms --mix put --keys 5").expect(0);

@@ -135,9 +135,19 @@ fn a_watch_with_a_state_saves_its_place_only_after_the_work() {
     let watch = |rest: &str| format!("rondo watch kept --state place --once {rest}");
     assert_eq!(shell.run(&watch("")), "");
     shell.run("rondo put kept/a 1 >/dev/null; rondo put kept/b 2 >/dev/null; rondo del kept/b >/dev/null");
-    assert!(shell.fails(1, &watch("--exec 'test $RONDO_KEY = a'")).contains("gets the event again"));
-    assert_eq!(shell.run(&watch("--exec 'echo $RONDO_EVENT $RONDO_KEY $(cat)' | sort -u")), "delete b\nput a 1\n");
+    let failure = shell.fails(1, &watch("--exec 'test $RONDO_KEY = a && echo $RONDO_EVENT $RONDO_KEY $(cat) >done'"));
+    assert!(failure.contains(r#"gets the event again: delete of the key "b""#), "{failure}");
+    let rest = watch("--exec 'echo $RONDO_EVENT $RONDO_KEY $(cat)' >>done; sort -u done");
+    assert_eq!(shell.run(&rest), "delete b\nput a 1\n");
     assert!(shell.fails(2, &watch("--prefix other")).contains(r#"is for "kept/", not for "kept/other""#));
+
+    let age = shell.run("rondo watch kept --state place --age --output json");
+    assert!(serde_json::from_str::<serde_json::Value>(&age).unwrap()["age_seconds"].as_u64().unwrap() < 600, "{age}");
+    for id in ["1700000000123456", "1700000000123456042", "1700000000123456042-1700000099000000-0-0-7"] {
+        let age = shell.run(&format!("echo {id} >old; rondo watch kept --state old --age"));
+        assert!(age.ends_with(" days behind, at 2023-11-14T22:13:20Z\n"), "{age}");
+    }
+    assert!(shell.fails(5, "rondo watch kept --state none --age").contains("has no place yet"));
 
     // As an editor of Windows saves it.
     shell.run(r"rondo put kept/c 3 >/dev/null; printf '\357\273\277%s\r\n' $(cut -d' ' -f1 place) >id; mv id place");

@@ -56,7 +56,7 @@ fn every_operation_and_result_can_be_written_down() {
 {"client":"a","key":"k","op":"read","value":null,"begin":13,"end":14}
 {"client":"a","key":"k","op":"read","value":"late","begin":15,"end":16}
 "#;
-    assert_eq!(check(good, &[]).expect(0).text(), "linearizable: 10 operations on 1 keys\n");
+    assert_eq!(check(good, &[]).expect(0).text(), "linearizable: 10 operations on 1 key\n");
     let never = r#"{"client":"a","key":"k","op":"read","value":"never","begin":17,"end":18}"#;
     check(&format!("{good}{never}"), &[]).expect(1);
     check(good, &["--steps-max", "1"]).expect(1).says(&["undecided", "--steps-max"]);
@@ -86,6 +86,48 @@ fn a_bad_line_is_named_with_what_is_allowed() {
     check("hello", &[]).expect(2).says(&["-:1: "]);
     check("", &[]).expect(2).says(&["there are no operations"]);
     rondo(["check", "no-such-file"]).run().expect(2).says(&["no-such-file", "cannot be read"]);
+}
+
+#[test]
+fn an_anomaly_of_transactions_is_shown_as_in_the_documentation() {
+    let history = block("docs/guides/checking.md", "jsonl");
+    let found = check(&history, &[]).expect(1);
+    assert_eq!(found.text(), block("docs/guides/checking.md", "console"));
+    found.says(&["not strictly serializable"]);
+
+    let found: Value = serde_json::from_str(&check(&history, &["--output", "json"]).expect(1).text()).unwrap();
+    assert_eq!((&found["linearizable"], &found["transactions"]), (&json!(false), &json!(2)));
+    assert_eq!(found["anomaly"]["operations"][1]["line"], 2);
+}
+
+#[test]
+fn transactions_on_lists_and_accounts_can_stand_beside_other_operations() {
+    let good = r#"
+{"client":"a","key":"k","op":"write","value":"x","begin":1,"end":2}
+{"client":"a","op":"transaction","add":{"ann":100},"append":{"log":1},"begin":1,"end":2}
+{"client":"a","op":"transaction","add":{"ann":-30,"bob":30},"append":{"log":2},"begin":3}
+{"client":"b","op":"transaction","append":{"log":3},"begin":3,"end":4,"result":"refused"}
+{"client":"b","op":"transaction","read":{"ann":70,"bob":30,"log":[1,2]},"begin":5,"end":6}
+"#;
+    assert_eq!(check(good, &[]).expect(0).text(), "linearizable: 1 operation on 1 key\nno anomaly: 4 transactions\n");
+    let with = |fields: &str| check(&format!(r#"{good}{{"client":"c","begin":7,"end":8,{fields}}}"#), &[]);
+    for (fields, part) in [(r#""read":{"ann":70,"bob":0}"#, "wrong sum"), (r#""read":{"log":[1,2,3]}"#, "aborted read")]
+    {
+        let text = with(&format!(r#""op":"transaction",{fields}"#)).expect(1).text();
+        assert!(text.contains(part), "{text}");
+    }
+    for (fields, part) in [
+        (r#""op":"transaction""#, "needs `read`, `append` or `add`"),
+        (r#""op":"transaction","key":"log","append":{"log":4}"#, "has its keys and values in"),
+        (r#""op":"transaction","read":{"log":null}"#, "`read` has null for log"),
+        (r#""op":"transaction","append":{"log":1}"#, "like line 3"),
+        (r#""op":"transaction","append":{"ann":1}"#, "as an account and as a list"),
+        (r#""op":"transaction","append":{"k":1}"#, "also has other operations"),
+        (r#""op":"delete","key":"k","add":{"ann":1}"#, "only a transaction"),
+        (r#""op":"delete""#, "`key` is missing"),
+    ] {
+        with(fields).expect(2).says(&["-:7: ", part]);
+    }
 }
 
 #[test]

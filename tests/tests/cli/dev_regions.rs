@@ -27,6 +27,8 @@ fn the_demo_ends_with_one_cart_and_the_user_cuts_the_link_again() {
     });
     assert_eq!(shown.matches(r#"{"items":{"egg":6,"jam":1}}"#).count(), 2, "{shown}");
 
+    assert!(shown.contains("/v1/admin/spread"), "{shown}");
+
     let object = |method, node: u16| request(method, &format!("http://127.0.0.1:{}/v1/kv/carts/c2", base + 10 * node));
     rondo(["dev", "cut", "asia", "--base-port", &port]).run().expect(1).says(&["asia", "eu,us"]);
     rondo(["dev", "cut", "us", "--base-port", &port]).run().expect(0);

@@ -74,6 +74,7 @@ fn the_last_item_is_sold_once_and_a_job_is_claimed_once() {
 fn an_address_goes_to_one_user() {
     let recipes = Shell::shared();
     recipes.run(recipes.printed("rondo bucket set addresses"));
+    recipes.run(recipes.printed("rondo bucket set users"));
     let register = recipes.printed("register.sh");
     recipes.run(&format!("{register} && {register}"));
     recipes.fails(6, "register.sh bob ann@example.org");
@@ -82,6 +83,8 @@ fn an_address_goes_to_one_user() {
     let [winner] = results.lines().filter(|line| *line != "6").collect::<Vec<_>>()[..] else { panic!("{results}") };
     assert_eq!(recipes.run("rondo ls users"), format!("ann\n{winner}\n"));
     assert_eq!(recipes.run("rondo get users/ann | jq -r .mail"), "ann@example.org\n");
+    recipes.fails(6, "register.sh ann second@example.org");
+    assert_eq!(recipes.run("rondo ls addresses"), "ann@example.org\none@example.org\n");
 }
 
 /// The counters of each round remember all additions, since there are never more than 15 others while one is repeated.

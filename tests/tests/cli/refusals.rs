@@ -41,6 +41,11 @@ const REFUSED: &[[&str; 5]] = &[
     ["key, value\na, 1\n", "", "--trim", "a", "1"],
     ["key\tvalue\na\t\"so\" it is\n", "", "--no-quotes", "a", "\"so\" it is"],
     ["1|tea\n2|jam\n", "", "--columns c1,c2 --key c1", "1", r#"{"c1":"1","c2":"tea"}"#],
+    ["id,a\n1,\"x, \\\"y\\\"\"\n", "--key id", "--format cassandra --key id", "1", r#"{"id":"1","a":"x, \"y\""}"#],
+    ["1,a\\\\nb\r\n2,c\r\n", "", "--format cassandra --columns c1,c2 --key c1", "1", r#"{"c1":"1","c2":"a\nb"}"#],
+    ["key,value\na,\"1\\n\\\"\"\n", "", "--format cassandra-old", "a", "1\n\""],
+    ["key,value\na,\"1\\n\"\n", "--format cassandra", "--format cassandra-old", "a", "1\n"],
+    ["id,n\na,1\n", "--types n=number", "--key id --types 'n=number'", "a", r#"{"id":"a","n":1}"#],
 ];
 
 fn advice(refusal: &str) -> Option<&str> {
@@ -77,6 +82,12 @@ fn no_flags_are_given_that_would_hide_damage() {
         ("// exported in 2026\n[{\"key\":\"a\",\"value\":1}]", ""),
         ("key,value\na,\"open\nb,2\n", ""),
         ("id,n\na,1,5\nb,2,5\nc,3,5\n", "--key id"),
+        ("id,name\n1,ann\n,bob\n", "--key id"),
+        ("id,name\n,ann\n2,bob\n", "--key id"),
+        ("id,name\n1,ann\n1,bob\n,eve\n", "--key id"),
+        ("key,value\na,1\n,2\n", ""),
+        ("id,name\n1,ann\n,ann\n", ""),
+        (r#"{"id":"a","n":1} {"id":"","n":2}"#, "--key id"),
     ] {
         write(shell.path("file"), text).unwrap();
         assert_eq!(advice(&shell.fails(1, &format!("rondo load --check file {flags}"))), None, "{text}");
@@ -92,6 +103,8 @@ fn the_result_names_the_format_and_what_was_assumed() {
         (consul, "--format consul", &["read as an export of Consul"]),
         (r#"[{"key":"a","value":"db1"}]"#, "", &["read as plain JSON"]),
         ("\tid\n0\ta\n", "--key id", &["row numbers", "read as TSV"]),
+        ("id,amount\na,7\n", "--key id", &["--types 'amount=number'", "read as CSV"]),
+        ("id,amount\na,7\n", "--key id --types amount=number", &["read as CSV"]),
         (r#"{"end":true}"#, "", &["read as a dump"]),
     ] {
         write(shell.path("file"), text).unwrap();

@@ -5,15 +5,18 @@ mod batches;
 mod calls;
 mod commands;
 mod faults;
+mod followers;
 mod idempotency;
 mod locks;
 mod numbers;
+mod odd_items;
 mod options;
 mod proxy;
 mod queries;
 mod routing;
 mod series;
 mod table;
+mod transactions;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

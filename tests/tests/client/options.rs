@@ -155,6 +155,7 @@ fn many_keys_are_written_listed_and_deleted() {
     for unset in [db.delete_many("range", "").after(""), db.delete_many("range", "").end("")] {
         assert_eq!(refusal(unset), Some(ErrorKind::Refused));
     }
+    assert_eq!(refusal(db.delete_many("range", "").quorum("other")), Some(ErrorKind::Refused));
     assert_eq!(ok(db.delete_many("range", "").after("a").end("d").w("all")), 2);
     run(&cluster, "bucket drop range --after d --end f --r all --yes").expect(0);
     assert_eq!(names(db.list("range", "")), ["a", "d", "f"]);

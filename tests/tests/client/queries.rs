@@ -114,3 +114,29 @@ fn a_query_waits_for_its_index_and_then_says_so() {
         assert!(error.may_pass() && error.problem().unwrap().name() == Some("index-building"), "{error}");
     });
 }
+
+#[test]
+fn the_calls_on_a_group_have_only_its_keys() {
+    let ((cluster, db), bucket) = (shared(), "rooms~grouped");
+    cluster[0].set_bucket(bucket, &json!({"indexes": {"by": ["group", "/by"]}})).expect(200);
+    let calls = ["a/1", "a/2", "b/1"].map(|key| db.put(bucket, key, Json(json!({"by": "ann"}))));
+    assert!(ok(db.batch(calls)).iter().all(Result::is_ok));
+    assert_eq!(dumped(db.list(bucket, "a/").reverse()), ["a/2", "a/1"]);
+    assert_eq!(dumped(db.list(bucket, "").index("by").group("b").eq("ann")), ["b/1"]);
+    assert_eq!(ok(db.delete_many(bucket, "a/")), 2);
+    assert_eq!(names(db.list(bucket, "")), ["b/1"]);
+}
+
+#[test]
+fn an_index_is_added_counted_and_dropped_and_a_hit_can_be_changed() {
+    let ((_cluster, db), bucket) = (shared(), "one-index");
+    ok(db.put(bucket, "k", Json(json!({"a": "Open"}))));
+    let added = ok(db.add_index(bucket, "by", &["/a", "/b"]).ignore_case());
+    assert_eq!(ok(db.indexes(bucket)), std::slice::from_ref(&added));
+    let open = || db.list(bucket, "").index("by").eq("OPEN");
+    assert_eq!(ok(open().count()).hits, 1);
+    let found = ok(open().hits().next()).unwrap().entry().unwrap();
+    ok(db.put(bucket, "k", Json(json!({"a": "done"}))).if_unchanged(&found));
+    assert_eq!(ok(open().count()).hits, 0);
+    assert_eq!(ok(db.drop_index(bucket, "by")), added);
+}

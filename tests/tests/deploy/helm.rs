@@ -385,3 +385,32 @@ fn a_node_has_exactly_the_indexes_that_the_values_declare() {
         assert_eq!(cluster[0].get("/v1/buckets/orders").expect(200).json()["indexes"], expected);
     }
 }
+
+/// `helm template` sees no cluster, so a chart with the same helpers gets the StatefulSet as a value.
+#[test]
+#[cfg_attr(not(has = "helm"), ignore = "needs helm")]
+fn the_chart_knows_the_autoscaler_whatever_its_program_is_called() {
+    let chart = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(chart.path().join(name), text).unwrap();
+    std::fs::create_dir(chart.path().join("templates")).unwrap();
+    write("Chart.yaml", "{apiVersion: v2, name: probe, version: 1.0.0}");
+    let helpers = "templates/_helpers.tpl";
+    write(helpers, &std::fs::read_to_string(workspace().join(CHART).join(helpers)).unwrap());
+    write(
+        "templates/probe.yaml",
+        r#"found: [{{ range .Values.sets }}"{{ include "rondo.isAutoscaled" . }}",{{ end }}]"#,
+    );
+    let set = |controller: &str, scaler: &str| {
+        let managers = serde_json::json!([
+            {"manager": "helm"},
+            {"manager": scaler, "subresource": "scale"},
+            {"manager": controller, "subresource": "status"},
+        ]);
+        serde_json::json!({"metadata": {"managedFields": managers}})
+    };
+    let usual = "kube-controller-manager";
+    let sets = [set(usual, usual), set("k3s", "k3s"), set("k3s", "kubectl"), serde_json::json!({})];
+    write("values.yaml", &serde_json::json!({ "sets": sets }).to_string());
+    let shown = output("helm", &["template", chart.path().to_str().unwrap()]).unwrap();
+    assert!(shown.contains(r#"found: ["true","true","","",]"#), "{shown}");
+}

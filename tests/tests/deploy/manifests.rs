@@ -273,6 +273,20 @@ fn a_node_takes_the_settings_of_every_service_of_compose() {
 }
 
 #[test]
+fn one_service_of_compose_builds_the_image_and_all_others_wait_for_it() {
+    let compose = yaml("compose.yaml").remove(0);
+    let services = compose["services"].as_mapping().unwrap();
+    let builders = Vec::from_iter(services.keys().filter(|name| !services[*name]["build"].is_null()));
+    let [builder] = builders[..] else { panic!("{builders:?} build the image") };
+    let first_of = |name: &Value| Some(services[name]["depends_on"].as_mapping()?.keys().next()?.clone());
+    for (name, service) in services.iter().filter(|(name, _)| *name != builder) {
+        assert_eq!(service["image"], services[builder]["image"], "{name:?}");
+        assert_eq!(service["pull_policy"], "never", "{name:?}");
+        assert_eq!(std::iter::successors(first_of(name), first_of).last().as_ref(), Some(builder), "{name:?}");
+    }
+}
+
+#[test]
 fn a_secret_is_made_once_and_for_its_owner_only() {
     let directory = tempfile::tempdir().unwrap();
     let file = secret(directory.path());

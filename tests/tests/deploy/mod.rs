@@ -8,3 +8,4 @@ mod kubernetes_runbook;
 mod manifests;
 mod monitoring;
 mod package;
+mod training;

@@ -311,6 +311,8 @@ fn only_a_recovery_gives_up_most_owners_of_a_partition() {
         holds(ended.text().contains("the cluster continues"), || ended.text())
     });
     cluster.still();
+    take_locks(survivor, 503);
+    rondo(["bucket", "accept-loss", "locks", "--yes", "--endpoint", &survivor.url("")]).run().expect(0);
     take_locks(survivor, 412);
 }
 

@@ -1,11 +1,13 @@
 //! Nodes that join, leave, restart and move.
 
-pub(crate) mod checks;
+pub(crate) mod absent_regions;
+mod checks;
 mod credentials;
 mod health;
 mod join_faults;
 mod lifecycle;
 mod lost_member;
+mod lost_region;
 mod members;
 mod moving;
 mod newcomers;

@@ -85,12 +85,16 @@ impl Guide {
         (4..6).for_each(|_| _ = self.cluster.add_at("us", &["--region", "us"]));
         US.for_each(|at| self.cluster[at].wait_ready());
         self.cluster.still();
-        for (line, why) in
-            [("rondo regions us=3", "eu=0 moves all"), ("rondo regions eu=3 us=4", "3 members for 4 places")]
-        {
+        for (line, why) in [
+            ("rondo regions us=3", "eu=0 moves all"),
+            ("rondo spread", "--yes"),
+            ("rondo regions eu=3 us=4", "fewer members (3) than places (4)"),
+        ] {
             assert_ne!(run(&self.cluster[0], line).says(&[why]).code, 0);
         }
-        self.follow(0);
+        assert!(run(&self.cluster[0], "rondo status").text().contains("nothing is stored on n4, n5, n6"));
+        self.cluster[0].set_bucket("home", &json!({"n": 3})).expect(200);
+        assert!(self.follow(0).contains("Bucket home has its own N, so it is in eu only"));
         self.cluster.still();
     }
 
@@ -172,10 +176,13 @@ impl Guide {
         self.write(3, "last");
         self.cluster[0].set_bucket("carts", &json!({"w": 4})).expect(200);
         assert_ne!(
-            run(&self.cluster[0], "rondo regions eu=3").says(&["bucket carts needs more than 3 owners"]).code,
+            run(&self.cluster[0], "rondo regions eu=3 us=0").says(&["bucket carts needs more than 3 owners"]).code,
             0
         );
-        self.cluster[0].set_bucket("carts", &json!({"w": "local-quorum"})).expect(200);
+        self.cluster[0].set_bucket("carts", &json!({"n": null, "w": null})).expect(200);
+        for line in ["rondo regions eu=3", "rondo plan regions eu=3"] {
+            run(&self.cluster[0], line).expect(1).says(&["us=0 moves all"]);
+        }
         self.follow(0);
         US.for_each(|at| _ = self.cluster[at].wait_end_within(SOON));
         self.cluster.still();
@@ -203,6 +210,59 @@ fn the_guide_adds_cuts_loses_regains_and_gives_up_a_region() {
     guide.has_all_keys(1);
     has(&guide.cluster[1], "locks", "k");
     moved.iter().for_each(|key| has(&guide.cluster[1], "home", key));
+    assert_eq!(status(&guide.cluster[0])["health"], "healthy");
     let alone = json!([{"name": "eu", "places": 3, "members": 3, "up": 3, "lag_seconds": 0}]);
     assert_eq!((&status(&guide.cluster[0])["regions"], guide.blocks.len()), (&alone, 0));
+}
+
+/// Founds a cluster with the default N, and so many nodes in each of these regions.
+fn founded(regions: &[&str], each: usize) -> Cluster {
+    let sites = Vec::from_iter(regions.iter().flat_map(|region| std::iter::repeat_n(*region, each)));
+    Cluster::builder(sites.len()).env("RONDO_WORKER_THREADS", 1).regions(&sites).start()
+}
+
+fn until_finding(node: &Node, problem: &str) {
+    eventually(SOON, "a finding", || {
+        let advice = status(node)["advice"].to_string();
+        holds(advice.contains(problem), || advice)
+    });
+}
+
+#[test]
+fn status_names_the_buckets_in_one_region_until_the_operator_has_chosen() {
+    let cluster = founded(&["eu", "us"], 3);
+    cluster[0].set_bucket("locks", &json!({"mode": "linearizable"})).expect(200);
+    cluster[0].set_bucket("sessions", &json!({"ttl": "1d"})).expect(200);
+    cluster[0].set_bucket("empty", &json!({"ttl": "1d"})).expect(200);
+    ["locks", "orders", "sessions"].into_iter().for_each(|bucket| put(&cluster[3], bucket, "k"));
+    until_finding(&cluster[3], "only region eu has copies of locks, orders, sessions\"");
+    run(&cluster[3], "rondo bucket defaults n=3 --yes").expect(0);
+    assert!(!status(&cluster[3])["advice"].to_string().contains("only region"));
+
+    let plan = run(&cluster[3], "rondo spread --yes --wait").expect(0).text();
+    for part in ["About 6 B will be copied", "locks is linearizable", "A read can miss"] {
+        assert!(plan.contains(part), "{plan}");
+    }
+    let listed = run(&cluster[3], "rondo bucket ls").expect(0).text();
+    let regions = Vec::from_iter(listed.lines().map(|line| line.rsplit('\t').next().unwrap()));
+    assert_eq!(regions, ["eu,us", "eu", "eu,us", "eu,us"], "{listed}");
+    for (bucket, at) in ["orders", "sessions"].into_iter().flat_map(|bucket| US.map(move |at| (bucket, at))) {
+        assert!(cluster[at].local(bucket, "k")["versions"][0].is_object(), "{bucket} at {at}");
+    }
+}
+
+#[test]
+fn three_regions_of_three_outlive_the_stop_of_a_node() {
+    rondo_tests::heavy_on(4);
+    let mut cluster = founded(&["ap", "eu", "us"], 3);
+    cluster[0].set_bucket("locks", &json!({"mode": "linearizable"})).expect(200);
+    put(&cluster[0], "carts", "k");
+    let plan = run(&cluster[0], "rondo spread --yes --wait").expect(0).text();
+    assert!(
+        plan.contains("ap=3 eu=3 us=3") && plan.contains("locks keeps n=3, so it loses its copies in eu, us"),
+        "{plan}"
+    );
+    cluster[8].kill();
+    has(&cluster[7], "carts", "k");
+    (0..20).for_each(|key| put(&cluster[7], "carts", &key.to_string()));
 }

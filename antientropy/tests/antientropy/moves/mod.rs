@@ -133,6 +133,7 @@ impl Cluster {
             Step::Remove(partition) if self.is_removing_later => self.removals.push((at, partition)),
             Step::Remove(partition) => self.remove(at, partition),
             Step::Shed(..) => panic!("no node knows of a bucket with a smaller N"),
+            Step::Distrust(_) => panic!("a cluster without regions needs all sources"),
             Step::Run(exchange) => self.movers[at].running.push((*exchange, Event::Continue)),
         }
     }

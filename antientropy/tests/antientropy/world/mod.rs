@@ -130,6 +130,7 @@ impl World {
                 NextStep::Trust(partitions, others) => {
                     self.nodes[at].store.recovery().trust(&partitions, others).unwrap()
                 }
+                NextStep::TrustPartly(partitions, n) => self.nodes[at].store.recovery().trust_partly(&partitions, n),
                 NextStep::Wait(until) => now = until,
                 NextStep::Finished => return,
             }
@@ -155,6 +156,7 @@ impl World {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
+            beside: None,
             durability: Durability::Fsync,
         };
         let object = self.nodes[at]
@@ -205,7 +207,14 @@ impl World {
 
     pub(crate) fn pair(&self, at: usize, peer: usize) -> Pair<'_> {
         let Node { store, view, .. } = &self.nodes[at];
-        Pair { store, view, peer: NodeId(peer as u128 + 1), n: &n_of, n_max: self.n_max, replication: 1 }
+        Pair {
+            store,
+            view,
+            peer: NodeId(peer as u128 + 1),
+            n: &|bucket| n_of(bucket).into(),
+            n_max: self.n_max,
+            replication: 1,
+        }
     }
 
     /// Makes a whole round without faults.

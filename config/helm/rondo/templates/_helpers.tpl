@@ -49,15 +49,25 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{ if not (regexMatch `:v?0\.[12]\.[^:/]*$` (include "rondo.image" .)) }}{{ include "rondo.isLive" . }}{{ end }}
 {{- end }}
 
+{{/* Not empty if an autoscaler has set the replicas of this StatefulSet. It runs in the program that also writes the set's status,
+whose name differs between distributions. */}}
+{{- define "rondo.isAutoscaled" -}}
+{{- $managers := dig "metadata" "managedFields" list . }}
+{{- range $scaler := $managers }}
+{{- range $managers }}
+{{- if and (eq (toString $scaler.subresource) "scale") (eq (toString .subresource) "status") (eq (toString .manager) (toString $scaler.manager)) }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* Not empty if this upgrade passes the field `replicas` from Helm to the autoscaler, or back. That needs server-side apply. */}}
 {{- define "rondo.handsOver" -}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
 {{- $isLeftOut := dig "metadata" "annotations" "rondo/replicas" "" $set }}
 {{- $isApplied := false }}
-{{- $isScaled := false }}
+{{- $isScaled := include "rondo.isAutoscaled" $set }}
 {{- range dig "metadata" "managedFields" list $set }}
 {{- if and (hasPrefix "helm" (toString .manager)) (eq .operation "Apply") }}{{ $isApplied = true }}{{ end }}
-{{- if and (eq (toString .manager) "kube-controller-manager") (eq (toString .subresource) "scale") }}{{ $isScaled = true }}{{ end }}
 {{- end }}
 {{- $changes := (.Values.autoscaling).enabled | default false | ternary (not $isLeftOut) (or $isLeftOut $isScaled) }}
 {{- if and $changes $isApplied .Release.IsUpgrade (not (hasPrefix "v3." .Capabilities.HelmVersion.Version)) }}{{ include "rondo.canGoBack" . }}{{ end }}

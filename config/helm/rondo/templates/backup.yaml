@@ -49,6 +49,7 @@ spec:
             - name: rondo
               image: {{ include "rondo.image" . }}
               args: [backup, {{ .Values.backup.destination | quote }}, --since, latest, --keep, {{ .Values.backup.keep | quote }}
+                {{- if .Values.backup.holdTransactions }}, --hold-transactions{{ end }}
                 {{- range .Values.backup.encryptTo }}, --encrypt-to, {{ quote . }}{{ end }}]
               env:
                 # The service leads to any node that is ready.

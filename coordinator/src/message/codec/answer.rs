@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rondo_storage::versions::{ActorId, Citations, Dot};
 
 use super::edit::{self, take_etag};
+use super::register::{put_encoded, take_encoded};
 use super::{moved, put_context, take_context};
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::wire::{WireError, put_bytes, take_u8, take_u16, take_u32, take_u64};
@@ -76,6 +77,11 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::Busy | Failure::IndexBuilding(_) => out.push(6),
         Failure::NotANumber => out.push(10),
         Failure::OutcomeForgotten => out.push(12),
+        Failure::Overtaken => out.push(15),
+        Failure::Locked(lock) => {
+            out.push(16);
+            put_encoded(out, &**lock);
+        }
         Failure::Document(error) => {
             out.push(11);
             edit::put_error(out, error);
@@ -127,6 +133,8 @@ pub(super) fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
         10 => Ok(Failure::NotANumber),
         11 => edit::take_error(input).map(Failure::Document),
         12 => Ok(Failure::OutcomeForgotten),
+        15 => Ok(Failure::Overtaken),
+        16 => Ok(Failure::Locked(Box::new(take_encoded(input)?))),
         _ => Err(WireError::Value("failure")),
     }
 }

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use rondo_storage::store::{Attempt, Condition};
-use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Mismatch, Path};
+use rondo_storage::versions::document::{Action, DocumentError, Edit, FieldTest, Fields, JsonPatch, Mismatch, Path};
 use rondo_storage::versions::{ContextTokens, ETag, Series};
 
 use super::{CITING, FINGERPRINTED, IN_SERIES, REPEATED, RESENT};
@@ -29,7 +29,16 @@ const ERRORS: [DocumentError; 11] = [
 /// The codes of the errors that have fields. They leave room for the list above to grow.
 const OUT_OF_BOUNDS: u8 = 128;
 const PATCH_FAILED: u8 = 129;
-const MISMATCHES: [Mismatch; 4] = [Mismatch::NoValue, Mismatch::Path, Mismatch::From, Mismatch::Test];
+const MISMATCHES: [Mismatch; 8] = [
+    Mismatch::NoValue,
+    Mismatch::Path,
+    Mismatch::From,
+    Mismatch::Test,
+    Mismatch::NotANumber,
+    Mismatch::TooManyDigits,
+    Mismatch::BelowMin,
+    Mismatch::AboveMax,
+];
 
 /// The fields are not written: the change's value has their text.
 pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
@@ -115,6 +124,15 @@ pub(super) fn put_condition(out: &mut Vec<u8>, condition: &Condition) {
             out.push(3);
             put_bytes(out, etag.as_str().as_bytes());
         }
+        Condition::Fields(tests) => {
+            out.push(4);
+            put_len(out, tests.len());
+            for test in tests {
+                put_bytes(out, test.pointer().as_bytes());
+                put_len(out, test.values().len());
+                test.values().iter().for_each(|value| put_bytes(out, value));
+            }
+        }
     }
 }
 
@@ -122,16 +140,32 @@ pub(super) fn take_condition(input: &mut Bytes) -> Result<Condition, WireError> 
     match take_u8(input)? {
         0 => Ok(Condition::Absent),
         1 => Ok(Condition::Present),
-        2 => {
-            let len = take_len(input)?;
-            if len > Condition::ETAGS_MAX {
-                return Err(WireError::TooLong { what: "condition", len, max: Condition::ETAGS_MAX });
-            }
-            Ok(Condition::AnyOf((0..len).map(|_| take_etag(input)).collect::<Result<_, _>>()?))
-        }
+        2 => take_parts(input, Condition::ETAGS_MAX, take_etag).map(Condition::AnyOf),
         3 => take_etag(input).map(Condition::Renewing),
+        4 => take_parts(input, Condition::FIELDS_MAX, take_field_test).map(Condition::Fields),
         _ => Err(WireError::Value("condition")),
     }
+}
+
+/// Reads a list within a condition.
+fn take_parts<T>(
+    input: &mut Bytes,
+    max: usize,
+    take: fn(&mut Bytes) -> Result<T, WireError>,
+) -> Result<Box<[T]>, WireError> {
+    let len = take_len(input)?;
+    if len > max {
+        return Err(WireError::TooLong { what: "condition", len, max });
+    }
+    (0..len).map(|_| take(input)).collect()
+}
+
+fn take_field_test(input: &mut Bytes) -> Result<FieldTest, WireError> {
+    let pointer = take_bytes(input, "pointer", TEXT_BYTES_MAX)?;
+    let take_value = |input: &mut Bytes| take_bytes(input, "value of a field", FieldTest::VALUE_BYTES_MAX);
+    let values = take_parts(input, FieldTest::VALUES_MAX, take_value)?;
+    let test = std::str::from_utf8(&pointer).ok().and_then(|pointer| FieldTest::new(pointer, &values[..]));
+    test.ok_or(WireError::Value("condition"))
 }
 
 pub(super) fn take_etag(input: &mut Bytes) -> Result<ETag, WireError> {
@@ -158,7 +192,7 @@ pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, Wire
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
     let take_fingerprint = || NonZeroU64::new(take_u64(input)?).ok_or(WireError::Value("fingerprint"));
     let fingerprint = (flags & FINGERPRINTED != 0).then(take_fingerprint).transpose()?;
-    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, fingerprint })
+    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, fingerprint, place: None, asked_us: 0 })
 }
 
 /// Without citations this takes no byte, so earlier releases can read the message. A flag says whether there are any.

@@ -8,7 +8,7 @@ use rondo_storage::index::{IndexFields, Search};
 use rondo_storage::store::{IndexState, ListPage, ListRange, Listed, Selection};
 use rondo_storage::versions::Object;
 
-use crate::message::ListQuery;
+use crate::message::{ListQuery, Want};
 use crate::wire::{
     OBJECT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
 };
@@ -25,6 +25,11 @@ pub(super) const SEARCHED_PAGE: u8 = 32;
 /// In such a page, stand for a ready index without and with skipped keys. A lower number is a percentage.
 const READY: u8 = 100;
 const READY_WITH_SKIPPED: u8 = 101;
+/// The flags of a query with a whole selection. All but the first need cluster version 9.
+const DESCENDING: u8 = 1;
+const WITH_VALUES: u8 = 2;
+const DIGEST: u8 = 4;
+const HINTED: u8 = 8;
 /// The maximum number of rows in a page that is accepted.
 const ROWS_MAX: usize = 64 << 10;
 
@@ -34,7 +39,7 @@ pub(super) fn query_bytes(query: &ListQuery) -> usize {
     let texts = [bucket, prefix, delimiter].into_iter().chain(end).chain(after).chain(keys);
     let search = search.as_ref().map_or(0, |search| {
         let ranges = search.ranges.iter().map(|(from, to)| from.len() + to.len());
-        search.fields.pointers().map(str::len).chain(search.stems.iter().map(String::len)).chain(ranges).sum()
+        search.fields.words().iter().map(String::len).chain(search.stems.iter().map(String::len)).chain(ranges).sum()
     });
     search + 8 * partitions.words().len() + texts.map(|text| text.len() + size_of::<u32>()).sum::<usize>()
 }
@@ -42,9 +47,10 @@ pub(super) fn query_bytes(query: &ListQuery) -> usize {
 /// Writes the kind and the query.
 pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     let ListRange { bucket, selection, after, partitions, keys } = &query.range;
+    let is_plain = selection.is_plain() && query.want == Want::Object;
     match &selection.search {
         Some(search) => put_search(out, search),
-        None => out.push(if selection.is_plain() { PLAIN_QUERY } else { SELECTING_QUERY }),
+        None => out.push(if is_plain { PLAIN_QUERY } else { SELECTING_QUERY }),
     }
     put_bytes(out, bucket.as_bytes());
     put_bytes(out, selection.prefix.as_bytes());
@@ -52,9 +58,15 @@ pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
     put_set(out, partitions);
     put_keys(out, keys);
     out.extend_from_slice(&query.rows_max.to_le_bytes());
-    if !selection.is_plain() {
+    if !is_plain {
         put_bytes(out, selection.delimiter.as_bytes());
-        out.push(u8::from(selection.order == Order::Descending));
+        let order = if selection.order == Order::Descending { DESCENDING } else { 0 };
+        let want = match query.want {
+            Want::Object => 0,
+            Want::Digest => DIGEST,
+            Want::Hinted => HINTED,
+        };
+        out.push(order | want | if selection.with_values { WITH_VALUES } else { 0 });
         put_optional(out, selection.end.as_deref());
     }
 }
@@ -72,22 +84,26 @@ pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireE
         partitions: take_set(input)?,
         keys: take_keys(input, ListQuery::KEYS_MAX)?,
     };
-    let rows_max = take_u32(input)?;
+    let (rows_max, mut want) = (take_u32(input)?, Want::Object);
     if kind != PLAIN_QUERY {
         range.selection.delimiter = take_text(input, "delimiter", Key::KEY_BYTES_MAX)?;
-        range.selection.order = match take_u8(input)? {
-            0 => Order::Ascending,
-            1 => Order::Descending,
-            _ => return Err(WireError::Value("order")),
+        let flags = take_u8(input)?;
+        range.selection.with_values = flags & WITH_VALUES != 0;
+        range.selection.order = if flags & DESCENDING == 0 { Order::Ascending } else { Order::Descending };
+        want = match flags & !(DESCENDING | WITH_VALUES) {
+            0 => Want::Object,
+            DIGEST => Want::Digest,
+            HINTED => Want::Hinted,
+            _ => return Err(WireError::Value("flags of a listing")),
         };
         range.selection.end = take_optional(input)?;
     }
-    Ok(ListQuery { range, rows_max })
+    Ok(ListQuery { range, rows_max, want })
 }
 
 fn put_search(out: &mut Vec<u8>, Search { fields, stems, terms, ranges, .. }: &Search) {
     out.extend_from_slice(&[SEARCHING_QUERY, *terms]);
-    put_keys(out, &Vec::from(fields.clone()));
+    put_keys(out, &fields.words());
     put_keys(out, stems);
     put_len(out, ranges.len());
     ranges.iter().flat_map(|(from, to)| [from, to]).for_each(|end| put_bytes(out, end));
@@ -95,7 +111,8 @@ fn put_search(out: &mut Vec<u8>, Search { fields, stems, terms, ranges, .. }: &S
 
 fn take_search(input: &mut Bytes) -> Result<Search, WireError> {
     let terms = take_u8(input)?;
-    let fields = IndexFields::try_from(take_keys(input, IndexFields::MAX)?).map_err(|_| WireError::Value("index"))?;
+    let fields =
+        IndexFields::of_words(take_keys(input, IndexFields::WORDS_MAX)?).map_err(|_| WireError::Value("index"))?;
     let (stems, len) = (take_keys(input, Search::PARTS_MAX)?, take_len(input)?);
     if len > Search::PARTS_MAX {
         return Err(WireError::TooLong { what: "list of ranges", len, max: Search::PARTS_MAX });
@@ -141,8 +158,9 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
         match &row.summary {
             None => out.push(0),
             Some(summary) => {
-                out.push(1);
+                out.push(if row.envelope.is_some() { 2 } else { 1 });
                 put_bytes(out, &summary.encode());
+                row.envelope.iter().for_each(|envelope| put_bytes(out, envelope));
             }
         }
     }
@@ -164,12 +182,14 @@ pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireErr
     let mut rows = Vec::with_capacity(len.min(input.len()));
     for _ in 0..len {
         let key = take_text(input, "key", Search::POSITION_BYTES_MAX)?;
-        let summary = match take_u8(input)? {
+        let kind = take_u8(input)?;
+        let summary = match kind {
             0 => None,
-            1 => Some(Object::decode(&take_bytes(input, "outline", OBJECT_BYTES_MAX)?)?),
+            1 | 2 => Some(Object::decode(&take_bytes(input, "outline", OBJECT_BYTES_MAX)?)?),
             _ => return Err(WireError::Value("kind of row")),
         };
-        rows.push(Listed { key, summary });
+        let envelope = (kind == 2).then(|| take_bytes(input, "envelope", OBJECT_BYTES_MAX)).transpose()?;
+        rows.push(Listed { key, summary, envelope });
     }
     Ok(ListPage { rows, through, untrusted, skips, index })
 }

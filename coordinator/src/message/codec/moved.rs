@@ -51,7 +51,7 @@ fn put_set(out: &mut Vec<u8>, set: &[ZonedNode]) {
     }
 }
 
-/// Takes a set of at most seven different nodes.
+/// Takes a set of at most nine different nodes.
 fn take_set(input: &mut Bytes) -> Result<Vec<ZonedNode>, WireError> {
     let (len, max) = (take_u8(input)?.into(), ReplicationFactor::MAX.into());
     if len > max {

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
 use rondo_storage::store::{Group, Operation};
+use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, Prepare, Serial, Step};
 use rondo_storage::versions::register::Bounds;
-use rondo_storage::versions::{Object, Round};
+use rondo_storage::versions::{Generation, Object, Round};
 
 use super::{
     OVERHEAD_BYTES, durability_code, put_answer, put_change, put_failure, take_answer, take_change, take_durability,
@@ -15,6 +16,9 @@ use crate::message::register::{ForwardedProposal, RegisterAnswer, RegisterMessag
 use crate::wire::{
     OBJECT_BYTES_MAX, WireError, put_bytes, put_key, take_bytes, take_key, take_u8, take_u16, take_u32, take_u64,
 };
+
+/// In the flags of a proposal: the time of the request follows. Only from cluster version 9 on.
+const HAS_TIME: u8 = 2;
 
 pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
     match message {
@@ -49,6 +53,13 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
             out.extend_from_slice(&group.partition.0.to_le_bytes());
             put_round(out, group.n, *round);
         }
+        RegisterMessage::Confirm { key, n, dot, durability } => {
+            out.extend_from_slice(&[7, durability_code(*durability)]);
+            put_round(out, *n, Round::of(*dot));
+            out.extend_from_slice(&(dot.counter as u32).to_le_bytes());
+            put_key(out, key);
+        }
+        RegisterMessage::Sync => out.push(8),
     }
 }
 
@@ -79,6 +90,12 @@ pub(super) fn take_message(input: &mut Bytes) -> Result<RegisterMessage, WireErr
             let (n, round) = take_round(input)?;
             Ok(RegisterMessage::Lease { group: Group { partition, n }, round })
         }
+        7 => {
+            let (durability, (n, round)) = (take_durability(input)?, take_round(input)?);
+            let dot = round.dot(take_u32(input)?);
+            Ok(RegisterMessage::Confirm { key: take_key(input)?, n, dot, durability })
+        }
+        8 => Ok(RegisterMessage::Sync),
         _ => Err(WireError::Value("kind of message about a register")),
     }
 }
@@ -86,11 +103,18 @@ pub(super) fn take_message(input: &mut Bytes) -> Result<RegisterMessage, WireErr
 /// Estimates the encoded size, never much too low.
 pub(super) fn bytes_expected(message: &RegisterMessage) -> usize {
     let value_bytes = match message {
-        RegisterMessage::Promise { .. } | RegisterMessage::Consult { .. } | RegisterMessage::Lease { .. } => 0,
+        RegisterMessage::Promise { .. }
+        | RegisterMessage::Consult { .. }
+        | RegisterMessage::Lease { .. }
+        | RegisterMessage::Confirm { .. }
+        | RegisterMessage::Sync => 0,
         RegisterMessage::Accept { object, .. } | RegisterMessage::Learn { object, .. } => object.len(),
         RegisterMessage::Propose(proposal) => match &proposal.operation {
-            Operation::Read | Operation::Settle => 0,
-            Operation::Write(change) | Operation::Add(.., change) => change.value.as_ref().map_or(0, Bytes::len),
+            Operation::Resolve(step) => match &**step {
+                Step { action: Action::Commit(members), .. } => members.iter().map(|it| it.key.row().len() + 16).sum(),
+                _ => 0,
+            },
+            operation => operation.change().and_then(|change| change.value.as_ref()).map_or(0, Bytes::len),
         },
     };
     let (bucket, key) = message.subject();
@@ -121,12 +145,19 @@ fn take_option(input: &mut Bytes) -> Result<Option<u64>, WireError> {
 }
 
 fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
-    out.extend_from_slice(&[proposal.n.get(), u8::from(proposal.was_attempted)]);
+    let asked_us = proposal.operation.change().map(|change| change.attempt.asked_us).filter(|time| *time != 0);
+    let flags = u8::from(proposal.was_attempted) | asked_us.map_or(0, |_| HAS_TIME);
+    out.extend_from_slice(&[proposal.n.get(), flags]);
+    out.extend(asked_us.into_iter().flat_map(u64::to_le_bytes));
     out.extend_from_slice(&proposal.reached.to_le_bytes());
     out.extend_from_slice(&proposal.remaining_ms.to_le_bytes());
     out.extend_from_slice(&proposal.start_within_ms.to_le_bytes());
     put_key(out, &proposal.key);
-    match &proposal.operation {
+    put_operation(out, &proposal.operation);
+}
+
+fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
+    match operation {
         Operation::Read => out.push(0),
         Operation::Settle => out.push(3),
         Operation::Write(change) => {
@@ -143,25 +174,93 @@ fn put_proposal(out: &mut Vec<u8>, proposal: &ForwardedProposal) {
             out.extend([summand, min, max].into_iter().flat_map(|number| number.to_le_bytes()));
             put_change(out, change);
         }
+        Operation::Check(change) => {
+            out.push(5);
+            put_change(out, change);
+        }
+        Operation::Prepare(prepare) => {
+            out.push(if prepare.home.is_none() { 6 } else { 7 });
+            out.extend_from_slice(&prepare.attempt.to_le_bytes());
+            prepare.home.iter().for_each(|home| put_encoded(out, home));
+            put_operation(out, &prepare.line);
+        }
+        Operation::Resolve(step) => {
+            out.push(8);
+            put_encoded(out, &**step);
+        }
     }
 }
 
 fn take_proposal(input: &mut Bytes) -> Result<ForwardedProposal, WireError> {
     let n = ReplicationFactor::new(take_u8(input)?).map_err(|_| WireError::Value("n"))?;
-    let (was_attempted, reached) = (take_u8(input)? != 0, take_u64(input)?);
+    let flags = take_u8(input)?;
+    let asked_us = if flags & HAS_TIME != 0 { take_u64(input)? } else { 0 };
+    let (was_attempted, reached) = (flags & !HAS_TIME != 0, take_u64(input)?);
     let (remaining_ms, start_within_ms, key) = (take_u32(input)?, take_u32(input)?, take_key(input)?);
-    let operation = match take_u8(input)? {
+    let mut operation = take_operation(input)?;
+    if let Some(change) = operation.change_mut() {
+        change.attempt.asked_us = asked_us;
+    }
+    Ok(ForwardedProposal { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms })
+}
+
+fn take_operation(input: &mut Bytes) -> Result<Operation, WireError> {
+    Ok(match take_u8(input)? {
         0 => Operation::Read,
-        1 => Operation::Write(Box::new(take_change(input)?)),
         3 => Operation::Settle,
+        kind @ (6 | 7) => {
+            let (attempt, home) = (take_u64(input)?, (kind == 7).then(|| take_encoded(input)).transpose()?);
+            let kind = take_u8(input)?;
+            Operation::Prepare(Box::new(Prepare { line: take_line(input, kind)?, attempt, home }))
+        }
+        8 => Operation::Resolve(Box::new(take_encoded(input)?)),
+        kind => take_line(input, kind)?,
+    })
+}
+
+/// Reads an operation that can be a line of a transaction.
+fn take_line(input: &mut Bytes, kind: u8) -> Result<Operation, WireError> {
+    Ok(match kind {
+        1 => Operation::Write(Box::new(take_change(input)?)),
         2 => Operation::Add(take_u64(input)? as i64, Bounds::NONE, Box::new(take_change(input)?)),
         4 => {
             let [summand, min, max] = [take_u64(input)?, take_u64(input)?, take_u64(input)?].map(|bits| bits as i64);
             Operation::Add(summand, Bounds { min, max }, Box::new(take_change(input)?))
         }
+        5 => Operation::Check(Box::new(take_change(input)?)),
         _ => return Err(WireError::Value("operation")),
-    };
-    Ok(ForwardedProposal { key, n, operation, reached, was_attempted, remaining_ms, start_within_ms })
+    })
+}
+
+pub(super) fn put_encoded(out: &mut Vec<u8>, part: &impl Encoded) {
+    put_bytes(out, &part.encode());
+}
+
+pub(super) fn take_encoded<T: Encoded>(input: &mut Bytes) -> Result<T, WireError> {
+    Ok(T::decode(&take_bytes(input, "intent", OBJECT_BYTES_MAX)?)?)
+}
+
+fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
+    match answer {
+        IntentAnswer::Laid(Serial { generation, counter }) => {
+            out.push(0);
+            out.extend_from_slice(&generation.0.to_le_bytes());
+            out.extend_from_slice(&counter.to_le_bytes());
+        }
+        IntentAnswer::Removed => out.push(1),
+        IntentAnswer::Gone => out.push(2),
+        IntentAnswer::Repeated => out.push(3),
+    }
+}
+
+fn take_intent_answer(input: &mut Bytes) -> Result<IntentAnswer, WireError> {
+    Ok(match take_u8(input)? {
+        0 => IntentAnswer::Laid(Serial { generation: Generation(take_u32(input)?), counter: take_u64(input)? }),
+        1 => IntentAnswer::Removed,
+        2 => IntentAnswer::Gone,
+        3 => IntentAnswer::Repeated,
+        _ => return Err(WireError::Value("answer about an intent")),
+    })
 }
 
 pub(super) fn put_reply(out: &mut Vec<u8>, reply: &RegisterReply) {
@@ -179,6 +278,10 @@ pub(super) fn put_reply(out: &mut Vec<u8>, reply: &RegisterReply) {
             out.push(4);
             put_answer(out, write);
             put_option(out, sum.map(|sum| sum as u64));
+        }
+        RegisterReply::Answered(Ok(RegisterAnswer::Intent(answer))) => {
+            out.push(6);
+            put_intent_answer(out, *answer);
         }
         RegisterReply::Answered(Err(failure)) => {
             out.push(5);
@@ -209,6 +312,7 @@ pub(super) fn take_reply(input: &mut Bytes) -> Result<RegisterReply, WireError> 
             RegisterReply::Answered(Ok(RegisterAnswer::Written { write, sum }))
         }
         5 => RegisterReply::Answered(Err(take_failure(input)?)),
+        6 => RegisterReply::Answered(Ok(RegisterAnswer::Intent(take_intent_answer(input)?))),
         _ => return Err(WireError::Value("kind of reply about a register")),
     })
 }

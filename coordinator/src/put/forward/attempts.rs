@@ -53,6 +53,8 @@ pub(in crate::put) struct Forwarding {
     pub(super) nodes: Forwarder,
     /// Nodes that were asked at a [bad moment](Reason::BadMoment).
     to_ask_again: NodeList,
+    /// Nodes whose probe has ended without a reply.
+    pub(super) unreachable: NodeList,
     unmarked: Unmarked,
     /// The number of nodes that may have begun the write, and whose result will not be known.
     in_doubt: usize,
@@ -184,8 +186,10 @@ impl Forwarding {
 
     fn note_declined(&mut self, from: NodeId, reason: Reason, context: &Context<'_>) {
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
+        let is_asked_again = reason.setback().is_some_and(|setback| self.nodes.ask_again(from, setback, context.now));
         match reason {
-            Reason::BadMoment => self.to_ask_again.push(from),
+            _ if is_asked_again => {}
+            Reason::Expired | Reason::BadMoment => self.to_ask_again.push(from),
             Reason::Stalled => self.stall = Stall::Seen,
             Reason::Told(failure) => self.last_refusal = Some(failure),
             Reason::Unavailable => {}
@@ -283,19 +287,29 @@ impl Forwarding {
         Next::Ask { to, limits, is_first, wake_at: self.wake_at(context) }
     }
 
-    /// Takes the first candidate that is not silent to its probe. Returns `None` if it is better to wait for the probes.
+    /// Takes the first candidate that its probe has not found missing. Returns `None` if it is better to wait for a reply.
     fn take_candidate(&mut self, context: &Context<'_>) -> Option<NodeId> {
-        let is_there = |node: &NodeId| !context.steps.awaits(*node, Task::Probe);
-        let index = self.nodes.candidates.iter().rposition(is_there)?;
-        let passes_silent_nodes = index + 1 < self.nodes.candidates.len();
-        // A fallback counts no owner. If too few fallbacks have replied, it would fail a write that a slow owner can still carry out.
-        if passes_silent_nodes && context.fallbacks.contains(&self.nodes.candidates[index]) {
-            let fallbacks = context.fallbacks.iter().filter(|node| is_there(node)).count();
-            if fallbacks < context.plan.quorum.required().into() {
-                return None;
-            }
-        }
+        let is_silent = |node: &NodeId| context.steps.awaits(*node, Task::Probe);
+        let is_there = |node: &NodeId| !is_silent(node) && !self.unreachable.contains(node);
+        let candidates = &self.nodes.candidates;
+        let could_succeed = |node: &NodeId| self.could_reach_w(*node, is_there, context);
+        let best = candidates.iter().rposition(|node| is_there(node) && could_succeed(node));
+        let may_hear_more = !self.nodes.waiting.is_empty() || candidates.iter().any(is_silent);
+        let index = match best {
+            Some(index) => index,
+            // A slow node can still carry the write out, whereas a fallback would fail it.
+            None if may_hear_more => return None,
+            // A probe travels on another connection than the write, so that may get through.
+            None => candidates.len() - 1,
+        };
         Some(self.nodes.candidates.remove(index))
+    }
+
+    /// Whether enough nodes are there for this coordinator. A fallback counts no owner, and this node none that it has asked.
+    fn could_reach_w(&self, node: NodeId, is_there: impl Fn(&NodeId) -> bool, context: &Context<'_>) -> bool {
+        let is_excluded = |other: &NodeId| node == context.plan.this && self.nodes.asked.contains(other);
+        let helpers = context.fallbacks.iter().filter(|other| is_there(other) && !is_excluded(other));
+        !context.fallbacks.contains(&node) || helpers.count() >= context.plan.quorum.required().into()
     }
 
     /// When there is something to do without a further reply.

@@ -2,6 +2,9 @@
 //!
 //! Only one node at a time may begin the write, so each silent one would cost the client a whole patience. If the first is
 //! late, all others therefore get a read of the key. The write then goes only to nodes that have replied.
+//!
+//! A probe that fails counts like a silent one. In a cut, the connection for reads is given up after two seconds, and that for
+//! forwarded writes after ten. In between, a probe fails at once, and the write would vanish.
 
 use rondo_ring::NodeId;
 
@@ -15,6 +18,13 @@ impl Write {
     pub(super) fn probes_due_at(&self) -> Option<Now> {
         let has_fallbacks = !self.fallbacks.available().is_empty() && !self.kind.is_conditional();
         (has_fallbacks && !self.has_probed).then(|| self.began + self.timers.forward_patience() / 2)
+    }
+
+    /// Notes that a probe has ended without a reply.
+    pub(in crate::put) fn on_probe_failed(&mut self, node: NodeId) {
+        if let Phase::Forwarding(forwarding) = &mut self.phase {
+            forwarding.unreachable.push(node);
+        }
     }
 
     /// Probes the nodes that were not asked yet.

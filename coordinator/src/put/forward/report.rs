@@ -3,6 +3,7 @@
 use rondo_ring::Epoch;
 
 use crate::answer::{Failure, Outcome, WriteAnswer};
+use crate::forwarder::Setback;
 use crate::message::{Refusal, ReplicaError, ReplicaReply};
 
 /// What a node has done that was asked to coordinate the write.
@@ -23,7 +24,9 @@ pub(super) enum Report {
 /// Why a node has not begun the write.
 #[derive(Debug)]
 pub(super) enum Reason {
-    /// The request has come too late, or the node does not know yet that it is an owner. It may be asked again.
+    /// The request has come too late. It may be asked again.
+    Expired,
+    /// The node does not know yet that it is an owner. It may be asked again.
     BadMoment,
     /// Its disk was too slow, or the bucket was fenced. If no other node does better, the write begins anew.
     Stalled,
@@ -33,6 +36,17 @@ pub(super) enum Reason {
     Unavailable,
 }
 
+impl Reason {
+    /// `None` if more time would not have helped.
+    pub(super) fn setback(&self) -> Option<Setback> {
+        match self {
+            Self::Expired => Some(Setback::Expired),
+            Self::Stalled | Self::Told(_) => Some(Setback::Unfinished),
+            Self::BadMoment | Self::Unavailable => None,
+        }
+    }
+}
+
 impl Report {
     /// `epoch` is that of the owners that are asked.
     pub(super) fn of(result: Result<ReplicaReply, ReplicaError>, epoch: Epoch) -> Self {
@@ -40,7 +54,7 @@ impl Report {
             Ok(ReplicaReply::Forwarded(Ok(answer))) => Self::Written(answer),
             Ok(ReplicaReply::Forwarded(Err(failure))) => Self::of_failure(failure, epoch),
             Ok(ReplicaReply::Refused(Refusal::Busy)) => Self::Declined(Reason::Told(Failure::Busy)),
-            Ok(ReplicaReply::Refused(Refusal::Expired)) => Self::Declined(Reason::BadMoment),
+            Ok(ReplicaReply::Refused(Refusal::Expired)) => Self::Declined(Reason::Expired),
             Ok(ReplicaReply::Refused(_)) | Err(ReplicaError::NotSent) => Self::Declined(Reason::Unavailable),
             Err(ReplicaError::Lost | ReplicaError::TimedOut) => Self::Unknown,
             // None of these answers a forwarded write.
@@ -69,9 +83,12 @@ impl Report {
             | Failure::ConditionFailed { .. }
             | Failure::IdempotencyKeyReused
             | Failure::OutcomeForgotten
+            | Failure::Overtaken
             | Failure::Document(_) => Self::Rejected(failure),
             // None of these answers a write.
-            Failure::ContextNotReached | Failure::NotANumber | Failure::IndexBuilding(_) => Self::Unknown,
+            Failure::ContextNotReached | Failure::NotANumber | Failure::Locked(_) | Failure::IndexBuilding(_) => {
+                Self::Unknown
+            }
         }
     }
 }

@@ -52,7 +52,8 @@ fn copy(to: &Store, key: &Key, envelope: &Bytes) {
         .unwrap();
 }
 
-/// Writes or deletes a key at one owner, and copies the result to another. In a document, it patches one field.
+/// Writes or deletes a key at one owner, at times with the context of any, and copies the result to another. In a document, it
+/// patches one field.
 fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
     let mut any = || match dice.index(8) {
         0 => json!([dice.index(4), dice.index(4).to_string(), [1]]),
@@ -62,10 +63,17 @@ fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
     };
     let (x, y) = (any(), any());
     let json = if conflict == Conflict::Merge && dice.chance(300) { json!({"y": y}) } else { json!({"x": x, "y": y}) };
+    write_json(world, dice, conflict, &json);
+}
+
+fn write_json(world: &World, dice: &mut Random, conflict: Conflict, json: &Value) {
     let value = dice.chance(850).then(|| Bytes::from(json.to_string()));
     let action = value.as_ref().map_or(Action::Delete, |json| Action::Patch(Fields::of_patch(json).unwrap()));
+    let key = Key::new(BUCKET, &format!("k\0{}", dice.index(20))).unwrap();
+    let [at, other, read] = [(); 3].map(|()| &world.stores[&NodeId(1 + u128::from(dice.below(3)))]);
+    let seen = Store::decode(&read.stored(&key)).map(|object| object.context);
     let change = Write {
-        context: None,
+        context: seen.filter(|_| dice.chance(400)),
         blind: BlindPut::Overwrite,
         conflict,
         condition: None,
@@ -75,11 +83,10 @@ fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
         siblings_max: 100,
         edit: (conflict == Conflict::Merge).then(|| Edit::new(action).into()),
         attempt: Default::default(),
-        findings: Findings { learnt: Some(Arc::default()), ..Findings::default() },
+        findings: Findings { learnt: Some(Arc::default()), is_final: true, ..Findings::default() },
+        beside: None,
         durability: Durability::Fsync,
     };
-    let key = Key::new(BUCKET, &format!("k\0{}", dice.index(20))).unwrap();
-    let [at, other] = [(); 2].map(|()| &world.stores[&NodeId(1 + u128::from(dice.below(3)))]);
     let written = at.update(&key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(Result::unwrap)));
     copy(other, &key, &written.unwrap().object);
 }
@@ -101,17 +108,29 @@ fn ranks(value: Option<&Value>) -> Vec<(u8, u64)> {
 
 /// The keys whose `y` is at least `from`, and whose `x` is `equal` if that is given, by what GETs show.
 fn expected(world: &World, request: &ListRequest, equal: Option<u64>, from: u64) -> Vec<String> {
+    let has_x = |json: &Value| equal.is_none_or(|x| ranks(json.get("x")).iter().any(|it| it.0 > 0 && it.1 == x));
+    sorted_by(world, [1, 2], request, |json| {
+        ranks(json.get("y")).into_iter().filter(|it| has_x(json) && it.0 > 0 && it.1 >= from).collect()
+    })
+}
+
+/// The keys by the first of the positions that their values have in the merge of two owners.
+fn sorted_by<T: Ord>(
+    world: &World,
+    owners: [u128; 2],
+    request: &ListRequest,
+    positions: impl Fn(&Value) -> Vec<T>,
+) -> Vec<String> {
     let order = request.selection.order;
     let position = |key: String| {
         let stored = |node| Store::decode(&world.stores[&NodeId(node)].stored(&Key::new(BUCKET, &key).unwrap()));
-        let mut merged = stored(1).unwrap_or_default();
-        merged.merge(stored(2).unwrap_or_default());
+        let mut merged = stored(owners[0]).unwrap_or_default();
+        merged.merge(stored(owners[1]).unwrap_or_default());
         merged.render();
         let shown = merged
             .shown(NOW_US, request.conflict)
             .map(|it| serde_json::from_slice(it.value.as_ref().unwrap()).unwrap());
-        let has_x = |json: &Value| equal.is_none_or(|x| ranks(json.get("x")).iter().any(|it| it.0 > 0 && it.1 == x));
-        let inside = shown.filter(has_x).flat_map(|json| ranks(json.get("y"))).filter(|it| it.0 > 0 && it.1 >= from);
+        let inside = shown.flat_map(|json: Value| positions(&json));
         Some((inside.min_by(|one, other| order.compare(one, other))?, key))
     };
     let mut hits = Vec::from_iter((0..20).filter_map(|number| position(format!("k\0{number}"))));
@@ -156,6 +175,53 @@ fn the_pages_of_a_search_equal_the_gets_of_the_same_owners() {
     assert!(hits > 2_000, "{hits}");
 }
 
+/// Each value has the same `x`. It lacks `/y/k`, has it in an object, or has it in the items of an array.
+#[test]
+fn an_index_with_options_finds_what_gets_show() {
+    let index = IndexFields::try_from(json!({"fields": ["/x", "/y/k"], "ignore_case": true})).unwrap();
+    let parts = json!([null, 1, {}, {"k": null}, {"k": "B"}, {"k": "a"}, [{"k": "b"}, {"k": "C"}], [{"j": 1}]]);
+    let mut displaced = 0;
+    for seed in 0..45 {
+        let (dice, conflict) =
+            (&mut Random::new(seed), [Conflict::Siblings, Conflict::Lww, Conflict::Merge][seed as usize % 3]);
+        let (world, order) = (owners(conflict), [Order::Ascending, Order::Descending][dice.index(2)]);
+        world.stores.values().for_each(|store| build(store, &index));
+        for _ in 0..100 {
+            let json = json!({"x": "Open", "y": parts[dice.index(8)]});
+            write_json(&world, dice, conflict, &json);
+        }
+        let open = vec![index.compared(Literal::of_text("OPEN").unwrap()).unwrap()];
+        let search = Search::new(index.clone(), &[open], &Range::Between(None, None));
+        let mut request = ListRequest { conflict, ..searching(search, order, 1 + dice.index(6)) };
+        let mut found = Vec::new();
+        loop {
+            let ListAnswer { items, next, .. } = run(&world, &view(3, 1, None), dice, request.clone()).0.unwrap();
+            found.extend(items.into_iter().map(|item| item.key));
+            let Some(next) = next else { break };
+            request.after = Some(next);
+        }
+        let mut expected = sorted_by(&world, [1, 2], &request, folded_texts);
+        let sorted = |keys: &[String]| BTreeSet::from_iter(keys.to_vec());
+        assert_eq!((sorted(&found), found.len()), (sorted(&expected), expected.len()), "seed {seed}");
+        // A document that lacks the field only in the merge keeps the place that it has at an owner.
+        let lack = |json: &Value| Vec::from_iter(folded_texts(json).into_iter().filter(Option::is_none));
+        let [merged, one, other] = [[1, 2], [1, 1], [2, 2]].map(|owners| sorted_by(&world, owners, &request, lack));
+        let has_its_place = |key: &String| !merged.contains(key) || one.contains(key) || other.contains(key);
+        displaced += found.extract_if(.., |key| !has_its_place(key)).count();
+        expected.retain(has_its_place);
+        assert_eq!(found, expected, "seed {seed}");
+    }
+    assert!(displaced > 0);
+}
+
+/// What a value has at `/y/k`, in the order of an index: nothing, `null`, or texts.
+fn folded_texts(json: &Value) -> Vec<Option<String>> {
+    let items = json["y"].as_array().map_or(std::slice::from_ref(&json["y"]), Vec::as_slice);
+    let texts = items.iter().filter_map(|item| Some(item.get("k")?.as_str().unwrap_or_default().to_lowercase()));
+    let texts = Vec::from_iter(texts.map(Some));
+    if texts.is_empty() && json["x"].is_string() { vec![None] } else { texts }
+}
+
 fn everything() -> ListRequest {
     searching(Search::new(fields(&[""]), &[], &Range::Between(None, None)), Order::Ascending, 10)
 }
@@ -186,10 +252,32 @@ fn a_register_is_left_to_a_get_unless_a_majority_has_its_last_version() {
     {
         accept(node, key, counter);
     }
-    let answer = run(&world, &view(3, 1, None), &mut Random::new(0), everything()).0.unwrap();
-    let unsettled = Vec::from_iter(answer.unsettled.iter().map(|(place, _)| &answer.items[*place].key));
-    assert_eq!(
-        (answer.items.len(), unsettled),
-        (4, Vec::from_iter(&["disputed", "disputed", "single"].map(String::from)))
-    );
+    for (first_n, view) in [(3, view(3, 1, None)), (1, resized_to_three(1))] {
+        let request = ListRequest { n: ReplicationFactor::new(first_n).unwrap().into(), ..everything() };
+        let answer = run(&world, &view, &mut Random::new(0), request).0.unwrap();
+        let unsettled = Vec::from_iter(answer.unsettled.iter().map(|(place, _)| &answer.items[*place].key[..]));
+        assert_eq!((answer.items.len(), unsettled), (4, vec!["disputed", "disputed", "single"]), "N was {first_n}");
+    }
+}
+
+/// The view of three nodes after the bucket has gone from another N to 3.
+fn resized_to_three(first_n: u8) -> Arc<View> {
+    let [before, after] = [first_n, 3].map(|n| ReplicationFactor::new(n).unwrap());
+    let mut topology = rondo_ring::Topology::clone(view(3, 1, None).topology());
+    loop {
+        let copies = |partition| {
+            let (since, copies) = (topology.placement(partition, after).since, (1..=3).map(NodeId));
+            copies.map(move |receiver| Copied { receiver, partition, since })
+        };
+        let facts = Facts {
+            factors: [(BUCKET.into(), rondo_ring::Replication { before, after })].into(),
+            installed: (1..=3).map(|id| (NodeId(id), topology.epoch())).collect(),
+            complete: (0..16).map(PartitionId).flat_map(copies).collect(),
+            ..Facts::default()
+        };
+        let Some(next) = topology.advance(&facts) else { break };
+        topology = next;
+    }
+    assert_eq!(topology.replication(BUCKET, before), after.into());
+    Arc::new(View::new(NodeId(1), Arc::new(topology), |_| Liveness::Up))
 }

@@ -57,6 +57,7 @@ fn every_selection_gives_what_the_model_holds() {
             let is_reversed = version >= ClusterVersion::SELECTIONS && dice.index(2) == 0;
             let selection = Selection {
                 search: None,
+                with_values: false,
                 prefix: ["", "", "b"][dice.index(3)].into(),
                 delimiter: ["", "a", "b", "7", "é", "a1"][dice.index(6)].into(),
                 order: if is_reversed { Order::Descending } else { Order::Ascending },

@@ -26,14 +26,21 @@ fn a_coordinator_gets_time_only_for_the_owners_that_its_quorum_needs() {
 #[test]
 fn a_far_leader_gets_time_although_a_majority_is_near() {
     let request = super::registers::leased_read();
-    let (_, actions) = Register::start(request, &apart([150, 0, 0]), &CoordinatorOptions::default(), ms(0));
+    let (mut register, actions) = Register::start(request, &apart([150, 0, 0]), &CoordinatorOptions::default(), ms(0));
     let [RegisterAction::WakeAt(at), RegisterAction::Send { request: ReplicaRequest::Register(sent), .. }] =
         &actions[..]
     else {
         panic!("{actions:?}")
     };
     assert!(matches!(&**sent, RegisterMessage::Propose(sent) if sent.start_within_ms == 1_300), "{sent:?}");
-    assert_eq!(*at, ms(1_300));
+    let (view, mut actions, mut now) = (apart([150, 0, 0]), actions.clone(), *at);
+    while let [RegisterAction::WakeAt(at), ..] = actions[..] {
+        (now, actions) = (at, register.on_wake(&view, at));
+        if actions.len() > 1 {
+            break;
+        }
+    }
+    assert_eq!(now, ms(1_300), "{actions:?}");
 }
 
 /// C1: the lost request may still arrive, and the owner may begin it until its time is over.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rondo_coordinator::HedgeBudget;
+use rondo_storage::versions::document::{self, Edit, Fields};
 
 use super::*;
 
@@ -19,20 +20,33 @@ struct Surroundings {
     busy_until: Now,
     budget: HedgeBudget,
     hedges: u32,
+    /// The number of requests to other nodes.
+    sent: usize,
 }
 
 impl Surroundings {
     /// Returns the latency of a read, which has to succeed.
     fn read(&mut self, view: &Arc<View>, r: u8) -> Now {
         let (began, r, quorum) = (self.now, ConsistencyLevel::Count(r), QuorumKind::Strict);
-        let request =
-            ReadRequest { key: key(), n: n(), r, quorum, at_least: None, unsettled: None, deadline: began + DEADLINE };
-        let read_p95 = |node| Some(self.read_p95.get(&node).copied().unwrap_or(ms(5)));
-        let (mut read, actions) = Read::start(request, view, read_p95, &CoordinatorOptions::default(), began);
+        let request = ReadRequest {
+            key: key(),
+            n: n().into(),
+            r,
+            quorum,
+            at_least: None,
+            unsettled: None,
+            deadline: began + DEADLINE,
+        };
+        let (mut read, actions) =
+            Read::start(request, view, |node| self.p95_of(node), &CoordinatorOptions::default(), began);
         self.budget.earn();
         let (at, answer) = self.run(began, actions, &mut |event, now| read.on_event(event, now));
         assert!(matches!(answer, Action::AnswerRead(Ok(_))) && read.is_finished(), "{answer:?}");
         at - began
+    }
+
+    fn p95_of(&self, node: NodeId) -> Option<Now> {
+        self.read_p95.get(&node).copied().or(Some(ms(5)))
     }
 
     /// Returns the longest latency of so many reads with R=2.
@@ -46,7 +60,21 @@ impl Surroundings {
 
     /// Returns the latency of a write, which has to succeed.
     fn write(&mut self, view: &Arc<View>, w: u8, condition: Option<Condition>) -> Now {
-        let (mut write, actions) = put_if(view, w, client(), condition);
+        let mut request = write_request(w, QuorumKind::Strict, client());
+        request.change.condition = condition;
+        self.carry_out(view, request)
+    }
+
+    /// Returns the latency of a write with W=2, and its number of requests to other nodes.
+    fn cost(&mut self, view: &Arc<View>, change: fn(&mut Change)) -> (Now, usize) {
+        let mut request = write_request(2, QuorumKind::Strict, client());
+        change(&mut request.change);
+        self.sent = 0;
+        (self.carry_out(view, request), self.sent)
+    }
+
+    fn carry_out(&mut self, view: &Arc<View>, request: WriteRequest) -> Now {
+        let (mut write, actions) = DrivenWrite::start(request, view);
         let (at, answer) = self.run(Now::ZERO, actions, &mut |event, now| write.on_event(event, now));
         assert!(matches!(answer, Action::AnswerWrite(Ok(_))) && write.is_finished(), "{answer:?}");
         at
@@ -82,6 +110,7 @@ impl Surroundings {
 
     fn result_of(&mut self, action: Action, now: Now) -> (Now, Event) {
         let is_busy = now < self.busy_until;
+        self.sent += usize::from(matches!(action, Action::Send { .. }));
         let event = match action {
             Action::Send { to, .. } if self.dead == Some(to) => {
                 Event::Reply { from: to, result: Err(ReplicaError::NotSent) }
@@ -92,7 +121,8 @@ impl Surroundings {
                 return (at.min(deadline), Event::Reply { from: to, result });
             }
             Action::CatchUp(_, mut read) => {
-                let (at, answer) = self.run(now, read.begin(now), &mut |event, now| read.on_event(event, now));
+                let actions = read.begin(|node| self.p95_of(node), now);
+                let (at, answer) = self.run(now, actions, &mut |event, now| read.on_event(event, now));
                 return (at, Event::CaughtUp(Box::new(read_answer(&vec![answer]).unwrap())));
             }
             Action::MayHedge { .. } => {
@@ -155,6 +185,35 @@ fn hedges_stay_within_their_budget_when_every_owner_is_slow() {
     let mut around = Surroundings { delays, ..Surroundings::default() };
     assert_eq!(around.longest_of(&view, 600), ms(150));
     assert!((30..=600 / 20 + 10).contains(&around.hedges), "{} of 600", around.hedges);
+}
+
+fn with_key(change: &mut Change) {
+    change.metadata.write_id = 1 << 63;
+}
+
+fn as_patch(change: &mut Change) {
+    let patch = document::Action::Patch(Fields::of_patch(br#"{"colour":"red"}"#).unwrap());
+    (change.conflict, change.edit) = (Conflict::Merge, Some(Box::new(Edit::new(patch))));
+}
+
+/// C17.
+#[test]
+fn a_key_or_a_patch_adds_one_request_and_one_round_trip() {
+    let (view, mut around) = (views(0).0, Surroundings::default());
+    let costs = [|_: &mut Change| {}, with_key, as_patch].map(|change| around.cost(&view, change));
+    assert_eq!(costs, [(ms(1), 2), (ms(2), 3), (ms(2), 3)]);
+}
+
+/// C9: the read before the write asks the other owner after the usual 5 ms, and more often than the budget would allow.
+#[test]
+fn a_hung_or_dead_owner_hardly_delays_a_write_with_a_key() {
+    let (view, _, owners) = views(0);
+    let asked_first = || Surroundings { read_p95: [(owners[2], ms(6))].into(), ..Surroundings::default() };
+    let hung = Surroundings { delays: [(owners[1], ms(60_000))].into(), ..asked_first() };
+    let dead = Surroundings { dead: Some(owners[1]), ..asked_first() };
+    for (mut around, took) in [(hung, ms(7)), (dead, ms(3))] {
+        (0..30).for_each(|_| assert_eq!(around.cost(&view, with_key), (took, 4)));
+    }
 }
 
 /// With one owner dead or hung, no quorum request at another node fails, and none takes a second.

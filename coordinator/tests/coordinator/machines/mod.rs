@@ -12,6 +12,7 @@ mod reads;
 mod registers;
 mod repetitions;
 mod retry;
+mod settled;
 mod sites;
 mod writes;
 
@@ -136,10 +137,20 @@ fn write_request(w: u8, quorum: QuorumKind, origin: Origin) -> WriteRequest {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     };
     let w = ConsistencyLevel::Count(w);
-    WriteRequest { key: key(), change, n: n(), w, quorum, deadline: DEADLINE, origin, locality: Default::default() }
+    WriteRequest {
+        key: key(),
+        change,
+        n: n().into(),
+        w,
+        quorum,
+        deadline: DEADLINE,
+        origin,
+        locality: Default::default(),
+    }
 }
 
 fn client() -> Origin {
@@ -148,7 +159,7 @@ fn client() -> Origin {
 
 fn get(view: &Arc<View>, r: u8, at_least: Option<CausalContext>) -> (Read, Actions) {
     let (r, quorum) = (ConsistencyLevel::Count(r), QuorumKind::Strict);
-    let request = ReadRequest { key: key(), n: n(), r, quorum, at_least, unsettled: None, deadline: DEADLINE };
+    let request = ReadRequest { key: key(), n: n().into(), r, quorum, at_least, unsettled: None, deadline: DEADLINE };
     Read::start(request, view, |_| None, &CoordinatorOptions::default(), Now::ZERO)
 }
 
@@ -159,7 +170,7 @@ fn get_knowing(view: &Arc<View>, times: [Option<u64>; 2], now: Now) -> (Read, Ac
     let r = ConsistencyLevel::Count(2);
     let request = ReadRequest {
         key: key(),
-        n: n(),
+        n: n().into(),
         r,
         quorum: QuorumKind::Strict,
         at_least: None,

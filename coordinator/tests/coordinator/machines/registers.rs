@@ -1,7 +1,7 @@
 //! A leader that hears from only some of the owners.
 
 use rondo_coordinator::register::{
-    Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterReply,
+    Election, ElectionAction, ElectionEvent, RegisterAction, RegisterEvent, RegisterMessage, RegisterReply,
 };
 use rondo_coordinator::{Register, RegisterRequest};
 use rondo_storage::store::{Group, Judgement, Operation, Proposed};
@@ -31,8 +31,13 @@ pub(super) fn leased_read() -> RegisterRequest {
 fn an_outvoted_leader_does_not_wait_for_a_silent_owner() {
     let (view, _, owners) = views(0);
     let (cut, _) = view_with_last(Liveness::Suspect);
-    let proposed =
-        Proposed { judgement: Judgement::Read, object: Some(updated().object), is_decided: false, round: Round(1) };
+    let proposed = Proposed {
+        judgement: Judgement::Read,
+        object: Some(updated().object),
+        is_decided: false,
+        kept: None,
+        round: Round(1),
+    };
     for decision in [Ok(proposed), Err(StoreError::FirstTouch { round: Round(1), digest: None })] {
         let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
         let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
@@ -193,6 +198,10 @@ fn the_only_owner_is_asked_again_after_it_took_a_request_for_late() {
     let (mut register, actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
     let [.., RegisterAction::Send { step, to: owner, .. }] = actions[..] else { panic!("{actions:?}") };
     let late = RegisterEvent::Reply { from: owner, result: Ok(ReplicaReply::Refused(Refusal::Expired)) };
+    for _ in 0..3 {
+        let actions = register.on_event(step, late.clone(), &view, ms(1));
+        assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == owner), "{actions:?}");
+    }
     let actions = register.on_event(step, late, &view, ms(1));
     let [RegisterAction::WakeAt(at)] = actions[..] else { panic!("{actions:?}") };
     let actions = register.on_wake(&view, at);
@@ -221,4 +230,89 @@ fn a_request_that_fails_at_every_owner_begins_again_while_a_majority_is_up() {
         };
     }
     assert_eq!(asked[..owners.len()], asked[owners.len()..]);
+}
+
+/// The messages about the register, each with its receiver.
+fn messages(actions: &[RegisterAction]) -> Vec<(NodeId, &RegisterMessage)> {
+    let sent = actions.iter().filter_map(|action| match action {
+        RegisterAction::Send { to, request: ReplicaRequest::Register(message), .. } => Some((*to, &**message)),
+        _ => None,
+    });
+    sent.collect()
+}
+
+/// L1
+#[test]
+fn a_refusal_needs_a_majority_but_sends_the_value_only_to_an_owner_that_lacks_it() {
+    let (view, _, owners) = views(0);
+    let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
+    let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
+    let (object, kept) = (Some(updated().object), Some(Round(1).dot(7)));
+    let refused = Proposed { judgement: Judgement::NotANumber, object, is_decided: false, kept, round: Round(1) };
+    let mut on = |event| register.on_event(step, event, &view, ms(0));
+    on(RegisterEvent::Durable(true));
+    let actions = on(RegisterEvent::Proposed(Ok(refused)));
+    assert!(matches!(
+        messages(&actions)[..],
+        [(_, RegisterMessage::Confirm { .. }), (_, RegisterMessage::Confirm { .. })]
+    ));
+    assert_eq!(actions.len(), 2, "{actions:?}");
+    let actions = on(RegisterEvent::Reply { from: owners[1], result: Ok(ReplicaReply::Value(ReplicaValue::Missing)) });
+    assert!(matches!(messages(&actions)[..], [(to, RegisterMessage::Accept { .. })] if to == owners[1]), "{actions:?}");
+    let actions = on(RegisterEvent::Reply { from: owners[1], result: Ok(ReplicaReply::Merged) });
+    assert!(matches!(actions[..], [.., RegisterAction::Answer(Err(Failure::NotANumber))]), "{actions:?}");
+}
+
+/// Lets the leader stay silent while the other owners have this pace at each time. Returns when the next one is asked.
+fn leader_is_replaced_at(pace_ms: impl Fn(Now) -> u64) -> Now {
+    let (_, view, owners) = views(0);
+    let (mut register, mut actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
+    let mut now = ms(0);
+    while messages(&actions).iter().all(|(to, _)| *to == owners[0]) {
+        let [RegisterAction::WakeAt(at), ..] = actions[..] else { panic!("{actions:?}") };
+        now = at;
+        let measure = |_: &Key, leader, others: &[NodeId]| {
+            assert!(leader == owners[0] && others.len() == 2 && !others.contains(&leader));
+            ms(pace_ms(now))
+        };
+        register.compare(&measure, now);
+        actions = register.on_wake(&view, now);
+    }
+    now
+}
+
+/// L8
+#[test]
+fn a_leader_is_replaced_if_it_is_silent_or_far_slower_than_the_others() {
+    assert_eq!([0, 25, 100].map(|pace| leader_is_replaced_at(|_| pace)), [400, 400, 1_600].map(ms));
+    assert_eq!(leader_is_replaced_at(|now| if now < ms(500) { 100 } else { 0 }), ms(500), "it is suspect from then on");
+}
+
+/// L8
+#[test]
+fn a_leader_whose_election_has_taken_too_long_is_asked_again_only_if_all_are_slow() {
+    let (_, view, owners) = views(0);
+    for (pace, expected) in [(5, (owners[1], 400)), (100, (owners[0], 1_600))] {
+        let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
+        let [.., RegisterAction::Send { step, to: from, .. }] = actions[..] else { panic!("{actions:?}") };
+        register.compare(&|_, _, _| ms(pace), ms(200));
+        let failure = Failure::Unavailable { required: 2, acked: 0, n: 3, outcome: Outcome::NotApplied };
+        let result = Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure))));
+        let actions = register.on_event(step, RegisterEvent::Reply { from, result }, &view, ms(399));
+        let [(to, RegisterMessage::Propose(again))] = messages(&actions)[..] else { panic!("{actions:?}") };
+        assert_eq!((to, again.start_within_ms), expected);
+    }
+}
+
+#[test]
+fn no_further_owner_takes_over_for_a_write_that_its_key_may_have_forgotten() {
+    let (view, ..) = views(0);
+    let mut change = write_request(2, QuorumKind::Strict, client()).change;
+    change.attempt.asked_us = 7;
+    let request = RegisterRequest { operation: Operation::Write(Box::new(change)), ..leased_read() };
+    let (mut register, actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
+    let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
+    let actions = register.on_event(step, RegisterEvent::Proposed(Err(StoreError::OutcomeForgotten)), &view, ms(0));
+    let [RegisterAction::Answer(Err(failure))] = &actions[..] else { panic!("{actions:?}") };
+    assert!(matches!(failure, Failure::Unavailable { outcome: Outcome::Unknown, .. }), "{failure:?}");
 }

@@ -13,12 +13,56 @@ fn keyed(w: u8, quorum: QuorumKind) -> (DrivenWrite, Actions) {
 #[test]
 fn a_write_with_a_key_builds_on_what_a_quorum_holds() {
     let (mut write, mut actions) = keyed(2, QuorumKind::Strict);
-    let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read") };
-    assert_eq!(reads(&read.begin(Now::ZERO), Want::Digest).len(), 2, "a slow owner must not delay it");
+    assert!(matches!(actions.pop(), Some(Action::CatchUp(..))), "{actions:?}");
     let theirs = written(&Object::default(), 2, 5);
     let actions = write.on_event(found(theirs.clone()), ms(1));
     assert_eq!(change_here(&actions).unwrap().findings.learnt.as_deref(), Some(&theirs));
     assert!(change_here(&keyed(1, QuorumKind::Strict).1).is_some(), "W=1 waits for no other owner");
+}
+
+/// The owners that the read before this write asks at once. `read_p95`: the latencies of the two other owners in ms.
+fn asked_first(mut actions: Actions, read_p95: [Option<u64>; 2]) -> Vec<NodeId> {
+    let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
+    let others = views(0).2.split_off(1);
+    let known = |node| others.iter().position(|&other| other == node).and_then(|place| read_p95[place]).map(ms);
+    reads(&read.begin(known, Now::ZERO), Want::Digest)
+}
+
+#[test]
+fn a_first_attempt_reads_the_fastest_owner_and_those_of_unknown_speed() {
+    let owners = views(0).2;
+    let asked = |read_p95| asked_first(keyed(2, QuorumKind::Strict).1, read_p95);
+    assert_eq!([asked([Some(4), Some(9)]), asked([Some(9), Some(4)])], [[owners[1]], [owners[2]]]);
+    assert_eq!(asked([None, Some(4)]), [owners[2], owners[1]]);
+    assert_eq!(asked([None, None]).len(), 2);
+}
+
+/// The reads of a node then share their batches.
+#[test]
+fn each_of_three_nodes_reads_the_next_one_for_all_keys() {
+    let members = (1..=3).map(|id| Member { id: NodeId(id), zone: id.to_string(), weight: 1 }).collect();
+    let layout = Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap());
+    for (this, next) in [(1, 2), (2, 3), (3, 1)] {
+        let view = view_of(NodeId(this), layout.clone(), |_| Liveness::Up);
+        for name in 0..32 {
+            let mut request = write_request(2, QuorumKind::Strict, client());
+            (request.key, request.change.metadata.write_id) = (Key::new("fruit", &name.to_string()).unwrap(), 1 << 63);
+            let Some(Action::CatchUp(_, mut read)) = DrivenWrite::start(request, &view).1.pop() else { panic!() };
+            let actions = read.begin(|node| Some(ms(node.0 as u64 / 2)), Now::ZERO);
+            assert_eq!(reads(&actions, Want::Digest), [NodeId(next)]);
+        }
+    }
+}
+
+#[test]
+fn a_read_asks_all_owners_if_it_is_brief_or_follows_a_setback() {
+    let sloppy = keyed(2, QuorumKind::Sloppy).1;
+    let mut request = write_request(2, QuorumKind::Strict, client());
+    (request.change.metadata.write_id, request.change.attempt.is_repeated) = (1 << 63, true);
+    let repeated = DrivenWrite::start(request, &views(0).0).1;
+    let behind = Event::Updated(Err(StoreError::Behind(CausalContext::default())));
+    let for_store = put(&views(0).0, 2, client()).0.on_event(behind, ms(1));
+    assert_eq!([sloppy, repeated, for_store].map(|actions| asked_first(actions, [Some(1); 2]).len()), [2; 3]);
 }
 
 #[test]

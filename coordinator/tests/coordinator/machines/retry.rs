@@ -213,7 +213,7 @@ fn a_write_waits_for_the_fence_of_its_bucket_and_goes_on_with_the_new_n() {
     assert_eq!((write_answer(&actions), wakes_at(&actions)), (None, Some(ms(103))));
     assert!(updates_here(&write.on_event(Event::Wake, ms(103))));
 
-    let one = ReplicationFactor::new(1).unwrap();
+    let one = ReplicationFactor::new(1).unwrap().into();
     let actions = write.on_event(Event::OtherN(one), ms(104));
     assert!(actions.iter().any(|action| matches!(action, Action::UpdateHere { n, .. } if *n == one)), "{actions:?}");
     assert_eq!(sent_to(&write.on_event(Event::Updated(Ok(updated())), ms(105))), []);

@@ -41,8 +41,11 @@ impl Regions {
 }
 
 fn start(view: &Arc<View>, change: impl FnOnce(&mut WriteRequest)) -> (DrivenWrite, Actions) {
-    let mut request =
-        WriteRequest { n: six(), w: ConsistencyLevel::LocalQuorum, ..write_request(1, QuorumKind::Strict, client()) };
+    let mut request = WriteRequest {
+        n: six().into(),
+        w: ConsistencyLevel::LocalQuorum,
+        ..write_request(1, QuorumKind::Strict, client())
+    };
     change(&mut request);
     DrivenWrite::start(request, view)
 }
@@ -50,7 +53,7 @@ fn start(view: &Arc<View>, change: impl FnOnce(&mut WriteRequest)) -> (DrivenWri
 /// Answers the read before the write. Returns the other owners that it has asked, and what the store gets then.
 fn catch_up(write: &mut DrivenWrite, mut actions: Actions) -> (Vec<NodeId>, Change) {
     let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
-    let asked = sends(&read.begin(Now::ZERO)).into_iter().map(|(to, _)| to).collect();
+    let asked = sends(&read.begin(|_| None, Now::ZERO)).into_iter().map(|(to, _)| to).collect();
     let answer = voted(Object::default(), 2, 6);
     let mut actions = write.on_event(Event::CaughtUp(Box::new(Ok(answer))), ms(1));
     let Some(Action::UpdateHere { change, .. }) = actions.pop() else { panic!("no update in {actions:?}") };

@@ -1,4 +1,4 @@
-//! C18 under virtual time, for every way to cut a cluster. Messages across the cut vanish, and all nodes are believed to be up.
+//! C18 under virtual time, for every way to cut a cluster. Messages across the cut vanish or fail, and all nodes are believed to be up.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,37 @@ struct Side<'a> {
     nodes: Vec<NodeId>,
     /// The further time that an owner takes for a reply.
     owner_delay: Now,
+    /// The messages across the cut that fail instead of vanishing. Each kind has its own connections, with their own time limits.
+    failing: Failing,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Failing {
+    reads: Option<ReplicaError>,
+    writes: Option<ReplicaError>,
+    forwards: Option<ReplicaError>,
+}
+
+impl Failing {
+    /// In the order in which a cut ends the connections.
+    fn stages() -> [Self; 5] {
+        let (lost, not_sent) = (Some(ReplicaError::Lost), Some(ReplicaError::NotSent));
+        [
+            Self::default(),
+            Self { reads: lost, writes: None, forwards: None },
+            Self { reads: not_sent, writes: lost, forwards: None },
+            Self { reads: not_sent, writes: not_sent, forwards: lost },
+            Self { reads: not_sent, writes: not_sent, forwards: not_sent },
+        ]
+    }
+
+    fn of(&self, request: &ReplicaRequest) -> Option<ReplicaError> {
+        match request {
+            ReplicaRequest::Read { .. } => self.reads,
+            ReplicaRequest::Forward(_) => self.forwards,
+            _ => self.writes,
+        }
+    }
 }
 
 impl Side<'_> {
@@ -44,20 +75,29 @@ impl Side<'_> {
         }
     }
 
+    fn reply_time(&self, from: NodeId) -> Now {
+        ROUND_TRIP + self.owner_delay * self.world.owners().contains(&from).into()
+    }
+
     fn carry_out(&self, node: NodeId, action: Action, now: Now) -> (Now, Vec<Event>) {
         match action {
             Action::MayHedge { .. } => (now, vec![Event::MayHedge(false)]),
-            Action::Send { to, .. } if !self.nodes.contains(&to) => (now, Vec::new()),
+            Action::Send { to, request, .. } if !self.nodes.contains(&to) => {
+                let failed = self.failing.of(&request).map(|error| Event::Reply { from: to, result: Err(error) });
+                (now + ROUND_TRIP, Vec::from_iter(failed))
+            }
             Action::Send { to, request: ReplicaRequest::Forward(write), .. } => {
                 let (at, result) = self.write(to, write.into_request(Now::ZERO, now).unwrap(), now);
-                (at + ROUND_TRIP, vec![Event::Reply { from: to, result: Ok(ReplicaReply::Forwarded(result)) }])
+                (at + self.reply_time(to), vec![Event::Reply { from: to, result: Ok(ReplicaReply::Forwarded(result)) }])
             }
             Action::Send { to, request, .. } => {
-                let at = now + ROUND_TRIP + self.owner_delay * self.world.owners().contains(&to).into();
+                let at = now + self.reply_time(to);
                 (at, vec![Event::Reply { from: to, result: Ok(self.world.serve(to, request)) }])
             }
             Action::CatchUp(_, mut read) => {
-                let ran = self.run(node, now, read.begin(now), |_, event, now| read.on_event(event, now));
+                let ran = self.run(node, now, read.begin(|_| Some(Now::from_millis(1)), now), |_, event, now| {
+                    read.on_event(event, now)
+                });
                 let (at, Action::AnswerRead(result)) = ran else { unreachable!() };
                 (at, vec![Event::CaughtUp(Box::new(result))])
             }
@@ -79,7 +119,7 @@ impl Side<'_> {
         let (r, options) = (ConsistencyLevel::Count(r), CoordinatorOptions::default());
         let request = ReadRequest {
             key: key(),
-            n: n(),
+            n: n().into(),
             r,
             quorum: SLOPPY,
             at_least: None,
@@ -95,12 +135,17 @@ impl Side<'_> {
 
 #[test]
 fn every_side_with_enough_nodes_writes_and_reads_within_a_second() {
+    Failing::stages().into_iter().for_each(write_and_read_on_every_side);
+}
+
+fn write_and_read_on_every_side(failing: Failing) {
     for (size, votes) in [(5, 1), (5, 2), (5, 3), (7, 2)] {
         for members in (0..1_u32 << size).filter(|members| members.count_ones() >= votes.into()) {
             let nodes = Vec::from_iter((1..=size).filter(|node| members >> (node - 1) & 1 == 1).map(NodeId));
-            let side = Side { world: &World::new(size), nodes, owner_delay: Now::ZERO };
+            let side = Side { world: &World::new(size), nodes, owner_delay: Now::ZERO, failing };
             for (&node, has_key) in side.nodes.iter().flat_map(|node| [(node, false), (node, true)]) {
-                let what = format!("{votes} of {:?} at {node:?}, owners {:?}", side.nodes, side.world.owners());
+                let owners = side.world.owners();
+                let what = format!("{votes} of {:?} at {node:?}, owners {owners:?}, {failing:?}", side.nodes);
                 let write_id = NonZeroU64::new(u64::from(has_key) << 63 | (node.0 as u64) << 32).unwrap();
                 let value = write_id.to_string();
                 let mut put = WriteRequest {
@@ -122,8 +167,20 @@ fn every_side_with_enough_nodes_writes_and_reads_within_a_second() {
 fn fallbacks_without_the_key_do_not_fail_a_read_of_slow_owners() {
     let world = &World::new(5);
     world.put(world.owners()[0], 3, STRICT, "red").unwrap();
-    let side = Side { world, nodes: (1..=5).map(NodeId).collect(), owner_delay: SECOND };
+    let side = Side { world, nodes: (1..=5).map(NodeId).collect(), owner_delay: SECOND, failing: Failing::default() };
     for r in 1..=3 {
         assert_eq!(side.read(world.fallbacks()[0], r).1, Ok(vec!["red".into()]));
     }
+}
+
+/// The only owner that is up is slow, and the fallback that the client has asked cannot reach W without it.
+#[test]
+fn a_fallback_does_not_fail_a_write_that_a_slow_owner_carries_out() {
+    let mut world = World::new(5);
+    let (owners, fallbacks) = (world.owners(), world.fallbacks());
+    world.lose(&[owners[1], owners[2], fallbacks[1]]);
+    let nodes = vec![owners[0], fallbacks[0]];
+    let side = Side { world: &world, nodes, owner_delay: SECOND, failing: Failing::default() };
+    let (_, written) = side.write(fallbacks[0], request(2, SLOPPY, change(Some("red"))), Now::ZERO);
+    assert!(written.is_ok(), "{written:?}");
 }

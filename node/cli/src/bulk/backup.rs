@@ -1,6 +1,5 @@
 //! `rondo backup`: copies of the whole cluster in a folder or an S3 bucket. `rondo restore` reads them.
 
-mod age;
 pub(crate) mod arguments;
 mod copy;
 mod last;
@@ -17,7 +16,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
 pub(crate) use last::{LastBackup, report};
-pub(crate) use source::definitions;
+pub(crate) use source::{definitions, has_seen_transactions};
 
 pub(crate) async fn run(args: &BackupArgs) -> Result<(), Failure> {
     match (&args.command, &args.folder) {

@@ -8,6 +8,7 @@ mod file;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rondo_text::counted;
 use serde_json::json;
 
 use self::file::{Contents, DumpFile};
@@ -57,7 +58,7 @@ pub(crate) async fn run(args: &DumpArgs) -> Result<(), Failure> {
         None => (Target::Stdout(Vec::new()), Written::default()),
     };
     if written.records > 0 {
-        say(&format!("continuing after {} records", written.records));
+        say(&format!("continuing after {}", counted(written.records, "record", "records")));
     }
     let progress = Progress::new(expected(args).await, "records");
     let mut dump = Dump { args, target, written, progress };
@@ -88,6 +89,7 @@ impl Dump<'_> {
         let client = for_streams(&self.args.target.endpoint)?.retrying_for(RETRY_FOR);
         let listing = client.list(&self.args.bucket, &self.args.prefix);
         let listing = self.written.last_key.iter().fold(listing, |listing, key| listing.after(key));
+        let listing = self.args.quorum.iter().fold(listing, |listing, kind| listing.quorum(kind));
         let mut lines = self.args.r.iter().fold(listing, |listing, r| listing.r(r)).dump();
         loop {
             if !lines.has_next() {
@@ -128,7 +130,10 @@ impl Dump<'_> {
             return why.into();
         }
         let again = if self.args.file.is_some() { "\nrun the command again to continue the file" } else { "" };
-        Failure::Failed(format!("the dump is incomplete after {} records: {why}{again}", self.written.records))
+        Failure::Failed(format!(
+            "the dump is incomplete after {}: {why}{again}",
+            counted(self.written.records, "record", "records")
+        ))
     }
 
     /// Writes the last line, which makes the dump complete.
@@ -141,9 +146,12 @@ impl Dump<'_> {
         }
         let name = self.args.file.as_deref().unwrap_or_else(|| "".as_ref()).display().to_string();
         match self.args.target.output {
-            Output::Table => {
-                print(&format!("{name}: {records} records ({}) of bucket {}", bytes(size), self.args.bucket))
-            }
+            Output::Table => print(&format!(
+                "{name}: {records} ({}) of bucket {}",
+                bytes(size),
+                self.args.bucket,
+                records = counted(records, "record", "records")
+            )),
             Output::Json => {
                 print_json(&json!({"file": name, "bucket": self.args.bucket, "records": records, "bytes": size}))
             }

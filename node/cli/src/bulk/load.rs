@@ -5,21 +5,25 @@
 
 mod advice;
 pub(crate) mod arguments;
+mod cassandra;
 mod dynamodb;
 mod exports;
 mod json;
 mod keys;
 pub(crate) mod lines;
+mod numbers;
 pub(crate) mod record;
 mod rows;
 mod sample;
 pub(crate) mod send;
 mod table;
+mod types;
 
 use std::io::{self, Seek, SeekFrom};
 use std::path::Path;
 
 use rondo_client::Request;
+use rondo_text::counted;
 use serde_json::json;
 
 use self::arguments::LoadArgs;
@@ -37,7 +41,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     if args.check {
         let totals = check(&mut lines, args)?;
         complete(lines.incomplete(), "nothing was written")?;
-        return show_check(args, totals, lines.reading());
+        return show_check(args, totals, &lines.reading());
     }
     // Fail before the progress bar appears if no node is reachable.
     call(&args.target.endpoint, Request::get("/livez"), PATIENCE).await?;
@@ -90,9 +94,10 @@ fn complete(why_not: Option<String>, done: &str) -> Result<(), Failure> {
     why_not.map_or(Ok(()), |why| Err(Failure::Failed(format!("{why}, so it is incomplete; {done}"))))
 }
 
-fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals, reading: Reading) -> Result<(), Failure> {
+fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals, reading: &Reading) -> Result<(), Failure> {
     let file = args.file.display().to_string();
-    let words = format!("{file}: {records} records ({}) can be loaded", bytes(size));
+    let words =
+        format!("{file}: {records} ({}) can be loaded", bytes(size), records = counted(records, "record", "records"));
     report(args, reading, &words, json!({ "file": file, "records": records, "bytes": size }))
 }
 
@@ -105,12 +110,12 @@ fn show(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
         "seconds": summary.duration.as_secs_f64(),
         "retries": summary.retries,
     });
-    report(args, summary.reading, &in_words(summary, &args.file, args.read.bucket.as_deref()), fields)
+    report(args, &summary.reading, &in_words(summary, &args.file, args.read.bucket.as_deref()), fields)
 }
 
 /// Prints a result together with what the file was taken for.
-fn report(args: &LoadArgs, reading: Reading, words: &str, mut fields: serde_json::Value) -> Result<(), Failure> {
-    if let Some(note) = reading.note {
+fn report(args: &LoadArgs, reading: &Reading, words: &str, mut fields: serde_json::Value) -> Result<(), Failure> {
+    for note in &reading.notes {
         say(&format!("rondo: {}: {note}", args.file.display()));
     }
     fields["format"] = reading.format.name().into();
@@ -125,11 +130,12 @@ fn in_words(summary: &Summary, file: &Path, bucket: Option<&str>) -> String {
     let place = bucket.map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
     let seconds = duration.as_secs_f64().max(1e-6);
     format!(
-        "{}: {} records ({}){place} after {seconds:.1} s, {:.0} records/s, {retries} retries",
+        "{}: {} ({}){place} after {seconds:.1} s, {:.0} records/s, {retries}",
         file.display(),
-        totals.records,
+        counted(totals.records, "record", "records"),
         bytes(totals.bytes),
         totals.records as f64 / seconds,
+        retries = counted(retries, "retry", "retries")
     )
 }
 

@@ -1,30 +1,42 @@
-//! `rondo restore`: reads a backup and plans what to do with each bucket. Only then it writes.
+//! `rondo restore`: reads a backup or old disks, and plans what to do with each bucket. Only then it writes.
 
 mod batch;
 mod compare;
 mod plan;
 mod properties;
 mod report;
+mod salvage;
 mod selection;
 mod tokens;
+mod transactions;
 mod write;
 
 use std::time::Instant;
 
 use rondo_api::backup::Finding;
+use rondo_backup::Damage;
+use rondo_client::Endpoint;
 
-use self::plan::Plan;
+use self::plan::{BucketPlan, Plan};
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
+use crate::catalogue::bucket::accept_loss;
+use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    let (began, nodes) = (Instant::now(), Nodes::new(&args.target.endpoint, &args.write)?);
+    let (began, mut nodes) = (Instant::now(), Nodes::new(&args.target.endpoint, &args.write)?);
     let selection = Selection::open(args).await?;
-    let mut plan = Plan::make(args, &selection, &nodes).await?;
+    // This fails before the backup is read if no node is reachable.
+    let listed = Buckets::read(&args.target.endpoint).await?;
+    if listed.buckets.iter().any(|bucket| bucket.lost) {
+        nodes.client = nodes.client.restoring();
+    }
+    let mut plan = Plan::make(args, &selection, listed, &nodes).await?;
     report::warnings(&plan).for_each(|warning| say(&warning));
+    plan.transactions = transactions::announce(args, &selection, &plan).await;
     if args.dry_run {
         return report::planned(args, &plan);
     }
@@ -35,6 +47,11 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         problems.iter().for_each(|problem| say(problem));
         Failure::Failed(format!("{}\nthe restore is incomplete; run it again", failure.message()))
     })?;
+    // A backup lacks the last numbers of the counters, so only the operator can say that clients may come back.
+    let may_reopen = selection.has_whole_buckets() && (args.overwrite_registers || !args.disks.is_empty());
+    if may_reopen && written.is_complete() && plan.damage == Damage::default() {
+        problems.extend(reopen_buckets(&mut plan, &args.target.endpoint).await);
+    }
     let tokens = plan.tokens.restore(&nodes, &mut problems).await;
     if plan.is_succession {
         super::backup::report(&args.target.endpoint, Finding::Restored).await;
@@ -67,6 +84,23 @@ async fn finish_buckets(plan: &Plan, nodes: &Nodes<'_>) -> Vec<String> {
         if let Err(failure) = properties::change(nodes, name, &properties.during, &properties.after).await {
             problems
                 .push(format!("bucket {name} lacks its limits until the restore is run again: {}", failure.message()));
+        }
+    }
+    problems
+}
+
+/// Lets the lost buckets that have got keys take requests again. Returns what has failed.
+async fn reopen_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<String> {
+    let mut problems = Vec::new();
+    let is_restored =
+        |bucket: &&mut BucketPlan| bucket.is_lost && bucket.obstacle().is_none() && bucket.content.keys > 0;
+    for bucket in plan.buckets.values_mut().filter(is_restored) {
+        match accept_loss::send(endpoints, &bucket.name).await {
+            Ok(_) => {
+                bucket.is_lost = false;
+                say(&format!("bucket {} takes requests again", bucket.name));
+            }
+            Err(failure) => problems.push(format!("bucket {} is not reopened: {}", bucket.name, failure.message())),
         }
     }
     problems

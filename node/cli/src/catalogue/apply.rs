@@ -11,10 +11,12 @@ use std::time::Duration;
 use clap::Args;
 use http::{Method, StatusCode};
 use rondo_client::{Answer, Request, encoded, read_token};
+use rondo_storage::index::IndexFields;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::arguments::Target;
+use crate::catalogue::index::dropped_by;
 use crate::connection::client::call;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json, say};
@@ -76,6 +78,36 @@ enum Goal {
     Revoked,
 }
 
+/// What has come of a goal.
+#[derive(Default)]
+struct Applied {
+    has_changed: bool,
+    dropped_indexes: Vec<String>,
+}
+
+impl Applied {
+    fn of(has_changed: bool) -> Self {
+        Self { has_changed, ..Self::default() }
+    }
+
+    fn json(&self, kind: &str, name: &str) -> Value {
+        let mut result = json!({"kind": kind, "name": name, "changed": self.has_changed});
+        if !self.dropped_indexes.is_empty() {
+            result["dropped_indexes"] = json!(self.dropped_indexes);
+        }
+        result
+    }
+
+    fn lines(&self, kind: &str, name: &str) -> Vec<String> {
+        let outcome = format!("{kind} {name}: {}", if self.has_changed { "changed" } else { "unchanged" });
+        [outcome].into_iter().chain(self.drops(name)).collect()
+    }
+
+    fn drops(&self, name: &str) -> Vec<String> {
+        self.dropped_indexes.iter().map(|index| format!("index {index} of {name}: dropped")).collect()
+    }
+}
+
 pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<(), Failure> {
     let mut declared = read(file)?;
     match undo {
@@ -86,22 +118,27 @@ pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<
         None => {}
     }
     let goals = goals(declared, file)?;
-    let mut results = Vec::new();
+    let (mut results, mut drops) = (Vec::new(), Vec::<String>::new());
     for (name, goal) in goals {
         let kind = if matches!(goal, Goal::Bucket(_)) { "bucket" } else { "token" };
-        let changed = match goal.apply(&name, target).await {
+        let applied = match goal.apply(&name, target).await {
             // The earlier text was revoked, or has gone to another token.
             Err(Failure::Conflict(why)) if undo.is_some() && kind == "token" => {
                 say(&format!("token {name} stays as it is: {why}"));
-                false
+                Applied::default()
             }
-            applied => applied.inspect_err(|_| say(&format!("rondo: stopped at {kind} {name}")))?,
+            Err(failure) => {
+                // No results are printed, and the next run would find these indexes gone already.
+                drops.iter().for_each(|line| say(line));
+                say(&format!("rondo: stopped at {kind} {name}"));
+                return Err(failure);
+            }
+            Ok(applied) => applied,
         };
+        drops.extend(applied.drops(&name));
         match target.output {
-            Output::Json => results.push(json!({"kind": kind, "name": name, "changed": changed})),
-            Output::Table => {
-                results.push(format!("{kind} {name}: {}", if changed { "changed" } else { "unchanged" }).into())
-            }
+            Output::Json => results.push(applied.json(kind, &name)),
+            Output::Table => results.extend(applied.lines(kind, &name).into_iter().map(Value::from)),
         }
     }
     // Results come last: a reader that closes the pipe must not end the work.
@@ -168,9 +205,18 @@ impl Token {
     }
 }
 
+/// The indexes of a bucket that these properties leave out, or define in another way.
+fn indexes_to_drop<'a>(bucket: &'a Value, properties: &Map<String, Value>) -> Vec<&'a String> {
+    let (Some(present), Some(declared)) = (bucket["indexes"].as_object(), properties.get("indexes")) else {
+        return Vec::new();
+    };
+    // The same index can be spelt in several ways.
+    let read = |definition: &Value| IndexFields::try_from(definition.clone()).ok();
+    present.iter().filter(|(name, index)| read(&declared[name.as_str()]) != read(index)).map(|(name, _)| name).collect()
+}
+
 impl Goal {
-    /// Returns whether something has changed.
-    async fn apply(self, name: &str, target: &Target) -> Result<bool, Failure> {
+    async fn apply(self, name: &str, target: &Target) -> Result<Applied, Failure> {
         let send = async |request| -> Result<Answer, Failure> {
             Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
         };
@@ -180,14 +226,19 @@ impl Goal {
             Self::Bucket(properties) => {
                 let path = format!("/v1/buckets/{}", encoded(name));
                 let before: Value = send(Request::get(&path)).await?.json()?;
-                Ok(before != send(with(Request::new(Method::PUT, path), properties.into())).await?.json::<Value>()?)
+                for index in indexes_to_drop(&before, &properties) {
+                    say(&format!("dropping index {index} of {name}"));
+                }
+                let after = send(with(Request::new(Method::PUT, path), properties.into())).await?;
+                Ok(Applied { has_changed: before != after.json::<Value>()?, dropped_indexes: dropped_by(&after) })
             }
             Self::Token(body) => {
-                Ok(send(with(Request::new(Method::POST, "/v1/tokens"), body)).await?.status == StatusCode::CREATED)
+                let answer = send(with(Request::new(Method::POST, "/v1/tokens"), body)).await?;
+                Ok(Applied::of(answer.status == StatusCode::CREATED))
             }
             Self::Revoked => match send(Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)))).await {
-                Err(Failure::NotFound(_)) => Ok(false),
-                revoked => revoked.map(|_| true),
+                Err(Failure::NotFound(_)) => Ok(Applied::default()),
+                revoked => revoked.map(|_| Applied::of(true)),
             },
         }
     }

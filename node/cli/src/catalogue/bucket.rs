@@ -1,5 +1,6 @@
-//! `rondo bucket ls | get | set | reset | drop`.
+//! `rondo bucket ls | get | set | reset | defaults | drop | accept-loss`.
 
+pub(crate) mod accept_loss;
 mod drop;
 
 use std::io::{IsTerminal, stdout};
@@ -11,6 +12,7 @@ use serde_json::{Map, Value, json};
 
 use crate::arguments::{BucketCommand, Target};
 use crate::catalogue::buckets::Buckets;
+use crate::catalogue::{defaults, index};
 use crate::connection::client::{PATIENCE, call, fetch};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_bytes, print_json, say, table};
@@ -25,7 +27,14 @@ pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
             one(target, bucket, Method::PUT, Some(parse(properties)?)).await
         }
         BucketCommand::Reset { bucket, target } => one(target, bucket, Method::DELETE, None).await,
+        BucketCommand::Defaults { properties, options } if properties.is_empty() => {
+            show_defaults(&options.target).await
+        }
+        BucketCommand::Defaults { properties, options } => {
+            defaults::change("defaults", &parse(properties)?, options).await
+        }
         BucketCommand::Drop(args) => drop::run(args).await,
+        BucketCommand::AcceptLoss(args) => accept_loss::run(args).await,
     }
 }
 
@@ -41,15 +50,32 @@ async fn ls(target: &Target) -> Result<(), Failure> {
     if stdout().is_terminal() { print(&list.table()) } else { print_bytes(list.lines().as_bytes()) }
 }
 
+async fn show_defaults(target: &Target) -> Result<(), Failure> {
+    let mut defaults = Buckets::read(&target.endpoint).await?.defaults.clone();
+    defaults.retain(|name, _| ["n", "r", "w"].contains(&name.as_str()));
+    match target.output {
+        Output::Json => print_json(&Value::Object(defaults)),
+        Output::Table => print(&properties(&defaults)),
+    }
+}
+
 async fn one(target: &Target, bucket: &str, method: Method, body: Option<Value>) -> Result<(), Failure> {
     let mut request = Request::new(method, format!("/v1/buckets/{}", encoded(bucket)));
     if let Some(body) = body {
         request = request.header("Content-Type", "application/json").body(body.to_string());
     }
     let answer = call(&target.endpoint, request, PATIENCE).await?.successful()?;
+    let dropped = index::dropped_by(&answer);
+    let note = (!dropped.is_empty()).then(|| format!("dropped indexes: {}", dropped.join(", ")));
     match target.output {
-        Output::Json => print_json(&answer.json()?),
-        Output::Table => print(&properties(&answer.json()?)),
+        Output::Json => {
+            note.inspect(|note| say(note));
+            print_json(&answer.json()?)
+        }
+        Output::Table => {
+            print(&properties(&answer.json()?))?;
+            note.as_deref().map_or(Ok(()), print)
+        }
     }
 }
 
@@ -66,7 +92,9 @@ fn parse(properties: &[String]) -> Result<Value, Failure> {
         };
         // The node would drop every index that is not named.
         if name == "indexes" {
-            return Err(Failure::Usage(format!("{property:?}: name all indexes at once, such as {INDEXES}")));
+            return Err(Failure::Usage(format!(
+                "{property:?}: use `rondo index add`, or name all indexes at once, such as {INDEXES}"
+            )));
         }
         // A part of a property, such as limits.value_bytes.
         let whole = object.entry(name).or_insert_with(|| json!({}));
@@ -84,24 +112,30 @@ impl Buckets {
     /// A table for people.
     fn table(&self) -> String {
         let row = |bucket: &ListedBucket| {
-            vec![
+            let mut row = vec![
                 bucket.name.clone(),
                 bucket.keys.to_string(),
                 bytes(bucket.bytes),
                 bucket.tombstones.to_string(),
                 bucket.siblings.to_string(),
-                self.changed_properties(bucket),
-            ]
+            ];
+            row.extend(regions(bucket).into_iter().chain([self.changed_properties(bucket)]));
+            row
         };
         let rows: Vec<_> = self.buckets.iter().map(row).collect();
-        table(&["bucket", "keys", "size", "deleted", "siblings", "properties"], &rows)
+        let regions = self.buckets.first().and_then(regions).map(|_| "regions");
+        let columns =
+            ["bucket", "keys", "size", "deleted", "siblings"].into_iter().chain(regions).chain(["properties"]);
+        table(&Vec::from_iter(columns), &rows)
     }
 
-    /// A line for each bucket, for scripts: the columns of the table, separated by tabs, with sizes in bytes.
+    /// A line for each bucket, for scripts: the columns of the table, separated by tabs, with sizes in bytes. The regions come
+    /// last, so that the other columns have the same numbers in every cluster.
     fn lines(&self) -> String {
         let line = |bucket: &ListedBucket| {
             let ListedBucket { name, keys, bytes, tombstones, siblings, .. } = bucket;
-            format!("{name}\t{keys}\t{bytes}\t{tombstones}\t{siblings}\t{}\n", self.changed_properties(bucket))
+            let regions = regions(bucket).map(|regions| format!("\t{regions}")).unwrap_or_default();
+            format!("{name}\t{keys}\t{bytes}\t{tombstones}\t{siblings}\t{}{regions}\n", self.changed_properties(bucket))
         };
         self.buckets.iter().map(line).collect()
     }
@@ -110,6 +144,11 @@ impl Buckets {
         let changed: Vec<_> = self.changed(bucket).map(|(name, value)| format!("{name}={}", shown(value))).collect();
         if changed.is_empty() { "-".into() } else { changed.join(" ") }
     }
+}
+
+/// `None` in a cluster without regions.
+fn regions(bucket: &ListedBucket) -> Option<String> {
+    (!bucket.regions.is_empty()).then(|| bucket.regions.join(","))
 }
 
 fn shown(value: &Value) -> String {
@@ -148,6 +187,14 @@ mod tests {
         ];
         assert_eq!(list.table(), expected.join("\n"));
         assert_eq!(list.lines(), "a\t12\t1536\t3\t0\t-\nfruit\t0\t0\t0\t0\tn=2 ttl=60\n");
+    }
+
+    #[test]
+    fn a_cluster_with_regions_has_a_column_for_them() {
+        let list = json!({"buckets": [{"name": "a", "properties": {}, "regions": ["eu", "us"]}]});
+        let list: Buckets = serde_json::from_value(list).unwrap();
+        assert!(list.table().ends_with("REGIONS  PROPERTIES\na       0     0 B   0        0         eu,us    -"));
+        assert_eq!(list.lines(), "a\t0\t0\t0\t0\t-\teu,us\n");
     }
 
     /// A node of an older release sends neither counts nor defaults.

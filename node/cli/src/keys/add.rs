@@ -20,9 +20,9 @@ pub(crate) struct AddArgs {
     /// A whole number [default: 1]
     #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
     third: Option<String>,
-    /// Lifetime of the number, in seconds or with a unit: 90s, 15m, 1h, 7d [default: the bucket's]
+    /// Lifetime of the number, in seconds or with a unit: 90s, 15m, 1h, 7d; or none [default: the bucket's]
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-    ttl: Option<Duration>,
+    ttl: Option<Lifetime>,
     /// Give --ttl only to a new key. An existing one keeps its lifetime
     #[arg(long)]
     keep_ttl: bool,
@@ -47,10 +47,19 @@ pub(crate) struct AddArgs {
     if_none_match: bool,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Lifetime {
+    Of(Duration),
+    Unlimited,
+}
+
 /// The node checks the range.
-fn lifetime(text: &str) -> Result<Duration, &'static str> {
-    let lifetime = rondo_text::duration_in(text, Duration::from_secs(1));
-    lifetime.filter(|time| time.subsec_nanos() == 0).ok_or("whole seconds are allowed, as in 90, 15m or 7d")
+fn lifetime(text: &str) -> Result<Lifetime, &'static str> {
+    if rondo_text::is_word(text, "none") {
+        return Ok(Lifetime::Unlimited);
+    }
+    let lifetime = rondo_text::duration_in(text, Duration::from_secs(1)).filter(|time| time.subsec_nanos() == 0);
+    lifetime.map(Lifetime::Of).ok_or("whole seconds are allowed, as in 90, 15m or 7d; or none")
 }
 
 pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
@@ -67,20 +76,18 @@ pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
     let add = args.min.into_iter().fold(add, |add, lowest| add.min(lowest));
     let add = args.max.into_iter().fold(add, |add, highest| add.max(highest));
     let add = if args.if_none_match { add.if_absent() } else { add };
-    let add = args.ttl.into_iter().fold(add.field(args.field.as_deref().unwrap_or_default()), |add, ttl| add.ttl(ttl));
+    let add = args.condition.if_field.iter().fold(add, |add, test| add.if_field(&test.pointer, &test.value));
+    let add = add.field(args.field.as_deref().unwrap_or_default());
+    let add = match args.ttl {
+        Some(Lifetime::Of(time)) => add.ttl(time),
+        Some(Lifetime::Unlimited) => add.no_ttl(),
+        None => add,
+    };
     let add = args.w.iter().fold(add, |add, w| add.w(w));
     let add = args.idempotency.key().into_iter().fold(add, |add, key| add.idempotency_key(key));
-    let sum = if args.keep_ttl { add.keep_ttl() } else { add }.await.map_err(failure)?;
+    let sum = if args.keep_ttl { add.keep_ttl() } else { add }.await.map_err(Failure::of_write)?;
     match target.output {
         Output::Json => print_json(&json!({"bucket": name.bucket, "key": name.key, "value": sum})),
         Output::Table => print(&sum.to_string()),
-    }
-}
-
-/// After an attempt without an answer, a refusal must not look as if nothing had changed.
-fn failure(error: rondo_client::Error) -> Failure {
-    match (error.maybe_applied(), error.into()) {
-        (true, Failure::Conflict(why)) => Failure::Unavailable(why),
-        (_, failure) => failure,
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use rondo_client::BatchLine;
+use rondo_text::{agreeing, counted};
 use serde::Deserialize;
 
 use crate::arguments::Target;
@@ -32,8 +33,7 @@ pub(crate) struct BatchArgs {
 }
 
 pub(crate) async fn run(args: &BatchArgs) -> Result<(), Failure> {
-    let unreadable = |e| Failure::Failed(format!("{}: the lines cannot be read: {e}", args.file.display()));
-    let lines = lines(&read(&args.file).map_err(unreadable)?)?;
+    let lines = lines_in(&args.file)?;
     let client = for_batches(&args.target.endpoint)?;
     let answers = match args.idempotency.key() {
         Some(key) => client.batch_raw_with_key(key, lines).await?,
@@ -42,8 +42,17 @@ pub(crate) async fn run(args: &BatchArgs) -> Result<(), Failure> {
     let printed = answers.iter().try_for_each(|answer| print_bytes(&[&answer[..], b"\n"].concat()));
     match answers.iter().filter(|answer| has_failed(answer)).count() {
         0 => printed,
-        failed => Err(Failure::Failed(format!("{failed} of {} lines have failed", answers.len()))),
+        failed => {
+            let (lines, verb) = (counted(answers.len(), "line", "lines"), agreeing(failed, "has", "have"));
+            Err(Failure::Failed(format!("{failed} of {lines} {verb} failed")))
+        }
     }
+}
+
+/// Reads the lines of a file, or of stdin for `-`.
+pub(super) fn lines_in(path: &Path) -> Result<Vec<BatchLine>, Failure> {
+    let unreadable = |e| Failure::Failed(format!("{}: the lines cannot be read: {e}", path.display()));
+    lines(&read(path).map_err(unreadable)?)
 }
 
 fn read(path: &Path) -> io::Result<Bytes> {

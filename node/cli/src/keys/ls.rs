@@ -3,8 +3,9 @@
 use std::io::{IsTerminal, stdout};
 
 use clap::Args;
+use rondo_api::listing::Count;
 use rondo_client::{Lines, Problem, Request, encoded};
-use rondo_text::{printable, printable_lines};
+use rondo_text::{counted, printable, printable_lines};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -13,7 +14,7 @@ use crate::connection::client::{for_queries, for_streams, in_short, next_line};
 use crate::keys::object::name::{not_empty, one_too_many};
 use crate::keys::query::QueryArgs;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, print_bytes, say};
+use crate::terminal::output::{Output, print, print_bytes, print_json, say};
 
 /// Size in bytes at which the output is written. It is also written before waiting for more lines.
 const PIECE_BYTES: usize = 32 << 10;
@@ -47,9 +48,15 @@ pub(crate) struct LsArgs {
     /// List only keys with several concurrent versions
     #[arg(long)]
     siblings: bool,
-    /// Print each key with its values, as a line of JSON like those of `rondo dump`
+    /// Print each key with its values, its ETag and its context, as a line of JSON that `rondo load` takes
     #[arg(long, conflicts_with = "watch_id")]
     values: bool,
+    /// With --values, print JSON that has line ends as JSON without them, and not byte for byte as a text
+    #[arg(long, requires = "values")]
+    readable: bool,
+    /// Print only the number of keys and folders
+    #[arg(long, conflicts_with_all = ["values", "watch_id"])]
+    count: bool,
     /// Print on stderr the id from which `rondo watch --after` goes on without a hole
     #[arg(long, conflicts_with = "limit")]
     watch_id: bool,
@@ -59,7 +66,7 @@ pub(crate) struct LsArgs {
     /// Owners of each partition that must answer: a number, one, quorum, all or local-quorum
     #[arg(long)]
     r: Option<String>,
-    /// strict: only the owners of a partition count
+    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
     #[arg(long, value_name = "KIND")]
     quorum: Option<String>,
     /// Deadline for each part of the listing, such as 250ms or 2s. A query waits this long for an index that is being built
@@ -102,6 +109,9 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
         Output::Table if stdout().is_terminal() => Format::Table,
         Output::Table => Format::Keys,
     };
+    if args.count {
+        return count(args).await;
+    }
     let mut lines = open(args).await?;
     let mut out = String::new();
     if format == Format::Table {
@@ -110,13 +120,35 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
     let listed = list(args.limit, format, &mut lines, &mut out).await;
     print_bytes(out.as_bytes())?;
     // It comes last, so that a long listing does not push it off the screen.
-    if lines.skipped() > 0 && !args.query.skipped {
-        say(&format!(
-            "keys that exceed a limit of the index may be missing: {}; --skipped lists them",
-            lines.skipped()
-        ));
-    }
+    warn_of_skipped(args, lines.skipped());
     listed
+}
+
+fn warn_of_skipped(args: &LsArgs, skipped: usize) {
+    if skipped > 0 && !args.query.skipped {
+        say(&format!("keys that exceed a limit of the index may be missing: {skipped}; --skipped lists them"));
+    }
+}
+
+/// Counts in parts, so that no request takes long however many keys there are.
+async fn count(args: &LsArgs) -> Result<(), Failure> {
+    let client = for_queries(&args.target.endpoint, args.timeout.as_deref().and_then(rondo_text::duration))?;
+    let (mut part, mut total, mut cursor) = (args.clone(), 0_u64, None::<String>);
+    loop {
+        part.limit = Some(args.limit.map_or(LIMIT_MAX, |limit| LIMIT_MAX.min(limit - total)));
+        let request = request(&part)?.flag("count", true).query("cursor", cursor.as_deref());
+        let Count { count, next, skipped, .. } = client.send(&request).await?.successful()?.json()?;
+        warn_of_skipped(args, skipped.filter(|_| cursor.is_none()).unwrap_or(0));
+        total += count;
+        if next.is_none() || args.limit.is_some_and(|limit| total >= limit) {
+            break;
+        }
+        (part.after, cursor) = (None, next);
+    }
+    match args.target.output {
+        Output::Json => print_json(&serde_json::json!({ "count": total })),
+        Output::Table => print(&total.to_string()),
+    }
 }
 
 async fn open(args: &LsArgs) -> Result<Lines, Failure> {
@@ -135,12 +167,19 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
             out.clear();
         }
         let Some(text) = next_line(lines).await? else {
-            return Err(Failure::Failed(format!("the listing was cut off after {count} keys")));
+            return Err(Failure::Failed(format!(
+                "the listing was cut off after {count}",
+                count = counted(count, "key", "keys")
+            )));
         };
         let misread = |e| Failure::Failed(format!("the node's response has an unexpected format: {e}"));
         let line: Line = serde_json::from_slice(&text).map_err(misread)?;
         if let Some(problem) = line.error {
-            let why = format!("the listing failed after {count} keys: {}", in_short(&problem));
+            let why = format!(
+                "the listing failed after {count}: {}",
+                in_short(&problem),
+                count = counted(count, "key", "keys")
+            );
             return Err(Failure::of_status(problem.status, why));
         }
         if line.end {
@@ -176,6 +215,7 @@ fn request(args: &LsArgs) -> Result<Request, Failure> {
         .into_iter()
         .fold(request, |request, (name, value)| request.query(name, value))
         .header("Accept", "application/x-ndjson")
+        .optional("Prefer", args.values.then_some(if args.readable { "versions, readable" } else { "versions" }))
         .optional("Rondo-R", args.r.as_deref())
         .optional("Rondo-Quorum", args.quorum.as_deref())
         .optional("Rondo-Timeout", args.timeout.as_deref()))

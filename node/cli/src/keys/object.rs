@@ -50,10 +50,11 @@ pub(crate) async fn put(args: &PutArgs) -> Result<(), Failure> {
     let (name, value) = new_key.as_deref().map_or_else(|| args.name_and_value(), |key| args.under(key))?;
     let (value, content_type) = read(name, value, args.file.as_deref())?;
     let content_type = args.content_type.as_deref().unwrap_or(content_type);
-    let request = request(Method::PUT, name, &args.object)
+    let request = args
+        .condition
+        .add_to(request(Method::PUT, name, &args.object))
         .optional("Rondo-W", args.w.as_deref())
         .optional("Rondo-Ttl", args.ttl.as_deref())
-        .optional("If-Match", args.condition.if_match())
         .optional("If-None-Match", args.if_none_match.as_deref());
     let with_metadata = |request: Request, (header, value): &(String, String)| request.header(header.clone(), value);
     let request = args.meta.iter().fold(request, with_metadata);
@@ -75,14 +76,16 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
     if patch.is_empty() {
         return Err(Failure::Usage("the patch is empty".into()));
     }
-    if !args.json_patch && Json::new(&patch).looks_like_json_patch() {
+    let json = Json::new(&patch.slice_ref(rondo_text::without_mark(&patch)));
+    if !args.json_patch && json.looks_like_json_patch() {
         return Err(Failure::Usage("these steps would become the new value; apply them with --json-patch".into()));
     }
     let media_type = if args.json_patch { "application/json-patch+json" } else { "application/merge-patch+json" };
-    let request = request(Method::PATCH, name, &args.object)
+    let request = args
+        .condition
+        .add_to(request(Method::PATCH, name, &args.object))
         .optional("Rondo-W", args.w.as_deref())
         .optional("Rondo-Ttl", args.ttl.as_deref())
-        .optional("If-Match", args.condition.if_match())
         .optional("If-None-Match", args.if_none_match.then_some("*"))
         .flag("keep_ttl", args.keep_ttl);
     let request = request.header("Content-Type", media_type).body(patch);
@@ -91,18 +94,18 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
 
 pub(crate) async fn renew(args: &RenewArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
-    let request = request(Method::PATCH, name, &args.object)
+    let request = args
+        .condition
+        .add_to(request(Method::PATCH, name, &args.object))
         .header("Rondo-Ttl", &args.ttl)
-        .optional("Rondo-W", args.w.as_deref())
-        .optional("If-Match", args.condition.if_match());
+        .optional("Rondo-W", args.w.as_deref());
     written(name, &args.object, send(&args.object, args.idempotency.mark(request)?).await?)
 }
 
 pub(crate) async fn del(args: &DelArgs) -> Result<(), Failure> {
     let name = args.object.name()?;
-    let request = request(Method::DELETE, name, &args.object)
-        .optional("Rondo-W", args.w.as_deref())
-        .optional("If-Match", args.condition.if_match());
+    let request =
+        args.condition.add_to(request(Method::DELETE, name, &args.object)).optional("Rondo-W", args.w.as_deref());
     written(name, &args.object, send(&args.object, args.idempotency.mark(request)?).await?)
 }
 

@@ -8,6 +8,9 @@ pub(super) struct QueryArgs {
     /// Find keys by the fields of this index of the bucket
     #[arg(long, value_name = "NAME", conflicts_with_all = ["after", "end", "delimiter", "watch_id"])]
     pub(super) index: Option<String>,
+    /// Find only keys of this group. An index that begins with the word group needs it
+    #[arg(long, value_name = "GROUP", requires = "index")]
+    group: Option<String>,
     /// The first field equals this. Repeat it for the following fields
     #[arg(long, value_name = "VALUE", requires = "index", allow_negative_numbers = true)]
     eq: Vec<String>,
@@ -33,7 +36,7 @@ pub(super) struct QueryArgs {
 
 impl QueryArgs {
     pub(super) fn add_to(&self, request: Request) -> Request {
-        let request = request.query("index", self.index.as_deref());
+        let request = request.query("index", self.index.as_deref()).query("group", self.group.as_deref());
         let request = self.eq.iter().fold(request, |request, value| request.query("eq", Some(value)));
         let bounds = [("gt", &self.gt), ("gte", &self.gte), ("lt", &self.lt), ("lte", &self.lte)];
         let request = bounds.into_iter().fold(request, |request, (name, value)| request.query(name, value.as_deref()));

@@ -1,26 +1,31 @@
 //! `rondo watch`: shows the writes of a bucket as they happen.
 
 use std::io::{IsTerminal, stdout};
+use std::num::ParseIntError;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use rondo_client::{Client, Event, EventKind, Watching};
+use jiff::Timestamp;
+use rondo_client::{Client, Event, EventKind, Version, Watching, encoded};
+use rondo_text::{counted, printable};
 use serde::Deserialize;
 use serde_json::json;
 
 use crate::arguments::Target;
 use crate::connection::client::for_keys;
-use crate::keys::object::name::ObjectName;
 use crate::run::{follow, hook};
+use crate::terminal::age::age;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, print, say};
+use crate::terminal::output::{Output, print, print_json, say};
 
 /// How long to look for a node that begins the watch. After that, it outlasts any outage.
 const BEGIN_FOR: Duration = Duration::from_secs(5);
 /// Time for a node to begin its response, even if it is busy.
 const OPEN_WITHIN: Duration = Duration::from_secs(8);
+/// The ids of kept changes have this many digits. Those of other buckets have fewer.
+const KEPT_ID_DIGITS: usize = 19;
 
 /// `rondo watch`.
 #[derive(Clone, Debug, Args)]
@@ -31,11 +36,14 @@ pub(crate) struct WatchArgs {
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
     /// Begin after the event with this id, instead of now
-    #[arg(long, value_name = "ID")]
-    after: Option<u64>,
+    #[arg(long, value_name = "ID", value_parser = place)]
+    after: Option<String>,
     /// Keep the place in this file, and go on from there. A line of --exec that fails ends the watch
     #[arg(long, value_name = "FILE", conflicts_with = "limit")]
     state: Option<PathBuf>,
+    /// Only show how old the place in --state or --after is
+    #[arg(long, conflicts_with_all = ["exec", "once", "limit", "values", "expiry"])]
+    age: bool,
     /// End once the watch has caught up
     #[arg(long)]
     once: bool,
@@ -45,14 +53,34 @@ pub(crate) struct WatchArgs {
     /// Show the values too, with --output json
     #[arg(long, conflicts_with = "exec")]
     values: bool,
+    /// With --values, print JSON that has line ends as JSON without them, and not byte for byte as a text
+    #[arg(long, requires = "values")]
+    readable: bool,
     /// Show an event when a value expires
     #[arg(long)]
     expiry: bool,
     /// Run this line in the shell for each event, with RONDO_EVENT and RONDO_KEY, and the value on its stdin
     #[arg(long, value_name = "LINE")]
     exec: Option<String>,
+    /// Percent-encode RONDO_KEY. Without this, --exec steps over keys with a zero byte
+    #[arg(long, requires = "exec")]
+    encode_keys: bool,
     #[command(flatten)]
     target: Target,
+}
+
+/// What has become of an event for `--exec`.
+enum Handled {
+    Done,
+    Failed,
+    /// No command can get it, so a repetition would not help.
+    SteppedOver,
+}
+
+/// Reads an id, or the `resume` of an event.
+fn place(text: &str) -> Result<String, ParseIntError> {
+    let numbers = text.split('-').map(|part| part.parse::<u64>().map(|number| number.to_string()));
+    Ok(numbers.collect::<Result<Vec<_>, _>>()?.join("-"))
 }
 
 /// A watch that says when it leaves a node.
@@ -67,39 +95,90 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<(), Failure> {
         return Err(Failure::Usage("--values needs --output json".into()));
     }
     let client = for_keys(&args.target.endpoint)?;
-    let watch = args.after.into_iter().fold(begin(&client, &args.bucket, &args.prefix), Watching::after);
+    let watch = args.after.iter().fold(begin(&client, &args.bucket, &args.prefix), Watching::after);
     let watch = args.state.iter().fold(watch, Watching::state);
+    if args.age {
+        return show_age(&watch, args);
+    }
     let watch = if args.once { watch.once() } else { watch };
-    let watch = if args.values { watch.values() } else { watch };
-    let (mut events, mut failed) = (if args.expiry { watch.expiry() } else { watch }.await?, 0_u64);
+    let watch = match (args.values, args.readable) {
+        (false, _) => watch,
+        (true, false) => watch.values(),
+        (true, true) => watch.readable_values(),
+    };
+    let mut events = if args.expiry { watch.expiry() } else { watch }.await?;
+    let (mut failed, mut stepped_over) = (0_u64, 0_u64);
     for _ in 0..args.limit.unwrap_or(u64::MAX) {
         let Some(event) = events.next().await? else { break };
-        match &args.exec {
-            Some(line) => failed += u64::from(!execute(line, &client, &args.bucket, &event).await?),
-            None => show(&event, args.target.output)?,
-        }
-        // Asking for the next event would save the place of this one.
-        if failed > 0 && args.state.is_some() {
-            return Err(Failure::Failed(
-                "the command has failed; the next watch with this state gets the event again".into(),
-            ));
+        let Some(line) = &args.exec else {
+            show(&event, args.target.output)?;
+            continue;
+        };
+        match execute(line, &client, args, &event).await? {
+            Handled::Done => {}
+            // Asking for the next event would save the place of this one.
+            Handled::Failed if args.state.is_some() => return Err(stopped_at(&event)),
+            Handled::Failed => failed += 1,
+            Handled::SteppedOver => stepped_over += 1,
         }
     }
-    if failed == 0 { Ok(()) } else { Err(Failure::Failed(format!("the command has failed for {failed} events"))) }
+    match (failed, stepped_over) {
+        (0, 0) => Ok(()),
+        (0, _) => Err(Failure::Failed(format!(
+            "the watch has stepped over {stepped_over}, and handled all others",
+            stepped_over = counted(stepped_over, "event", "events")
+        ))),
+        _ => Err(Failure::Failed(format!(
+            "the command has failed for {}",
+            counted(failed + stepped_over, "event", "events")
+        ))),
+    }
 }
 
-/// Returns false if the command fails. It never runs for a `put` without the value.
-async fn execute(line: &str, client: &Client, bucket: &str, event: &Event) -> Result<bool, Failure> {
-    let (key, mut value) = (event.key.as_deref().unwrap_or_default(), Bytes::new());
-    if event.kind == EventKind::Put {
-        let entry = follow::read(client, ObjectName { bucket, key }, "the command waits").await?;
-        let [only] = &entry.values[..] else { return Ok(true) };
-        value = only.data.clone();
+fn stopped_at(event: &Event) -> Failure {
+    let key = event.key.as_ref().map(|key| format!(" of the key {key:?}")).unwrap_or_default();
+    Failure::Failed(format!(
+        "the command has failed; the next watch with this state gets the event again: {}{key}",
+        event.kind.name()
+    ))
+}
+
+/// The command never runs for a `put` without the value.
+async fn execute(line: &str, client: &Client, args: &WatchArgs, event: &Event) -> Result<Handled, Failure> {
+    let (bucket, key, kind) = (&*args.bucket, event.key.as_deref().unwrap_or_default(), event.kind.name());
+    let (passed, mut value) = (if args.encode_keys { encoded(key) } else { key.into() }, Bytes::new());
+    if passed.contains('\0') {
+        say(&format!(
+            "rondo: stepping over the {kind} of the key {key:?}, because no variable can have a zero byte; \
+             --encode-keys passes every key"
+        ));
+        return Ok(Handled::SteppedOver);
     }
     let id = event.id.as_deref().unwrap_or_default();
-    let variables =
-        [("RONDO_EVENT", event.kind.name()), ("RONDO_EVENT_ID", id), ("RONDO_BUCKET", bucket), ("RONDO_KEY", key)];
-    Ok(hook::run(line, &variables, &value).await)
+    if event.kind == EventKind::Put {
+        // A sloppy read may miss the write, and no further event would correct that. Only a kept change is sure to be
+        // on most owners, so another one is not worth waiting for.
+        let seen = if id.len() >= KEPT_ID_DIGITS { event.version.clone() } else { Version::default() };
+        let entry = follow::persistently(|| client.get(bucket, key).not_before(&seen), "the command waits").await?;
+        let [only] = &entry.values[..] else { return Ok(Handled::Done) };
+        value = only.data.clone();
+    }
+    let variables = [("RONDO_EVENT", kind), ("RONDO_EVENT_ID", id), ("RONDO_BUCKET", bucket), ("RONDO_KEY", &passed)];
+    Ok(if hook::run(line, &variables, &value).await { Handled::Done } else { Handled::Failed })
+}
+
+fn show_age(watch: &Watching, args: &WatchArgs) -> Result<(), Failure> {
+    let time = watch.place_time()?.ok_or_else(|| match &args.state {
+        Some(file) => Failure::NotFound(format!("the state file {} has no place yet", file.display())),
+        None => Failure::Usage("--age needs --state or --after".into()),
+    })?;
+    let now = Timestamp::now();
+    match args.target.output {
+        Output::Json => {
+            print_json(&json!({"time": time.to_string(), "age_seconds": now.duration_since(time).as_secs().max(0)}))
+        }
+        Output::Table => print(&format!("{} behind, at {time:.0}", age(time, now))),
+    }
 }
 
 fn show(event: &Event, output: Output) -> Result<(), Failure> {
@@ -112,13 +191,14 @@ fn show(event: &Event, output: Output) -> Result<(), Failure> {
     if output == Output::Json {
         let rest = event.json.strip_prefix('{').filter(|rest| *rest != "}");
         let members = rest.map_or("}".into(), |rest| format!(",{rest}"));
-        return print(&format!(r#"{{"id":{},"event":{}{members}"#, json!(event.id), json!(kind)));
+        let resume = event.resume.as_ref().map(|place| format!(r#","resume":{}"#, json!(place))).unwrap_or_default();
+        return print(&format!(r#"{{"id":{}{resume},"event":{}{members}"#, json!(event.id), json!(kind)));
     }
     if event.kind == EventKind::Gap {
         say("gap: earlier writes may be missing");
         return Ok(());
     }
-    let key = event.key.as_deref().unwrap_or("-").escape_debug();
+    let key = printable(event.key.as_deref().unwrap_or("-"));
     if !stdout().is_terminal() {
         return print(&format!("{kind}\t{key}"));
     }

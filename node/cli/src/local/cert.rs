@@ -10,6 +10,7 @@ use jiff::{Span, Zoned};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
 };
+use rondo_text::counted;
 
 use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
@@ -49,7 +50,7 @@ pub(crate) fn run(args: &CertArgs) -> Result<(), Failure> {
         write(&key_file, &key, 0o600).map_err(failed(&key_file))?;
         write(&file, &certificate, 0o644).map_err(failed(&file))?;
         let (file, key, all) = (file.display(), key_file.display(), names.join(", "));
-        print(&format!("{file} and {key}: for {all}, valid for {} days", args.days))?;
+        print(&format!("{file} and {key}: for {all}, valid for {}", counted(args.days, "day", "days")))?;
     }
     Ok(())
 }

@@ -13,6 +13,7 @@ mod transcript;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rondo_text::counted;
 use tempfile::TempDir;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -89,14 +90,18 @@ fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
         "--nodes {wanted}: the cluster in {} has {} ({}). Start it without --nodes, then use {change}; or \
          take another --data-dir for a new cluster",
         directory.display(),
-        if names.len() == 1 { "1 node".into() } else { format!("{} nodes", names.len()) },
+        counted(names.len(), "node", "nodes"),
         names.join(", "),
     ))
 }
 
 async fn work(args: &DevArgs, cluster: &mut LocalCluster, directory: &Directory) -> Result<(), Failure> {
     print(&format!("The console: {}/ui/", cluster.nodes[0].endpoint))?;
-    print(&format!("starting {} nodes, data and logs in {}", cluster.nodes.len(), directory.path().display()))?;
+    print(&format!(
+        "starting {}, data and logs in {}",
+        counted(cluster.nodes.len(), "node", "nodes"),
+        directory.path().display()
+    ))?;
     cluster.start().await?;
     print(&cluster.table())?;
     if let Some(regions) = &cluster.regions {

@@ -10,12 +10,14 @@ mod open_loop;
 mod progress;
 mod report;
 mod requests;
+mod routes;
 mod tally;
 mod values;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_text::counted;
 use tokio::time::timeout;
 
 pub(crate) use self::arguments::{BenchArgs, duration};
@@ -24,6 +26,7 @@ use self::keys::Keys;
 use self::mix::{Mix, Operation};
 use self::report::{Cpu, Report, Setup};
 use self::requests::Recipe;
+use self::routes::Routes;
 use self::tally::Tally;
 use self::values::Values;
 use crate::terminal::failure::Failure;
@@ -36,7 +39,8 @@ const PRELOAD_REPEATS: i64 = 1_000;
 pub(crate) async fn run(args: &BenchArgs) -> Result<(), Failure> {
     let keys = Keys::new(args.keys, args.key_size.into(), args.distribution).map_err(Failure::Usage)?;
     let targets = nodes::resolve(&args.target.endpoint).await?;
-    let bench = Bench { args, targets, keys, expected: expected(args) };
+    let routes = if args.route { Some(Routes::ask(&targets[0].endpoint).await?) } else { None };
+    let bench = Bench { args, targets, routes, keys, expected: expected(args) };
     if args.preload {
         bench.preload().await?;
     }
@@ -58,7 +62,10 @@ fn complain(report: &Report) -> Result<(), Failure> {
         return Ok(());
     }
     let first = report.first_unexpected.as_ref().map(|first| format!("; the first: {first}")).unwrap_or_default();
-    Err(Failure::Failed(format!("{} requests had no response or an unexpected one{first}", report.unexpected)))
+    Err(Failure::Failed(format!(
+        "{} had no response or an unexpected one{first}",
+        counted(report.unexpected, "request", "requests")
+    )))
 }
 
 fn expected(args: &BenchArgs) -> Expected {
@@ -69,6 +76,7 @@ fn expected(args: &BenchArgs) -> Expected {
 struct Bench<'a> {
     args: &'a BenchArgs,
     targets: Vec<Target>,
+    routes: Option<Routes>,
     keys: Keys,
     expected: Expected,
 }
@@ -83,6 +91,8 @@ impl Bench<'_> {
             values: Values::new(args.value_size, args.seed),
             r: args.r.clone(),
             w: args.w.clone(),
+            has_idempotency_keys: args.idempotency_keys,
+            routes: self.routes.clone(),
         }
     }
 
@@ -103,7 +113,9 @@ impl Bench<'_> {
     }
 
     async fn preload(&self) -> Result<(), Failure> {
-        let recipe = Recipe { keys: self.keys.in_sequence(), ..self.recipe(Mix::only(Operation::Put)) };
+        // A repetition with an Idempotency-Key would have to say its age.
+        let puts = self.recipe(Mix::only(Operation::Put));
+        let recipe = Recipe { keys: self.keys.in_sequence(), has_idempotency_keys: false, ..puts };
         let run = self.generator(recipe, Until::Requests(self.keys.count()), 0);
         let run = Run { rate: None, repeats: PRELOAD_REPEATS, ..run };
         let (tally, _) = to_its_end("preload", generator::start(run).await?).await?;
@@ -112,7 +124,10 @@ impl Bench<'_> {
             return Ok(());
         }
         let first = tally.complaint.map(|complaint| format!("; the first refused: {complaint}")).unwrap_or_default();
-        Err(Failure::Failed(format!("--preload stored {stored} of {} keys{first}", self.keys.count())))
+        Err(Failure::Failed(format!(
+            "--preload stored {stored} of {}{first}",
+            counted(self.keys.count(), "key", "keys")
+        )))
     }
 
     async fn measure(&self) -> Result<Report, Failure> {
@@ -164,6 +179,8 @@ impl Bench<'_> {
             mix: recipe.mix.to_string(),
             r: recipe.r.clone(),
             w: recipe.w.clone(),
+            idempotency_keys: args.idempotency_keys,
+            route: args.route,
             connections: args.connections.into(),
             threads: args.threads.min(args.connections).into(),
             rate_per_second: args.rate,

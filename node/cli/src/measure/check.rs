@@ -1,11 +1,14 @@
-//! `rondo check`: checks what clients saw for linearizability (`node/linearizability`).
+//! `rondo check`: checks what clients saw for linearizability, and their transactions for strict serializability (`node/linearizability`).
 
 mod lines;
+mod transactions;
 
 use std::path::PathBuf;
 
 use clap::Args;
+use rondo_linearizability::transactions::{Anomaly, Kind};
 use rondo_linearizability::{STEPS_MAX, Verdict, Violation, check};
+use rondo_text::counted;
 use serde_json::{Value, json};
 
 use self::lines::{Histories, KeyHistory, read};
@@ -32,21 +35,38 @@ struct Findings {
     violations: Vec<(String, Vec<u64>, Violation)>,
     /// Keys whose search reached its limit.
     undecided: Vec<String>,
+    /// What is wrong with the transactions.
+    anomaly: Option<Anomaly>,
 }
 
 pub(crate) fn run(args: &CheckArgs) -> Result<(), Failure> {
     let histories = read(&args.file)?;
-    let findings = findings(&histories, args.steps_max);
+    let anomaly = rondo_linearizability::transactions::check(&histories.transactions.all).err();
+    if let Some(Anomaly { kind: kind @ Kind::Ambiguous, witnesses }) = &anomaly {
+        let [first, second] = [0, 1].map(|place| histories.transactions.lines[witnesses[place].index]);
+        let (file, remark) = (args.file.display(), &witnesses[1].remark);
+        return Err(Failure::Usage(format!("{file}:{second}: {remark}, like line {first}; {kind}")));
+    }
+    let findings = Findings { anomaly, ..findings(&histories, args.steps_max) };
     match args.output {
         Output::Table => print(&in_words(&histories, &findings))?,
         Output::Json => print_json(&as_json(&histories, &findings))?,
     }
     let (violated, undecided, keys) = (findings.violations.len(), findings.undecided.len(), histories.keys.len());
     if violated > 0 {
-        return Err(Failure::Failed(format!("not linearizable: {violated} of {keys} keys")));
+        return Err(Failure::Failed(format!(
+            "not linearizable: {violated} of {keys}",
+            keys = counted(keys, "key", "keys")
+        )));
+    }
+    if findings.anomaly.is_some() {
+        return Err(Failure::Failed("the transactions are not strictly serializable".into()));
     }
     if undecided > 0 {
-        return Err(Failure::Failed(format!("undecided: {undecided} of {keys} keys; --steps-max allows more steps")));
+        return Err(Failure::Failed(format!(
+            "undecided: {undecided} of {keys}; --steps-max allows more steps",
+            keys = counted(keys, "key", "keys")
+        )));
     }
     Ok(())
 }
@@ -79,8 +99,18 @@ fn in_words(histories: &Histories, findings: &Findings) -> String {
     for key in &findings.undecided {
         text += &format!("key {key}: undecided\n");
     }
-    if text.is_empty() {
-        text = format!("linearizable: {} operations on {} keys", histories.operations(), histories.keys.len());
+    if text.is_empty() && !histories.keys.is_empty() {
+        text = format!(
+            "linearizable: {} on {}\n",
+            counted(histories.operations(), "operation", "operations"),
+            counted(histories.keys.len(), "key", "keys")
+        );
+    }
+    let transactions = &histories.transactions;
+    match &findings.anomaly {
+        Some(anomaly) => text += &transactions.in_words(anomaly),
+        None if transactions.all.is_empty() => {}
+        None => text += &format!("no anomaly: {}\n", counted(transactions.all.len(), "transaction", "transactions")),
     }
     text
 }
@@ -95,10 +125,12 @@ fn as_json(histories: &Histories, findings: &Findings) -> Value {
         json!({ "key": key, "reason": violation.reason.map(|reason| reason.to_string()), "operations": operations })
     };
     json!({
-        "linearizable": findings.violations.is_empty() && findings.undecided.is_empty(),
+        "linearizable": findings.violations.is_empty() && findings.undecided.is_empty() && findings.anomaly.is_none(),
         "keys": histories.keys.len(),
         "operations": histories.operations(),
         "violations": findings.violations.iter().map(violation).collect::<Vec<_>>(),
         "undecided": findings.undecided,
+        "transactions": histories.transactions.all.len(),
+        "anomaly": findings.anomaly.as_ref().map(|anomaly| histories.transactions.as_json(anomaly)),
     })
 }

@@ -4,6 +4,7 @@ use http::StatusCode;
 use jiff::Timestamp;
 use rondo_api::{Advice, Cluster, KeyPlacement, Member, Node, Partitions, Readiness};
 use rondo_client::{Answer, Endpoint, Request, encoded};
+use rondo_text::counted;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -138,13 +139,14 @@ fn summary(cluster: &Cluster) -> String {
     let without = cluster.insecure.join(", ");
     let open = (!without.is_empty()).then(|| format!("\ninsecure: other machines reach this node without {without}"));
     format!(
-        "cluster {}: {}, epoch {}, decided by {}\n{total} partitions: {all_owners} with all owners, \
+        "cluster {}: {}, epoch {}, decided by {}\n{total}: {all_owners} with all owners, \
          {quorum} with a quorum, {below_quorum} below their quorum{}",
         cluster.cluster_id,
         cluster.health,
         cluster.epoch,
         cluster.voters.join(", "),
         open.unwrap_or_default(),
+        total = counted(total, "partition", "partitions")
     )
 }
 
@@ -197,7 +199,7 @@ fn ownership(cluster: &Cluster) -> String {
     };
     let rows: Vec<_> = cluster.members.iter().map(row).collect();
     let members = table(&["name", "zone", "partition replicas", "share"], &rows);
-    format!("{} partitions, epoch {}\n\n{members}", cluster.partitions.total, cluster.epoch)
+    format!("{}, epoch {}\n\n{members}", counted(cluster.partitions.total, "partition", "partitions"), cluster.epoch)
 }
 
 fn placement(place: &KeyPlacement, bucket: &str) -> String {

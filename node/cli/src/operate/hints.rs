@@ -1,6 +1,7 @@
 //! `rondo hints`.
 
 use rondo_api::{HintTarget, Hints};
+use rondo_text::counted;
 
 use crate::arguments::Target;
 use crate::operate::cluster::report;
@@ -26,7 +27,7 @@ fn text(hints: &Hints) -> String {
     };
     let rows: Vec<_> = hints.targets.iter().map(row).collect();
     let targets = table(&["kept for", "hints", "size", "oldest", "id"], &rows);
-    format!("{} hints, {}\n\n{targets}", hints.total.count, bytes(hints.total.bytes))
+    format!("{}, {}\n\n{targets}", counted(hints.total.count, "hint", "hints"), bytes(hints.total.bytes))
 }
 
 #[cfg(test)]

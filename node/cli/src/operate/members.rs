@@ -14,6 +14,7 @@ use indicatif::HumanDuration;
 use rondo_api::admin::{AcceptedChange, PlannedChange, PlannedMember};
 use rondo_api::{Cluster, Member};
 use rondo_client::{Answer, Request};
+use rondo_text::counted;
 use serde_json::{Value, json};
 
 use self::arguments::{ChangeCommand, ChangeOptions, PlanCommand};
@@ -37,7 +38,7 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
         }
         ChangeCommand::Regions { regions, .. } if regions.is_empty() => return regions::list(target).await,
         ChangeCommand::Regions { regions, .. } => {
-            regions::check_first(target, regions).await?;
+            regions::check_all_named(target, regions).await?;
             send(target, command.request()).await?
         }
         _ => send(target, command.request()).await?,
@@ -62,6 +63,9 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
 
 /// Shows what a change would move. Changes nothing.
 pub(crate) async fn plan(command: &PlanCommand) -> Result<(), Failure> {
+    if let PlanCommand::Change(ChangeCommand::Regions { regions, options }) = command {
+        regions::check_all_named(options, regions).await?;
+    }
     let (mut request, target) = match command {
         PlanCommand::Join { name, region, zone, weight, target } => {
             let mut body = json!({"node": name, "zone": zone, "weight": weight});
@@ -145,8 +149,9 @@ fn in_words(planned: &PlannedChange) -> String {
     let size = bytes(planned.bytes);
     let time = HumanDuration(Duration::from_secs(planned.eta_seconds));
     let sum = format!(
-        "{change} {node}: {partitions} partition replicas would move, about {size}, in about {time} without load. \
-         Nothing has changed"
+        "{change} {node}: {partitions} would move, about {size}, in about {time} without load. \
+         Nothing has changed",
+        partitions = counted(partitions, "partition replica", "partition replicas")
     );
     let with_size = |count: usize, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
     let row = |member: &PlannedMember| {

@@ -3,6 +3,7 @@
 use http::Method;
 use rondo_api::{Repair, SyncPeer};
 use rondo_client::Request;
+use rondo_text::counted;
 
 use crate::arguments::RepairArgs;
 use crate::connection::client::{PATIENCE, call};
@@ -28,12 +29,12 @@ pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
 fn shown(repair: &Repair) -> String {
     let never = || "never".to_string();
     let summary = format!(
-        "{}, last in sync with all nodes: {}\n{} exchanges, {} keys repaired here, {} sent, {} received\n\
+        "{}, last in sync with all nodes: {}\n{}, {} repaired here, {} sent, {} received\n\
          disk: {} checked, {} left, last complete check: {}",
         repair.state,
         repair.last_complete.clone().unwrap_or_else(never),
-        repair.exchanges,
-        repair.keys_repaired,
+        counted(repair.exchanges, "exchange", "exchanges"),
+        counted(repair.keys_repaired, "key", "keys"),
         bytes(repair.bytes_sent),
         bytes(repair.bytes_received),
         bytes(repair.scrub.checked_bytes),

@@ -1,6 +1,7 @@
 //! `rondo status --staleness`.
 
 use rondo_api::{Staleness, StalenessEstimate, TooFewSamples};
+use rondo_text::counted;
 
 use crate::arguments::Target;
 use crate::operate::cluster::report;
@@ -17,9 +18,10 @@ fn text(staleness: &Staleness) -> String {
         let few = |few: &TooFewSamples| format!("\n{}: {}", few.name.as_ref().unwrap_or(&few.id), few.samples);
         let replicas: String = staleness.too_few.iter().map(few).collect();
         return format!(
-            "not enough samples: {} writes through this node are needed for each of {} replicas. \
+            "not enough samples: {} writes through this node are needed for each of {}. \
              Writes in the last {seconds} s:{replicas}",
-            staleness.samples_needed, staleness.n
+            staleness.samples_needed,
+            counted(staleness.n, "replica", "replicas")
         );
     }
     format!(

@@ -8,6 +8,7 @@ use std::time::Duration;
 use indicatif::HumanDuration;
 use rondo_api::Member;
 use rondo_api::transfers::{MemberObstacle, MemberProgress, Transfers};
+use rondo_text::counted;
 
 use crate::connection::client::fetch;
 use crate::operate::cluster::show;
@@ -109,8 +110,7 @@ fn in_words(obstacle: &MemberObstacle, member: &str) -> String {
         "disk" => format!("the disk of {member} fails"),
         unknown => format!("{unknown} ({other})"),
     };
-    let partitions = if obstacle.partitions == 1 { "partition" } else { "partitions" };
-    format!("{why} ({} {partitions})", obstacle.partitions)
+    format!("{why} ({})", counted(obstacle.partitions, "partition", "partitions"))
 }
 
 #[cfg(test)]

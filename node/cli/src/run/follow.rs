@@ -116,12 +116,12 @@ impl FollowArgs {
 }
 
 /// Reads a key, however long the cluster is unavailable. Messages end with what happens `meanwhile`.
-pub(crate) async fn read(client: &Client, name: ObjectName<'_>, meanwhile: &str) -> Result<Entry, Error> {
+async fn read(client: &Client, name: ObjectName<'_>, meanwhile: &str) -> Result<Entry, Error> {
     persistently(|| client.get(name.bucket, name.key), meanwhile).await
 }
 
 /// Tells the user each time that the client gives up, and lets it begin again.
-async fn persistently<T, F>(call: impl Fn() -> F, meanwhile: &str) -> Result<T, Error>
+pub(crate) async fn persistently<T, F>(call: impl Fn() -> F, meanwhile: &str) -> Result<T, Error>
 where
     F: IntoFuture<Output = Result<T, Error>>,
 {

@@ -44,6 +44,14 @@ impl Failure {
         }
     }
 
+    /// The error of a write. After an attempt without an answer, a refusal must not look as if nothing had changed.
+    pub(crate) fn of_write(error: Error) -> Self {
+        match (error.maybe_applied(), error.into()) {
+            (true, Self::Conflict(why)) => Self::Unavailable(why),
+            (_, failure) => failure,
+        }
+    }
+
     /// Prints the message and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         for line in self.message().lines() {

@@ -4,7 +4,7 @@ buckets:
   sessions: {conflict: lww, ttl: 30m}
   # Two browsers can add to a cart at the same time, and both additions count.
   carts: {conflict: merge}
-  # A number is checked and changed in one step, so the last item is sold only once.
+  # One transaction changes the stock and stores the order, so the last item is sold only once.
   stock: {mode: linearizable}
   orders:
     mode: linearizable

@@ -74,46 +74,31 @@ def empty_cart() -> Response:
 
 @app.post("/checkout")
 def check_out() -> Response:
-    """Turns the cart into an order.
-
-    No transaction covers several keys, so the order is stored first, as `pending`. If this process dies before the end,
-    the order stays so, and shows which items may have been taken from the stock.
-    """
+    """Turns the cart into an order. One transaction stores the order and takes its items from the stock."""
     cart = db.get("carts", customer())
     items = items_in(cart) or abort(409, "Your cart is empty.")
     total = sum(PRICES[product] * count for product, count in items.items())
     created = datetime.now(UTC).isoformat(timespec="milliseconds")
-    order = {"customer": customer(), "items": items, "total": total, "status": "pending", "created": created}
+    order = {"customer": customer(), "items": items, "total": total, "status": "open", "created": created}
     # The same cart gives the same key, so a double click makes one order.
     key = f"{customer()}-{cart.etag}"
+    calls = rondo.Batch().put("orders", key, order, if_absent=True)
+    for product, count in items.items():
+        calls.add("stock", product, -count, min=0)
     try:
-        db.put("orders", key, order, if_absent=True)
-    except rondo.ConditionFailed:
+        db.transaction(calls)
+    except rondo.ConditionFailed as refused:
+        if not db.get("orders", key):
+            abort(409, f"Sorry, there is not enough of this left: {refused.problem['key']}.")
+        # The process that has placed the order may have died before it emptied the cart.
+        db.delete("carts", customer(), after=cart)
         abort(409, "This cart has been ordered already.")
-    if missing := take_from_stock(items):
-        db.delete("orders", key)
-        abort(409, f"Sorry, there is not enough of this left: {missing}.")
-    db.patch("orders", key, {"status": "open"})
     # This removes only what was ordered. What another browser has added meanwhile stays in the cart.
     db.delete("carts", customer(), after=cart)
     return redirect("/orders/open", 303)
 
 
-def take_from_stock(items: dict[str, int]) -> str | None:
-    """Takes all items. If one is short, it puts the others back and returns the name of that one."""
-    taken: list[str] = []
-    for product, count in items.items():
-        try:
-            db.add("stock", product, -count, min=0)
-        except rondo.ConditionFailed:
-            for other in taken:
-                db.add("stock", other, items[other])
-            return product
-        taken.append(product)
-    return None
-
-
-@app.get("/orders/<any(pending, open, shipped):status>")
+@app.get("/orders/<any(open, shipped):status>")
 def list_orders(status: str) -> str:
     newest = db.items("orders", index="status", eq=status, reverse=True, limit=50)
     return render_template("shop.html", status=status, orders={item.key: item.value.json() for item in newest})
@@ -121,9 +106,8 @@ def list_orders(status: str) -> str:
 
 @app.post("/ship/<key>")
 def ship(key: str) -> Response:
-    steps = [{"op": "test", "path": "/status", "value": "open"}, {"op": "add", "path": "/status", "value": "shipped"}]
     try:
-        db.json_patch("orders", key, steps)
+        db.patch("orders", key, {"status": "shipped"}, if_fields={"/status": "open"})
     except rondo.ConditionFailed:
         abort(409, "This order is not open.")
     return redirect("/orders/open", 303)

@@ -17,7 +17,7 @@ class Blocking:
     """An `AsyncClient` behind the calls of a `Client`."""
 
     def __init__(self, loop, client):
-        self.loop, self.client = loop, client
+        self.loop, self.client, self._nodes = loop, client, client._nodes
 
     def wait(self, awaitable):
         async def run():

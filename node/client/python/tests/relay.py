@@ -1,6 +1,7 @@
 """A proxy in front of a real node, at which a test decides on each request."""
 
 import contextlib
+import socket
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -15,6 +16,8 @@ from cluster import Answer, Cluster
 class Forward:
     """A request. Calling it passes it on."""
 
+    method: str
+    path: str
     body: bytes
     send: Callable[[], Answer]
 
@@ -22,20 +25,30 @@ class Forward:
         return self.send()
 
 
-def answer(*lines: str) -> Answer:
+def answer(*lines: str, status: int = 200) -> Answer:
     """The response to a batch."""
-    return Answer(SimpleNamespace(status=200, headers={}, read="\n".join(lines).encode))
+    return Answer(SimpleNamespace(status=status, headers={}, read="\n".join(lines).encode))
 
 
 @contextlib.contextmanager
 def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> Iterator[str]:
-    """Gives its address. `decide` gets the number of a request, from 0. If it returns `None`, the connection breaks."""
+    """Gives its address. `decide` gets the number of a request, from 0. If it returns `None`, the connection breaks.
+
+    It keeps the table of owners from its clients, so that they do not go around it.
+    """
     numbers = count()
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
+            if self.path == "/v1/partitions":
+                return self.send_error(403)
             body = self.rfile.read(int(self.headers.get("Content-Length", 0))) or None
-            forward = Forward(body or b"", lambda: cluster.send(self.command, self.path, body, **self.headers))
+            forward = Forward(
+                self.command,
+                self.path,
+                body or b"",
+                lambda: cluster.send(self.command, self.path, body, **self.headers),
+            )
             if decided := decide(next(numbers), forward):
                 self.send_response(decided.status)
                 for name, value in decided.headers.items():
@@ -44,7 +57,7 @@ def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> 
                 self.end_headers()
                 self.wfile.write(decided.body)
 
-        do_DELETE = do_HEAD = do_POST = do_GET
+        do_DELETE = do_HEAD = do_PATCH = do_POST = do_PUT = do_GET
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
@@ -52,3 +65,20 @@ def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> 
             yield f"127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()
+
+
+@contextlib.contextmanager
+def silent() -> Iterator[tuple[str, int]]:
+    """An address that takes connections, and never answers."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener.getsockname()
+
+
+@contextlib.contextmanager
+def unreachable() -> Iterator[tuple[str, int]]:
+    """An address that neither takes nor refuses a connection, because its queue is full."""
+    with (
+        socket.create_server(("127.0.0.1", 0), backlog=0) as listener,
+        socket.create_connection(listener.getsockname()),
+    ):
+        yield listener.getsockname()

@@ -9,6 +9,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,31 @@ def test_a_watch_with_a_state_saves_its_place_only_after_the_work(
     assert "a" in changes()
     with pytest.raises(RondoError, match="is for"):
         next(db.watch(name, "other", state=tmp_path / "place"))
+
+
+def test_a_watch_without_changes_can_report_how_far_it_has_come(db: Client, name: str) -> None:
+    def advances() -> bool:
+        events = list(db.watch(name, after=page.watch_id, once=True, report_end=True))
+        assert [(event.kind, event.key) for event in events] == [("watching", None), ("end", None)]
+        return int(events[-1].id) > int(page.watch_id)
+
+    [page] = db.pages(name, watch=True)
+    eventually("a later id", advances)
+    assert [event.kind for event in db.watch(name, after=page.watch_id, once=True)] == ["watching"]
+
+
+def test_each_event_that_was_handled_is_progress(cluster: Cluster, db: Client, name: str, tmp_path: Path) -> None:
+    assert cluster.send("PUT", f"/v1/buckets/{name}", b'{"keep_changes":"7d"}').status == 200
+    list(db.watch(name, state=tmp_path / "place", once=True))
+    for key in "abcde":
+        db.put(name, key, "1", w="all")
+    handled = []
+    # Each of the three owners has an entry for each key.
+    for _ in range(3 * 5):
+        failing = db.watch(name, state=tmp_path / "place", once=True)
+        handled += [event.key for event in islice(failing, 3)][1:2]
+        failing.close()
+    assert set(handled) == set("abcde")
 
 
 def test_a_watch_goes_on_from_a_listing_with_values_and_expiry(db, name):

@@ -11,6 +11,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from cluster import Cluster, eventually
+from test_routing import first_owner, key_of
 
 from rondo import Client, ConditionFailed, RondoError, Unavailable
 
@@ -62,6 +63,8 @@ def proxy(status, headers=(), before=lambda request, body: None, reads_from=None
             self.end_headers()
             self.wfile.write(b"<html>")
 
+        do_PUT = do_POST
+
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}", times
@@ -72,8 +75,12 @@ def proxy(status, headers=(), before=lambda request, body: None, reads_from=None
 def test_calls_locks_and_watches_go_on_at_another_node(cluster, connect, name, fault):
     db, events = connect(attempt_timeout=1), connect().watch(name, silence=2)
     assert next(events).kind == "watching"
+    routed, key = connect(attempt_timeout=1), key_of(cluster, "counters", name, "n1")
+    eventually("routing", lambda: first_owner(routed, "counters", key) == cluster.url("n1"))
     with contextlib.ExitStack() as stack, db.lock(name):
         stack.enter_context(fault(cluster))
+        assert [routed.add("counters", key) for _ in range(2)] == [1, 2]
+        assert first_owner(routed, "counters", key) != cluster.url("n1")
         assert [db.add("counters", f"{name}/sum", amount) for amount in (10, -3)] == [10, 7]
         assert [db.add("documents", name, amount, field="/sum") for amount in (10, -3)] == [10, 7]
         db.update(name, "k", lambda _: "v")
@@ -85,8 +92,8 @@ def test_calls_locks_and_watches_go_on_at_another_node(cluster, connect, name, f
 
 def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
     def forward(request, body):
-        key = request.headers["Idempotency-Key"]
-        assert cluster.send("POST", request.path, body, "n2", Idempotency_Key=key).status == 200
+        status = cluster.send(request.command, request.path, body, "n2", **request.headers).status
+        assert status == (204 if request.command == "PUT" else 200)
 
     def forward_and_replace(request, body):
         forward(request, body)
@@ -161,6 +168,12 @@ def test_the_login_page_of_a_proxy_is_no_result(connect):
         for call in (lambda: db.get("b", "k"), lambda: db.put("b", "k", "v"), lambda: next(db.watch("b"))):
             with pytest.raises(RondoError, match="not from Rondo"):
                 call()
+
+
+def test_the_success_of_another_server_is_no_write(cluster, connect, db, name):
+    with proxy(200) as (url, times):
+        written = connect([url, cluster.url()]).put(name, "k", "v")
+    assert len(times) == 1 and db.get(name, "k").etag == written.etag
 
 
 def test_a_watch_does_not_begin_at_a_frozen_node_and_outlasts_a_quiet_time(cluster, connect, name):

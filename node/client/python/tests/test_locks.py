@@ -72,10 +72,10 @@ def test_a_name_that_leaves_no_room_for_a_queue_is_a_lock_too(db: Client, name: 
 def test_waiters_that_never_win_a_write_of_the_queue_keep_their_order(cluster, connect, db, name):
     def lose(number, forward):
         nonlocal refused
-        if b'"op":"put"' not in forward.body or b"/queues/" not in forward.body:
+        if forward.method != "PUT" or "%2Fqueues%2F" not in forward.path:
             return forward()
         refused += 1
-        return answer('{"status":412}')
+        return answer(status=412)
 
     def wait(client):
         with client.lock(name, wait=60) as lock:

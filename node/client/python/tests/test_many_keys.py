@@ -121,3 +121,45 @@ def test_a_delete_of_many_keys_stays_in_its_range(db: Client, name: str) -> None
         db.delete_many(name, "", limit=1)
     assert [db.delete_many(name, "&"), db.delete_many(name, "", after="a", end="d", w="quorum")] == [1, 2]
     assert list(db.keys(name)) == ["a", "d"]
+
+
+def test_calls_on_many_keys_send_the_kind_of_their_quorum(db: Client, name: str) -> None:
+    bucket = f"{name}~grouped"
+    db.put(bucket, "room/1", "text")
+    calls = [
+        lambda kind: len(list(db.keys(bucket, "room/", quorum=kind))),
+        lambda kind: len(list(db.items(bucket, "room/", quorum=kind))),
+        lambda kind: db.count(bucket, "room/", quorum=kind),
+        lambda kind: db.delete_many(bucket, "room/", quorum=kind),
+    ]
+    for call in calls:
+        with pytest.raises(RondoError, match="quorum"):
+            call("other")
+        assert call("strict") == 1
+
+
+def test_whatever_a_node_accepts_is_delivered_beside_its_neighbours(cluster: Cluster, db: Client, name: str) -> None:
+    assert cluster.send("PUT", f"/v1/buckets/{name}", b'{"keep_changes":"1d"}').status == 200
+    watch_id = next(db.pages(name, watch=True)).watch_id
+    deep = b'[{"]\\"":' * 50_000 + b"1" + b"}]" * 50_000
+    data = [deep, b"9" * 5_000, b'"\\ud800"', b"\xff\0\n\n", b"", b"a\n\nid: 1\n\n"]
+    keys = ["--help", "..", "a\0b", "a\r\n\nb\u2028\x85", "\x01" * 1024, "%00?#"]
+    values = [Value(each, "application/json", "gzip", {"base64": "\udcff"}) for each in data]
+    stored = {key: {value.data} for key, value in zip(keys, values, strict=True)} | {"siblings": set(data)}
+    for key, value in zip(keys, values, strict=True):
+        db.put(name, key, value)
+    before = db.get(name, "siblings")
+    for value in values:
+        db.put(name, "siblings", value, after=before)
+    gets = Batch()
+    for key in stored:
+        gets.get(name, key)
+    exact, as_text = "\udcff", "\ufffd"
+    for found, meta in (
+        ({key: db.get(name, key).values for key in db.keys(name)}, exact),
+        ({key: entry.values for key, entry in zip(stored, db.batch(gets), strict=True)}, as_text),
+        ({item.key: item.values for page in db.pages(name, values=True) for item in page.items}, exact),
+        ({it.key: it.values for it in db.watch(name, after=watch_id, values=True, once=True) if it.key}, exact),
+    ):
+        assert {key: {value.data for value in read} for key, read in found.items()} == stored
+        assert all(value.meta == {"base64": meta} for read in found.values() for value in read)

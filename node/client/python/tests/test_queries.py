@@ -35,9 +35,20 @@ def test_hits_come_in_the_order_of_their_fields_across_pages(db: Client, name: s
     assert list(db.keys(name, "op", index="by", limit=2)) == expected[:2]
 
 
+def test_a_query_can_be_for_one_group(db: Client, name: str) -> None:
+    bucket = f"{name}~grouped"
+    db.request("PUT", f"/v1/buckets/{bucket}", {"indexes": {"by": ["group", "/by"]}})
+    for key in ("a b/1", "a/1", "/1"):
+        db.put(bucket, key, {"by": "ann"})
+    assert [list(db.keys(bucket, index="by", group=group, eq="ann")) for group in ("a b", "")] == [["a b/1"], ["/1"]]
+    assert [item.key for item in db.items(bucket, "a/")] == ["a/1"]
+    with pytest.raises(ValueError, match="needs the name of an `index`"):
+        list(db.keys(bucket, group="a"))
+
+
 def test_the_query_of_the_manual(db: Client, name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     page = (Path(__file__).parents[4] / "docs/reference/python.md").read_text()
-    [code] = [block.split("```")[0] for block in page.split("```python") if block.startswith("\ndb.request(")]
+    [code] = [block.split("```")[0] for block in page.split("```python") if block.startswith("\ndb.add_index(")]
     (tmp_path / "example.py").write_text(code.replace("orders", name))
     runpy.run_path(str(tmp_path / "example.py"), {"db": db})
     assert capsys.readouterr().out == "17 2031-01-31\n"
@@ -96,3 +107,17 @@ def test_a_query_waits_for_its_index_and_then_says_so(
     ):
         list(connect(url, timeout=3).items(name, index="a"))
     assert raised.value.problem["progress"] == 40
+
+
+def test_an_index_is_added_counted_and_dropped_and_a_hit_can_be_changed(db: Client, name: str) -> None:
+    db.put(name, "k", {"a": "Open"})
+    added = db.add_index(name, "by", ["/a", "/b"], ignore_case=True)
+    assert db.indexes(name) == [added] and added.keep_missing
+    assert db.count(name, index="by", eq="OPEN") == 1
+    [found] = db.items(name, index="by", eq="OPEN")
+    db.put(name, "k", {"a": "done"}, if_unchanged=found.version)
+    assert (db.count(name, index="by", eq="OPEN"), db.count(name)) == (0, 1)
+    with pytest.raises(RondoError, match="drop it first"):
+        db.add_index(name, "by", "/a")
+    replaced = db.add_index(name, "by", "/a", replace=True)
+    assert db.drop_index(name, "by") == replaced

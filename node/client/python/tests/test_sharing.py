@@ -60,6 +60,23 @@ def test_a_forked_child_has_its_own_connection(mirror: str, kind: str, runner: s
     """)
 
 
+def test_a_forked_child_routes_and_inherits_no_work_in_the_background(name: str) -> None:
+    run(f"""
+        import threading
+        db = rondo.Client()
+        while threading.active_count() == 1:
+            db.put("{name}", "parent", "p")
+        threads = []
+        os.register_at_fork(after_in_parent=lambda: threads.append(threading.active_count()))
+        child = os.fork()
+        key = "parent" if child else "child"
+        while not db._nodes.owners(("{name}", key)):
+            db.put("{name}", key, key)
+        assert db.get("{name}", key, after=db.put("{name}", key, key)).value.text == key
+        assert not child or (os.wait()[1] == 0 and threads == [1])
+    """)
+
+
 def test_a_forked_child_takes_neither_events_nor_the_lock_from_its_parent() -> None:
     # With TLS, a shared connection would break, and the watch would go on with a new one.
     with Cluster(os.environ["RONDO_TEST_BINARY"], "abc") as plain:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from cluster import eventually, free_ports
+from cluster import eventually, free_base
 
 import rondo
 
@@ -30,16 +30,6 @@ class Shop:
     copies: Path
     first_node: int
     db: rondo.Client
-
-
-def free_base() -> int:
-    """The first port of `rondo dev`, such that those of all three nodes are free."""
-    while True:
-        [base] = free_ports(1)
-        with contextlib.suppress(OSError):
-            for offset in (1, 10, 11, 20, 21):
-                socket.create_server(("127.0.0.1", base + offset)).close()
-            return base
 
 
 @pytest.fixture
@@ -71,7 +61,9 @@ def shop(tmp_path: Path) -> Iterator[Shop]:
 
 def test_the_shop_sells_each_item_once_while_a_node_is_killed(shop: Shop) -> None:
     def browser() -> httpx.Client:
-        return httpx.Client(base_url=shop.url, timeout=60, trust_env=False)
+        # The web server closes an idle connection after 2 s. Unlike a browser, httpx does not repeat a request that meets that.
+        limits = httpx.Limits(max_keepalive_connections=0)
+        return httpx.Client(base_url=shop.url, timeout=60, trust_env=False, limits=limits)
 
     def buy(number: int) -> list[int]:
         """Fills a cart and checks out with a double click. The node that all workers use dies in the middle."""
@@ -98,8 +90,8 @@ def test_the_shop_sells_each_item_once_while_a_node_is_killed(shop: Shop) -> Non
         assert staff.post("/checkout").status_code == 401
         first, *_ = re.findall(r'action="(/ship/.*?)"', staff.get("/orders/open").text)
         assert [staff.post(path).status_code for path in (first, first, "/ship/nothing")] == [303, 409, 409]
-        pages = [staff.get(f"/orders/{status}").text for status in ("pending", "open", "shipped")]
-        assert [page.count("<td>customer") for page in pages] == [0, TEAPOTS - 1, 1]
+        pages = [staff.get(f"/orders/{status}").text for status in ("open", "shipped")]
+        assert [page.count("<td>customer") for page in pages] == [TEAPOTS - 1, 1]
 
     def is_copied() -> bool:
         # The follower may be writing or removing a file.

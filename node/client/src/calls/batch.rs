@@ -1,13 +1,14 @@
 //! Many operations in few requests. Only the lines that may still pass are repeated.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use rondo_ring::Token;
 use serde::Deserialize;
 use serde_json::json;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::keys::is_absence;
 use super::operation::{Operation, Verb};
@@ -26,17 +27,38 @@ const REQUEST_LINES_MAX: usize = 1_000;
 /// A longer line goes alone.
 const REQUEST_BYTES_MAX: usize = 4 << 20;
 
-/// An operation of a batch. Each [`Call`] turns into one.
+/// An operation of a batch or of a transaction. Each [`Call`] turns into one.
 #[derive(Debug)]
-pub struct BatchLine(Result<Line>);
+pub struct BatchLine(pub(super) Result<Line>);
 
 #[derive(Debug)]
-struct Line {
-    text: Bytes,
-    verb: Verb,
-    token: Token,
+pub(super) struct Line {
+    pub(super) text: Bytes,
+    pub(super) verb: Verb,
+    pub(super) token: Token,
     /// Whether a failed condition is a success if the key has no value.
-    only_confirms_absence: bool,
+    pub(super) only_confirms_absence: bool,
+}
+
+/// The fields of a line, as they are written.
+pub(super) type Members = BTreeMap<String, Box<RawValue>>;
+
+impl Line {
+    pub(super) fn of_text(text: String) -> Result<Self> {
+        BatchLine::raw(text).0
+    }
+
+    pub(super) fn members(&self) -> Result<Members> {
+        serde_json::from_slice(&self.text).map_err(Error::invalid)
+    }
+
+    /// The line with these fields, and with further ones that are texts.
+    pub(super) fn with_texts(mut members: Members, texts: &[(&str, &str)]) -> Result<Self> {
+        for (name, text) in texts {
+            members.insert((*name).into(), to_raw_value(text).map_err(Error::invalid)?);
+        }
+        Self::of_text(serde_json::to_string(&members).map_err(Error::invalid)?)
+    }
 }
 
 /// The headers with the caller's own idempotency key. There are none without one.
@@ -86,7 +108,9 @@ impl BatchLine {
                 return Err(Error::invalid("a call in a batch has no idempotency key of its own; use batch_with_key"));
             }
             if let Some(name) = operation.beyond_a_line() {
-                return Err(Error::invalid(format!("{name} works neither in a batch nor with a time of expiry")));
+                return Err(Error::invalid(format!(
+                    "{name} works neither in a batch or a transaction, nor with a time of expiry"
+                )));
             }
             let token = Token::of(operation.bucket.as_bytes(), operation.key.as_bytes());
             let only_confirms_absence = operation.condition.only_confirms_absence(operation.op);
@@ -111,7 +135,7 @@ struct Slot {
 }
 
 impl Client {
-    /// Carries out any number of operations, and returns a result for each. It is no transaction. Operations on the same
+    /// Carries out any number of operations, and returns a result for each. It is no [`transaction`](Self::transaction). Operations on the same
     /// key keep their order. The entry of a write has no values, except that of an addition, which has the sum.
     ///
     /// A request has up to 1,000 operations with 4 MiB. When one runs out of time, the remaining ones are not sent.
@@ -251,6 +275,7 @@ fn request(slots: &[&mut Slot], marks: &Marks) -> Request {
     let lines = Vec::from_iter(slots.iter().map(|slot| if slot.is_open { &slot.line.text[..] } else { DONE }));
     let mut request = Request::new(Method::POST, "/v1/batch").header("Content-Type", "application/x-ndjson");
     request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
+    request.keys = slots.len().max(1);
     request.token = if let [only] = slots { Some(only.line.token) } else { None };
     request.with_headers(marks).body(lines.join(&b'\n'))
 }
@@ -270,7 +295,7 @@ fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
     failures.min_by_key(|failure| !failure.maybe_applied()).cloned()
 }
 
-fn result_of(line: &Line, mut stored: Stored) -> Option<Result<Entry>> {
+pub(super) fn result_of(line: &Line, mut stored: Stored) -> Option<Result<Entry>> {
     let status = StatusCode::from_u16(stored.status).ok()?;
     let error = (!status.is_success()).then(|| Error::from(problem(status, stored.error.take().unwrap_or_default())));
     let is_answer = |error: &Error| match line.verb {

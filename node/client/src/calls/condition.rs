@@ -1,5 +1,7 @@
 //! What a write expects of its key.
 
+use serde_json::json;
+
 use super::operation::Verb;
 use crate::Version;
 
@@ -12,9 +14,17 @@ pub(crate) struct Condition {
     pub(crate) unchanged_since: Option<Version>,
     pub(crate) needs_value: bool,
     pub(crate) needs_absence: bool,
+    /// JSON Pointers, each with the JSON that its field must have. That is one line of text, so that numbers keep their digits.
+    pub(crate) fields: Vec<(String, String)>,
 }
 
 impl Condition {
+    /// The JSON of `if_fields` in a line.
+    pub(crate) fn if_fields(&self) -> Option<String> {
+        let members = Vec::from_iter(self.fields.iter().map(|(pointer, json)| format!("{}:{json}", json!(pointer))));
+        (!members.is_empty()).then(|| format!("{{{}}}", members.join(",")))
+    }
+
     /// The ETag for `If-Match`, without quotes.
     pub(crate) fn if_match(&self, verb: Verb) -> Option<&str> {
         if self.only_confirms_absence(verb) {

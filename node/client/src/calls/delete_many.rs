@@ -4,6 +4,7 @@ use std::fmt::Display;
 
 use futures_util::future::BoxFuture;
 use http::Method;
+use rondo_ring::KeyGroup;
 use serde::Deserialize;
 
 use crate::attempts::Limit;
@@ -32,6 +33,7 @@ impl Client {
     /// too. The client's timeout counts from the last progress.
     pub fn delete_many(&self, bucket: &str, prefix: &str) -> DeleteMany {
         let request = Request::new(Method::DELETE, format!("/v1/kv/{}", encoded(bucket)));
+        let request = request.within(KeyGroup::of_prefix(bucket, prefix));
         DeleteMany { client: self.clone(), request: request.query("prefix", Some(prefix)) }
     }
 }
@@ -55,6 +57,11 @@ impl DeleteMany {
     /// Sets how many owners must acknowledge each delete.
     pub fn w(self, owners: impl Display) -> Self {
         self.with("w", &owners.to_string())
+    }
+
+    /// Sets whether fallbacks count: `"strict"` or `"sloppy"`. For the listing, they do so only within a group.
+    pub fn quorum(self, kind: &str) -> Self {
+        self.with("quorum", kind)
     }
 
     fn with(self, name: &str, value: &str) -> Self {

@@ -10,10 +10,8 @@ use serde::Deserialize;
 use super::stored::Stored;
 use crate::attempts::Limit;
 use crate::error::Reach;
-use crate::{Attempts, Error, ErrorKind, Lines, Listing, Problem, Request, Result, Value};
+use crate::{Attempts, Entry, Error, ErrorKind, Lines, Listing, Problem, Request, Result, Value};
 
-/// Longest line: all versions of a key, of 4 MiB each by default.
-const LINE_BYTES_MAX: usize = 1 << 30;
 /// Highest limit that a request can have. Above it, the client itself stops after enough keys.
 const LIMIT_MAX: u64 = 10_000;
 /// Number of keys in a page of a query. It is in memory as a whole.
@@ -61,7 +59,12 @@ pub struct DumpLine {
 impl DumpLine {
     /// The values of the key, byte for byte.
     pub fn values(&self) -> Result<Vec<Value>> {
-        Ok(serde_json::from_slice::<Stored>(&self.text).map_err(Error::not_rondo)?.entry()?.values)
+        Ok(self.entry()?.values)
+    }
+
+    /// The values with their version. Only the lines of [`Listing::hits`] have a version.
+    pub fn entry(&self) -> Result<Entry> {
+        serde_json::from_slice::<Stored>(&self.text).map_err(Error::not_rondo)?.entry()
     }
 }
 
@@ -76,6 +79,12 @@ struct Line {
 }
 
 impl Listing {
+    /// Like [`dump`](Self::dump), but the [`entry`](DumpLine::entry) of each line has its version, on which a write can depend.
+    /// Nodes before release 0.4.0 send none.
+    pub fn hits(self) -> Dump {
+        Self { request: self.request.header("Prefer", "versions"), ..self }.dump()
+    }
+
     /// Returns the keys with their values. The client's timeout counts from the last line.
     pub fn dump(self) -> Dump {
         let request = self.request.flag("values", true).header("Accept", "application/x-ndjson");
@@ -134,9 +143,7 @@ impl Dump {
             let Some(lines) = &mut self.lines else {
                 let limit = (self.left <= LIMIT_MAX).then(|| self.left.to_string());
                 let request = self.request.clone().query("after", self.after.as_deref());
-                let mut lines = self.attempts.open(&request.query("limit", limit.as_deref())).await?;
-                lines.bytes_max = LINE_BYTES_MAX;
-                self.lines = Some(lines);
+                self.lines = Some(self.attempts.open(&request.query("limit", limit.as_deref())).await?);
                 continue;
             };
             match read(lines).await {
@@ -158,7 +165,6 @@ impl Dump {
 }
 
 async fn read_page(mut response: Lines, limit: u64) -> Result<QueryPage> {
-    response.bytes_max = LINE_BYTES_MAX;
     let mut lines = VecDeque::new();
     while lines.len() as u64 <= limit {
         match read(&mut response).await? {

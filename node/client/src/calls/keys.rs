@@ -13,6 +13,9 @@ use self::kinds::{Add, Delete, Edits, Get, HasField, Patch, Put, Renew, Replaces
 use super::operation::{Operation, Verb};
 use crate::{Attempts, Client, Entry, Error, IdempotencyKey, IntoValue, Result, Version};
 
+/// The `ttl` of a value that is not to expire.
+const NO_TTL: &str = "none";
+
 /// The kinds of a [`Call`], and the groups of them that share options.
 #[allow(missing_docs, reason = "the methods of `Client` and `Call` describe them")]
 pub mod kinds {
@@ -35,10 +38,15 @@ pub mod kinds {
         Patch: Writes, Replaces, Stores, Edits;
         Add: Writes, Replaces, Stores, Edits, HasField;
         Renew: Writes, Replaces;
+        Check: Replaces;
     }
+
+    pub trait MayNeedAbsence {}
+    impl<K: Stores> MayNeedAbsence for K {}
+    impl MayNeedAbsence for Check {}
 }
 
-/// A call on one key. Its methods set options. Await it, or pass it to [`Client::batch`].
+/// A call on one key. Its methods set options. Await it, or pass it to [`Client::batch`] or [`Client::transaction`].
 #[derive(Debug)]
 #[must_use = "a call does nothing until it is awaited"]
 pub struct Call<K> {
@@ -83,12 +91,17 @@ impl Client {
         self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(seconds(lifetime)), ..Operation::default() }))
     }
 
+    /// Removes the lifetime of a value, and is otherwise like [`renew`](Self::renew).
+    pub fn persist(&self, bucket: &str, key: &str) -> Call<Renew> {
+        self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(NO_TTL.into()), ..Operation::default() }))
+    }
+
     /// Adds to a number, and returns the sum. The bucket needs `conflict=merge` or `mode=linearizable`.
     pub fn add(&self, bucket: &str, key: &str, amount: i64) -> Call<Add> {
         self.call(Verb::Add, bucket, key, Ok(Operation { add: Some(amount), ..Operation::default() }))
     }
 
-    fn call<K>(&self, op: Verb, bucket: &str, key: &str, operation: Result<Operation>) -> Call<K> {
+    pub(super) fn call<K>(&self, op: Verb, bucket: &str, key: &str, operation: Result<Operation>) -> Call<K> {
         // Without a key, the path would be that of the whole bucket.
         let operation = match bucket.is_empty() || key.is_empty() {
             true => Err(Error::invalid("neither bucket nor key may be empty")),
@@ -197,17 +210,36 @@ impl<K: Replaces> Call<K> {
     pub fn if_exists(self) -> Self {
         self.set(|operation| operation.condition.needs_value = true)
     }
+
+    /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) unless the field at this JSON Pointer has this value. Call
+    /// it once for each field. The bucket must be linearizable.
+    pub fn if_field(self, pointer: &str, value: impl Serialize) -> Self {
+        match serde_json::to_string(&value) {
+            // Raw JSON can have line ends between its tokens.
+            Ok(json) => {
+                self.set(|operation| operation.condition.fields.push((pointer.into(), json.replace('\n', " "))))
+            }
+            Err(error) => Self { operation: Err(Error::of_value(error)), ..self },
+        }
+    }
 }
 
-impl<K: Stores> Call<K> {
+impl<K: kinds::MayNeedAbsence> Call<K> {
     /// Fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed) if the key has a value.
     pub fn if_absent(self) -> Self {
         self.set(|operation| operation.condition.needs_absence = true)
     }
+}
 
+impl<K: Stores> Call<K> {
     /// Sets the lifetime of the value. It is rounded up to whole seconds.
     pub fn ttl(self, lifetime: Duration) -> Self {
         self.set(|operation| operation.ttl = Some(seconds(lifetime)))
+    }
+
+    /// Lets the value stay for good, whatever lifetime it has had or its bucket gives.
+    pub fn no_ttl(self) -> Self {
+        self.set(|operation| operation.ttl = Some(NO_TTL.into()))
     }
 }
 

@@ -5,16 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::{TryStreamExt, stream};
+use rondo_api::listing::Count;
+use rondo_ring::KeyGroup;
 
 use crate::{Client, Item, Items, Page, Request, Result, encoded};
 
 const PAGE_KEYS: u64 = 1_000;
+/// The keys that one request counts. It ends well within a timeout, and another node can go on after it.
+const COUNTED_KEYS: u64 = 10_000;
 
 /// A listing. Its methods set options, and [`keys`](Self::keys) or [`pages`](Self::pages) reads it.
 #[derive(Clone, Debug)]
 #[must_use = "a listing does nothing until it is read"]
 pub struct Listing {
     pub(super) client: Client,
+    pub(super) bucket: String,
     pub(super) request: Request,
     pub(super) after: Option<String>,
     pub(super) limit: u64,
@@ -31,6 +36,16 @@ pub enum Listed {
     Folder(String),
 }
 
+/// What [`Listing::count`] has found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Counted {
+    /// The number of keys and folders, up to the listing's limit.
+    pub hits: u64,
+    /// The number of keys that a query can miss because they exceed a limit of its index.
+    pub skipped: usize,
+}
+
 impl Listed {
     /// The key, or the name of the folder.
     pub fn name(&self) -> &str {
@@ -43,9 +58,20 @@ impl Listed {
 
 impl Client {
     /// Lists the keys of a bucket that begin with `prefix`, in byte order. [`Listing::index`] finds keys by their fields instead.
+    ///
+    /// In a grouped bucket, a prefix such as `room42/` asks only the owners of that group.
     pub fn list(&self, bucket: &str, prefix: &str) -> Listing {
         let request = Request::get(format!("/v1/kv/{}", encoded(bucket))).query("prefix", Some(prefix));
-        Listing { client: self.clone(), request, after: None, limit: u64::MAX, is_reverse: false, is_query: false }
+        let (request, bucket) = (request.within(KeyGroup::of_prefix(bucket, prefix)), bucket.to_owned());
+        Listing {
+            client: self.clone(),
+            bucket,
+            request,
+            after: None,
+            limit: u64::MAX,
+            is_reverse: false,
+            is_query: false,
+        }
     }
 }
 
@@ -90,6 +116,11 @@ impl Listing {
         Self { request: self.request.header("Rondo-R", owners.to_string()), ..self }
     }
 
+    /// Sets whether fallbacks count within a group: `"strict"` or `"sloppy"`.
+    pub fn quorum(self, kind: &str) -> Self {
+        self.with("quorum", kind)
+    }
+
     /// Returns the pages. One can be empty although more follow. In a query, the first one counts the `skipped` keys.
     pub fn pages(self) -> Items<Page<'static>> {
         let first = self.request.clone().query("after", self.after.as_deref());
@@ -102,6 +133,20 @@ impl Listing {
             let next = page.next.as_deref().map(|cursor| rest.request.clone().query("cursor", Some(cursor)));
             Ok(Some((page, (rest, next))))
         }))
+    }
+
+    /// Counts the keys and folders without fetching them.
+    pub async fn count(self) -> Result<Counted> {
+        let (counting, mut counted) = (self.request.flag("count", true), Counted::default());
+        let mut next = Some(counting.clone().query("after", self.after.as_deref()));
+        while let Some(request) = next.filter(|_| counted.hits < self.limit) {
+            let request = request.query("limit", Some(&(self.limit - counted.hits).min(COUNTED_KEYS).to_string()));
+            let part: Count = self.client.send(&request).await?.successful()?.json()?;
+            counted.hits += part.count;
+            counted.skipped = counted.skipped.max(part.skipped.unwrap_or(0));
+            next = part.next.map(|cursor| counting.clone().query("cursor", Some(&cursor)));
+        }
+        Ok(counted)
     }
 
     /// Returns keys and folders in their order.

@@ -20,6 +20,7 @@ pub(crate) enum Verb {
     Patch,
     Add,
     Renew,
+    Check,
 }
 
 /// The fields are those of a line.
@@ -75,7 +76,7 @@ impl Operation {
     /// The request without what a put stores.
     pub(crate) fn without_value(&self) -> Request {
         let method = match self.op {
-            Verb::Get => Method::GET,
+            Verb::Get | Verb::Check => Method::GET,
             Verb::Put => Method::PUT,
             Verb::Delete => Method::DELETE,
             Verb::Patch | Verb::Renew => Method::PATCH,
@@ -96,6 +97,10 @@ impl Operation {
             .optional("If-Match", self.condition.if_match(self.op).map(quoted).as_deref())
             .optional("If-None-Match", self.condition.if_none_match(self.op))
             .with_headers(&self.headers);
+        let request = self.condition.fields.iter().fold(request, |request, (pointer, json)| {
+            request.query("if_field", Some(pointer.as_str())).query("eq", Some(json.as_str()))
+        });
+        let request = request.flag("typed", !self.condition.fields.is_empty());
         let media_type =
             if self.is_json_patch() { "application/json-patch+json" } else { "application/merge-patch+json" };
         match &self.patch {
@@ -132,6 +137,10 @@ impl Operation {
             }
         }
         let (mut line, data) = (line.to_string().into_bytes(), self.value.as_ref().map(|value| &value.data[..]));
+        if let Some(tests) = self.condition.if_fields() {
+            line.pop();
+            line.extend(format!(r#","if_fields":{tests}}}"#).bytes());
+        }
         if let Some(form) = data.map(ValueForm::Base64).or(self.patch.as_deref().map(ValueForm::Json)) {
             line.pop();
             line.push(b',');

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::Debug;
 
+use rondo_ring::KeyGroup;
+
 use crate::Listing;
 
 /// What a query compares a field with: a text, a number, a boolean, or [`NULL`](Self::NULL). Its type counts, so `42` does
@@ -53,6 +55,12 @@ impl Listing {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) with the problem `index-building`.
     pub fn index(self, name: &str) -> Self {
         Self { is_query: true, ..self.with("index", name).with("typed", "true") }
+    }
+
+    /// Finds only keys of this group. Exactly the indexes whose fields begin with `"group"` need it.
+    pub fn group(self, name: &str) -> Self {
+        let request = self.request.within(KeyGroup::of_key(&self.bucket, name));
+        Self { request, ..self }.with("group", name)
     }
 
     /// The next field of the index equals this value. Call it once for each leading field.

@@ -6,7 +6,7 @@ use crate::attempts::Pauses;
 use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request, Result, Value, encoded};
 
 /// Most calls of the function.
-const ATTEMPTS_MAX: usize = 100;
+pub(super) const ATTEMPTS_MAX: usize = 100;
 
 impl Client {
     /// Passes a key's entry to `change`, and stores the result unless the key was written meanwhile. Then it begins again.

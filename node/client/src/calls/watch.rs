@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream;
+use jiff::Timestamp;
 
 use super::stored::Stored;
-use super::watch_state::WatchState;
+use super::watch_state::{WatchState, time_of};
 use crate::attempts::Limit;
 use crate::error::Reach;
 use crate::{Attempts, Client, Entry, Error, Items, Lines, Request, Result, Value, Version, encoded};
@@ -23,6 +24,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(5);
 pub struct Watching {
     client: Client,
     request: Request,
+    /// An id, or the `resume` of an event.
     id: Option<String>,
     silence: Duration,
     has_values: bool,
@@ -80,6 +82,8 @@ pub struct Event {
     pub key: Option<String>,
     /// The id after which another watch can go on.
     pub id: Option<String>,
+    /// If the event has this, a watch after it repeats fewer events than one after the id. That is so while an owner is away.
+    pub resume: Option<String>,
     /// The version of the key.
     pub version: Version,
     /// The values of the key, if the watch asks for them and the node could read them.
@@ -101,7 +105,7 @@ impl Client {
 }
 
 impl Watching {
-    /// Begins after the id of an event or the `watch_id` of a listing, instead of now.
+    /// Begins after the id or the `resume` of an event, or the `watch_id` of a listing, instead of now.
     pub fn after(self, id: impl Display) -> Self {
         Self { id: Some(id.to_string()), ..self }
     }
@@ -113,14 +117,31 @@ impl Watching {
         Self { state: Some(WatchState::new(file.into(), self.watched.clone())), ..self }
     }
 
+    /// The time up to which the watch would leave out the changes, by the clocks of the nodes. So this tells how far a
+    /// [saved](Self::state) place is behind. `None` if the watch would begin now. No node is asked.
+    pub fn place_time(&self) -> Result<Option<Timestamp>> {
+        let time =
+            |place: String| time_of(&place).ok_or_else(|| Error::invalid(format!("{place:?} is no id of an event")));
+        self.place()?.map(time).transpose()
+    }
+
+    fn place(&self) -> Result<Option<String>> {
+        Ok(self.state.as_ref().map(WatchState::load).transpose()?.flatten().or_else(|| self.id.clone()))
+    }
+
     /// Ends the watch once it has caught up. It then fails like any other call if the cluster stays unavailable.
     pub fn once(self) -> Self {
         Self { request: self.request.flag("once", true), is_once: true, ..self }
     }
 
-    /// Gives the events their values.
+    /// Gives the events their values, byte for byte.
     pub fn values(self) -> Self {
-        Self { request: self.request.flag("values", true), has_values: true, ..self }
+        Self { request: self.request.flag("values", true).header("Prefer", "exact"), has_values: true, ..self }
+    }
+
+    /// Like [`values`](Self::values), but JSON loses its line ends, so that the text of an event has it as JSON.
+    pub fn readable_values(self) -> Self {
+        Self { request: self.request.flag("values", true).header("Prefer", "readable"), has_values: true, ..self }
     }
 
     /// Adds an event for each value that expires.
@@ -145,7 +166,7 @@ impl IntoFuture for Watching {
 
     fn into_future(mut self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.id = self.state.as_ref().map(WatchState::load).transpose()?.flatten().or(self.id);
+            self.id = self.place()?;
             let attempts = Attempts::new(&self.client, &self.request);
             let mut watch = Watch { options: self, attempts, stream: None, has_ended: false };
             // The first block is a comment, with the id from which another node would go on.
@@ -211,18 +232,27 @@ impl Watch {
         }
     }
 
-    fn event(&mut self, Block { id, kind, data }: Block) -> Result<Option<Event>> {
-        if self.options.is_once && id.is_some() && id != self.options.id {
+    fn event(&mut self, Block { id, resume, kind, data }: Block) -> Result<Option<Event>> {
+        let place = resume.clone().or_else(|| id.clone());
+        if self.options.is_once && place.is_some() && place != self.options.id {
             self.attempts.progress();
         }
-        self.options.id = id.clone().or(self.options.id.take());
+        self.options.id = place.or(self.options.id.take());
         self.has_ended = kind == "end";
         let Some(json) = data.filter(|_| !self.has_ended) else { return Ok(None) };
         let mut stored: Stored = serde_json::from_str(&json).map_err(Error::not_rondo)?;
         let key = stored.key.take();
         let has_values = self.options.has_values && key.is_some() && stored.error.is_none();
         let Entry { version, values } = stored.entry()?;
-        Ok(Some(Event { kind: EventKind::named(&kind), key, id, version, values: has_values.then_some(values), json }))
+        Ok(Some(Event {
+            kind: EventKind::named(&kind),
+            key,
+            id,
+            resume,
+            version,
+            values: has_values.then_some(values),
+            json,
+        }))
     }
 }
 
@@ -230,6 +260,7 @@ impl Watch {
 #[derive(Default)]
 struct Block {
     id: Option<String>,
+    resume: Option<String>,
     kind: String,
     data: Option<String>,
 }
@@ -241,6 +272,7 @@ async fn read(lines: &mut Lines) -> Result<Block> {
         let line = String::from_utf8_lossy(&line);
         match line.split_once(": ") {
             Some(("id", id)) => block.id = Some(id.into()),
+            Some(("resume", place)) => block.resume = Some(place.into()),
             Some(("event", kind)) => block.kind = kind.into(),
             Some(("data", data)) => block.data = Some(data.into()),
             _ if line.is_empty() => return Ok(block),

@@ -4,12 +4,15 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
 use percent_encoding::percent_decode_str;
 
 use crate::{Error, Result};
 
 /// A longer file is something else.
 const BYTES_MAX: u64 = 8 << 10;
+/// Lower ids are times in µs. The others are those of kept changes, which have three more digits.
+const KEPT_ID_MIN: u64 = 10_u64.pow(17);
 
 pub(super) struct WatchState {
     path: PathBuf,
@@ -29,7 +32,7 @@ impl WatchState {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|error| self.failed(format!("cannot be read: {error}")))?,
         };
-        let is_id = |id: &str| id.bytes().all(|byte| byte.is_ascii_digit()) && id.parse::<u64>().is_ok();
+        let is_id = |place: &str| time_of(place).is_some();
         match Vec::from_iter(rondo_text::trim(&text).split_whitespace())[..] {
             [] => Ok(None),
             [id] if is_id(id) => Ok(Some(id.into())),
@@ -44,11 +47,13 @@ impl WatchState {
         }
     }
 
-    /// Replaces the file in one step, unless it has this id already.
+    /// Changes the file in one step, unless it has this id already.
     pub(super) async fn save(&mut self, id: Option<&str>) -> Result<()> {
         let Some(id) = id.filter(|id| self.saved.as_deref() != Some(id)) else { return Ok(()) };
         let (path, line) = (self.path.clone(), format!("{id} {}\n", self.watched));
-        let written = tokio::task::spawn_blocking(move || replace(&path, &line)).await.map_err(io::Error::other);
+        let is_own = self.saved.is_some();
+        let write = move || if is_own && overwrite(&path, &line).is_ok() { Ok(()) } else { replace(&path, &line) };
+        let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other);
         written.and_then(|result| result).map_err(|error| self.failed(format!("cannot be written: {error}")))?;
         self.saved = Some(id.into());
         Ok(())
@@ -57,6 +62,21 @@ impl WatchState {
     fn failed(&self, what: String) -> Error {
         Error::invalid(format!("the state file {} {what}", self.path.display()))
     }
+}
+
+/// The time of an id, or of the id with which a `resume` begins. `None` for any other text.
+pub(super) fn time_of(place: &str) -> Option<Timestamp> {
+    let number = |part: &str| part.parse().ok().filter(|_| part.bytes().all(|byte| byte.is_ascii_digit()));
+    let id = *place.split('-').map(number).collect::<Option<Vec<u64>>>()?.first()?;
+    Timestamp::from_microsecond((if id < KEPT_ID_MIN { id } else { id / 1_000 }).try_into().ok()?).ok()
+}
+
+/// Each event has another id, and a sync for each would slow a watch down. A line of the same length needs none: the
+/// id is in the first sector of the file, so a power loss leaves either the earlier one or this one.
+fn overwrite(path: &Path, line: &str) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    let fits = file.metadata()?.len() == line.len() as u64;
+    if fits { file.write_all(line.as_bytes()) } else { Err(ErrorKind::InvalidInput.into()) }
 }
 
 /// A power loss may bring back the earlier line. That only repeats events.

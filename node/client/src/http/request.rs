@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rondo_ring::Token;
+use rondo_ring::{KeyGroup, Token};
 
 /// Characters that are percent-encoded in bucket names and query parameters.
 const NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -28,13 +28,24 @@ pub struct Request {
     pub(crate) is_write: bool,
     /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a repetition harmless.
     pub(crate) sets_key: bool,
+    /// For how many keys the response can have values. At least 1.
+    pub(crate) keys: usize,
 }
 
 impl Request {
     /// Creates a request. The path begins with a slash.
     pub fn new(method: Method, path: impl Into<String>) -> Self {
         let (is_write, sets_key) = (!method.is_safe(), false);
-        Self { method, path: path.into(), headers: Vec::new(), body: Bytes::new(), token: None, is_write, sets_key }
+        Self {
+            method,
+            path: path.into(),
+            headers: Vec::new(),
+            body: Bytes::new(),
+            token: None,
+            is_write,
+            sets_key,
+            keys: 1,
+        }
     }
 
     /// Creates a GET.
@@ -50,6 +61,11 @@ impl Request {
         let token = is_url.then(|| Token::of(bucket.as_bytes(), key.as_bytes()));
         let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&method);
         Self { token, sets_key, ..Self::new(method, path) }
+    }
+
+    /// Lets a request on the keys of a group go straight to an owner.
+    pub(crate) fn within(self, group: Option<KeyGroup<'_>>) -> Self {
+        Self { token: group.map(KeyGroup::token), ..self }
     }
 
     /// Adds a header.

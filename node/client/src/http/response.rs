@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use super::transport::{broken, silent};
 use crate::{Error, ErrorKind, Problem, Result};
 
-/// Largest body, and by default the longest line, in bytes. An event can have all siblings of a key.
-const BYTES_MAX: usize = 256 << 20;
+/// Longest line of a body, in bytes. One can have all siblings of a key, and JSON can double their size.
+const BYTES_MAX: usize = 1 << 30;
 
 /// A response with any status.
 #[derive(Clone, Debug)]
@@ -85,7 +85,6 @@ pub struct Lines {
     rest: BytesMut,
     /// How many of these bytes are known to have no line break.
     searched: usize,
-    pub(crate) bytes_max: usize,
     /// Longest wait for more bytes.
     pub(crate) silence: Duration,
     skipped: usize,
@@ -94,7 +93,7 @@ pub struct Lines {
 impl Lines {
     pub(crate) fn new(response: reqwest::Response, headers: &HeaderMap, silence: Duration) -> Self {
         let skipped = headers.get("Rondo-Skipped").and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
-        Self { response, rest: BytesMut::new(), searched: 0, bytes_max: BYTES_MAX, silence, skipped }
+        Self { response, rest: BytesMut::new(), searched: 0, silence, skipped }
     }
 
     /// The number of keys that a query can miss because they exceed a limit of its index.
@@ -115,23 +114,23 @@ impl Lines {
                 return Ok(Some(self.rest.split_to(end + 1).freeze().slice(..end)));
             }
             self.searched = self.rest.len();
-            if !self.receive().await? {
+            if !self.receive(BYTES_MAX).await? {
                 return Ok(None);
             }
         }
     }
 
-    /// Returns all that is left.
-    pub(crate) async fn whole(&mut self) -> Result<Bytes> {
-        while self.receive().await? {}
+    /// Returns all that is left. It has the results for this many keys, and each of them can be large.
+    pub(crate) async fn whole(&mut self, keys: usize) -> Result<Bytes> {
+        while self.receive(BYTES_MAX.saturating_mul(keys)).await? {}
         self.searched = 0;
         Ok(self.rest.split().freeze())
     }
 
     /// Returns false at the end.
-    async fn receive(&mut self) -> Result<bool> {
-        if self.rest.len() > self.bytes_max {
-            return Err(Error::not_rondo(format!("more than {} bytes in one piece", self.bytes_max)));
+    async fn receive(&mut self, bytes_max: usize) -> Result<bool> {
+        if self.rest.len() > bytes_max {
+            return Err(Error::not_rondo(format!("more than {bytes_max} bytes in one piece")));
         }
         let piece = timeout(self.silence, self.response.chunk()).await.map_err(|_| silent(self.silence))?;
         let piece = piece.map_err(|error| broken(&error))?;

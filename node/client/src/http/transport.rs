@@ -72,7 +72,7 @@ impl Transport {
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
         let mut lines = Lines::new(response, &headers, silence);
         let is_whole = reading == Reading::Whole || !status.is_success();
-        let body = if is_whole { lines.whole().await? } else { Default::default() };
+        let body = if is_whole { lines.whole(request.keys).await? } else { Default::default() };
         Ok((Answer { status, headers, body }, lines))
     }
 

@@ -89,11 +89,11 @@ impl Member {
     pub(crate) async fn exchange(
         &self,
         request: &Request,
-        [authorization, key, age, series]: [(&str, Option<&str>); 4],
+        [authorization, key, age, series, restoring]: [(&str, Option<&str>); 5],
         silence: Duration,
         reading: Reading,
     ) -> Result<(Answer, Lines)> {
-        let headers = [authorization, key, age, series, (CLUSTER, Some(self.cluster()))];
+        let headers = [authorization, key, age, series, restoring, (CLUSTER, Some(self.cluster()))];
         let (answer, lines) = self.transport.exchange(self.endpoint(), request, &headers, silence, reading).await?;
         // A member can learn of a new access token later than an endpoint.
         if self.check.is_confirmed_by(&answer) && answer.status != StatusCode::UNAUTHORIZED {

@@ -17,7 +17,7 @@ use crate::auth::access::Client;
 const REQUEST_BYTES: u64 = 4 << 10;
 /// This many bytes may always be in flight.
 const BYTES_MIN: u64 = 512 << 10;
-/// This many reads or writes may always be in flight. A batch or a delete of many keys has no more.
+/// This many reads or writes may always be in flight. A batch or a delete of many keys has no more that count here.
 const OBJECTS_MIN: u64 = 64;
 /// This many listings may always wait for their first page.
 const LISTINGS_MIN: u64 = 4;
@@ -67,6 +67,11 @@ impl Backlog {
         Arc::new(Self(Mutex::new(State { requests_min: LISTINGS_MIN, ..State::default() })))
     }
 
+    /// Whether no more is in flight than always may be.
+    pub(super) fn is_short(&self) -> bool {
+        self.0.lock().is_short()
+    }
+
     /// Admits a request of this size, unless those in flight are a second's work. An access token may always have one.
     pub(super) fn admit_of(self: &Arc<Self>, client: &Client, bytes: usize, now: Duration) -> Option<Turn> {
         self.admit(bytes, now).or_else(|| client.has_one_request().then(|| self.enter(&mut self.0.lock(), bytes, now)))
@@ -95,7 +100,11 @@ impl Backlog {
 pub(super) fn is_verdict(failure: &Failure) -> bool {
     matches!(
         failure,
-        Failure::ConditionFailed { .. } | Failure::TooManySiblings { .. } | Failure::NotANumber | Failure::Document(_)
+        Failure::ConditionFailed { .. }
+            | Failure::TooManySiblings { .. }
+            | Failure::NotANumber
+            | Failure::Document(_)
+            | Failure::Overtaken
     )
 }
 
@@ -109,8 +118,12 @@ impl State {
         }
     }
 
+    fn is_short(&self) -> bool {
+        self.requests < self.requests_min || self.bytes < BYTES_MIN
+    }
+
     fn is_full(&mut self, now: Duration) -> bool {
-        if self.requests < self.requests_min || self.bytes < BYTES_MIN {
+        if self.is_short() {
             self.long_since = None;
             return false;
         }

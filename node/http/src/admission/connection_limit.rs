@@ -98,13 +98,12 @@ impl ConnectionLimit {
         Some((ConnectionPermit(Arc::new(PermitInner { limit: self.clone(), number, state: connection })), source))
     }
 
-    /// The number of open connections.
-    pub(crate) fn open(&self) -> usize {
-        self.state.lock().connections.len()
+    fn now_us(&self) -> u64 {
+        self.us_at(Instant::now())
     }
 
-    fn now_us(&self) -> u64 {
-        (self.origin.elapsed().as_micros() as u64).max(1)
+    fn us_at(&self, time: Instant) -> u64 {
+        (time.duration_since(self.origin).as_micros() as u64).max(1)
     }
 }
 
@@ -166,11 +165,11 @@ impl State {
 }
 
 impl ConnectionPermit {
-    /// Marks the connection as idle.
-    pub(crate) fn mark_idle(&self) {
+    /// Marks the connection as idle since this time.
+    pub(crate) fn mark_idle(&self, since: Instant) {
         let since_us = &self.0.state.idle_since_us;
         if since_us.load(Ordering::Relaxed) == 0 {
-            since_us.store(self.0.limit.now_us(), Ordering::Relaxed);
+            since_us.store(self.0.limit.us_at(since), Ordering::Relaxed);
         }
     }
 
@@ -234,7 +233,7 @@ mod tests {
         first.mark_busy();
         second.mark_busy();
         while limit.now_us() <= third.0.state.idle_since_us.load(Ordering::Relaxed) {}
-        second.mark_idle();
+        second.mark_idle(Instant::now());
         assert!(limit.state.lock().make_room(later(&limit)));
         tokio::time::timeout(Duration::from_secs(20), third.close_requested())
             .await

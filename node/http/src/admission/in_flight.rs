@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rondo_coordinator::Now;
 use rondo_server::{InFlight, RecentSize};
+use rondo_text::{agreeing, counted};
 
 use crate::admission::{LARGE_BYTES, Reason};
 use crate::auth::access::Client;
@@ -92,14 +93,16 @@ impl Limited {
         }
     }
 
-    /// The limit, the name of what it counts, and the reason of its refusals.
-    fn limit(self, node: &Limits) -> (u64, &'static str, Reason) {
+    /// The limit, the name of what it counts in singular and plural, and the reason of its refusals.
+    fn limit(self, node: &Limits) -> (u64, [&'static str; 2], Reason) {
         match self {
-            Self::Requests => (node.requests_max, "requests", Reason::Requests),
-            Self::Listings => (LISTINGS_MAX, "listings", Reason::Listings),
-            Self::UploadBytes => (node.bytes_max, "bytes of uploads", Reason::UploadBytes),
-            Self::ReadBytes => (node.bytes_max, "expected bytes of reads", Reason::ReadBytes),
-            Self::ResponseBytes => (node.bytes_max, "bytes of responses", Reason::ResponseBytes),
+            Self::Requests => (node.requests_max, ["request", "requests"], Reason::Requests),
+            Self::Listings => (LISTINGS_MAX, ["listing", "listings"], Reason::Listings),
+            Self::UploadBytes => (node.bytes_max, ["byte of uploads", "bytes of uploads"], Reason::UploadBytes),
+            Self::ReadBytes => {
+                (node.bytes_max, ["expected byte of reads", "expected bytes of reads"], Reason::ReadBytes)
+            }
+            Self::ResponseBytes => (node.bytes_max, ["byte of responses", "bytes of responses"], Reason::ResponseBytes),
         }
     }
 }
@@ -116,15 +119,14 @@ impl Held {
         let others = |of: &InFlight| self.what.counter(of).fetch_add(amount - before, Ordering::Relaxed) - before;
         let of_node = others(&self.node.in_flight);
         let of_token = self.client.sender().map_or(0, |sender| others(&sender.in_flight));
-        let (max, name, reason) = self.what.limit(&self.node);
+        let (max, [one, many], reason) = self.what.limit(&self.node);
         let free = max.checked_sub(of_node + amount);
         let (reason, detail) = if of_node > 0 && free.is_none() {
-            (reason, format!("{of_node} {name} are in flight, and the limit is {max}"))
+            let (held, are) = (counted(of_node, one, many), agreeing(of_node, "is", "are"));
+            (reason, format!("{held} {are} in flight, and the limit is {max}"))
         } else if of_token > 0 && of_token + amount > free.unwrap_or(0).saturating_mul(SHARE_FACTOR) {
-            (
-                Reason::TokenShare,
-                format!("the access token has {of_token} {name} in flight, which is its share of {max}"),
-            )
+            let held = counted(of_token, one, many);
+            (Reason::TokenShare, format!("the access token has {held} in flight, which is its share of {max}"))
         } else {
             return Ok(());
         };

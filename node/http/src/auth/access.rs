@@ -16,6 +16,7 @@ use crate::admission::Class;
 use crate::auth::audit::AuditedRequest;
 use crate::problem::{Kind, Problem};
 use crate::request::path;
+use crate::request::restoring::Restoring;
 use crate::routes::route::Found;
 use crate::state::HttpState;
 
@@ -38,18 +39,26 @@ pub(crate) enum Need {
 
 /// Who has sent a request. It has no sender if clients need no access tokens.
 #[derive(Clone, Debug)]
-pub(crate) struct Client(Option<Arc<Sender>>);
+pub(crate) struct Client {
+    sender: Option<Arc<Sender>>,
+    is_restoring: bool,
+}
 
 impl Client {
-    pub(crate) const ANYONE: Self = Self(None);
+    pub(crate) const ANYONE: Self = Self { sender: None, is_restoring: false };
 
     /// The client of a request that has passed [`check`].
     pub(crate) fn of(extensions: &Extensions) -> Self {
-        Self(extensions.get().cloned())
+        Self { sender: extensions.get().cloned(), is_restoring: extensions.get::<Restoring>().is_some() }
     }
 
     pub(crate) fn sender(&self) -> Option<&Sender> {
-        self.0.as_deref()
+        self.sender.as_deref()
+    }
+
+    /// Whether the client has asked to use the bucket even if that is lost, and may do so.
+    pub(crate) fn restores(&self, bucket: &str) -> bool {
+        self.is_restoring && self.sender().is_none_or(|sender| sender.grant.allows(Scope::Admin, Some(bucket)))
     }
 
     /// Whether the client may know of this bucket and its properties.
@@ -61,7 +70,7 @@ impl Client {
     pub(crate) fn sees(&self, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Index { bucket } => self.sees_bucket(bucket),
-            Subject::Key { bucket } => self.sender().is_none_or(|sender| {
+            Subject::Key { bucket } | Subject::Group { bucket } => self.sender().is_none_or(|sender| {
                 [Scope::Read, Scope::Admin, Scope::Backup].iter().any(|scope| sender.grant.allows(*scope, Some(bucket)))
             }),
         }
@@ -114,7 +123,7 @@ pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Resul
         Need::Cluster => return Err(forbidden(&sender, Scope::Admin, "all buckets (*)")),
     }
     parts.extensions.insert(sender.clone());
-    let client = Client(Some(sender));
+    let client = Client { sender: Some(sender), ..Client::ANYONE };
     state.admit(Class::TokenRate, &client)?;
     Ok(client)
 }

@@ -15,8 +15,8 @@ const SENT_PATH: HeaderName = HeaderName::from_static("x-rondo-path");
 /// `no-cache` would not do. A value and the list of its versions have the same ETag, so after a 304 a browser could use
 /// one for the other. Values can also be secrets.
 pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
-    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
-    headers.append(VARY, HeaderValue::from_static("Accept"));
+    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+    headers.append(VARY, const { HeaderValue::from_static("Accept") });
 }
 
 /// Refuses a request whose path a proxy has normalised. `a//b` and `x/../a/b` are other keys than `a/b`.

@@ -3,7 +3,6 @@
 use std::io;
 use std::time::Duration;
 
-use rondo_server::memory;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -40,7 +39,6 @@ pub async fn accept(
         match accepted {
             Ok((stream, client)) => {
                 pause = PAUSE_MIN;
-                memory::fit_pages_to(limit.open());
                 match limit.take(client.ip()) {
                     Some((permit, found)) => {
                         match found {

@@ -136,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
             None if self.scanner.is_lost() => self.active + self.limits.head_timeout(),
             None if self.scanner.is_between() => {
                 if self.write_stalled.is_none() {
-                    self.permit.mark_idle();
+                    self.permit.mark_idle(self.active.into_std());
                 }
                 self.active + self.limits.idle()
             }
@@ -193,7 +193,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
             self.permit.mark_busy();
             // The response may be complete. hyper may not read again before the next request arrives.
             if !self.activity.get() && self.scanner.is_between() {
-                self.permit.mark_idle();
+                self.permit.mark_idle(self.active.into_std());
             }
             return wrote;
         }

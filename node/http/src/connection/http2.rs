@@ -20,6 +20,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use rondo_config::HttpLimits;
+use rondo_host::workers::PerWorker;
 use rondo_server::panics::contained;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
@@ -49,14 +50,14 @@ pub(crate) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     client: Option<SocketAddr>,
     permit: ConnectionPermit,
-    http: Arc<Http>,
+    http: Arc<PerWorker<Arc<Http>>>,
     mut drain: watch::Receiver<bool>,
 ) {
-    let limits = http.state().limits().clone();
-    let _connected = http.state().counters().connected();
+    let limits = http.here().state().limits().clone();
+    let _connected = http.here().state().counters().connected();
     let requests = Arc::new(Requests::new(permit.clone()));
     let service = service_fn(|request: Request<Incoming>| {
-        let (http, open) = (http.clone(), OpenRequest::begin(&requests));
+        let (http, open) = (http.here().clone(), OpenRequest::begin(&requests));
         async move {
             let patience = PATIENCE.with(Arc::clone);
             let response = answer(&http, request, client).await;
@@ -212,7 +213,7 @@ impl Drop for OpenRequest {
         state.open -= 1;
         if state.open == 0 {
             state.idle_since = Instant::now();
-            self.0.permit.mark_idle();
+            self.0.permit.mark_idle(state.idle_since.into_std());
         }
     }
 }

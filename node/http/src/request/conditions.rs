@@ -150,17 +150,16 @@ pub(crate) enum PreferredReturn {
 impl PreferredReturn {
     /// Reads `Prefer`. Unknown preferences are ignored, as RFC 7240 says.
     pub(crate) fn read(headers: &HeaderMap) -> Self {
-        let prefers =
-            headers.get_all(const { HeaderName::from_static("prefer") }).iter().filter_map(|value| value.to_str().ok());
-        match prefers.flat_map(|value| value.split([',', ';'])).any(is_representation) {
-            true => Self::Representation,
-            false => Self::Nothing,
-        }
+        if prefers(headers, REPRESENTATION) { Self::Representation } else { Self::Nothing }
     }
 }
 
-fn is_representation(preference: &str) -> bool {
-    preference.replace([' ', '\t', '"'], "").eq_ignore_ascii_case(REPRESENTATION)
+/// Whether `Prefer` has this preference.
+pub(crate) fn prefers(headers: &HeaderMap, wanted: &str) -> bool {
+    let sent =
+        headers.get_all(const { HeaderName::from_static("prefer") }).iter().filter_map(|value| value.to_str().ok());
+    let mut preferences = sent.flat_map(|value| value.split([',', ';']));
+    preferences.any(|preference| preference.replace([' ', '\t', '"'], "").eq_ignore_ascii_case(wanted))
 }
 
 #[cfg(test)]

@@ -60,7 +60,7 @@ impl Cursor {
         };
         let (watch_id, rest) = number(flags & HAS_WATCH_ID, rest)?;
         let (began_us, name) = number(flags & HAS_TIME, rest)?;
-        let name = std::str::from_utf8(name).ok().filter(|name| name.starts_with(&selection.prefix))?;
+        let name = std::str::from_utf8(name).ok().filter(|name| selection.has_prefix(name))?;
         let after = if flags & AFTER_FOLDER == 0 { name.to_owned() } else { selection.last_in(name) };
         let is_valid = Key::new(bucket, selection.key_of(name)).is_ok()
             && sum(bucket, selection, content).to_le_bytes() == *claimed;

@@ -45,13 +45,20 @@ pub(crate) fn decoded(body: &Bytes) -> Result<Bytes, Problem> {
 
 /// Parses an object. `allowed` says what the body can be, for the response to an invalid one.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8], allowed: &str) -> Result<T, Problem> {
-    let json = Json::new(&Bytes::copy_from_slice(body));
-    let mut values_left = VALUES_MAX;
     // serde would accept a list of the values as well.
-    let measured = json.fields().map_err(|error| error.to_string()).and_then(|_| measure(&json, 0, &mut values_left));
-    measured.and_then(|()| serde_json::from_slice(body).map_err(|error| error.to_string())).map_err(|why| {
-        Problem::new(Kind::BadRequest, format!("the body is invalid ({why}); allowed: {allowed}")).allowing(allowed)
-    })
+    Json::new(&Bytes::copy_from_slice(body)).fields().map_err(|error| invalid(&error.to_string(), allowed))?;
+    parse_any(body, allowed)
+}
+
+/// Like [`parse`], for a body that need not be an object.
+pub(crate) fn parse_any<T: DeserializeOwned>(body: &[u8], allowed: &str) -> Result<T, Problem> {
+    let (json, mut values_left) = (Json::new(&Bytes::copy_from_slice(body)), VALUES_MAX);
+    measure(&json, 0, &mut values_left).map_err(|why| invalid(&why, allowed))?;
+    serde_json::from_slice(body).map_err(|error| invalid(&error.to_string(), allowed))
+}
+
+fn invalid(why: &str, allowed: &str) -> Problem {
+    Problem::new(Kind::BadRequest, format!("the body is invalid ({why}); allowed: {allowed}")).allowing(allowed)
 }
 
 /// Like [`parse`], but an empty body is an empty object.

@@ -5,6 +5,7 @@ use http::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName};
 use http::{HeaderMap, HeaderValue};
 use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX, TYPE_BYTES_MAX, is_form};
 use rondo_storage::versions::Metadata;
+use rondo_text::counted;
 use smallvec::SmallVec;
 
 use crate::problem::{Kind, Problem};
@@ -56,7 +57,10 @@ fn user_metadata(headers: &HeaderMap) -> Result<SmallVec<[(Bytes, Bytes); 0]>, P
         user.push((Bytes::copy_from_slice(short.as_bytes()), Bytes::copy_from_slice(value.as_bytes())));
     }
     if user.len() > META_FIELDS_MAX || bytes > META_BYTES_MAX {
-        let detail = format!("{} Rondo-Meta-… headers with {bytes} bytes of names and values", user.len());
+        let detail = format!(
+            "{} with {bytes} bytes of names and values",
+            counted(user.len(), "Rondo-Meta-… header", "Rondo-Meta-… headers")
+        );
         let allowed = format!("{META_FIELDS_MAX} headers with {META_BYTES_MAX} bytes of names and values");
         return Err(Problem::new(Kind::TooMuchMetadata, detail).naming("Rondo-Meta-…", "").allowing(allowed));
     }

@@ -11,6 +11,9 @@ use crate::problem::{Kind, Problem};
 use crate::request::query::Query;
 use rondo_config::HttpLimits;
 
+/// The `ttl` of a value that is not to expire, whatever lifetime it has had or its bucket gives.
+pub(crate) const NO_TTL: &str = "none";
+
 /// The `Rondo-…` headers of a request, without `Rondo-Meta-…`, or the fields of a batch line that stand for them. An
 /// empty header counts as absent.
 #[derive(Debug, Default)]
@@ -28,11 +31,46 @@ pub(crate) struct RondoHeaders<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RequestOptions {
     pub(crate) r: ConsistencyLevel,
+    /// A higher R that pages and reads of many keys try first.
+    pub(crate) preferred_r: Option<ConsistencyLevel>,
     pub(crate) w: ConsistencyLevel,
     pub(crate) quorum: QuorumKind,
     pub(crate) timeout: Duration,
     /// The lifetime of the value that the request stores.
     pub(crate) ttl: Option<Lifetime>,
+    /// Whether a read waits for its repairs, as those of a follower do.
+    pub(crate) is_settled: bool,
+}
+
+impl RequestOptions {
+    /// Raises R to a majority, so that no acknowledged write is missing if the bucket has a lower one.
+    pub(crate) fn with_a_majority(self, bucket: &Bucket) -> Self {
+        Self { r: self.r.at_least_quorum(bucket.n, bucket.w), preferred_r: None, ..self }
+    }
+
+    /// The same within a group, which must be served whenever a GET would be. There a majority is only preferred.
+    pub(crate) fn preferring_a_majority(self, bucket: &Bucket) -> Self {
+        let raised = self.with_a_majority(bucket);
+        match bucket.is_linearizable() || raised.r.is_equivalent(self.r, bucket.n) {
+            true => raised,
+            false => Self { preferred_r: Some(raised.r), ..self },
+        }
+    }
+
+    /// The options of the attempt with the preferred R. It leaves most of the time to the other one.
+    pub(crate) fn preferred(self) -> Option<Self> {
+        let (r, timeout) = (self.preferred_r?, self.timeout / 4);
+        Some(Self { r, preferred_r: None, quorum: QuorumKind::Strict, timeout, ..self })
+    }
+
+    /// The options for a client that follows the bucket. If that keeps its changes, no later event would correct what a
+    /// fallback has answered, or what has vanished with its only copy.
+    pub(crate) fn for_follower(self, bucket: &Bucket) -> Self {
+        match bucket.keep_changes {
+            Some(_) => Self { quorum: QuorumKind::Strict, is_settled: true, ..self.with_a_majority(bucket) },
+            None => self,
+        }
+    }
 }
 
 /// Whether a request is a write.
@@ -108,14 +146,15 @@ impl<'a> RondoHeaders<'a> {
         let bounded = |text: &str| timeout(text, limits.timeout_max_ms);
         let timeout =
             either(("Rondo-Timeout", self.timeout), ("timeout", query.get("timeout")), bounded, PartialEq::eq)?;
-        let lifetime = |text: &str| text.parse::<Ttl>().map_err(|error: TtlError| error.to_string());
         let ttl = either(("Rondo-Ttl", self.ttl), ("ttl", query.get("ttl")), lifetime, PartialEq::eq)?;
         Ok(RequestOptions {
+            is_settled: false,
+            preferred_r: None,
             r: r.map_or(bucket.r, |(_, r)| r),
             w: w.map_or(bucket.w, |(_, w)| w),
             quorum: kind.map_or(bucket.quorum, |(_, kind)| kind),
             timeout: timeout.map_or(Duration::from_millis(limits.timeout_default_ms), |(_, timeout)| timeout),
-            ttl: ttl.map_or(bucket.ttl, |(_, ttl)| Some(ttl)).map(Lifetime::from),
+            ttl: ttl.map_or(bucket.ttl, |(_, ttl)| ttl).map(Lifetime::from),
         })
     }
 
@@ -146,6 +185,13 @@ impl<'a> RondoHeaders<'a> {
             None => Ok(()),
         }
     }
+}
+
+fn lifetime(text: &str) -> Result<Option<Ttl>, String> {
+    if rondo_text::is_word(text, NO_TTL) {
+        return Ok(None);
+    }
+    text.parse().map(Some).map_err(|error: TtlError| format!("{error}; or {NO_TTL}"))
 }
 
 fn quorum_kind(text: &str) -> Result<QuorumKind, String> {
@@ -244,7 +290,18 @@ mod tests {
     fn the_bucket_decides_what_the_request_does_not() {
         let options = choose(&[("rondo-r", "")], "").unwrap();
         let (r, w, timeout) = (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum, Duration::from_secs(5));
-        assert_eq!(options, RequestOptions { r, w, quorum: QuorumKind::Strict, timeout, ttl: None });
+        assert_eq!(
+            options,
+            RequestOptions {
+                r,
+                preferred_r: None,
+                w,
+                quorum: QuorumKind::Strict,
+                timeout,
+                ttl: None,
+                is_settled: false
+            }
+        );
         let bucket = Bucket { ttl: Ttl::new(60).ok(), ..Bucket::default() };
         let with = |text| {
             let query = Query::parse(Some(text), &PARAMS).unwrap();
@@ -255,6 +312,7 @@ mod tests {
                 .map(|lifetime| lifetime.ttl.seconds())
         };
         assert_eq!((with(""), with("ttl=1h"), with("ttl=1")), (Some(60), Some(3_600), Some(1)));
+        assert_eq!(with("ttl=none"), None);
     }
 
     #[test]

@@ -3,10 +3,12 @@
 use std::borrow::Cow;
 
 use http::{Request, Uri};
+use rondo_ring::{ClusterVersion, KeyGroup};
 use rondo_storage::Key;
 use rondo_storage::key::{KeyError, check_bucket};
 
 use crate::problem::{Kind, Problem};
+use crate::state::HttpState;
 
 /// What the part of a path after `/v1/kv/` names.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,6 +40,16 @@ pub(crate) fn bucket(raw: &str) -> Result<String, Problem> {
     let name = decode(raw)?;
     check_bucket(&name).map_err(refused)?;
     Ok(name.into_owned())
+}
+
+/// Refuses a grouped bucket while members of an earlier release may run. They would take its keys for damaged.
+pub(crate) fn check_upgraded(state: &HttpState, bucket: &str) -> Result<(), Problem> {
+    if KeyGroup::applies_to(bucket) && state.view()?.cluster_version() < ClusterVersion::GROUPS {
+        let version = ClusterVersion::GROUPS;
+        let detail = format!("a grouped bucket needs cluster version {version}; finish the upgrade first");
+        return Err(Problem::new(Kind::BadRequest, detail).naming("bucket", bucket));
+    }
+    Ok(())
 }
 
 fn object(raw_bucket: &str, raw_key: &str) -> Result<Key, Problem> {

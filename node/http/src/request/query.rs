@@ -22,9 +22,9 @@ impl SupportedParams {
 }
 
 /// An empty `field` is the JSON Pointer to the whole value (RFC 6901, section 5).
-const MAY_BE_EMPTY: [&str; 5] = ["prefix", "cursor", "after", "delimiter", "field"];
-/// Comes once for each field of an index. An empty one is the empty text.
-const REPEATED: &str = "eq";
+const MAY_BE_EMPTY: [&str; 6] = ["prefix", "cursor", "after", "delimiter", "field", "group"];
+/// These come once for each field of an index or of a condition. An empty `eq` is the empty text.
+const REPEATED: [&str; 2] = ["eq", "if_field"];
 
 /// The parameters of a request, checked and decoded.
 #[derive(Debug, Default)]
@@ -35,7 +35,8 @@ impl<'a> Query<'a> {
     /// empty, because scripts take them from variables.
     pub(crate) fn parse(query: Option<&'a str>, known: &SupportedParams) -> Result<Self, Problem> {
         let mut pairs = Self::default();
-        for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
+        let Some(query) = query else { return Ok(pairs) };
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (raw_name, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = form_decode(raw_name)?;
             let value = form_decode(raw_value).map_err(|problem| badly_encoded(problem, &name, raw_value))?;
@@ -46,11 +47,11 @@ impl<'a> Query<'a> {
             if is_flag && !value.is_empty() && rondo_text::boolean(&value).is_none() {
                 return Err(Problem::parameter(&name, &value, "the name alone, true or false"));
             }
-            if !is_flag && value.is_empty() && name != REPEATED && !MAY_BE_EMPTY.contains(&&*name) {
+            if !is_flag && value.is_empty() && !REPEATED.contains(&&*name) && !MAY_BE_EMPTY.contains(&&*name) {
                 let detail = format!("{name} is empty");
                 return Err(Problem::new(Kind::BadParameter, detail).naming(&name, "").allowing("a value"));
             }
-            if pairs.has(&name) && name != REPEATED {
+            if pairs.has(&name) && !REPEATED.contains(&&*name) {
                 let detail = format!("{name} is repeated");
                 return Err(Problem::new(Kind::BadParameter, detail).naming(&name, &value).allowing("one value"));
             }

@@ -5,6 +5,7 @@ use http::header::{CONTENT_RANGE, ETAG, IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODI
 use http::{HeaderMap, Response, StatusCode};
 use http_body_util::Full;
 use http_range_header::{EndPosition, StartPosition, SyntacticallyCorrectRange};
+use rondo_text::counted;
 
 use crate::problem::{Kind, Problem};
 use crate::routes::HandlerResult;
@@ -24,7 +25,7 @@ pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Hand
         return Ok(Response::from_parts(head, Full::new(value)));
     }
     let Some((first, last)) = bytes_of(&asked.ranges[0], value.len() as u64) else {
-        let detail = format!("the value has {} bytes, none of them in the range", value.len());
+        let detail = format!("the value has {}, and none is in the range", counted(value.len(), "byte", "bytes"));
         let problem =
             Problem::new(Kind::NoSuchRange, detail).naming("Range", &String::from_utf8_lossy(range.as_bytes()));
         return Err(problem.header(CONTENT_RANGE, header_text(format!("bytes */{}", value.len()))));

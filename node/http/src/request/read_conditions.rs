@@ -1,5 +1,7 @@
 //! The conditions of a read (RFC 9110, sections 13.1.1 and 13.1.2).
 
+use std::borrow::Cow;
+
 use rondo_storage::store::Condition;
 use smallvec::SmallVec;
 
@@ -11,16 +13,27 @@ use crate::request::conditions::{Preconditions, elements};
 pub(crate) struct ReadConditions<'a> {
     pub(crate) if_match: Option<Condition>,
     /// The ETags in `If-None-Match`, which the client already has.
-    known: SmallVec<[&'a str; 2]>,
+    known: SmallVec<[Cow<'a, str>; 2]>,
 }
 
 impl<'a> ReadConditions<'a> {
     pub(crate) fn read(sent: &Preconditions<'a>) -> Result<Self, Problem> {
+        if sent.if_match.is_empty() && sent.if_none_match.is_empty() {
+            return Ok(Self::default());
+        }
         let etag = |text| {
-            etag_of(text).ok_or_else(|| Problem::parameter("If-None-Match", text, "* or ETags in double quotes"))
+            etag_of(text)
+                .map(Cow::Borrowed)
+                .ok_or_else(|| Problem::parameter("If-None-Match", text, "* or ETags in double quotes"))
         };
         let known = elements(&sent.if_none_match).map(etag).collect::<Result<_, _>>()?;
         Ok(Self { if_match: sent.of_read()?, known })
+    }
+
+    /// A copy that outlives the request.
+    pub(crate) fn detached(&self) -> ReadConditions<'static> {
+        let known = self.known.iter().map(|etag| Cow::Owned(etag.to_string())).collect();
+        ReadConditions { if_match: self.if_match.clone(), known }
     }
 
     /// Whether the client already has the response with this ETag.

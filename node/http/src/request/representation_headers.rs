@@ -1,13 +1,18 @@
 //! The headers that describe a version, in a response or in a part of a multipart response.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use bytes::Bytes;
 use http::header::{CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderMap, LAST_MODIFIED};
 use http::{HeaderName, HeaderValue};
-use jiff::fmt::rfc2822::DateTimePrinter;
+use httpdate::HttpDate;
 use rondo_storage::versions::Sibling;
 
 use crate::routes::kv::objects::{self, EXPIRES};
 use crate::routes::kv::siblings;
+
+/// The last second of the year 9999, since 1970. A date in HTTP has four digits for the year.
+const SECONDS_MAX: u64 = 253_402_300_799;
 
 /// Usual types in which no browser runs a script. Their responses are spared a header.
 const HARMLESS_TYPES: [&str; 4] = ["", "application/json", "application/octet-stream", "text/plain"];
@@ -58,8 +63,8 @@ fn stored(value: &Bytes, default: HeaderValue) -> HeaderValue {
 }
 
 fn http_date(us: u64) -> HeaderValue {
-    let text = DateTimePrinter::new().timestamp_to_rfc9110_string(&siblings::timestamp(us));
-    text.map_or(HeaderValue::from_static("Thu, 01 Jan 1970 00:00:00 GMT"), objects::header_text)
+    let time = UNIX_EPOCH + Duration::from_secs((us / 1_000_000).min(SECONDS_MAX));
+    objects::header_text(HttpDate::from(time).to_string())
 }
 
 #[cfg(test)]
@@ -70,7 +75,8 @@ mod tests {
 
     #[test]
     fn dates_are_those_of_http() {
-        assert_eq!(http_date(784_111_777_000_000), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(http_date(784_111_777_999_999), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(http_date(u64::MAX), "Fri, 31 Dec 9999 23:59:59 GMT");
     }
 
     #[test]

@@ -9,8 +9,11 @@ pub(crate) mod backup;
 pub(crate) mod buckets;
 pub(crate) mod changes;
 pub(crate) mod command;
+pub(crate) mod defaults;
 pub(crate) mod drain;
+pub(crate) mod indexes;
 pub(crate) mod log;
+pub(crate) mod losses;
 mod plan;
 pub(crate) mod recover;
 mod regions;
@@ -50,7 +53,7 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
     regions::check_buckets(state.service(), &change, view.topology().owners_max())?;
     let refused = |error| refused(&error, view.topology());
     if is_plan {
-        let plan = state.service().admin().plan(&[change]).map_err(refused)?;
+        let plan = state.service().admin().plan(&[change]).await.map_err(refused)?;
         return Ok(json(&planned(B::COMMAND, member, &plan, view.topology())));
     }
     state.service().admin().request_change(change, by).await.map_err(refused)?;
@@ -70,6 +73,7 @@ pub(crate) async fn plan_join(Call { state, parts, incoming, .. }: Call<'_>) -> 
         .service()
         .admin()
         .plan(&[Change::Join(member.clone())])
+        .await
         .map_err(|error| refused(&error, view.topology()))?;
     Ok(json(&planned("join", &member, &plan, view.topology())))
 }

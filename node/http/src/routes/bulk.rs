@@ -6,4 +6,5 @@ pub(crate) mod delete_many;
 pub(crate) mod dump;
 pub(crate) mod listing;
 pub(crate) mod stream;
+pub(crate) mod transaction;
 pub(crate) mod watch;

@@ -11,6 +11,7 @@ pub(crate) mod quorum_check;
 mod regions;
 pub(crate) mod replicas;
 pub(crate) mod ring;
+mod spread_check;
 pub(crate) mod staleness;
 pub(crate) mod transfers;
 pub(crate) mod way_out;
@@ -23,15 +24,17 @@ use rondo_coordinator::Bucket;
 use rondo_gossip::NodeInfo;
 use rondo_ring::regions::zone_within;
 use rondo_ring::topology::Role;
-use rondo_ring::{Liveness, NodeId, PartitionId, Replication, ReplicationFactor, TopologyMember, View};
+use rondo_ring::{Liveness, NodeId, TopologyMember, View};
 use rondo_server::{Delay, ReapingStatus, Service};
 
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::routes::admin::upgrade;
+use crate::routes::admin::{losses, upgrade};
 use crate::routes::cluster::advice::add_advice;
+use crate::routes::cluster::quorum_check::{Group, Presence};
+use crate::routes::cluster::regions::Links;
 use crate::routes::cluster::way_out::{WayOut, Writes};
 use crate::routes::kv::absence;
 use crate::routes::{Call, HandlerResult};
@@ -42,7 +45,7 @@ const DELAYS_MAX: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
-    /// Every partition has all its owners.
+    /// Every partition has all its owners, in every bucket.
     Healthy,
     /// A partition lacks an owner, or a bucket has an N above the number of members, or too few owners for its own R and W.
     Degraded,
@@ -79,13 +82,17 @@ pub(crate) fn checked(
     // No bucket has an empty name, so these are the properties of a bucket that has none of its own.
     let n = service.bucket("").n;
     let is_failing = |node| service.is_failing(node);
-    let partitions = partitions(&view, n, is_failing);
+    let (groups, links) = (Group::all(service, &view, is_shown), Links::of(&view, &findings));
+    let partitions = partitions(&view, &groups, &links, is_failing);
     let set = service.buckets().all();
     let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
     let named = || buckets().filter(|(name, _)| is_shown(name));
-    let of_buckets = quorum_check::check(service, &view, &findings, is_shown);
-    let at_best = if of_buckets.is_empty() { Health::Healthy } else { Health::Degraded };
-    let health = match quorum_check::do_defaults_fail(service, &view, &findings) {
+    let mut judgement = Presence::new(&view, Some(&findings), &links, is_failing).judge(&groups);
+    let lost = Vec::from_iter(losses::advice(service, is_shown));
+    judgement.advice.extend(lost.iter().cloned());
+    let causes = links.advice().chain(lost).map(|advice| advice.problem);
+    let at_best = if judgement.advice.is_empty() && links.are_whole() { Health::Healthy } else { Health::Degraded };
+    let health = match judgement.is_unavailable() {
         true => Health::Unavailable,
         false => health(partitions, &view, buckets().map(|(_, bucket)| bucket)).max(at_best),
     };
@@ -94,7 +101,7 @@ pub(crate) fn checked(
         health: health.name().into(),
         reasons: match health {
             Health::Healthy => Vec::new(),
-            _ => absence::of_cluster(&view, n, named(), is_failing),
+            _ => absence::of_cluster(&view, n, named(), is_failing, causes),
         },
         verdict: String::new(),
         advice: Vec::new(),
@@ -114,7 +121,10 @@ pub(crate) fn checked(
     let way_out = WayOut::of(&view, &Writes::of(service, &view), &findings);
     let of_members = findings.values().flat_map(|found| &found.advice);
     let of_members = of_members.map(|found| advice::shown(found, |subject| client.sees(subject)));
-    add_advice(&mut cluster, &names_of_down(&view), way_out, of_buckets.into_iter().chain(of_members));
+    let found = links.advice().chain(judgement.advice).chain(of_members);
+    let found = found.chain(spread_check::advice(service, &view, is_shown));
+    add_advice(&mut cluster, &names_of_down(&view), way_out, found);
+    cluster.verdict = advice::verdict(&cluster, judgement.do_defaults_fail).into();
     // These members have given their own advice.
     let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());
     let waiting = waiting.filter_map(|(node, _)| present(&view, *node));
@@ -122,10 +132,9 @@ pub(crate) fn checked(
     Ok(cluster)
 }
 
-/// The members, and how many owners the partitions have.
-pub(crate) fn summary(service: &Service, view: &View) -> (Vec<Member>, Partitions) {
-    let is_failing = |node| service.is_failing(node);
-    (members(&service.members(), view, is_failing), partitions(view, service.buckets().defaults().n, is_failing))
+/// The members, as this node sees them.
+pub(crate) fn shown_members(service: &Service, view: &View) -> Vec<Member> {
+    members(&service.members(), view, |node| service.is_failing(node))
 }
 
 /// Whether a member is neither down nor declared lost.
@@ -168,35 +177,10 @@ fn present(view: &View, node: NodeId) -> Option<&TopologyMember> {
     view.topology().member(node).filter(|member| member.role != Role::Lost)
 }
 
-/// Counts the partitions by their owners for buckets with this N. An owner is unavailable if it is down or was declared
-/// lost, or if it fails this node's requests at the moment. In a cluster with fewer members than N, requests need a
-/// majority of the owners that there are.
-fn partitions(view: &View, n: ReplicationFactor, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
-    let is_there = |node| is_serving(view, node) && !is_failing(node);
-    count_partitions(view, n.into(), is_there, |partition| {
-        let owners = view.placement_of(PartitionId(partition), n).read_set();
-        owners.iter().filter(|owner| is_there(**owner)).count() > owners.len() / 2
-    })
-}
-
-fn count_partitions(
-    view: &View,
-    n: Replication,
-    is_there: impl Fn(NodeId) -> bool,
-    has_quorum: impl Fn(u16) -> bool,
-) -> Partitions {
-    let mut counted = Partitions::default();
-    for partition in 0..view.partitions().get() {
-        let owners = view.placement_of(PartitionId(partition), n).read_set();
-        let is_whole = owners.len() >= n.after.get().into() && owners.iter().all(|owner| is_there(*owner));
-        counted.total += 1;
-        match (has_quorum(partition), is_whole) {
-            (true, true) => counted.all_owners += 1,
-            (true, false) => counted.quorum += 1,
-            (false, _) => counted.below_quorum += 1,
-        }
-    }
-    counted
+/// Counts the partitions by their owners. An owner is unavailable if it is down or was declared lost, or if it fails this
+/// node's requests at the moment. In a cluster with fewer members than N, requests need a majority of the owners that there are.
+fn partitions(view: &View, groups: &[Group], links: &Links, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
+    Presence::new(view, None, links, is_failing).partitions(groups)
 }
 
 /// The health of the partitions. A bucket with an N above the number of members makes it degraded at worst.
@@ -206,8 +190,7 @@ fn health<'a>(partitions: Partitions, view: &View, buckets: impl Iterator<Item =
         Partitions { quorum: 1.., .. } => Health::Degraded,
         _ => Health::Healthy,
     };
-    let members = view.topology().owners_max();
-    let of_bucket = |bucket: &Bucket| match usize::from(bucket.n.get()) > members {
+    let of_bucket = |bucket: &Bucket| match absence::lacks_room(view.topology(), bucket) {
         true => Health::Degraded,
         false => Health::Healthy,
     };
@@ -261,12 +244,13 @@ fn share(owned: usize, replicas: usize) -> f64 {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use super::quorum_check::tests::defaults;
     use super::*;
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use rondo_ring::topology::{Change, Facts};
-    use rondo_ring::{Layout, PartitionCount};
+    use rondo_ring::{Layout, PartitionCount, ReplicationFactor};
 
     pub(crate) fn view(members: u128, n: u8, down: &[u128]) -> View {
         let member = |id| rondo_ring::Member { id: NodeId(id), zone: "z".into(), weight: 1 };
@@ -289,7 +273,7 @@ pub(crate) mod tests {
     }
 
     fn counted(view: &View, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
-        partitions(view, view.topology().n(), is_failing)
+        partitions(view, &[defaults(view.topology().n().get())], &Links::default(), is_failing)
     }
 
     #[test]
@@ -338,7 +322,7 @@ pub(crate) mod tests {
     /// The table is wider than the default N if a bucket has more owners.
     #[test]
     fn owners_beyond_the_default_n_are_not_missed() {
-        let counted = partitions(&view(3, 7, &[]), ReplicationFactor::new(3).unwrap(), |_| false);
+        let counted = partitions(&view(3, 7, &[]), &[defaults(3)], &Links::default(), |_| false);
         assert_eq!(counted.all_owners, counted.total);
     }
 

@@ -29,11 +29,12 @@ use crate::routes::route::{Path, Route};
 use crate::routes::table::PATHS;
 use crate::routes::{Call, HandlerResult};
 
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     include_str!("openapi/document.yaml"),
     include_str!("openapi/objects.yaml"),
     include_str!("openapi/many_keys.yaml"),
     include_str!("openapi/batch.yaml"),
+    include_str!("openapi/transaction.yaml"),
     include_str!("openapi/buckets.yaml"),
     include_str!("openapi/cluster.yaml"),
     include_str!("openapi/errors.yaml"),

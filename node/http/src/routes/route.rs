@@ -42,32 +42,40 @@ impl Route {
 /// A path with its routes.
 #[derive(Debug)]
 pub(crate) struct Path {
-    /// The path as OpenAPI writes it. A single variable stands for one segment, and two stand for all the rest.
+    /// The path as OpenAPI writes it. The first variable stands for one segment, and a second one for all the rest.
     pub(crate) template: &'static str,
     pub(crate) routes: &'static [Route],
     /// The template up to its first variable.
     fixed: &'static str,
+    /// The template after its first variable, up to the second one or the end.
+    middle: &'static str,
     variables: u8,
 }
 
 impl Path {
     pub(super) const fn new(template: &'static str, routes: &'static [Route]) -> Self {
         let (mut at, mut fixed, mut variables) = (template.len(), template, 0);
+        let mut middle = "";
         while at > 0 {
             at -= 1;
-            if template.as_bytes()[at] == b'{' {
-                (fixed, variables) = (template.split_at(at).0, variables + 1);
+            match template.as_bytes()[at] {
+                b'{' => (fixed, variables) = (template.split_at(at).0, variables + 1),
+                b'}' => middle = fixed.split_at(at + 1).1,
+                _ => {}
             }
         }
-        Self { template, routes, fixed, variables }
+        Self { template, routes, fixed, middle, variables }
     }
 
     fn matches(&self, path: &str) -> bool {
-        path.strip_prefix(self.fixed).is_some_and(|rest| match self.variables {
+        let Some(rest) = path.strip_prefix(self.fixed) else { return false };
+        let after_first = || rest.find('/').map_or("", |at| &rest[at..]);
+        match self.variables {
             0 => rest.is_empty(),
-            1 => !rest.is_empty() && !rest.contains('/'),
-            _ => true,
-        })
+            1 => !rest.is_empty() && after_first() == self.middle,
+            // The handler of an object says what is missing in a path without a key.
+            _ => self.middle == "/" || after_first().starts_with(self.middle),
+        }
     }
 
     fn not_allowed(&self) -> Problem {
@@ -162,7 +170,9 @@ mod tests {
     fn every_request_needs_what_it_does() {
         for (need, requests) in [
             (Need::Bucket(&[Read]), "GET /v1/kv/b/k, HEAD /v1/kv/b, GET /v1/terraform/b/s, GET /v1/watch/b"),
-            (Need::Bucket(&[Read]), "GET /v1/buckets/b"),
+            (Need::Bucket(&[Read]), "GET /v1/buckets/b, GET /v1/buckets/b/indexes, GET /v1/buckets/b/indexes/i"),
+            (Need::Bucket(&[Admin]), "PUT /v1/buckets/b/indexes/i, DELETE /v1/buckets/b/indexes/i"),
+            (Need::Token, "GET /v1/buckets/b/other, GET /v1/buckets/b/other/i"),
             (Need::Bucket(&[Write]), "PUT /v1/kv/b/k, DELETE /v1/kv/b/k, DELETE /v1/kv/b, POST /v1/kv/b"),
             (Need::Bucket(&[Write]), "DELETE /v1/terraform/b/s, LOCK /v1/terraform/b/s"),
             (Need::Bucket(&[Read, Write]), "POST /v1/kv/b/k, PATCH /v1/kv/b/k"),
@@ -181,7 +191,7 @@ mod tests {
     #[test]
     fn changes_are_audited_and_requests_for_data_are_not() {
         for path in PATHS {
-            let is_of_data = ["/v1/kv/", "/v1/terraform/", "/v1/batch"].contains(&path.fixed);
+            let is_of_data = ["/v1/kv/", "/v1/terraform/", "/v1/batch", "/v1/transaction"].contains(&path.fixed);
             for route in path.routes.iter().filter(|route| is_of_data || route.method != "GET") {
                 assert_eq!(route.audit == Audit::No, is_of_data, "{route:?}");
             }

@@ -12,9 +12,9 @@ use crate::auth::audit::Audit;
 use crate::problem::Problem;
 use crate::router::Body;
 use crate::routes::admin::{
-    Leave, Regions, Remove, Replace, Stay, Weight, Zone, backup, buckets, log, repair, tokens, upgrade,
+    Leave, Regions, Remove, Replace, Stay, Weight, Zone, backup, buckets, indexes, log, losses, repair, tokens, upgrade,
 };
-use crate::routes::bulk::{batch, delete_many, listing, watch};
+use crate::routes::bulk::{batch, delete_many, listing, transaction, watch};
 use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
 use crate::routes::kv::{change, get, terraform};
 use crate::routes::route::{IntoBody, Path, Route};
@@ -68,6 +68,8 @@ routes! {
     "/v1/batch"
         // Each line is checked for its own bucket.
         POST   batch                  batch::answer,              Token,                  No,     Batch,      Request;
+    "/v1/transaction"
+        POST   transaction            transaction::answer,        Token,                  No,     Transaction, Request;
     "/v1/terraform/{bucket}/{name}"
         GET    getState               terraform::get,             Bucket(&[Read]),        No,     Terraform,  Request;
         POST   postState              terraform::change,          Bucket(&[Write]),       No,     Terraform,  Request;
@@ -82,6 +84,12 @@ routes! {
         GET    getBucket              buckets::read,              Bucket(&[Read]),        No,     Bucket,     Free;
         PUT    putBucket              buckets::set,               Bucket(&[Admin]),       Change, Bucket,     Free;
         DELETE deleteBucket           buckets::reset,             Bucket(&[Admin]),       Change, Bucket,     Free;
+    "/v1/buckets/{bucket}/indexes"
+        GET    getIndexes             indexes::list,              Bucket(&[Read]),        No,     Bucket,     Free;
+    "/v1/buckets/{bucket}/indexes/{name}"
+        GET    getIndex               indexes::read,              Bucket(&[Read]),        No,     Bucket,     Free;
+        PUT    putIndex               indexes::add,               Bucket(&[Admin]),       Change, Bucket,     Free;
+        DELETE deleteIndex            indexes::remove,            Bucket(&[Admin]),       Change, Bucket,     Free;
     "/v1/tokens"
         GET    listTokens             tokens::list,               Cluster,                No,     Other,      Free;
         POST   createToken            tokens::create,             Cluster,                Token,  Other,      Free;
@@ -130,6 +138,10 @@ routes! {
         POST   setWeight              admin::change::<Weight>,    Cluster,                Change, Other,      Free;
     "/v1/admin/regions"
         POST   setRegions             admin::change::<Regions>,   Cluster,                Change, Other,      Free;
+    "/v1/admin/spread"
+        POST   spread                 admin::defaults::spread,    Cluster,                Change, Other,      Free;
+    "/v1/admin/defaults"
+        POST   setDefaults            admin::defaults::set,       Cluster,                Change, Other,      Free;
     "/v1/admin/zone"
         POST   setZone                admin::change::<Zone>,      Cluster,                Change, Other,      Free;
     "/v1/admin/drain"
@@ -138,6 +150,8 @@ routes! {
         POST   upgrade                upgrade::command,           Cluster,                Change, Other,      Free;
     "/v1/admin/recover"
         POST   recover                admin::recover,             Cluster,                Change, Other,      Free;
+    "/v1/admin/accept-loss"
+        POST   acceptLoss             losses::accept,             Cluster,                Change, Other,      Free;
     "/v1/admin/backup"
         GET    getLastBackup          backup::last,               Token,                  No,     Other,      Free;
         POST   noteBackup             backup::note,               Backups,                Change, Other,      Free;
@@ -147,6 +161,8 @@ routes! {
         POST   reportBackupFinding    backup::report,             Backups,                Change, Other,      Free;
     "/v1/admin/backup/survey"
         POST   surveyPartitions       backup::survey,             Backups,                Page,   Other,      Free;
+    "/v1/admin/backup/transactions"
+        POST   askForTransactionMarks backup::marks,              Backups,                Page,   Other,      Free;
     "/v1/admin/backup/{partition}"
         POST   copyPartition          backup::page,               Backups,                Page,   Other,      Free;
     "/v1/admin/backups"

@@ -29,6 +29,7 @@ pub(crate) enum Operation {
     List,
     DeleteMany,
     Terraform,
+    Transaction,
     Batch,
     Bucket,
     Cluster,
@@ -53,7 +54,7 @@ impl Operation {
     }
 }
 
-const OPERATIONS: [&str; 14] = [
+const OPERATIONS: [&str; 15] = [
     "put",
     "get",
     "delete",
@@ -62,6 +63,7 @@ const OPERATIONS: [&str; 14] = [
     "list",
     "delete_many",
     "terraform",
+    "transaction",
     "batch",
     "bucket",
     "cluster",
@@ -202,12 +204,14 @@ impl HttpCounters {
         (BOUNDS_US.into_iter().map(Duration::from_micros).collect(), counts)
     }
 
-    /// The requests and lines on single objects since the start. A batch that is refused as a whole is one error.
+    /// The requests and lines on single objects since the start. A batch that is refused as a whole is one error, and a
+    /// transaction counts as one write.
     pub(crate) fn requests(&self) -> RequestCounts {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let mut counts = RequestCounts::default();
         for shard in self.shards.lock().iter() {
-            for (operation, counters) in shard.of_single_objects() {
+            let transactions = (Operation::Transaction as usize, &shard.requests[Operation::Transaction as usize]);
+            for (operation, counters) in shard.of_single_objects().chain([transactions]) {
                 let classes = if operation == Operation::Get as usize { &mut counts.reads } else { &mut counts.writes };
                 classes.iter_mut().zip(&counters.by_latency).for_each(|(count, class)| *count += load(class));
                 counts.errors += counters.errors();

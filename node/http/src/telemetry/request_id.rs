@@ -3,13 +3,14 @@
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rondo_coordinator::Trace;
 use rondo_ring::Random;
-use rondo_storage::versions::{Metadata, Series};
+use rondo_storage::versions::{Metadata, Place, Series};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::problem::Problem;
@@ -62,10 +63,17 @@ impl RequestIds {
 /// Bit that is set in a write id if it comes from an `Idempotency-Key`.
 const IDEMPOTENT: u64 = 1 << 63;
 
-/// An `Idempotency-Key`, as a hash. For a repetition also its `Idempotency-Age`, and when that arrived. Then its
-/// `Idempotency-Series`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IdempotencyKey(u64, Option<(Duration, Instant)>, Option<Series>);
+/// An `Idempotency-Key`, and what comes with it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct IdempotencyKey {
+    hash: u64,
+    /// The `Idempotency-Age` of a repetition, and when that arrived.
+    age: Option<(Duration, Instant)>,
+    series: Option<Series>,
+    place: Option<Place>,
+    /// A hash of what a repetition must share with its first attempt, beside the value and the metadata.
+    details: u64,
+}
 
 impl IdempotencyKey {
     /// Reads the header. `None` if there is none.
@@ -82,7 +90,7 @@ impl IdempotencyKey {
         let series = headers.get(IDEMPOTENCY_SERIES).filter(|value| !value.is_empty()).map(read_series).transpose()?;
         let shown = String::from_utf8_lossy(value.as_bytes());
         match (visible(value), values.next()) {
-            (Some(text), None) => Ok(Some(Self(xxh3_64(text.as_bytes()), age, series))),
+            (Some(text), None) => Ok(Some(Self { hash: xxh3_64(text.as_bytes()), age, series, ..Self::default() })),
             (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "one header of this name")),
             (None, _) => Err(Problem::parameter(NAME, &shown, "1 to 128 characters of visible ASCII")),
         }
@@ -90,23 +98,42 @@ impl IdempotencyKey {
 
     /// The key of a line in a batch that has this key.
     pub(crate) fn of_line(self, index: usize) -> Self {
-        Self(xxh3_64(format!("{self}-{index}").as_bytes()), self.1, self.2)
+        Self { hash: xxh3_64(format!("{self}-{index}").as_bytes()), ..self }
+    }
+
+    /// This key for a line in this place of its batch.
+    pub(crate) fn at(self, place: Option<Place>) -> Self {
+        Self { place, ..self }
+    }
+
+    /// This key for a write with a further detail. Only the fingerprint tells it, because a first attempt may have gone to an
+    /// earlier release, which has made its id without that.
+    pub(crate) fn with_detail(self, detail: u64) -> Self {
+        Self { details: xxh3_64([self.details, detail].map(u64::to_le_bytes).as_flattened()), ..self }
+    }
+
+    pub(crate) fn hash(self) -> u64 {
+        self.hash
+    }
+
+    pub(crate) fn place(self) -> Option<Place> {
+        self.place
     }
 
     /// The name of a renewal with this key. It does not depend on the value that an attempt finds, and is not taken for
     /// another write with the same key.
     pub(crate) fn of_renewal(self) -> WriteName {
-        Self(!self.0, None, None).of(None, &Metadata::default())
+        Self { hash: !self.hash, ..Self::default() }.of(None, &Metadata::default())
     }
 
     /// The series of the write. All lines of a batch have the same number in it, because they are answered together.
     pub(crate) fn series(self) -> Option<Series> {
-        self.2
+        self.series
     }
 
     /// The time since the first attempt, if the client has marked this one as a repetition.
     pub(crate) fn age(self) -> Option<Duration> {
-        self.1.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
+        self.age.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
     }
 
     /// The name of a write with this key. Versions with the same id count as one, so a client that repeats a write after
@@ -126,8 +153,8 @@ impl IdempotencyKey {
         value.into_iter().for_each(|value| add(value));
         let content_mask = (1 << Metadata::CONTENT_BITS) - 1;
         let content = content.digest();
-        let id = (self.0 & !content_mask) | (content & content_mask) | IDEMPOTENT;
-        let fingerprint = xxh3_64([self.0, content].map(u64::to_le_bytes).as_flattened());
+        let id = (self.hash & !content_mask) | (content & content_mask) | IDEMPOTENT;
+        let fingerprint = xxh3_64([self.hash, content ^ self.details].map(u64::to_le_bytes).as_flattened());
         let [id, fingerprint] = [id, fingerprint].map(|hash| NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN));
         WriteName { id, fingerprint }
     }
@@ -154,7 +181,7 @@ impl WriteName {
 
 impl fmt::Display for IdempotencyKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
+        write!(f, "{:016x}", self.hash)
     }
 }
 
@@ -205,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_name_and_what_is_written_name_the_write() {
-        let (one, other) = (IdempotencyKey(7 << 16, None, None), IdempotencyKey(8 << 16, None, None));
+        let [one, other] = [7 << 16, 8 << 16].map(|hash| IdempotencyKey { hash, ..IdempotencyKey::default() });
         let text = Metadata { content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
         let (red, green) = (Bytes::from_static(b"red"), Bytes::from_static(b"green"));
         let id = one.of(Some(&red), &text).id;

@@ -12,7 +12,7 @@ use crate::telemetry::request_timing::RequestTiming;
 /// Shortest time between two lines of this log.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Logs a request on one object, or a line of a batch, if it was slow.
+/// Logs a request on one object, a line of a batch or a transaction, if it was slow.
 pub(crate) fn log(
     state: &HttpState,
     request_id: &str,
@@ -21,7 +21,7 @@ pub(crate) fn log(
     took: Duration,
     timing: &RequestTiming,
 ) {
-    if !operation.is_of_one_object() {
+    if !operation.is_of_one_object() && operation != Operation::Transaction {
         return;
     }
     let now = || state.service().now();

@@ -4,3 +4,4 @@ mod planted;
 mod random;
 mod speed;
 mod support;
+mod transactions;

@@ -10,24 +10,36 @@ const NULLABLE: [&str; 2] = ["value", "expires"];
 type Names<'a> = &'a [&'a [&'static str]];
 
 #[derive(Debug)]
-pub(super) struct Fields(Vec<(String, Json)>);
+pub(super) struct Fields {
+    all: Vec<(String, Json)>,
+    /// The `etag` of a put that is the hit of a listing. Neither this nor its `context` is among the others.
+    pub(super) ignored_etag: Option<String>,
+}
 
 impl Fields {
     pub(super) fn read(object: &Json) -> Result<Self, LineError> {
         let mut fields = object.fields().map_err(|error| LineError::Malformed(error.to_string()))?;
         // The result of a read has this name.
         fields.iter_mut().filter(|(name, _)| name == "metadata").for_each(|(name, _)| *name = "meta".into());
-        Ok(Self(fields))
+        // The hit of a listing is stored like the line of a dump. Its context would fit neither another bucket nor a later time.
+        let find = |wanted: &str, text: &[u8]| {
+            fields.iter().find(|(name, json)| name == wanted && json.raw().starts_with(text))
+        };
+        let ignored_etag = find("op", b"\"put\"").and_then(|_| find("etag", b"\"")).map(|(_, etag)| etag.shown());
+        if ignored_etag.is_some() {
+            fields.retain(|(name, _)| name != "etag" && name != "context");
+        }
+        Ok(Self { all: fields, ignored_etag })
     }
 
     /// Refuses a field that is unknown or repeated.
     pub(super) fn check_names(&self, known: Names<'_>) -> Result<(), LineError> {
-        for (index, (name, _)) in self.0.iter().enumerate() {
+        for (index, (name, _)) in self.all.iter().enumerate() {
             if !known.iter().any(|names| names.contains(&name.as_str())) {
                 let known = known.concat().join(", ");
                 return Err(LineError::Malformed(format!("unknown field `{name}`, expected one of {known}")));
             }
-            if self.0[..index].iter().any(|(earlier, _)| earlier == name) {
+            if self.all[..index].iter().any(|(earlier, _)| earlier == name) {
                 return Err(LineError::Malformed(format!("duplicate field `{name}`")));
             }
         }
@@ -43,7 +55,7 @@ impl Fields {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&Json> {
-        let (_, json) = self.0.iter().find(|(sent, _)| sent == name)?;
+        let (_, json) = self.all.iter().find(|(sent, _)| sent == name)?;
         (!json.is_null() || NULLABLE.contains(&name)).then_some(json)
     }
 

@@ -60,11 +60,26 @@ impl Content {
             [Some(json), None, None] => (raw(json), "application/json"),
             [None, Some(json), None] => (text("text", json, bytes_max)?, "text/plain"),
             [None, None, Some(json)] => (decoded("base64", json, bytes_max)?, DEFAULT_TYPE),
+            // The event of a watch has both. A `value` that was edited since must not give way to the earlier bytes.
+            [Some(json), None, Some(exact)] => match decoded("base64", exact, bytes_max)? {
+                Some(bytes) if !tokens(&bytes).eq(tokens(&json.to_bytes())) => return Err(LineError::NoValue),
+                bytes => (bytes, "application/json"),
+            },
             _ => return Err(LineError::NoValue),
         };
         let (metadata, expiry) = (metadata(fields, default_type)?, Expiry::read(fields)?);
         Ok(Self { value: value.ok_or(LineError::ValueTooLarge(bytes_max))?, metadata, expiry })
     }
+}
+
+/// The bytes of JSON without the white space between its tokens.
+fn tokens(json: &[u8]) -> impl Iterator<Item = u8> {
+    let (mut is_in_text, mut is_escaped) = (false, false);
+    json.iter().copied().filter(move |&byte| {
+        is_in_text ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_in_text || !byte.is_ascii_whitespace()
+    })
 }
 
 fn metadata(fields: &Fields, default_type: &'static str) -> Result<Metadata, LineError> {
@@ -179,6 +194,17 @@ mod tests {
         for long in [r#"{"value":12345}"#, r#"{"text":"12345"}"#, r#"{"base64":"/wAAAAA="}"#] {
             assert_eq!(check(long).unwrap_err(), LineError::ValueTooLarge(4), "{long}");
         }
+    }
+
+    #[test]
+    fn base64_beside_a_value_counts_only_if_it_is_the_same_json() {
+        let both = |value: &str, bytes: &str| {
+            let version = format!(r#"{{"value":{value},"base64":"{}"}}"#, STANDARD.encode(bytes));
+            Version(Json::new(&Bytes::from(version))).content(100).map(|content| content.value)
+        };
+        assert_eq!(both(r#"["\" a"]"#, "[ \"\\\" a\"\n]\n").unwrap(), "[ \"\\\" a\"\n]\n");
+        assert_eq!(both(r#"["\"a"]"#, "[ \"\\\" a\"\n]\n").unwrap_err(), LineError::NoValue);
+        assert_eq!(both("2", "1\n").unwrap_err(), LineError::NoValue);
     }
 
     #[test]

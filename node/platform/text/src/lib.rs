@@ -1,4 +1,5 @@
-//! Reads text as people save and type it: files, request bodies, headers, flags and variables.
+//! Reads text as people save and type it: files, request bodies, headers, flags and variables. It also
+//! words the counts in messages.
 //!
 //! - **T1** A spelling that can mean only one thing is understood.
 //! - **T2** A spelling that can mean two things is refused, such as `1M` or `1,500`.
@@ -7,6 +8,7 @@
 mod encoding;
 mod hex;
 mod parts;
+mod plural;
 mod quantities;
 mod reader;
 mod terminal;
@@ -15,6 +17,7 @@ mod words;
 pub use encoding::{Decoder, TextError, decode, without_mark};
 pub use hex::push_hex;
 pub use parts::Container;
+pub use plural::{agreeing, counted};
 pub use quantities::{duration, duration_in, size, whole};
 pub use reader::{Reader, read_file, read_pem};
 pub use terminal::{printable, printable_lines};

@@ -2,6 +2,7 @@
 //! one [`AntiEntropy`]. Its rounds run on the control thread, and their disk reads on blocking threads.
 
 mod metrics;
+mod regions;
 mod registers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,9 +47,9 @@ pub type ClientLatencies = Box<dyn Fn() -> (Vec<Duration>, Vec<u64>) + Send + Sy
 pub struct AntiEntropy {
     options: AntiEntropyOptions,
     store: Arc<Store>,
-    peers: Arc<PeerControl>,
+    pub(super) peers: Arc<PeerControl>,
     membership: Membership,
-    buckets: Arc<Buckets>,
+    pub(super) buckets: Arc<Buckets>,
     clock: Clock,
     latencies: ClientLatencies,
     schedule: Mutex<Schedule>,
@@ -252,6 +253,7 @@ impl AntiEntropy {
         partitions: Vec<PartitionId>,
     ) -> Option<PartitionSyncStatus> {
         let view = self.membership.now().view.clone()?;
+        self.knows_moves(&view, source, &partitions).await.then_some(())?;
         let outcome = self.round(&view, source, move |pair| Round::refill(pair, partitions)).await;
         self.totals.exchanges.fetch_add(1, Ordering::Relaxed);
         outcome.succeeded.then_some(outcome.sync_status)
@@ -334,7 +336,7 @@ impl AntiEntropy {
     ) -> T {
         let (store, view, buckets) = (self.store.clone(), view.clone(), self.buckets.clone());
         let worked = spawn_blocking(move || {
-            let n = |bucket: &str| -> ReplicationFactor { buckets.get(bucket).first_n() };
+            let n = |bucket: &str| buckets.get(bucket).first_n();
             let (n_max, replication) = (buckets.n_max(), buckets.replication());
             work(&Pair { store: &store, view: &view, peer, n: &n, n_max, replication })
         });

@@ -2,7 +2,10 @@
 //! which sends its rows. Every node notes the last complete backup.
 
 mod check;
+mod gaps;
+mod hold;
 mod job;
+mod marks;
 mod progress;
 pub(crate) mod source;
 mod survey;
@@ -12,12 +15,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_api::backup::{Finding, FinishedBackup, PageRequest, decode, encode};
+use rondo_api::backup::{Finding, FinishedBackup, Hold, PageRequest, decode, encode};
 use rondo_api::reports::BackupShare;
 use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_storage::store::{DataDirectory, Store};
+use rondo_text::counted;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -30,10 +34,12 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::observe::events::{EventKind, EventLog};
+use crate::observe::regions::RegionWatch;
 use crate::observe::usage::UsageCounter;
 use crate::time::Clock;
-pub use job::BackupJobError;
+use hold::Holds;
 use job::JobState;
+pub use job::{BackupJob, BackupJobError};
 use progress::AskedPartitions;
 use source::HintCursor;
 
@@ -104,6 +110,14 @@ pub(crate) enum Question {
     /// Asks for the hints of several partitions. The cursor is in the first one. The answer is an `Option<(usize, HintedRows)>`,
     /// with the number of partitions that are done. Since cluster version 8.
     ManyHints(Vec<PartitionId>, Option<HintCursor>),
+    /// Like `Page`, without the members of these regions. Since cluster version 9.
+    PageWithout(PartitionId, PageRequest, Vec<String>),
+    /// Like `Survey`, without the members of these regions. Since cluster version 9.
+    SurveyWithout(Vec<PartitionId>, Vec<String>),
+    /// Changes a hold, and asks for the mark. The answer is an `Option<OwnMark>`. Since cluster version 9.
+    Mark(Hold),
+    /// Asks for the holds in force. The answer is a `Vec<(u64, Duration)>` with the time that each has left. Since cluster version 9.
+    Holds,
 }
 
 /// The last complete backup, as every node stores it.
@@ -128,6 +142,8 @@ pub struct Backups {
     job: Mutex<JobState>,
     /// What a backup or a restore has told this node since the last backup.
     finding: Mutex<Option<Finding>>,
+    /// The backups for which transactions wait.
+    holds: Arc<Holds>,
 }
 
 /// The components that [`Backups`] needs.
@@ -144,6 +160,8 @@ pub(crate) struct BackupParts {
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     /// Connections to the other nodes.
     pub(crate) peers: Arc<PeerControl>,
+    /// Tells which regions answer, and which buckets they have.
+    pub(crate) regions: Arc<RegionWatch>,
     /// Tells how much there is to copy.
     pub(crate) usage: Arc<UsageCounter>,
     /// The event history.
@@ -169,9 +187,17 @@ impl Backups {
         });
         let last = Mutex::new(last);
         let pages = Semaphore::new(PAGES_MAX);
-        let (asked, job) = (Mutex::default(), Mutex::default());
-        let backups =
-            Arc::new(Self { parts, control: Handle::current(), last, pages, asked, job, finding: Mutex::default() });
+        let (asked, job, holds) = (Mutex::default(), Mutex::default(), Holds::new(parts.clock, metrics));
+        let backups = Arc::new(Self {
+            parts,
+            control: Handle::current(),
+            last,
+            pages,
+            asked,
+            job,
+            finding: Mutex::default(),
+            holds,
+        });
         let read = backups.clone();
         let help = "When the last complete backup began, since 1970; 0 if there is none";
         let unit = Some(prometheus_client::registry::Unit::Seconds);
@@ -205,7 +231,7 @@ impl Backups {
             return Err(BackupError::NoSuchPartition { last });
         }
         self.asked.lock().note(partition, self.parts.clock.now());
-        let sources = self.sources(&view, partition);
+        let sources = self.sources(&view, partition, &request.without);
         // The owner may have gone since the survey.
         request.source = request.source.filter(|source| sources.contains(&NodeId(*source)));
         if let Some(source) = request.source {
@@ -222,12 +248,13 @@ impl Backups {
         Err(failure.unwrap_or_else(|| self.too_few(&view, partition, self.parts.buckets.n_min(), &[])))
     }
 
-    /// The live owners that have the rows of every bucket: of the buckets with the smallest N, only the first owners
-    /// do. This node comes first.
-    fn sources(&self, view: &View, partition: PartitionId) -> Vec<NodeId> {
-        let owners = view.placement_of(partition, self.parts.buckets.n_min()).read_set().iter().copied();
+    /// The live owners that have the rows of every bucket, `without` some regions. This node comes first, then its region:
+    /// an owner in another one may not reach all the regions that this node does.
+    fn sources(&self, view: &View, partition: PartitionId, without: &[String]) -> Vec<NodeId> {
+        let owners = gaps::common_owners(view, partition, &self.parts.buckets.in_force(), without).into_iter();
         let mut live: Vec<NodeId> = owners.filter(|&owner| view.liveness(owner) != Liveness::Down).collect();
-        live.sort_by_key(|&owner| (owner != view.this(), view.liveness(owner)));
+        let is_abroad = |owner| view.region(owner) != view.region(view.this());
+        live.sort_by_key(|&owner| (owner != view.this(), view.liveness(owner), is_abroad(owner)));
         live
     }
 
@@ -242,7 +269,11 @@ impl Backups {
             return self.own_page(partition, request).await;
         }
         let limit = if request.source.is_none() { FIRST_PAGE_LIMIT } else { PAGE_LIMIT };
-        let answer = self.ask(source, &Question::Page(partition, request), limit).await;
+        let question = match request.without.clone() {
+            without if without.is_empty() => Question::Page(partition, request),
+            without => Question::PageWithout(partition, request, without),
+        };
+        let answer = self.ask(source, &question, limit).await;
         answer.unwrap_or_else(|| Err(interrupted(view, partition, source, "does not answer")))
     }
 
@@ -262,7 +293,15 @@ impl Backups {
                     encode(&backups.own_hints(vec![partition], from).await.map(|(_, page)| page))
                 }
                 Question::ManyHints(partitions, from) => encode(&backups.own_hints(partitions, from).await),
-                Question::Survey(partitions) => encode(&backups.own_survey(partitions).await.unwrap_or_default()),
+                Question::Survey(partitions) => encode(&backups.own_survey(partitions, &[]).await.unwrap_or_default()),
+                Question::PageWithout(partition, request, without) => {
+                    encode(&backups.own_page(partition, PageRequest { without, ..request }).await)
+                }
+                Question::SurveyWithout(partitions, without) => {
+                    encode(&backups.own_survey(partitions, &without).await.unwrap_or_default())
+                }
+                Question::Mark(hold) => encode(&backups.own_mark(hold).await),
+                Question::Holds => encode(&backups.holds.remaining()),
                 Question::Last(last) => {
                     backups.keep(last).await;
                     encode(&*backups.last.lock())
@@ -286,7 +325,7 @@ impl Backups {
         self.job.lock().forget_failure();
         *self.finding.lock() = None;
         let FinishedBackup { name, target, keys, .. } = &noted.backup;
-        let detail = format!("{name} with {keys} keys in {target}");
+        let detail = format!("{name} with {keys} in {target}", keys = counted(keys, "key", "keys"));
         self.parts.history.note(EventKind::Backup, "", &detail, &noted.by);
         let directory = self.parts.directory.clone();
         let stored = spawn_blocking(move || directory.put_record(FILE, &noted)).await;

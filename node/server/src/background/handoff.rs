@@ -147,6 +147,9 @@ impl HintDelivery {
             _ if owners.contains(&view.this()) && !leaves(view) => view.this(),
             _ => owners.iter().copied().find(|&owner| owner != view.this() && view.liveness(owner) == Liveness::Up)?,
         };
+        if is_owner && to != target {
+            self.store.hints().omit(target, hint.since_us);
+        }
         let (row, planned) = (hint.key.row().clone(), view.topology().epoch());
         Some(AddressedHint { row, object: hint.object, digest: hint.digest, to, distance: view.distance(to), planned })
     }

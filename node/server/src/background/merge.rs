@@ -1,5 +1,6 @@
 //! Merges rows of another node into the local store, for a refill, for anti-entropy, and for partitions that move.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
@@ -9,6 +10,7 @@ use rondo_host::spawn_blocking;
 use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
+use rondo_storage::store::kept::Origin;
 use rondo_storage::store::{IoMode, MergeOutcome, Store, StoreError};
 use rondo_storage::versions::{ActorId, Object};
 use tokio::sync::oneshot;
@@ -16,13 +18,18 @@ use tokio::sync::oneshot;
 /// Maximum number of these merges in the writer's queue, which client requests use too.
 const MERGES_MAX: usize = 64;
 
+/// The origins of rows, by their keys in the engine.
+pub(crate) type Origins = HashMap<Bytes, Origin>;
+
 /// Who sends the rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
     /// Another owner. What this node has seen replaced is dropped.
     Any,
     /// The owner from which this node copies the rows, because it lacks some.
     Source,
+    /// An owner whose partition moves to this node.
+    Predecessor(Arc<Origins>),
     /// A member that the cluster has forgotten (G26). No leader can ask it, so its registers are taken as they are.
     Forgotten,
 }
@@ -46,7 +53,7 @@ pub(crate) async fn merge_rows(
 ) -> Option<MergedRows> {
     let mut all = MergedRows::default();
     for some in rows.chunks(MERGES_MAX) {
-        let merged = merge_together(store.clone(), some.to_vec(), sender, durability).await?;
+        let merged = merge_together(store.clone(), some.to_vec(), sender.clone(), durability).await?;
         all.changed += merged.changed;
         all.undecided.extend(merged.undecided);
     }
@@ -69,7 +76,7 @@ async fn merge_together(
     // A merge reads the current object. Neither the control thread nor a worker may read tables.
     let queued = spawn_blocking(move || {
         for (row, object) in rows {
-            counts.merge(&store, row, &object, sender, durability);
+            counts.merge(&store, row, &object, &sender, durability);
         }
         counts.count(true);
     });
@@ -91,15 +98,20 @@ struct Countdown {
 }
 
 impl Countdown {
-    fn merge(self: &Arc<Self>, store: &Store, row: Bytes, object: &Bytes, sender: Sender, durability: Durability) {
+    fn merge(self: &Arc<Self>, store: &Store, row: Bytes, object: &Bytes, sender: &Sender, durability: Durability) {
         let one = self.clone();
         let done = Box::new(move |result: Result<(), EngineError>| one.count(result.is_ok()));
         let merge = |key: &Key| match sender {
-            Sender::Forgotten if register_counter(object) > 0 => store.merge_copy(key, object, durability, done),
+            Sender::Forgotten if register_counter(object) > 0 => {
+                store.merge_moved(key, object, Some(Origin::NEW), durability, done)
+            }
             Sender::Any | Sender::Forgotten => {
                 store.merge(key, object, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
             }
             Sender::Source => store.merge_copy(key, object, durability, done),
+            Sender::Predecessor(origins) => {
+                store.merge_moved(key, object, origins.get(key.row()).copied(), durability, done)
+            }
         };
         let Ok(key) = Key::from_row(row) else { return self.count(false) };
         match merge(&key) {

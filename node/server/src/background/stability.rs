@@ -1,7 +1,7 @@
 //! Drives the attempts to find out what every owner of a partition has seen (`antientropy/src/stability.rs`). After that,
 //! the rows of deleted and expired objects go.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +9,12 @@ use parking_lot::Mutex;
 use rondo_antientropy::stability::{self, Delay, StabilityOutcome, Standing, Step};
 use rondo_antientropy::{Answer, Question, Stability};
 use rondo_metrics::Metrics;
+use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::{PartitionSyncStatus, StableContext, WallClock};
-use rondo_storage::versions::CausalContext;
+use rondo_storage::versions::{ActorId, CausalContext};
 use tokio::sync::oneshot;
 
 use crate::background::anti_entropy::AntiEntropy;
@@ -129,7 +130,8 @@ impl StabilityDriver {
         loop {
             step = match step {
                 Step::Ask(questions) => {
-                    let ask = |(member, question)| rondo_host::spawn(self.clone().ask(view.this(), member, question));
+                    let ask =
+                        |(member, question)| rondo_host::spawn(self.anti_entropy.clone().ask_member(member, question));
                     let asking: Vec<_> = questions.into_iter().map(ask).collect();
                     let mut answers = Vec::with_capacity(asking.len());
                     for answer in asking {
@@ -144,13 +146,6 @@ impl StabilityDriver {
                 Step::Finish(outcome) => return Some(outcome),
             };
         }
-    }
-
-    async fn ask(self: Arc<Self>, this: NodeId, member: NodeId, question: Question) -> Option<Answer> {
-        if member == this {
-            return Some(self.anti_entropy.answer_question(member, question).await);
-        }
-        self.anti_entropy.ask(member, &question).await.map(|(answer, _)| answer)
     }
 }
 
@@ -196,6 +191,39 @@ impl AntiEntropy {
         let asking =
             self.control.spawn(rondo_host::task(async move { anti_entropy.ask_what_is_settled(&key, &context).await }));
         asking.await.ok()?
+    }
+
+    /// The storage instances under which the members write. `None` if a write of this key may still be on its way to the owners
+    /// although its instance has ended: if a member keeps a hint in the partition, or does not answer.
+    pub(crate) async fn instances_at_rest(self: &Arc<Self>, key: Key) -> Option<BTreeSet<ActorId>> {
+        let view = self.view()?;
+        let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
+        let members = Vec::from_iter(members.map(|member| member.id));
+        if members.iter().any(|member| view.liveness(*member) != Liveness::Up) {
+            return None;
+        }
+        let ask = |member| {
+            let (this, question) = (self.clone(), Question::Standing(vec![view.partition_of(key.token())]));
+            self.control.spawn(rondo_host::task(async move { this.ask_member(member, question).await }))
+        };
+        let mut instances = BTreeSet::new();
+        for asking in Vec::from_iter(members.into_iter().map(ask)) {
+            let Answer::Standing(standing) = asking.await.ok()?? else { return None };
+            // With another topology, there may be a member that was not asked.
+            if !standing.hinted.is_empty() || standing.configuration.0 != view.topology().epoch() {
+                return None;
+            }
+            instances.extend(standing.instances);
+        }
+        Some(instances)
+    }
+
+    /// Asks a member, which may be this node.
+    async fn ask_member(self: Arc<Self>, member: NodeId, question: Question) -> Option<Answer> {
+        if member == self.view()?.this() {
+            return Some(self.answer_question(member, question).await);
+        }
+        self.ask(member, &question).await.map(|(answer, _)| answer)
     }
 
     async fn ask_what_is_settled(&self, key: &Key, context: &CausalContext) -> Option<CausalContext> {

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::background::anti_entropy::AntiEntropy;
 use crate::background::merge::{self, Sender};
+use crate::background::origins;
 use crate::background::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
@@ -42,13 +43,16 @@ pub(crate) struct TransferTable {
     removed: Notify,
     /// Notified when an exchange has made a step, or the topology has changed.
     stepped: Notify,
+    /// Notified when no more rows are about to arrive. Many copies wait for that, so they do not all check it after each step.
+    quiet: Notify,
 }
 
 impl TransferTable {
     /// `installed`: the topology for which the leftovers of this disk were removed last.
     pub(crate) fn new(this: NodeId, installed: Epoch, store: Arc<Store>, clock: Clock) -> Self {
         let machine = Mutex::new(Transfers::new(this, installed));
-        Self { machine, store, clock, work: Notify::new(), removed: Notify::new(), stepped: Notify::new() }
+        let [work, removed, stepped, quiet] = std::array::from_fn(|_| Notify::new());
+        Self { machine, store, clock, work, removed, stepped, quiet }
     }
 
     /// Waits until this node may install a topology (A7).
@@ -67,6 +71,16 @@ impl TransferTable {
     /// Looks for new work soon.
     pub(crate) fn wake(&self) {
         self.work.notify_one();
+    }
+
+    /// Changes the machine, and wakes the copies that may have waited for that.
+    fn step(&self, change: impl FnOnce(&mut Transfers)) {
+        let mut machine = self.machine.lock();
+        change(&mut machine);
+        self.stepped.notify_waiters();
+        if !machine.expects_rows() {
+            self.quiet.notify_waiters();
+        }
     }
 
     /// Waits until the machine says so.
@@ -122,8 +136,7 @@ impl TransferDriver {
             let view = view.filter(|_| !published.is_given_up);
             if let Some(view) = view.filter(|_| published.installed != installed || now >= next_check) {
                 (installed, next_check) = (published.installed, now + CHECK_INTERVAL);
-                self.table.machine.lock().update(&self.table.store, view, self.buckets.n_max());
-                self.table.stepped.notify_waiters();
+                self.table.step(|machine| machine.update(&self.table.store, view, self.buckets.n_max()));
             }
             loop {
                 let step = self.table.machine.lock().next(now);
@@ -134,6 +147,9 @@ impl TransferDriver {
                     Some(Step::Shed(partition, buckets)) => {
                         drop(rondo_host::spawn(self.worker.work(self.clone().remove(partition, Some(buckets)))))
                     }
+                    Some(Step::Distrust(copies)) => {
+                        drop(rondo_host::spawn(self.worker.work(self.clone().distrust(copies))))
+                    }
                     Some(Step::Run(exchange)) => {
                         drop(rondo_host::spawn(self.worker.work(self.clone().exchange(exchange))))
                     }
@@ -142,6 +158,20 @@ impl TransferDriver {
             }
             let _ = tokio::time::timeout(CHECK_INTERVAL, self.table.work.notified()).await;
         }
+    }
+
+    /// Leaves the rest of these copies to a refill.
+    async fn distrust(self, copies: Vec<(PartitionId, Epoch)>) {
+        while !mutant("trusts half a copy") {
+            let (store, partitions) = (self.table.store.clone(), Vec::from_iter(copies.iter().map(|copy| copy.0)));
+            let noted = spawn_blocking(move || store.recovery().distrust(&partitions)).await;
+            let Err(error) = noted.expect("invariant: the store does not panic and is not cancelled") else { break };
+            tracing::warn!(%error, "could not record that partitions need a refill");
+            self.worker.failed("partitions could not be marked for a refill");
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        self.table.machine.lock().on_distrusted(&copies);
+        reached("copies without a later region");
     }
 
     /// Removes the rows of these buckets, or of all.
@@ -196,12 +226,11 @@ impl TransferDriver {
             };
             let action;
             (exchange, action) = self.anti_entropy.on_disk(&view, peer, step).await;
-            self.table.machine.lock().on_step(&mut exchange, self.table.clock.now());
-            self.table.stepped.notify_waiters();
+            self.table.step(|machine| machine.on_step(&mut exchange, self.table.clock.now()));
             event = match action {
                 Action::Move { question, rows } => {
-                    let asking = self.ask(peer, question, &mut peers_pause);
-                    let (answer, merged) = tokio::join!(asking, self.merge(partition, since, rows));
+                    let asking = self.ask(peer, partition, question, &mut peers_pause);
+                    let (answer, merged) = tokio::join!(asking, self.merge(peer, partition, since, rows));
                     Event::Moved { answer, merged }
                 }
                 Action::Sync => Event::Synced(self.sync().await),
@@ -216,13 +245,20 @@ impl TransferDriver {
     }
 
     /// Asks the other node, if there is a question. Waits before it as long as both nodes want.
-    async fn ask(&self, peer: NodeId, question: Option<Question>, peers_pause: &mut Duration) -> Option<Answer> {
-        let question = question?;
-        if question.is_bulk() {
+    async fn ask(
+        &self,
+        peer: NodeId,
+        partition: PartitionId,
+        question: Option<Question>,
+        peers_pause: &mut Duration,
+    ) -> Option<Answer> {
+        let (question, view) = (question?, self.membership.now().view.clone()?);
+        // The pause protects the latency of clients. That is no help to those whose requests fail until the copy is done.
+        let is_urgent = || self.buckets.in_force().into_iter().any(|n| view.topology().lacks_majority(partition, n));
+        if question.is_bulk() && !is_urgent() {
             self.anti_entropy.pace.before_copy(*peers_pause).await;
         }
-        let is_near = self.membership.now().view.as_ref().is_some_and(|view| !view.is_far(peer));
-        let larger = question.enlarged().filter(|_| is_near && self.anti_entropy.pace.is_free(*peers_pause));
+        let larger = question.enlarged().filter(|_| !view.is_far(peer) && self.anti_entropy.pace.is_free(*peers_pause));
         let mut answered = None;
         if let Some(larger) = larger {
             answered = self.anti_entropy.ask(peer, &larger).await.filter(|(answer, _)| *answer != Answer::Refused);
@@ -236,21 +272,27 @@ impl TransferDriver {
         Some(answer)
     }
 
-    async fn merge(&self, partition: PartitionId, since: Epoch, rows: Vec<(Bytes, Bytes)>) -> bool {
+    async fn merge(&self, source: NodeId, partition: PartitionId, since: Epoch, rows: Vec<(Bytes, Bytes)>) -> bool {
         if rows.is_empty() || mutant("copies nothing") {
             return true;
         }
         tell(|| rows.clone());
+        let Some(view) = self.anti_entropy.view() else { return false };
+        let origins = origins::of(&rows, source, &view, &self.buckets, &self.anti_entropy.peers).await;
         self.table.until(|it| it.has_turn(partition) || !it.receives(partition, since)).await;
         let is_due = self.table.machine.lock().receives(partition, since);
-        is_due && merge::merge_rows(&self.table.store, rows, Sender::Source, Durability::Interval).await.is_some()
+        let sender = Sender::Predecessor(Arc::new(origins));
+        is_due && merge::merge_rows(&self.table.store, rows, sender, Durability::Interval).await.is_some()
     }
 
     async fn sync(&self) -> bool {
         // Another partition can begin.
         self.table.wake();
         let elapsed = Duration::from_nanos((self.table.clock.now().as_nanos() % SYNC_INTERVAL.as_nanos()) as u64);
-        let _ = tokio::time::timeout(SYNC_INTERVAL - elapsed, self.table.until(|it| !it.expects_rows())).await;
+        let quiet = self.table.quiet.notified();
+        if self.table.machine.lock().expects_rows() {
+            let _ = tokio::time::timeout(SYNC_INTERVAL - elapsed, quiet).await;
+        }
         let (sender, synced) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.table.store.sync(done).is_ok() && matches!(synced.await, Ok(Ok(())))

@@ -4,15 +4,18 @@
 //! fenced first, so that it stays empty until the change is decided. `rules.rs` has the edits, without I/O.
 
 mod error;
+mod request;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_coordinator::{Bucket, Conditions, ConsistencyLevel, FieldError, ListAnswer, ListRequest};
+use rondo_coordinator::{
+    Bucket, Conditions, ConsistencyLevel, FieldError, Indexes, ListAnswer, ListRequest, QuorumKind,
+};
 use rondo_ring::topology::Role;
-use rondo_ring::{ClusterVersion, NodeId, View};
+use rondo_ring::{ClusterVersion, KeyGroup, NodeId, View};
 use rondo_simulation::{mutant, reached};
 use serde_json::{Map, Value};
 
@@ -21,6 +24,7 @@ use crate::membership::Membership;
 use crate::request::drive::Driver;
 use crate::service::{Service, SharedServices};
 pub use error::BucketError;
+pub use request::{BucketRequest, ChangedBucket};
 use rules::{Change, Content, Finding, Need, Step};
 
 /// How often a bucket is examined if other clients change it meanwhile.
@@ -38,12 +42,19 @@ impl Service {
     /// Changes these properties of a bucket, or resets all. Returns all properties after the change. A majority of the voters
     /// has them then, and they are in force on the members that answer.
     pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
+        Ok(self.change_bucket(name, fields.into()).await?.after)
+    }
+
+    /// Like [`set_bucket`](Self::set_bucket), for any change.
+    pub async fn change_bucket(&self, name: &str, request: BucketRequest) -> Result<ChangedBucket, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
-        let (defaults, resized) = (self.buckets().defaults(), view.topology().resized(name));
-        if view.cluster_version() < ClusterVersion::REGIONS {
-            check_known_to_all(&self.bucket(name), fields.as_ref())?;
+        if KeyGroup::applies_to(name) && view.cluster_version() < ClusterVersion::GROUPS {
+            return Err(BucketError::NoGroupsYet);
         }
-        let change = Arc::new(Change { name: name.into(), fields, defaults, resized, now_us: self.wall_us() });
+        let (defaults, resized) = (self.buckets().chosen(), view.topology().resized(name));
+        let (now_us, last_loss) = (self.wall_us(), view.topology().losses().iter().max().copied().unwrap_or(0));
+        let change = Arc::new(Change { name: name.into(), request, defaults, resized, now_us, last_loss });
+        check_known_to_all(&change, &self.bucket(name), view.cluster_version())?;
         let changing =
             Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
         // In a task of its own, so that a client that disconnects leaves no fence.
@@ -52,14 +63,21 @@ impl Service {
 }
 
 /// Refuses the properties that members of an earlier release would ignore.
-fn check_known_to_all(current: &Bucket, fields: Option<&Map<String, Value>>) -> Result<(), BucketError> {
-    let Some((fields, wanted)) = fields.and_then(|fields| Some((fields, current.changed(fields).ok()?))) else {
+fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion) -> Result<(), BucketError> {
+    // Only the edit knows which other indexes the bucket has, so a single one is judged by itself.
+    let current = &Bucket { indexes: Indexes::new(), ..current.clone() };
+    let (Ok(Some(fields)), Ok(wanted)) = (change.request.fields(current), change.wanted(current, &change.defaults))
+    else {
         return Ok(());
     };
+    let has_new_index = wanted.indexes.values().any(|index| !index.is_plain());
+    let is_early = version < ClusterVersion::REGIONS;
     let later = [
-        ("conditions", wanted.conditions != Conditions::Global, "global"),
-        ("keep_changes", wanted.keep_changes.is_some(), "null"),
-        ("indexes", !wanted.indexes.is_empty(), "null"),
+        ("n", wanted.n.get() > version.owners_max(), "1 to 7"),
+        ("conditions", is_early && wanted.conditions != Conditions::Global, "global"),
+        ("keep_changes", is_early && wanted.keep_changes.is_some(), "null"),
+        ("indexes", is_early && !wanted.indexes.is_empty(), "null"),
+        ("indexes", !is_early && has_new_index && version < ClusterVersion::INDEX_OPTIONS, "lists of JSON Pointers"),
     ];
     let refused = later.into_iter().filter(|(_, is_set, _)| *is_set).map(|(field, _, default)| {
         let allowed = format!("{default}, until the upgrade of the cluster is finished");
@@ -77,15 +95,19 @@ struct Changing {
 }
 
 impl Changing {
-    async fn run(self) -> Result<Bucket, BucketError> {
+    async fn run(self) -> Result<ChangedBucket, BucketError> {
         let mut before = Bucket::clone(&self.driver.buckets.get(&self.change.name));
         for _ in 0..ATTEMPTS_MAX {
             let (finding, change) = (self.examine(before).await?, self.change.clone());
-            match self.membership.edit(move |entries, writes| change.finish(&finding, entries, writes)).await?.0 {
-                Step::Done(bucket) => return Ok(bucket),
-                Step::Spreading(bucket) => {
+            let finishing = self.membership.edit(move |entries, writes| {
+                change.finish(&finding, entries, writes).map(|step| (step, change.current(entries)))
+            });
+            let ((step, replaced), _) = finishing.await?;
+            match step {
+                Step::Done(after) => return Ok(ChangedBucket { before: replaced, after }),
+                Step::Spreading(after) => {
                     tokio::time::sleep(SPREADING).await;
-                    return Ok(bucket);
+                    return Ok(ChangedBucket { before: replaced, after });
                 }
                 Step::Examine(current) => before = current,
             }
@@ -95,7 +117,11 @@ impl Changing {
 
     /// Finds out what the change must know of the bucket. One with data is never fenced, so its clients notice nothing.
     async fn examine(&self, of: Bucket) -> Result<Finding, BucketError> {
-        let need = self.change.need(&of)?;
+        let need = match self.change.need(&of, &self.change.defaults) {
+            // This node may not have heard of the last change of the indexes. The edit will tell.
+            Err(BucketError::IndexExists { .. } | BucketError::NoSuchIndex(_)) => Need::Nothing,
+            need => need?,
+        };
         let content = self.content(need, &of, None).await;
         if content != Content::Empty {
             return Ok(Finding { of, fence: None, content });
@@ -117,10 +143,13 @@ impl Changing {
             Need::Nothing => Content::Unknown,
             // A member that lacks the fence would go on writing to the old owners.
             Need::NothingToMove(_) if fenced.is_some() && !are_all_fenced => Content::Unknown,
+            // Followers need the rows of deleted keys, which no listing shows.
+            Need::NothingToMove(_) if bucket.keep_changes.is_some() => Content::Unknown,
             // Any owner may have the only copy, or have missed a delete. A future one may have rows of an earlier time.
             Need::NothingToMove(n) => {
-                let widest = Bucket { n: n.max(bucket.n), ..bucket.clone() };
-                let page = self.page(self.listing(&widest, ConsistencyLevel::All), fenced).await;
+                let widest = n.max(bucket.n).max(view.topology().n()).into();
+                let listing = ListRequest { n: widest, ..self.listing(bucket, ConsistencyLevel::All) };
+                let page = self.page(listing, fenced).await;
                 let is_empty = page.is_some_and(|page| !page.has_met_values && page.next.is_none());
                 if is_empty { Content::Empty } else { Content::Unknown }
             }
@@ -156,6 +185,7 @@ impl Changing {
             limit: 1,
             n: bucket.first_n(),
             r,
+            quorum: QuorumKind::Strict,
             conflict: bucket.conflict,
             now_us: self.driver.local.store().clock().now_us(),
             deadline: self.driver.clock.now() + LISTING_MAX,
@@ -163,12 +193,12 @@ impl Changing {
     }
 }
 
-/// Asks for pages until one has a key. A page can be empty although keys follow.
+/// Asks for pages until one has a key, or an intent. A page can be empty although keys follow.
 async fn first_key<F: Future<Output = Option<ListAnswer>>>(page_after: impl Fn(Option<String>) -> F) -> Content {
     let mut after = None;
     while let Some(mut page) = page_after(after).await {
-        match (page.items.pop(), page.next) {
-            (Some(item), _) => return Content::Key(item.key),
+        match (page.items.pop().map(|item| item.key).or(page.locked), page.next) {
+            (Some(key), _) => return Content::Key(key),
             (None, None) => return Content::Empty,
             (None, next) => after = next,
         }
@@ -189,10 +219,11 @@ pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>, worker: W
             let _job = worker.job();
             let change = Change {
                 name: name.clone(),
-                fields: None,
-                defaults: shared.buckets.defaults(),
+                request: BucketRequest::Reset,
+                defaults: shared.buckets.chosen(),
                 resized: None,
                 now_us: 0,
+                last_loss: 0,
             };
             let id = Some(*id);
             if let Err(error) =

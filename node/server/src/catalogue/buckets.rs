@@ -8,8 +8,8 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use rondo_coordinator::{Bucket, BucketState, TrafficLimits};
 use rondo_gossip::Entry;
 use rondo_gossip::catalogue::Entries;
-use rondo_ring::topology::Role;
-use rondo_ring::{Replication, ReplicationFactor, Topology};
+use rondo_ring::topology::{Facts, Role};
+use rondo_ring::{FirstN, Replication, ReplicationFactor, Topology};
 use rondo_storage::store::{BucketRule, BucketRules, IndexId, Store};
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -17,11 +17,16 @@ use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::catalogue::access;
+use crate::catalogue::defaults::{self, Defaults, has_a_number};
+use crate::catalogue::gaps::Loss;
 use crate::request::rate_limit::RateLimits;
+
+/// The field of an entry that says whether the bucket began with the default N. Entries of release 0.3.0 lack it.
+const BEGAN_WITH_DEFAULT: &str = "began_with_default";
 
 /// The properties of all buckets. Shared by all workers; a lookup takes no lock.
 pub struct Buckets {
-    defaults: ArcSwap<Bucket>,
+    defaults: ArcSwap<Defaults>,
     set: ArcSwap<BucketMap>,
     /// The part of `set` that matters to more than the bucket's own requests. Searches look only at these few.
     unusual: ArcSwap<BucketMap>,
@@ -33,6 +38,8 @@ pub struct Buckets {
     replication: AtomicU64,
     /// Wakes the worker that builds indexes.
     indexes_changed: Notify,
+    /// Wakes the worker that puts [gaps](super::gaps) into the catalogue.
+    pub(super) gaps_noted: Notify,
 }
 
 type BucketMap = HashMap<Arc<str>, Arc<Bucket>>;
@@ -44,45 +51,44 @@ impl Buckets {
     /// Starts with the defaults only.
     pub(crate) fn new(defaults: Bucket) -> Self {
         let buckets = Self {
-            defaults: ArcSwap::from_pointee(defaults),
+            defaults: ArcSwap::from_pointee(Defaults::founded(defaults)),
             set: ArcSwap::default(),
             unusual: ArcSwap::default(),
             limited: ArcSwap::default(),
             topology: ArcSwapOption::empty(),
             replication: AtomicU64::default(),
             indexes_changed: Notify::new(),
+            gaps_noted: Notify::new(),
         };
         buckets.note_replication();
         buckets
     }
 
-    /// Uses the cluster's N for buckets without properties of their own, even if this node's setting differs.
+    /// Takes the N with which the cluster was founded, even if this node's setting differs.
     pub(crate) fn follow(&self, n: ReplicationFactor) {
-        let own = self.defaults.load().n;
+        let own = self.defaults().n;
         if own != n {
             tracing::warn!(
                 setting = own.get(),
                 cluster = n.get(),
-                "the setting n differs from the cluster's n, which is used instead"
+                "the setting n differs from the cluster's n, which is used instead. `rondo bucket defaults` changes that"
             );
-            self.defaults.store(Arc::new(Bucket { n, ..Bucket::default() }));
+            self.defaults.store(Arc::new(Defaults::founded(Bucket { n, ..Bucket::default() })));
             self.note_replication();
         }
     }
 
     /// Takes a topology before it is put into force. Only the membership task may call this.
     pub(crate) fn follow_topology(&self, topology: &Arc<Topology>, store: &Store) {
-        self.topology.store(Some(topology.clone()));
+        let before = self.topology.swap(Some(topology.clone()));
         let factors = self.factors();
         self.set_replication(&factors);
         follow_replication(store, &factors);
-        let lost = topology.members().iter().filter(|member| member.role == Role::Lost).count();
-        let may_lack_writes = |bucket: &Arc<Bucket>| {
-            let n = bucket.n.min(bucket.first_n());
-            bucket.keep_changes.is_some() && lost >= bucket.w.count(n).unwrap_or(2).min(n.get()).into()
-        };
-        if lost > 0 && self.set.load().values().any(may_lack_writes) {
-            store.kept().note_gap();
+        // A loss is one gap, however many topologies it takes to replace the members.
+        let was_lost = |id| before.as_ref().and_then(|it| it.member(id)).is_some_and(|it| it.role == Role::Lost);
+        if topology.members().iter().any(|member| member.role == Role::Lost && !was_lost(member.id)) {
+            let partitions = topology.current().partitions().all();
+            self.note_losses(topology, &Vec::from_iter(partitions.map(Loss::of_members)), store);
         }
     }
 
@@ -92,10 +98,18 @@ impl Buckets {
     }
 
     fn factors_with(&self, unusual: &BucketMap) -> BTreeMap<String, u8> {
-        let own = unusual.iter().map(|(name, bucket)| (name.to_string(), bucket.first_n()));
         let topology = self.topology.load();
-        let resized = topology.iter().flat_map(|topology| topology.filled_factors()).map(|(name, n)| (name.into(), n));
-        own.chain(resized).chain([(String::new(), self.defaults.load().n)]).map(|(name, n)| (name, n.get())).collect()
+        let own = self.first_factors(unusual).map(|(name, first)| {
+            (name, topology.as_ref().map_or(first.n(), |topology| topology.filled(topology.replication(name, first))))
+        });
+        let resized = topology.iter().flat_map(|it| it.resized_buckets().map(move |(name, n)| (name, it.filled(n))));
+        own.chain(resized).map(|(name, n)| (name.into(), n.get())).collect()
+    }
+
+    /// The first N of these buckets, and that of all others.
+    fn first_factors<'a>(&self, unusual: &'a BucketMap) -> impl Iterator<Item = (&'a str, FirstN)> + use<'a> {
+        let own = unusual.iter().map(|(name, bucket)| (&**name, bucket.first_n()));
+        own.chain([(Topology::DEFAULTS, self.defaults().first_n())])
     }
 
     /// A number that changes with the N of any bucket. Equal on nodes that have the same properties.
@@ -118,12 +132,19 @@ impl Buckets {
 
     /// Properties of a bucket, or the cluster's defaults.
     pub(crate) fn get(&self, name: &str) -> Arc<Bucket> {
-        self.set.load().get(name).cloned().unwrap_or_else(|| self.defaults.load_full())
+        self.set.load().get(name).cloned().unwrap_or_else(|| self.defaults())
     }
 
     /// See [`Bucket::first_n`].
-    pub(crate) fn first_n(&self, name: &str) -> ReplicationFactor {
-        self.unusual.load().get(name).map_or_else(|| self.defaults.load().n, |bucket| bucket.first_n())
+    pub(crate) fn first_n(&self, name: &str) -> FirstN {
+        self.unusual.load().get(name).map_or_else(|| self.defaults.load().bucket().first_n(), |bucket| bucket.first_n())
+    }
+
+    /// The sorted names of the buckets that have an entry, with or without properties.
+    pub(super) fn names(&self) -> Vec<String> {
+        let mut names = Vec::from_iter(self.set.load().keys().map(ToString::to_string));
+        names.sort_unstable();
+        names
     }
 
     /// The limits on the traffic of a bucket, if it has some.
@@ -150,6 +171,11 @@ impl Buckets {
 
     /// Properties of a bucket that has none of its own.
     pub fn defaults(&self) -> Arc<Bucket> {
+        self.defaults.load().bucket().clone()
+    }
+
+    /// The same, with what is known of their changes.
+    pub fn chosen(&self) -> Arc<Defaults> {
         self.defaults.load_full()
     }
 
@@ -168,11 +194,11 @@ impl Buckets {
         resized.flat_map(|(_, n)| [n.before, n.after]).chain(self.never_resized()).collect()
     }
 
-    /// Every N of the buckets that were never resized. The default is among them.
+    /// Every N of the buckets that were never resized.
     pub(crate) fn never_resized(&self) -> BTreeSet<ReplicationFactor> {
         let (unusual, topology) = (self.unusual.load(), self.topology.load());
-        let own = unusual.iter().filter(|(name, _)| topology.as_ref().is_none_or(|t| t.resized(name).is_none()));
-        own.map(|(_, bucket)| bucket.first_n()).chain([self.defaults.load().n]).collect()
+        let is_first = |&(name, first): &_| topology.as_ref().is_none_or(|it| it.resize_of(name, first).is_none());
+        self.first_factors(&unusual).filter(is_first).map(|(_, first)| first.n()).collect()
     }
 
     /// The largest N in force.
@@ -185,41 +211,51 @@ impl Buckets {
         self.in_force().pop_first().expect("invariant: there is a default")
     }
 
-    /// The buckets whose owners only a resize can change, each with its first N and the N that it is to have. A bucket that
+    /// Adds the buckets whose owners only a resize can change, each with its first N and the N that it is to have. A bucket that
     /// this node has not heard of is left as it is.
-    pub(crate) fn wanted(&self, topology: &Topology) -> BTreeMap<String, Replication> {
-        let (set, unusual) = (self.set.load(), self.unusual.load());
+    pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut Facts) {
+        let (set, unusual, was_resized) = (self.set.load(), self.unusual.load(), self.chosen().was_resized());
         let marked = unusual.iter().filter(|(_, bucket)| bucket.state.resized_from.is_some()).map(|(name, _)| &**name);
         let is_known = |name: &&str| set.contains_key(*name);
-        let resized = topology.resized_buckets().map(|(name, _)| name).filter(is_known);
-        let wanted = |name: &str| {
+        for name in marked.chain(topology.resized_buckets().map(|(name, _)| name).filter(is_known)) {
             let bucket = self.get(name);
-            (name.to_owned(), Replication { before: bucket.first_n(), after: bucket.n })
-        };
-        marked.chain(resized).map(wanted).collect()
+            facts.factors.insert(name.into(), Replication { before: bucket.first_n().n(), after: bucket.n });
+            if was_resized && bucket.state.first_default.is_some() {
+                facts.began_with_default.insert(name.into());
+            }
+        }
+        if was_resized {
+            let defaults = self.defaults();
+            let wanted = Replication { before: defaults.first_n().n(), after: defaults.n };
+            facts.factors.insert(Topology::DEFAULTS.into(), wanted);
+        }
     }
 
     /// Replaces the table by these entries. A bucket whose entry this release cannot read gets the defaults.
     /// Only the membership task may call this: of two concurrent calls, the older could win. The store learns
     /// of the new N of buckets before they take effect.
     pub(crate) fn take(&self, entries: &dyn Entries, store: &Store) {
-        let mut set = BucketMap::with_capacity(entries.count());
-        self.parse(entries.values(), &mut set);
+        let (mut set, defaults) = (BucketMap::with_capacity(entries.count()), self.chosen().of(entries));
+        Self::parse(entries.values(), &defaults, &mut set);
+        self.defaults.store(Arc::new(defaults));
         self.put_in_force(set, entries.are_decided(), store);
     }
 
     /// Like [`take`](Self::take), if only the entries with these names may differ from those in force.
     pub(crate) fn change(&self, entries: &dyn Entries, names: &[&str], store: &Store) {
+        if names.contains(&defaults::ENTRY) {
+            return self.take(entries, store);
+        }
         let mut set = BucketMap::clone(&self.set.load());
         names.iter().for_each(|name| drop(set.remove(*name)));
-        self.parse(names.iter().filter_map(|&name| Some((name, entries.value(name)?))), &mut set);
+        Self::parse(names.iter().filter_map(|&name| Some((name, entries.value(name)?))), &self.chosen(), &mut set);
         self.put_in_force(set, entries.are_decided(), store);
     }
 
-    fn parse<'a>(&self, entries: impl Iterator<Item = (&'a str, &'a str)>, set: &mut BucketMap) {
-        let (mut by_text, defaults) = (HashMap::new(), self.defaults());
-        for (name, text) in entries.filter(|(name, _)| !access::is_token(name)) {
-            match by_text.entry(text).or_insert_with(|| read_entry(text, &defaults).map(Arc::new)) {
+    fn parse<'a>(entries: impl Iterator<Item = (&'a str, &'a str)>, defaults: &Defaults, set: &mut BucketMap) {
+        let mut by_text = HashMap::new();
+        for (name, text) in entries.filter(|(name, _)| !access::is_token(name) && *name != defaults::ENTRY) {
+            match by_text.entry(text).or_insert_with(|| read_entry(text, defaults).map(Arc::new)) {
                 Some(bucket) => drop(set.insert(name.into(), bucket.clone())),
                 None => tracing::warn!(
                     bucket = name,
@@ -230,9 +266,8 @@ impl Buckets {
     }
 
     fn put_in_force(&self, set: BucketMap, are_decided: bool, store: &Store) {
-        let n = self.defaults.load().n;
         // The previous release has every bucket in its number for the replication, so that is needed to agree with it.
-        let unusual = set.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket, n));
+        let unusual = set.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
         let factors = self.factors_with(&unusual);
         // First, so that what the owners agreed on before is refused from here on.
@@ -264,9 +299,9 @@ impl Buckets {
     }
 }
 
-fn is_unusual(bucket: &Bucket, default_n: ReplicationFactor) -> bool {
-    let BucketState { fence, resized_from, .. } = bucket.state;
-    bucket.n != default_n || bucket.is_linearizable() || bucket.lease_reads || fence.is_some() || resized_from.is_some()
+fn is_unusual(bucket: &Bucket) -> bool {
+    let BucketState { fence, resized_from, first_default, .. } = bucket.state;
+    first_default.is_none() || fence.is_some() || resized_from.is_some()
 }
 
 fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
@@ -292,28 +327,54 @@ fn indexes_of(set: &BucketMap) -> BTreeSet<IndexId> {
 
 /// Parses the entry of a bucket. `None` if this release cannot read it. Properties of a later release are left out, so that
 /// the others count while a cluster is upgraded.
-pub(crate) fn read_entry(text: &str, defaults: &Bucket) -> Option<Bucket> {
+pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
     let mut fields: Map<_, _> = serde_json::from_str(text).ok()?;
-    let state = BucketState::deserialize(&fields).ok()?;
+    let mut state = BucketState::deserialize(&fields).ok()?;
+    let has_default = fields.get(BEGAN_WITH_DEFAULT).and_then(Value::as_bool);
     fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
-    Some(Bucket {
-        state: BucketState { has_properties: !fields.is_empty(), ..state },
-        ..defaults.changed(&fields).ok()?
-    })
+    let founding = defaults.founding();
+    let bucket = founding.changed(&fields).ok()?;
+    state.has_properties = !fields.is_empty();
+    (state.has_own_n, state.has_own_levels) = match has_default {
+        Some(_) => (fields.contains_key("n"), fields.contains_key("r")),
+        // Earlier releases wrote all properties. Those that differ from their defaults were set.
+        None => (
+            bucket.n != founding.n || bucket.is_linearizable() || has_a_number(&bucket),
+            (bucket.r, bucket.w) != (founding.r, founding.w),
+        ),
+    };
+    let had_founding_n = state.resized_from.unwrap_or(bucket.n) == founding.n && !bucket.is_linearizable();
+    state.first_default = has_default.unwrap_or(had_founding_n).then_some(founding.n);
+    // The default has left this bucket behind. So the topology names it, like one that was resized.
+    if state.has_own_n && defaults.was_resized() {
+        state.resized_from = state.resized_from.or(state.first_default);
+    }
+    Some(defaults.applied_to(Bucket { state, ..bucket }))
 }
 
-/// The fields of a bucket's entry. It needs none if there are none.
-pub(crate) fn entry_fields(bucket: &Bucket) -> Map<String, Value> {
-    let properties = bucket.state.has_properties.then(|| serde_json::to_value(bucket));
+/// The fields of a bucket's entry in these entries. It needs none if there are none. In the catalogue, an entry leaves out
+/// what follows the defaults. Every release that has a catalogue reads it so.
+pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String, Value> {
+    let BucketState { has_properties, has_own_n, has_own_levels, first_default, .. } = bucket.state;
+    let properties = has_properties.then(|| serde_json::to_value(bucket));
     let parts = properties.into_iter().chain([serde_json::to_value(bucket.state)]);
     let fields =
         |part: Result<Value, _>| part.and_then(Map::deserialize).expect("invariant: both parts are JSON objects");
-    parts.flat_map(fields).collect()
+    let mut fields: Map<_, _> = parts.flat_map(fields).collect();
+    if entries.are_decided() && !fields.is_empty() {
+        fields.retain(|name, _| match name.as_str() {
+            "n" => has_own_n,
+            "r" | "w" => has_own_levels,
+            _ => true,
+        });
+        fields.insert(BEGAN_WITH_DEFAULT.into(), first_default.is_some().into());
+    }
+    fields
 }
 
 /// Whether an entry of a registry is that of a linearizable bucket.
 pub(crate) fn is_linearizable(entry: &Entry) -> bool {
-    let bucket = entry.value.as_ref().and_then(|text| read_entry(text, &Bucket::default()));
+    let bucket = entry.value.as_ref().and_then(|text| read_entry(text, &Defaults::founded(Bucket::default())));
     bucket.is_some_and(|bucket| bucket.is_linearizable())
 }
 

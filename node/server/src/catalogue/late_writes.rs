@@ -10,8 +10,9 @@ use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{Bucket, ConsistencyLevel, Origin, QuorumKind};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, LateWrite};
+use rondo_storage::store::{BlindPut, Change, LateWrite, Lifetime};
 use rondo_storage::versions::{Conflict, Metadata, Sibling};
+use rondo_text::counted;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::background::workers::Worker;
@@ -34,13 +35,16 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) 
         tokio::time::sleep(INTERVAL).await;
         let (moved, failed) = worker.work(move_all(&driver, &worker)).await;
         for (bucket, keys) in moved {
-            let detail = format!("{keys} keys of {bucket}{LATE_WRITES} are now in {LATE_WRITES_BUCKET}");
+            // Nodes of all releases find the bucket between "keys of" and `LATE_WRITES`, to hide it from other tokens.
+            let keys = counted(keys, "key", "keys");
+            let detail = format!("writes to keys of {bucket}{LATE_WRITES} are now in {LATE_WRITES_BUCKET} ({keys})");
             tracing::warn!("{detail}");
             history.note_own(EventKind::Refused, &detail);
         }
         if failed > 0 {
             worker.failed("late writes could not be moved");
-            tracing::warn!("{failed} late writes wait on this node until {LATE_WRITES_BUCKET} can be written");
+            let writes = counted(failed, "late write waits", "late writes wait");
+            tracing::warn!("{writes} on this node until {LATE_WRITES_BUCKET} can be written");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -74,17 +78,20 @@ async fn move_one(driver: &Arc<Driver>, late: &LateWrite) -> Option<()> {
     while name.len() > Key::KEY_BYTES_MAX {
         name.pop();
     }
-    for version in &late.object.siblings {
-        let request = request(driver, Key::new(LATE_WRITES_BUCKET, &name).ok()?, version);
+    let now_us = driver.local.store().clock().slowest_us();
+    for version in late.object.live(now_us) {
+        let request = request(driver, Key::new(LATE_WRITES_BUCKET, &name).ok()?, version, now_us);
         driver.write(request, &(driver.newest_view)()?, None).await.result.ok()?;
     }
     driver.local.store().buckets().forget_late_write(late).ok()
 }
 
-/// A write that replaces nothing. Its id follows from the version, so all nodes that have it leave one sibling.
-fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
+/// A write that replaces nothing. Its id follows from the version, so all nodes that have it leave one sibling. The value
+/// expires when its writer has asked for that, or sooner if the bucket has a `ttl`.
+fn request(driver: &Driver, key: Key, version: &Sibling, now_us: u64) -> WriteRequest {
     let write_id = NonZeroU64::MIN | xxh3_64_with_seed(&version.dot.counter.to_le_bytes(), version.dot.actor.0) >> 1;
     let bucket = driver.buckets.get(LATE_WRITES_BUCKET);
+    let lifetimes = Lifetime::until(version.metadata.expires_us, now_us).into_iter().chain(bucket.ttl.map(Into::into));
     let change = Change {
         context: None,
         blind: BlindPut::Sibling,
@@ -92,11 +99,12 @@ fn request(driver: &Driver, key: Key, version: &Sibling) -> WriteRequest {
         condition: None,
         value: version.value.clone(),
         metadata: Metadata { write_id: write_id.get(), ..version.metadata.clone() },
-        ttl: bucket.ttl.map(Into::into),
+        ttl: lifetimes.min_by_key(|lifetime| lifetime.after(now_us)),
         siblings_max: Bucket::SIBLINGS_MAX,
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     };
     let (w, quorum, deadline) = (ConsistencyLevel::Quorum, QuorumKind::Strict, driver.clock.now() + WRITE_MAX);

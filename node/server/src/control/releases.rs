@@ -121,13 +121,16 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
         KEPT_CHANGES => _ = (recode::<KeptQuestion>(question), recode::<Option<KeptPage>>(answer)),
         EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
         BACKUP => match recode(question) {
-            backup::Question::Page(..) => {
+            backup::Question::Page(..) | backup::Question::PageWithout(..) => {
                 _ = recode::<Result<Bytes, BackupError>>(answer).map(|page| check_page(&page))
             }
             backup::Question::Hints(..) => _ = recode::<Option<backup::source::HintedRows>>(answer),
             backup::Question::Last(_) => _ = recode::<Option<Noted>>(answer),
-            backup::Question::Survey(_) => _ = recode::<Vec<Option<Surveyed>>>(answer),
+            backup::Question::Survey(_) | backup::Question::SurveyWithout(..) => {
+                _ = recode::<Vec<Option<Surveyed>>>(answer)
+            }
             backup::Question::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
+            backup::Question::Mark(_) | backup::Question::Holds => panic!("no release asks this"),
         },
         OVERVIEW => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),
@@ -136,6 +139,8 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Checks => _ = recode::<reports::Findings>(answer),
             reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
             reports::Question::Lags => _ = recode::<reports::Lags>(answer),
+            reports::Question::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
+            reports::Question::Reach => _ = recode::<reports::Reach>(answer),
         },
         _ => panic!("this release does not know messages of kind {kind}"),
     }

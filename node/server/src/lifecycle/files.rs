@@ -199,6 +199,11 @@ impl Files {
         self.directory.leave()
     }
 
+    /// See [`DataDirectory::note_handed_over`].
+    pub(crate) fn note_handed_over(&self) -> Result<(), DirectoryError> {
+        self.directory.note_handed_over()
+    }
+
     /// The addresses of the cluster that an earlier node of this directory belonged to.
     pub(crate) fn former_cluster(&self) -> Result<Vec<String>, DirectoryError> {
         Ok(self.directory.get_record(SEEDS_FILE)?.unwrap_or_default())

@@ -21,6 +21,12 @@ pub fn fork(name: &str, path: &Path) -> Result<u128, Box<dyn Error>> {
     if !path.join(FOUNDING).exists() {
         return Err(no_member());
     }
+    if !path.join("FORMAT").exists() {
+        let path = path.display();
+        return Err(
+            format!("{path} was set aside, and no node can start on it: use `rondo restore --disks {path}`").into()
+        );
+    }
     let directory = DataDirectory::open(path)?;
     let FoundingState::Formed(mut founding) = read_founding(&directory)? else { return Err(no_member()) };
     let cluster = xxh3_128(&[&founding.proposer.0.to_le_bytes(), name.as_bytes()].concat());

@@ -13,6 +13,7 @@ use rondo_host::spawn_blocking;
 use rondo_peers::Network;
 use rondo_ring::{NodeId, View};
 use rondo_storage::store::{StartVerdict, Store, judge_start};
+use rondo_text::counted;
 use tokio::sync::watch;
 
 use crate::ServerError;
@@ -156,7 +157,7 @@ impl Joining {
         let own = site(view.topology(), view.this());
         let near = || view.topology().members().iter().filter(|member| site(view.topology(), member.id) == own);
         let reads_locally =
-            || self.shared.buckets.all().iter().any(|(_, bucket)| bucket.r == ConsistencyLevel::LocalQuorum);
+            || self.shared.buckets.by_quorums(view).keys().any(|bucket| bucket.r == ConsistencyLevel::LocalQuorum);
         near().filter(|member| !silent.contains(&member.id)).count() > (near().count() / 2).max(1)
             && (view.region(view.this()).is_some() || reads_locally())
     }
@@ -167,8 +168,28 @@ impl Joining {
     async fn catch_up(&self, ready: &watch::Sender<Readiness>) {
         let partitions = self.store.recovery().untrusted().len();
         if partitions > 0 {
-            waiting(ready, &format!("the other owners to refill {partitions} partitions that may have lost writes"));
-            let _ = tokio::time::timeout(CATCH_UP_MAX, self.refill()).await;
+            waiting(
+                ready,
+                &format!(
+                    "the other owners to refill {partitions} that may have lost writes",
+                    partitions = counted(partitions, "partition", "partitions")
+                ),
+            );
+            tokio::select! {
+                biased;
+                _ = tokio::time::timeout(CATCH_UP_MAX, self.refill()) => {}
+                () = self.only_absent_regions_are_left() => {}
+            }
+        }
+    }
+
+    async fn only_absent_regions_are_left(&self) {
+        let recovery = self.store.recovery();
+        loop {
+            tokio::time::sleep(REFILL_INTERVAL).await;
+            if (1..=recovery.partly_trusted().len()).contains(&recovery.untrusted().len()) {
+                return;
+            }
         }
     }
 
@@ -176,7 +197,11 @@ impl Joining {
         match refill::run(&self.store, &self.shared.anti_entropy, self.clock).await {
             Ok(0) => {}
             Ok(partitions) => {
-                self.shared.membership.repaired(format!("{partitions} partitions were refilled"));
+                self.shared.membership.repaired(counted(
+                    partitions,
+                    "partition was refilled",
+                    "partitions were refilled",
+                ));
             }
             Err(error) => {
                 tracing::error!(%error, "could not record that partitions were refilled, so they are refilled again");

@@ -10,8 +10,6 @@ use rondo_config::memory_bytes;
 
 /// The allocator belongs to the whole process, so this does too.
 static IS_SCARCE: AtomicBool = AtomicBool::new(false);
-static HAS_SMALL_PAGES: AtomicBool = AtomicBool::new(false);
-static HAS_MANY_WORKERS: AtomicBool = AtomicBool::new(false);
 
 /// How often freed memory is returned to the operating system.
 const GIVE_BACK_EVERY: Duration = Duration::from_secs(10);
@@ -21,10 +19,6 @@ const GIVE_BACK_SOON: Duration = Duration::from_secs(1);
 const LOG_EVERY: Duration = Duration::from_secs(60);
 /// Assumed maximum growth in bytes per second. Between two checks the process grows by a sixteenth of its limit at most.
 const GROWTH_MAX: u64 = 1 << 30;
-/// With more client connections than this, new memory comes in small pages.
-const HUGE_PAGES_CONNECTIONS_MAX: usize = 1_000;
-/// The same with less memory than this for each worker. Every thread touches huge pages of its own, of 2 MiB each.
-const HUGE_PAGES_WORKER_BYTES_MIN: u64 = 128 << 20;
 
 /// Whether new requests should be refused, because the process has used three quarters of its memory. Requests are
 /// taken again below five eighths.
@@ -32,20 +26,13 @@ pub fn is_scarce() -> bool {
     IS_SCARCE.load(Ordering::Relaxed)
 }
 
-/// Chooses the size of pages for the number of workers. Must be called before they start.
-pub fn fit_pages_to_workers(workers: u16) {
-    HAS_MANY_WORKERS.store(memory_bytes() < u64::from(workers) * HUGE_PAGES_WORKER_BYTES_MIN, Ordering::Relaxed);
-    fit_pages_to(0);
-}
-
-/// Chooses the size of new pages for the number of open client connections. Huge pages make GETs 5 % faster. But an idle
-/// connection touches only the beginning of its buffers, and in a huge page the rest takes memory too.
-pub fn fit_pages_to(connections: usize) {
-    let are_small = connections > HUGE_PAGES_CONNECTIONS_MAX || HAS_MANY_WORKERS.load(Ordering::Relaxed);
-    if HAS_SMALL_PAGES.swap(are_small, Ordering::Relaxed) != are_small
-        && let Err(error) = rondo_platform::use_small_pages(are_small)
-    {
-        tracing::debug!(%error, "the size of pages stays as it is");
+/// Turns huge pages off for new memory. Every thread touches some of its own, of 2 MiB each, which nearly doubles a small node.
+///
+/// If the allocator's own variable is set, that decides. The allocator reads it before `main`, so no later default can reach it.
+pub fn avoid_huge_pages() {
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        // A system that refuses this only needs more memory.
+        let _ = rondo_platform::use_small_pages(true);
     }
 }
 

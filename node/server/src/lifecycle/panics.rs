@@ -4,8 +4,9 @@
 //! reads a request, renders a response or writes a backup runs [`contained`]. Where it calls the machines and the store, it
 //! is `vital` again. A task or a thread that it starts has the default.
 
+use std::any::Any;
 use std::cell::Cell;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -75,6 +76,30 @@ pub(crate) fn vital_call<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
+/// A panic on its way from one thread to another.
+pub(crate) struct Unwinding {
+    payload: Box<dyn Any + Send>,
+    message: String,
+}
+
+impl Unwinding {
+    pub(crate) fn resume(self) -> ! {
+        MESSAGE.set(self.message);
+        resume_unwind(self.payload)
+    }
+}
+
+/// Lets work be contained on another thread if it would be here. The caller [resumes](Unwinding::resume) its panic.
+pub(crate) fn for_another_thread<T, W: FnOnce() -> T>(work: W) -> impl FnOnce() -> Result<T, Unwinding> + use<T, W> {
+    let is_contained = IS_CONTAINED.get();
+    move || {
+        let before = IS_CONTAINED.replace(is_contained);
+        let result = catch_unwind(AssertUnwindSafe(work));
+        IS_CONTAINED.set(before);
+        result.map_err(|payload| Unwinding { payload, message: MESSAGE.take() })
+    }
+}
+
 // These are no `async fn`, which would take twice the memory of its work.
 pin_project! {
     struct Contained<'a, F> { name: &'a str, #[pin] work: F }
@@ -118,6 +143,8 @@ mod tests {
             match case {
                 "vital" => vital(fail()).await,
                 "spawned" => drop(rondo_host::spawn(fail()).await),
+                "aside" => crate::aside(usize::MAX, || panic!("on purpose")).await,
+                "vital aside" => vital(crate::aside(usize::MAX, || panic!("on purpose"))).await,
                 _ => fail().await,
             }
         };
@@ -133,7 +160,9 @@ mod tests {
         if let Ok(case) = std::env::var(CASE) {
             return run(&case).await;
         }
-        for (case, code) in [("contained", 0), ("vital", 42), ("spawned", 42), ("afterwards", 42)] {
+        for (case, code) in
+            [("contained", 0), ("vital", 42), ("spawned", 42), ("afterwards", 42), ("aside", 0), ("vital aside", 42)]
+        {
             let mut test = Command::new(std::env::current_exe().unwrap());
             test.args(["only_a_contained_panic_is_survived", "--nocapture"]).env(CASE, case).env("RUST_BACKTRACE", "0");
             let ended = test.output().unwrap();

@@ -1,4 +1,4 @@
-//! Restart as another node: the same program with the same arguments replaces this process.
+//! Restart in place: the same program with the same arguments replaces this process.
 
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;

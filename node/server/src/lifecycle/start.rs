@@ -1,7 +1,7 @@
 //! Starting a node, except for its HTTP server.
 
 use std::convert::Infallible;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use rondo_config::Settings;
 use rondo_coordinator::{Bucket, HedgeBudget};
 use rondo_gossip::NodeInfo;
 use rondo_gossip::bootstrap::FoundingOptions;
+use rondo_host::workers::PerWorker;
 use rondo_metrics::Metrics;
 use rondo_peers::{AddressBook, Control, Network, PeerOptions, PeerServer, Peers};
 use rondo_ring::View;
@@ -27,12 +28,13 @@ use crate::background::workers::Workers;
 use crate::background::{indexes, maintenance};
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
-use crate::catalogue::{bucket_change, late_writes};
+use crate::catalogue::{bucket_change, gaps, late_writes};
 use crate::control::PeerControl;
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
-use crate::lifecycle::files::{self, Files};
+use crate::lifecycle::files::Files;
 use crate::lifecycle::join::Joining;
+use crate::lifecycle::premises::Premises;
 use crate::lifecycle::reexec::reexec;
 use crate::lifecycle::restores::Restores;
 use crate::lifecycle::successor;
@@ -42,7 +44,9 @@ use crate::observe::audit::AuditLog;
 use crate::observe::events::EventLog;
 use crate::observe::metrics;
 use crate::observe::overview::{ClientRequests, Reporter, ReporterParts};
+use crate::observe::regions::RegionWatch;
 use crate::observe::staleness::Estimator;
+use crate::observe::transactions::TransactionMetrics;
 use crate::observe::usage::UsageCounter;
 use crate::request::disk::Disk;
 use crate::request::drive::Driver;
@@ -51,6 +55,7 @@ use crate::request::mailbox::Acknowledgements;
 use crate::request::pages::Pages;
 use crate::request::register::Elections;
 use crate::request::replica::Handler;
+use crate::request::transaction::Transactions;
 use crate::request::watch::{ChangeLog, Watches};
 use crate::service::{Access, Readiness, Service, SharedServices};
 use crate::time::{Clock, SystemClock};
@@ -78,6 +83,8 @@ pub enum MembershipEnd {
     Left,
     /// The node was removed while it was away. It can [begin again](Server::begin_again).
     Removed,
+    /// The members remember starts of this node that its disk lacks. It must [start again](Server::start_again), to be refilled.
+    Outdated,
 }
 
 /// The open ports of a node.
@@ -88,55 +95,12 @@ pub struct Ports {
     pub peer: tokio::net::TcpListener,
 }
 
-/// What a node takes before it opens its store: its secrets, the data directory and the ports.
-pub struct Premises {
-    credentials: Arc<Credentials>,
-    directory: Arc<DataDirectory>,
-    client: TcpListener,
-    peer: TcpListener,
-}
-
 /// What a node has once its store is open.
 struct Opened {
     credentials: Arc<Credentials>,
     store: Arc<Store>,
     bound: (SocketAddr, SocketAddr),
     clock: Clock,
-}
-
-impl Premises {
-    /// Locks the directory and binds the ports. No connection is accepted yet.
-    pub fn take(settings: &Settings) -> Result<Self, ServerError> {
-        let credentials = Arc::new(Credentials::load(settings)?);
-        let directory = Arc::new(DataDirectory::open(&settings.data_dir)?);
-        let (client, peer) = (listen("clients", settings.client_addr)?, listen("peers", settings.peer_addr)?);
-        files::publish_addresses(&directory, client.local_addr()?, peer.local_addr()?)?;
-        files::close_to_others(&directory);
-        Ok(Self { credentials, directory, client, peer })
-    }
-
-    /// Refuses a directory that is a copy of a living member's. Returns the name of this node: a member keeps the one with
-    /// which it has joined.
-    pub async fn identify(&self, settings: &Settings) -> Result<String, ServerError> {
-        let identity = self.credentials.identity(self.directory.node());
-        crate::lifecycle::copies::identify(
-            &Files::open(self.directory.clone())?,
-            identity,
-            settings,
-            self.peer.local_addr()?,
-        )
-        .await
-    }
-
-    /// The data directory.
-    pub fn directory(&self) -> &Arc<DataDirectory> {
-        &self.directory
-    }
-
-    /// A second handle of the client port. The port stays open when it is dropped.
-    pub fn client_port(&self) -> std::io::Result<tokio::net::TcpListener> {
-        tokio::net::TcpListener::from_std(self.client.try_clone()?)
-    }
 }
 
 impl Server {
@@ -224,7 +188,9 @@ impl Server {
         metrics::register(registry, &store, &network, &membership);
         let hedged_total = metrics::register_hedges(registry);
         let usage = UsageCounter::new(store.clone(), buckets.clone(), membership.clone(), peers.clone(), clock);
+        let regions = RegionWatch::new(store.clone(), membership.clone(), peers.clone());
         let parts = BackupParts {
+            regions: regions.clone(),
             directory: directory.clone(),
             store: store.clone(),
             buckets: buckets.clone(),
@@ -240,7 +206,10 @@ impl Server {
             age_max: Duration::from_secs(3_600 * u64::from(settings.backup_age_hours)),
         };
         let backups = Backups::new(parts, registry);
+        let transactions = Arc::<Transactions>::default();
+        registry.register(TransactionMetrics(transactions.clone()));
         let reporter = Reporter::new(ReporterParts {
+            transactions: transactions.clone(),
             node: directory.node(),
             clock,
             store: store.clone(),
@@ -249,11 +218,13 @@ impl Server {
             stability: stability.clone(),
             transfers: transfers.clone(),
             backups: backups.clone(),
+            usage: usage.clone(),
+            regions,
             peers: peers.clone(),
             history: history.clone(),
             requests,
         });
-        let changes = Arc::<ChangeLog>::default();
+        let changes = Arc::new(ChangeLog::new(settings.limits.body_bytes_in_flight));
         store.observe(changes.clone());
         let watches =
             Watches::start(changes.clone(), store.clone(), peers.clone(), membership.clone(), buckets.clone())?;
@@ -274,11 +245,13 @@ impl Server {
             buckets: buckets.clone(),
             transfers,
             peers: peers.clone(),
+            usage: usage.clone(),
         };
         let workers = Workers::default();
         registry.register(workers.clone());
         let shared = Arc::new(SharedServices {
             workers,
+            transactions,
             node: directory.node(),
             clock,
             membership,
@@ -314,9 +287,10 @@ impl Server {
     /// Returns the function with which each worker thread creates its service for clients and its server for peers.
     pub fn worker(&self) -> impl Fn() -> (Service, Arc<PeerServer>) + Send + Sync + 'static + use<> {
         let (network, shared, drivers) = (self.network.clone(), self.shared.clone(), self.drivers());
+        let handlers = Arc::new(PerWorker::new(usize::from(self.settings.worker_threads)));
         move || {
             let driver = drivers();
-            let handler = Arc::new(Handler {
+            handlers.set(Handler {
                 driver: driver.clone(),
                 membership: shared.membership.clone(),
                 anti_entropy: shared.anti_entropy.clone(),
@@ -328,7 +302,7 @@ impl Server {
                 reporter: shared.reporter.clone(),
                 network: network.clone(),
             });
-            (Service::new(shared.clone(), driver), PeerServer::new(&network, handler))
+            (Service::new(shared.clone(), driver), PeerServer::new(&network, handlers.clone()))
         }
     }
 
@@ -355,6 +329,7 @@ impl Server {
                 acks: Acknowledgements::start(),
                 buckets: shared.buckets.clone(),
                 elections: elections.clone(),
+                transactions: shared.transactions.clone(),
                 slow,
             })
         }
@@ -379,10 +354,14 @@ impl Server {
         workers.spawn("scrub", |worker| self.shared.scrubber.clone().run(worker));
         workers
             .spawn("indexes", |worker| indexes::run(store.clone(), buckets.clone(), anti_entropy.pace.clone(), worker));
+        workers.spawn("omitted-hints", |worker| anti_entropy.clone().make_up_for_omissions(worker));
+        workers.spawn("regions", |worker| self.shared.reporter.regions().clone().run(worker));
         workers.spawn("samples", |worker| self.shared.reporter.clone().run(worker));
         workers.spawn("last-backup", |worker| self.shared.backups.clone().learn_missed(worker));
         workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(self.shared.clone(), worker));
+        workers.spawn("gaps", |worker| gaps::share(self.shared.clone(), store.clone(), worker));
         workers.spawn("late-writes", |worker| late_writes::run(self.drivers()(), self.shared.history.clone(), worker));
+        workers.spawn("intents", |worker| crate::background::intents::sweep(self.drivers()(), worker));
         workers.spawn("transfers", |worker| {
             let (table, anti_entropy) = (admin.transfers.clone(), anti_entropy.clone());
             TransferDriver { table, anti_entropy, membership: membership.clone(), buckets: buckets.clone(), worker }
@@ -409,8 +388,15 @@ impl Server {
             match end {
                 ProcessEnd::Left => Ok(MembershipEnd::Left),
                 ProcessEnd::Removed => Ok(MembershipEnd::Removed),
+                ProcessEnd::Outdated { start } => {
+                    // Without the note, the next process would end in the same way, and so on.
+                    successor::note(&directory, start).map_err(std::io::Error::other)?;
+                    Ok(MembershipEnd::Outdated)
+                }
                 ProcessEnd::Succeeded { address, start } => {
-                    successor::note(&directory, start);
+                    if let Err(error) = successor::note(&directory, start) {
+                        tracing::warn!(%error, "the later start of this node cannot be noted, so the next start may have to exit too");
+                    }
                     Err(ServerError::Succeeded { address, start })
                 }
             }
@@ -422,6 +408,13 @@ impl Server {
         tracing::warn!("this node was removed from its cluster: restarting as a new node");
         let (client, peer) = self.bound;
         ServerError::Removed(reexec(client, peer))
+    }
+
+    /// Replaces this process by one that knows that its disk is an old copy. Returns only if that fails.
+    pub fn start_again(&self) -> ServerError {
+        tracing::warn!("the members remember a later start of this node, so its disk is an old copy: restarting");
+        let (client, peer) = self.bound;
+        ServerError::System(reexec(client, peer))
     }
 
     /// A service for the current thread.
@@ -447,16 +440,6 @@ async fn failed(joined: tokio::task::JoinHandle<Result<Infallible, ServerError>>
         Ok(Err(error)) => error,
         Err(panic) => ServerError::System(std::io::Error::other(panic)),
     }
-}
-
-fn listen(what: &'static str, address: SocketAddr) -> Result<TcpListener, ServerError> {
-    /// The standard library queues 128 connections. The sender of a further one tries again only after a second.
-    const BACKLOG: i32 = 4_096;
-    let failed = |source| ServerError::Listen { what, address, source };
-    let listener = TcpListener::bind(address).map_err(failed)?;
-    socket2::SockRef::from(&listener).listen(BACKLOG).map_err(failed)?;
-    listener.set_nonblocking(true).map_err(failed)?;
-    Ok(listener)
 }
 
 fn open_store(directory: &Arc<DataDirectory>, settings: &Settings) -> Result<Arc<Store>, DirectoryError> {

@@ -1,17 +1,31 @@
-//! The later start of this node for which a process has exited (G11).
+//! The later start of this node for which a process has ended (G11).
 //!
 //! Gossip can remember a start that the members' records of the disk lack. If the next start went by those records alone, it
-//! could count no higher than that one, and would exit again.
+//! could count no higher than that one, and would end again.
 
+use rondo_gossip::NodeInfo;
 use rondo_storage::store::{DataDirectory, DirectoryError, StartVerdict};
+
+use crate::membership::ProcessEnd;
 
 const FILE: &str = "successor.json";
 
-/// Stores the counter of the later start. The process exits either way, so a failure is only logged.
-pub(crate) fn note(directory: &DataDirectory, start: u64) {
-    if let Err(error) = directory.put_record(FILE, &start) {
-        tracing::warn!(%error, "the later start of this node cannot be noted, so the next start may have to exit too");
+/// Decides how this process ends, after it has heard of a later start of its node.
+///
+/// Two processes cannot have one port, so a successor at this address has ended. One at another address may be running. If this
+/// process started again, the two would take each other's place for ever.
+pub(crate) fn end(this: &NodeInfo, successor: &NodeInfo) -> ProcessEnd {
+    let start = successor.start;
+    if (&successor.peer_addr, successor.peer_socket) == (&this.peer_addr, this.peer_socket) {
+        ProcessEnd::Outdated { start }
+    } else {
+        ProcessEnd::Succeeded { address: successor.peer_addr.clone(), start }
     }
+}
+
+/// Stores the counter of the later start.
+pub(crate) fn note(directory: &DataDirectory, start: u64) -> Result<(), DirectoryError> {
+    directory.put_record(FILE, &start)
 }
 
 /// Corrects the verdict of the members' records by the start that was noted.

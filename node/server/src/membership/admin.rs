@@ -1,19 +1,25 @@
 //! What an operator can ask of the cluster: changes of its members, and what they move.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
 use rondo_gossip::upgrade::Status;
-use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Recovery, Role};
-use rondo_ring::{Liveness, NodeId, View};
+use rondo_ring::topology::{Change, ChangeRefused, NodePlan, Plan, Recovery, Role};
+use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 
 use super::Membership;
 use crate::background::transfers::TransferTable;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
+use crate::observe::usage::UsageCounter;
 use crate::{UpgradeCommand, UpgradeError};
+
+/// About what a key takes beside its value.
+const KEY_BYTES: u64 = 64;
+/// The size of a partition of which nothing is counted. It is above 0, so that such partitions share the disks evenly.
+const EMPTY_BYTES: f64 = 1e-6;
 
 /// Why a change was not accepted. Nothing has changed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -63,6 +69,7 @@ pub struct Admin {
     pub(crate) buckets: Arc<Buckets>,
     pub(crate) transfers: Arc<TransferTable>,
     pub(crate) peers: Arc<PeerControl>,
+    pub(crate) usage: Arc<UsageCounter>,
 }
 
 impl Admin {
@@ -73,22 +80,30 @@ impl Admin {
     }
 
     /// Computes what these changes would move. Changes nothing.
-    pub fn plan(&self, changes: &[Change]) -> Result<MovePlan, ChangeError> {
+    pub async fn plan(&self, changes: &[Change]) -> Result<MovePlan, ChangeError> {
         let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
-        let nodes = view.topology().plan(changes)?.nodes;
-        changes.iter().try_for_each(|change| check_liveness(&view, change))?;
         let factors = self.buckets.in_force();
+        let Plan { nodes, copies } = view.topology().plan(changes, &factors)?;
+        changes.iter().try_for_each(|change| check_liveness(&view, change))?;
         changes.iter().try_for_each(|change| view.topology().check_majorities(changes, change, &factors))?;
-        let received: usize = nodes.iter().map(|node| node.receives).sum();
-        Ok(MovePlan { nodes, bytes: (self.replica_bytes(&view) * received as f64) as u64 })
+        let sizes = self.copy_bytes(&view, factors).await;
+        Ok(MovePlan { nodes, bytes: copies.iter().map(|(n, copies)| sizes[n] * *copies as f64).sum::<f64>() as u64 })
     }
 
-    /// The average size of one copy of a partition, from what the members' disks use.
-    fn replica_bytes(&self, view: &View) -> f64 {
-        let current = view.topology().current();
-        let replicas = current.members().iter().map(|member| current.owned_partitions(member.id)).sum::<usize>() as f64;
+    /// For each N, the average size of one copy of a partition. What the members' disks use is divided by what the buckets hold.
+    async fn copy_bytes(&self, view: &View, factors: BTreeSet<ReplicationFactor>) -> BTreeMap<ReplicationFactor, f64> {
+        let usage = if factors.len() > 1 { self.usage.of_cluster().await } else { None };
+        let mut sizes = BTreeMap::from_iter(factors.into_iter().map(|n| (n, EMPTY_BYTES)));
+        for (name, held) in usage.into_iter().flat_map(|usage| usage.buckets) {
+            let size = (held.bytes + held.keys * KEY_BYTES) as f64 / f64::from(view.partitions().get());
+            *sizes.entry(self.buckets.quorums(view, &name).n.before).or_default() += size;
+        }
+        let copies = |n| view.partitions().all().map(|it| view.placement_of(it, n).read_set().len()).sum::<usize>();
+        let counted: f64 = sizes.iter().map(|(n, size)| size * copies(*n) as f64).sum();
         let used: u64 = self.membership.now().members.iter().map(|member| member.disk_used_bytes).sum();
-        used as f64 / replicas
+        // The members tell the use of their disks with a delay.
+        sizes.values_mut().for_each(|size| *size *= (used as f64 / counted).max(1.0));
+        sizes
     }
 
     /// Computes what would be lost if the cluster went on without these members. Changes nothing.

@@ -120,7 +120,7 @@ impl Member {
                 facts.installed.remove(voter);
             }
             if knows_buckets {
-                facts.factors = self.task.buckets.wanted(self.chain.decisions.known());
+                self.task.buckets.add_wanted(self.chain.decisions.known(), &mut facts);
             }
         } else if let Some(driver) = driver
             && self.chain.reports_to_driver

@@ -108,6 +108,8 @@ impl Member {
         store.clock().follow(time);
         let slowest_us = self.clocks.told.values().map(|told| told.origin_us).min();
         store.clock().note_slowest(slowest_us.map_or(u64::MAX, |origin_us| time_us(origin_us, now)));
+        let fastest_us = self.clocks.told.values().map(|told| told.origin_us).max();
+        store.clock().note_fastest(fastest_us.map_or(0, |origin_us| time_us(origin_us, now)));
     }
 
     /// Whether this node has no confirmed time, and can ask for one.

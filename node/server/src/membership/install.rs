@@ -102,6 +102,7 @@ impl Member {
         self.task.buckets.follow_topology(&topology, &self.task.store);
         self.task.store.follow_cluster_version(topology.cluster_version());
         let before = std::mem::replace(&mut self.chain.in_force, topology);
+        self.chain.note_replaced(&before);
         self.announce_topology();
         self.note_changes(&before);
         if !self.serving {

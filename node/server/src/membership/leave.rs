@@ -109,8 +109,14 @@ impl Member {
         let others = self.gossip.members().infos().into_iter();
         let others: Vec<String> =
             others.filter(|info| info.id != self.task.this.id).map(|info| info.peer_addr).collect();
+        let is_given_up = self.is_given_up();
         self.write(
-            move |files| files.leave(&others),
+            move |files| {
+                if !is_given_up {
+                    files.note_handed_over()?;
+                }
+                files.leave(&others)
+            },
             move |member, marked| match marked {
                 Ok(()) => {
                     let end = if member.departure.is_asked { ProcessEnd::Left } else { ProcessEnd::Removed };

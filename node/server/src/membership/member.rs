@@ -22,6 +22,7 @@ use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
 use super::{Continuation, MembershipEvent, ProcessEnd, Published};
 use crate::lifecycle::files::Files;
+use crate::lifecycle::successor;
 use crate::observe::events::{EventKind, EventLog};
 use crate::time::SystemClock;
 
@@ -128,6 +129,7 @@ impl Member {
     fn tick(&mut self) {
         let now = self.now();
         self.task.transit.note_running(now);
+        self.task.network.measure_own_pace();
         if self.gossip.members().this().peer_socket != self.task.this.peer_socket {
             self.gossip.set_socket(self.task.this.peer_socket);
         }
@@ -177,7 +179,7 @@ impl Member {
     /// Carries out the decisions of gossip: stores records, puts properties into force, sends requests.
     fn carry_out(&mut self) {
         if let Some(successor) = self.gossip.successor().filter(|_| self.end.is_none()) {
-            self.end = Some(ProcessEnd::Succeeded { address: successor.peer_addr.clone(), start: successor.start });
+            self.end = Some(successor::end(self.gossip.members().this(), successor));
             self.publish();
             return;
         }
@@ -219,7 +221,11 @@ impl Member {
     }
 
     pub(super) fn liveness(&self, id: NodeId) -> Liveness {
-        let believed = self.gossip.liveness(id, self.now());
+        let believed = match self.gossip.liveness(id, self.now()) {
+            // Otherwise nodes that are short of CPU would not agree on a leader.
+            Liveness::Suspect if self.task.network.is_as_slow_as_others(id) => Liveness::Up,
+            believed => believed,
+        };
         let suspect = id != self.task.this.id && self.task.network.is_suspect(id);
         if suspect { believed.max(Liveness::Suspect) } else { believed }
     }

@@ -252,6 +252,13 @@ impl TopologyChain {
         self.down.clone_from(down);
     }
 
+    /// Notes the topology that was in force until now. A recovery has given up the voters that proposals were waiting for.
+    pub(super) fn note_replaced(&mut self, before: &Topology) {
+        if before.epoch().recovery() < self.in_force.epoch().recovery() {
+            (self.pause, self.next_proposal) = (Duration::ZERO, Duration::ZERO);
+        }
+    }
+
     /// Waits longer after each proposal without a majority.
     fn on_outcome(&mut self, outcome: &Outcome<Topology>, now: Duration) {
         match outcome {

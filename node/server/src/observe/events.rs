@@ -9,8 +9,8 @@ mod tests;
 pub(crate) mod inherit;
 
 use parking_lot::Mutex;
-use rondo_ring::Topology;
 use rondo_ring::topology::{Role, TopologyMember};
+use rondo_ring::{Replication, Topology};
 use rondo_storage::store::{WallClock, replace_with_room};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const EVENTS_MAX: usize = 10_000;
 const LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The rest of a longer text is left out.
 const TEXT_CHARS_MAX: usize = 1_000;
-/// Follows the number of keys and their bucket in the event about late writes.
+/// Follows the bucket in the event about late writes.
 pub(crate) const LATE_WRITES: &str = " from before its mode changed";
 const FILE: &str = "events.jsonl";
 
@@ -302,11 +302,17 @@ pub(crate) fn changes_between(old: &Topology, new: &Topology) -> Vec<MemberChang
 
 /// Finds the resizes that have begun or ended, with a text for each.
 pub(crate) fn resizes_between(old: &Topology, new: &Topology) -> impl Iterator<Item = (EventKind, String)> {
-    new.resized_buckets().filter(|(name, n)| old.resized(name) != Some(*n)).map(|(name, n)| {
+    // A bucket that parts from the default is named without a resize.
+    let has_parted = |name, n: Replication| {
+        !n.changes() && old.resized(name).is_none() && new.resized(Topology::DEFAULTS).is_some() && !name.is_empty()
+    };
+    let changed = new.resized_buckets().filter(move |(name, n)| old.resized(name) != Some(*n) && !has_parted(name, *n));
+    changed.map(|(name, n)| {
         let (before, after) = (n.before.get(), n.after.get());
+        let what = if name == Topology::DEFAULTS { "the default".into() } else { format!("bucket {name}") };
         match n.changes() {
-            true => (EventKind::Resizing, format!("bucket {name}, from n={before} to n={after}")),
-            false => (EventKind::Resized, format!("bucket {name}, n={after}")),
+            true => (EventKind::Resizing, format!("{what}, from n={before} to n={after}")),
+            false => (EventKind::Resized, format!("{what}, n={after}")),
         }
     })
 }

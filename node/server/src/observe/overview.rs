@@ -35,8 +35,11 @@ use crate::control::PeerControl;
 use crate::lifecycle::panics::vital;
 use crate::membership::Membership;
 use crate::observe::events::{EventKind, EventLog};
+use crate::observe::regions::{KnownData, RegionWatch};
+use crate::observe::usage::UsageCounter;
 use crate::request::drive::Driver;
 use crate::request::local_store::LocalStore;
+use crate::request::transaction::Transactions;
 use crate::time::Clock;
 pub(crate) use hot_buckets::BucketTally;
 use samples::{Sample, Samples};
@@ -69,6 +72,12 @@ pub(crate) struct ReporterParts {
     pub(crate) transfers: Arc<TransferTable>,
     /// Knows of a running backup.
     pub(crate) backups: Arc<Backups>,
+    /// Knows the large groups.
+    pub(crate) usage: Arc<UsageCounter>,
+    /// Knows which intents are stuck.
+    pub(crate) transactions: Arc<Transactions>,
+    /// Knows which regions answer.
+    pub(crate) regions: Arc<RegionWatch>,
     /// Knows the round trips to the other nodes.
     pub(crate) peers: Arc<PeerControl>,
     /// The event history.
@@ -109,6 +118,10 @@ impl Reporter {
         })
     }
 
+    pub(crate) fn regions(&self) -> &Arc<RegionWatch> {
+        &self.parts.regions
+    }
+
     /// A tally in which one worker counts the operations of each bucket.
     pub(crate) fn tally(&self) -> Arc<BucketTally> {
         let tally = Arc::<BucketTally>::default();
@@ -119,6 +132,7 @@ impl Reporter {
     /// Takes samples for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         loop {
+            self.parts.usage.survey_if_due();
             let reporter = self.clone();
             // The status of the store may wait for a slow disk, which must not block the control thread.
             if let Ok(sample) = worker.work(spawn_blocking(move || reporter.sample())).await {
@@ -197,6 +211,8 @@ impl Reporter {
             Some(Question::Checks) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings()),
             Some(Question::Lags) => encode(&self.lags()),
+            Some(Question::Holdings) => encode(&self.parts.regions.holdings(self.parts.node)),
+            Some(Question::Reach) => encode(&self.reach()),
             Some(Question::Copy(row)) => match Key::from_row(row) {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),
@@ -292,6 +308,11 @@ impl Overview<'_> {
         let asking = self.ask::<Option<KeyCopy>>(view, others(view), &question);
         let (answers, own) = tokio::join!(asking, self.own_copy(key.clone()));
         Some(answers.into_iter().chain([(view.this(), own)]).filter_map(|(node, copy)| Some((node, copy?))).collect())
+    }
+
+    /// The buckets that have data, as far as this node has heard. Only a cluster with regions keeps track of that.
+    pub fn known_data(&self) -> KnownData {
+        self.reporter.parts.regions.data()
     }
 
     /// Whether this node is drained: it serves, but tells clients to go elsewhere.

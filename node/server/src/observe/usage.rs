@@ -1,7 +1,10 @@
 //! What the buckets hold. Nothing is counted until a client asks: each node then counts the partitions that it leads,
 //! and the node that was asked adds up. So a write costs nothing more.
+//!
+//! A node with grouped buckets also surveys them from time to time, to find the groups that are far too large.
 
 mod count;
+mod survey;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +12,7 @@ use std::time::Duration;
 
 use rondo_coordinator::Now;
 use rondo_host::spawn_blocking;
-use rondo_ring::{Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, View};
+use rondo_ring::{KeyGroup, Liveness, NodeId, PartitionCount, PartitionId, PartitionSet, View};
 use rondo_storage::store::Store;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
@@ -22,6 +25,8 @@ use crate::time::Clock;
 
 pub use count::BucketUsage;
 use count::{BUCKETS_MAX, Count, CountLimits};
+pub(crate) use survey::GroupUsage;
+use survey::{Survey, Surveyor};
 
 /// A count is reused for this many times as long as it took. So counting takes at most a tenth of a core.
 const REUSE_FACTOR: u32 = 10;
@@ -29,6 +34,11 @@ const REUSE_FACTOR: u32 = 10;
 const REUSE_MIN: Duration = Duration::from_secs(1);
 /// Time limit for the answer of a node. A count that takes longer goes on, for the next request.
 const ANSWER_MAX: Duration = Duration::from_secs(4);
+/// How much a survey of the groups may read.
+const SURVEY_LIMITS: CountLimits = CountLimits { rows: 400_000, bytes: 256 << 20, time: Duration::from_secs(1) };
+/// The pause after a survey is this many times as long as it took, and at least the minimum.
+const SURVEY_PAUSE_FACTOR: u32 = 200;
+const SURVEY_PAUSE_MIN: Duration = Duration::from_secs(10);
 
 /// What the partitions hold that one node leads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +72,13 @@ pub struct UsageCounter {
     clock: Clock,
     /// Locked during a count, so that there is one at a time.
     last: Arc<Mutex<LastCount>>,
+    last_survey: parking_lot::Mutex<LastSurvey>,
+}
+
+#[derive(Debug, Default)]
+struct LastSurvey {
+    large_groups: Vec<GroupUsage>,
+    next_at: Now,
 }
 
 /// The last count of this node.
@@ -86,7 +103,41 @@ impl UsageCounter {
     ) -> Arc<Self> {
         let (began, reused_until) = (Duration::ZERO, Duration::ZERO);
         let last = LastCount { usage: None, began, reused_until, next: PartitionId(0) };
-        Arc::new(Self { store, properties, membership, peers, clock, last: Arc::new(Mutex::new(last)) })
+        let (last, last_survey) = (Arc::new(Mutex::new(last)), Default::default());
+        Arc::new(Self { store, properties, membership, peers, clock, last, last_survey })
+    }
+
+    /// The groups in this node's partitions that were far larger than their share in the last survey.
+    pub(crate) fn large_groups(&self) -> Vec<GroupUsage> {
+        self.last_survey.lock().large_groups.clone()
+    }
+
+    /// Begins a survey in the background if one is due. Its limit is one of real time, so a simulation has none.
+    pub(crate) fn survey_if_due(self: &Arc<Self>) {
+        let (mut last, counter) = (self.last_survey.lock(), self.clone());
+        if self.clock.now() >= last.next_at && !rondo_simulation::is_running() {
+            last.next_at = Now::MAX;
+            drop(spawn_blocking(move || drop(counter.survey())));
+        }
+    }
+
+    /// `None` if this disk has no grouped bucket, or nothing could be read. Waits for the disk.
+    fn survey(&self) -> Option<Survey> {
+        let began = self.clock.now();
+        let names = self.store.buckets().names(None, BUCKETS_MAX).unwrap_or_default();
+        let has_groups = names.iter().any(|name| KeyGroup::applies_to(name));
+        let surveyor =
+            Surveyor { store: &self.store, properties: &self.properties, now_us: self.store.clock().now_us() };
+        let survey = self.led().filter(|_| has_groups).and_then(|partitions| surveyor.run(&partitions, SURVEY_LIMITS));
+        let (now, large_groups) = (self.clock.now(), survey.iter().flat_map(Survey::large_groups).collect());
+        let next_at = now + ((now - began) * SURVEY_PAUSE_FACTOR).max(SURVEY_PAUSE_MIN);
+        *self.last_survey.lock() = LastSurvey { large_groups, next_at };
+        survey
+    }
+
+    fn led(&self) -> Option<PartitionSet> {
+        let view = self.membership.now().view.clone()?;
+        Some(led(&view, &self.store.recovery().untrusted()))
     }
 
     /// Returns what this node's partitions hold. `None` if the count fails or takes too long.
@@ -117,10 +168,9 @@ impl UsageCounter {
     }
 
     fn count_from(&self, next: &mut PartitionId) -> Option<NodeUsage> {
-        let view = self.membership.now().view.clone()?;
-        let partitions = led(&view, &self.store.recovery().untrusted());
+        let (partitions, estimates) = (self.led()?, self.survey().unwrap_or_default().buckets);
         let count = Count::new(&self.store, &self.properties, self.store.clock().now_us(), &partitions);
-        let buckets = count.run(next, CountLimits::default())?;
+        let buckets = count.with_estimates(estimates).run(next, CountLimits::default())?;
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
     }
 
@@ -133,7 +183,13 @@ impl UsageCounter {
         let own = self.usage().await;
         let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
         let set = self.properties.all().into_iter().map(|(name, _)| name);
-        Some(ClusterUsage::sum(counts, view.partitions(), set))
+        let usage = ClusterUsage::sum(counts, view.partitions(), set);
+        // A node that counts a partition in place of its first owners does not have the buckets with a small N.
+        let is_down = |owner: &NodeId| view.liveness(*owner) == Liveness::Down;
+        let n_min = self.properties.n_min();
+        let lacks_owners =
+            view.partitions().all().any(|it| view.placement_of(it, n_min).read_set().iter().all(is_down));
+        Some(ClusterUsage { is_incomplete: usage.is_incomplete || lacks_owners, ..usage })
     }
 }
 

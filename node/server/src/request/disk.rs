@@ -3,6 +3,9 @@
 //! They carry out the reads and writes of keys for which memory is not enough. The threads, the queued jobs and the
 //! time for each job are limited. A job that takes too long is refused and writes nothing (`job.rs`), so that another
 //! owner can be asked. While the disk blocks all threads, further jobs are refused at once.
+//!
+//! Writes of bulky keys, such as those with much JSON, have threads of their own. Otherwise a few of them would use up the time
+//! of all other jobs.
 
 mod job;
 
@@ -67,22 +70,28 @@ struct Shared {
 pub(crate) struct Disk {
     shared: Arc<Shared>,
     watcher: Handle,
+    /// The threads for writes of bulky keys.
+    bulky: Option<Box<Self>>,
 }
 
 impl Disk {
     /// Starts the threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block. It also
     /// runs the tasks that their callbacks start.
     pub(crate) fn start(store: Arc<Store>, clock: Clock, watcher: Handle) -> std::io::Result<Arc<Self>> {
-        Self::with(THREADS, PATIENCE, store, clock, watcher)
+        let bulky = Self::with("bulky", THREADS, BULKY_PATIENCE, store.clone(), clock, watcher.clone())?;
+        let mut disk = Self::with("disk", THREADS, PATIENCE, store, clock, watcher)?;
+        disk.bulky = Some(bulky.into());
+        Ok(Arc::new(disk))
     }
 
     fn with(
+        name: &str,
         threads: usize,
         patience: Duration,
         store: Arc<Store>,
         clock: Clock,
         watcher: Handle,
-    ) -> std::io::Result<Arc<Self>> {
+    ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
             store,
             clock,
@@ -94,13 +103,13 @@ impl Disk {
             jobs_total: AtomicU64::new(0),
             refused_total: AtomicU64::new(0),
         });
-        let disk = Arc::new(Self { shared: shared.clone(), watcher });
+        let disk = Self { shared: shared.clone(), watcher, bulky: None };
         if simulation::is_running() {
             return Ok(disk);
         }
         for index in 0..threads {
             let (shared, runtime) = (shared.clone(), disk.watcher.clone());
-            std::thread::Builder::new().name(format!("disk-{index}")).spawn(move || {
+            std::thread::Builder::new().name(format!("{name}-{index}")).spawn(move || {
                 let _entered = runtime.enter();
                 shared.work(index);
             })?;
@@ -110,7 +119,8 @@ impl Disk {
 
     /// Submits a job. It is answered exactly once, from any thread, with a refusal if it takes too long.
     pub(crate) fn submit(&self, job: impl Job) {
-        self.submit_shared(Arc::new(job));
+        let bulky = self.bulky.as_deref().filter(|_| job.writes() && self.shared.is_bulky(&job));
+        bulky.unwrap_or(self).submit_shared(Arc::new(job));
     }
 
     fn submit_shared(&self, job: Arc<dyn Job>) {
@@ -267,8 +277,11 @@ impl Shared {
 
     fn is_late(&self, running: &Option<QueuedJob>, now: Now) -> bool {
         let Some(QueuedJob { since, job }) = running else { return false };
-        let is_bulky = || job.key().is_some_and(|key| self.store.recovery().is_bulky(key));
-        now >= *since + self.patience && (now >= *since + BULKY_PATIENCE || !is_bulky())
+        now >= *since + self.patience && (now >= *since + BULKY_PATIENCE || !self.is_bulky(&**job))
+    }
+
+    fn is_bulky(&self, job: &dyn Job) -> bool {
+        job.key().is_some_and(|key| self.store.recovery().is_bulky(key))
     }
 }
 

@@ -3,6 +3,8 @@
 //! A machine runs in the task of its client's request. After the answer, or when the client disconnects, it continues
 //! in its own task. So the remaining work (the third replica, a repair) is always completed.
 
+mod machine;
+
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,15 +13,15 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use rondo_coordinator::get::{Read, ReadRequest};
+use rondo_coordinator::get::{Read, ReadRequest, SettledRead};
 use rondo_coordinator::put::{Write, WriteRequest};
 use rondo_coordinator::{
     Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas,
     StepNumber, Trace, WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
-use rondo_ring::{Epoch, NodeId, ReplicationFactor, View};
-use rondo_simulation::{mutant, reached, tell};
+use rondo_ring::{Epoch, FirstN, NodeId, View};
+use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyHints, StoreError, Updated};
 use tokio::time::Sleep;
@@ -30,7 +32,9 @@ use crate::request::mailbox::{Acknowledgements, Mailbox};
 use crate::request::pages::Pages;
 use crate::request::register::Elections;
 use crate::request::steps::{Answered, Steps};
+use crate::request::transaction::Transactions;
 use crate::time::Clock;
+use machine::Machine;
 
 /// Carries out the actions of state machines. Each worker thread has its own.
 pub(crate) struct Driver {
@@ -56,86 +60,10 @@ pub(crate) struct Driver {
     pub(crate) buckets: Arc<Buckets>,
     /// The elections in linearizable buckets, of all workers.
     pub(crate) elections: Arc<Elections>,
+    /// The transactions of all workers.
+    pub(crate) transactions: Arc<Transactions>,
     /// From when on a request is slow. `None`: never.
     pub(crate) slow: Option<Duration>,
-}
-
-/// What the driver needs of a read or write machine.
-trait Machine: Send + 'static {
-    type Answer: Send + 'static;
-
-    /// Handles an event that answers the action with this number.
-    fn on_event(&mut self, step: StepNumber, event: Event, now: Now) -> Actions;
-    fn is_finished(&self) -> bool;
-    /// The epoch that every operation carries.
-    fn planned(&self) -> Epoch;
-    /// The client has disconnected before it had its answer.
-    fn abandon(&mut self);
-    #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
-    /// Takes the action that answers this kind of request. Returns any other action as the error.
-    fn answer(action: Action) -> Result<Result<Self::Answer, Failure>, Action>;
-}
-
-impl Machine for Write {
-    type Answer = WriteAnswer;
-
-    fn on_event(&mut self, step: StepNumber, event: Event, now: Now) -> Actions {
-        Self::on_event(self, step, event, now)
-    }
-
-    fn is_finished(&self) -> bool {
-        Self::is_finished(self)
-    }
-
-    fn planned(&self) -> Epoch {
-        Self::planned(self)
-    }
-
-    fn abandon(&mut self) {
-        Self::abandon(self);
-    }
-
-    #[allow(clippy::result_large_err, reason = "as in the trait")]
-    fn answer(action: Action) -> Result<Result<WriteAnswer, Failure>, Action> {
-        match action {
-            Action::AnswerWrite(answer) => Ok(answer),
-            Action::MergeHere { ref key, ref object, .. } => {
-                tell(|| (key.clone(), object.clone()));
-                Err(action)
-            }
-            other => Err(other),
-        }
-    }
-}
-
-impl Machine for Read {
-    type Answer = ReadAnswer;
-
-    fn on_event(&mut self, _: StepNumber, event: Event, now: Now) -> Actions {
-        Self::on_event(self, event, now)
-    }
-
-    fn is_finished(&self) -> bool {
-        Self::is_finished(self)
-    }
-
-    fn planned(&self) -> Epoch {
-        Self::planned(self)
-    }
-
-    fn abandon(&mut self) {}
-
-    #[allow(clippy::result_large_err, reason = "as in the trait")]
-    fn answer(action: Action) -> Result<Result<ReadAnswer, Failure>, Action> {
-        match action {
-            Action::AnswerRead(answer) => Ok(answer),
-            Action::MergeHere { .. } => {
-                reached("repairs");
-                Err(action)
-            }
-            other => Err(other),
-        }
-    }
 }
 
 impl Driver {
@@ -160,10 +88,29 @@ impl Driver {
     /// Starts a client's read. It has begun when this returns.
     pub(crate) fn read(
         self: &Arc<Self>,
-        mut request: ReadRequest,
+        request: ReadRequest,
         view: &Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+        self.read_as(request, view, trace, |started, _| started)
+    }
+
+    /// Starts a [`SettledRead`].
+    pub(crate) fn read_settled(
+        self: &Arc<Self>,
+        request: ReadRequest,
+        view: &Arc<View>,
+    ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<> {
+        self.read_as(request, view, None, SettledRead::of)
+    }
+
+    fn read_as<M: Machine<Answer = ReadAnswer>>(
+        self: &Arc<Self>,
+        mut request: ReadRequest,
+        view: &Arc<View>,
+        trace: Option<Arc<Trace>>,
+        take_over: fn((Read, Actions), Now) -> (M, Actions),
+    ) -> impl Future<Output = Answered<ReadAnswer>> + Send + use<M> {
         tracing::trace!(target: "rondo::step", "start a Read for {:?}", request.key);
         if let Some(context) = &request.at_least {
             let left = request.unsettled.take().map_or_else(|| context.clone(), |left| *left);
@@ -174,7 +121,7 @@ impl Driver {
         let now = self.clock.now();
         let generation = self.local.store().buckets().generation_of(request.key.bucket());
         let is_being_written = self.local.store().is_writing(&request.key);
-        let (machine, mut actions) = Read::start(request, view, read_p95, &self.options, now);
+        let (machine, mut actions) = take_over(Read::start(request, view, read_p95, &self.options, now), now);
         if is_being_written {
             Read::expect_differences(&mut actions);
         }
@@ -192,7 +139,8 @@ impl Driver {
         key: &Key,
         planned: Epoch,
     ) -> Option<Box<MovedOwners>> {
-        self.view_if_moved(result).map(|view| Box::new(MovedOwners::of_key(&view, key, planned)))
+        let view = self.view_if_moved(result)?;
+        Some(Box::new(MovedOwners::of_key(&view, key, self.buckets.first_n(key.bucket()), planned)))
     }
 
     /// Returns the newest view, if the store has refused an operation because the partition has moved.
@@ -201,7 +149,7 @@ impl Driver {
     }
 
     /// Returns the N of the key's bucket, unless that is still the `planned` one.
-    fn other_n(&self, key: &Key, planned: ReplicationFactor) -> Option<ReplicationFactor> {
+    fn other_n(&self, key: &Key, planned: FirstN) -> Option<FirstN> {
         Some(self.buckets.first_n(key.bucket())).filter(|n| *n != planned && !mutant("writes for the former N"))
     }
 
@@ -309,8 +257,22 @@ impl<M: Machine> RunningMachine<M> {
                 .poll(context)
         );
         (self.wake_at, self.timer) = (None, None);
-        self.on_event(StepNumber::default(), Event::Wake);
+        self.on_wake();
         Poll::Ready(())
+    }
+
+    fn compare(&mut self) {
+        self.machine.compare(&|key, judge, others| self.driver.replicas.pace_beside(key, judge, others), self.now);
+    }
+
+    fn on_wake(&mut self) {
+        self.now = self.driver.clock.now();
+        self.compare();
+        let actions = self.machine.on_event(StepNumber::default(), Event::Wake, self.now);
+        if !matches!(actions[..], [Action::WakeAt(_)]) {
+            self.steps.note(self.now.saturating_sub(self.began), &Event::Wake);
+        }
+        self.carry_out(actions);
     }
 
     fn on_event(&mut self, step: StepNumber, event: Event) {
@@ -319,6 +281,9 @@ impl<M: Machine> RunningMachine<M> {
         self.steps.note(now.saturating_sub(self.began), &event);
         if matches!(event, Event::Durable(Ok(()))) {
             self.driver.commits.record(now, now.saturating_sub(self.began), 1);
+        }
+        if matches!(&event, Event::Reply { result: Ok(reply), .. } if reply.is_setback()) {
+            self.compare();
         }
         let actions = self.machine.on_event(step, event, now);
         self.carry_out(actions);
@@ -379,7 +344,11 @@ impl<M: Machine> RunningMachine<M> {
             }
             Action::CatchUp(_, mut read) => {
                 let began = self.driver.clock.now();
-                let actions = read.begin(began);
+                self.driver.hedges.earn();
+                let mut actions = read.begin(|node| self.driver.replicas.read_p95(node), began);
+                if local.store().is_writing(read.key()) {
+                    Read::expect_differences(&mut actions);
+                }
                 let reading = self.driver.run(*read, actions, self.trace.clone(), began);
                 let caught_up = self.deliver(step, |read| Event::CaughtUp(Box::new(read)));
                 rondo_host::spawn(async move { caught_up(reading.await.result) });
@@ -417,11 +386,7 @@ impl<M: Machine> RunningMachine<M> {
     }
 
     /// Like `store_event`, for an update that was planned for this N.
-    fn update_event(
-        &self,
-        key: &Key,
-        n: ReplicationFactor,
-    ) -> impl FnOnce(Result<Updated, StoreError>) -> Event + Send + use<M> {
+    fn update_event(&self, key: &Key, n: FirstN) -> impl FnOnce(Result<Updated, StoreError>) -> Event + Send + use<M> {
         let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
         move |result| match driver.moved_owners(&result, &key, planned) {
             Some(owners) => Event::Moved(owners),

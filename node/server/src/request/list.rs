@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_coordinator::{
-    Failure, List, ListAction, ListAnswer, ListEvent, ListQuery, ListRequest, Now, ReplicaReply, ReplicaRequest, Trace,
+    Failure, List, ListAction, ListAnswer, ListEvent, ListQuery, ListRequest, Now, ReplicaReply, ReplicaRequest,
+    ReplicaValue, Trace, Want,
 };
 use rondo_ring::{Epoch, NodeId, View};
+use rondo_storage::store::ListPage;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{timeout, timeout_at};
 
 use crate::lifecycle::panics::vital;
+use crate::request::aside::aside;
 use crate::request::drive::Driver;
 use crate::service::Service;
 
@@ -48,7 +51,7 @@ impl Driver {
         among: Option<&BTreeSet<NodeId>>,
         trace: Option<&Trace>,
     ) -> Result<ListAnswer, Failure> {
-        let mut wake_at = request.deadline;
+        let (mut wake_at, is_search, mut json_bytes) = (request.deadline, request.selection.search.is_some(), 0);
         let (mut list, mut actions) = List::start(request, view, &self.options, self.clock.now());
         // Bounded by the number of open requests, which is one per stream.
         let (events, mut received) = unbounded_channel();
@@ -69,7 +72,10 @@ impl Driver {
             let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
             let event =
                 event.map_or(ListEvent::Wake, |event| event.expect("invariant: `events` keeps the channel open"));
-            actions = list.on_event(event, self.clock.now());
+            // A query judges whole documents. Any later event can decide those that have arrived.
+            json_bytes += if is_search { document_bytes(&event) } else { 0 };
+            let clock = self.clock;
+            (actions, list) = aside(json_bytes, move || (list.on_event(event, clock.now()), list)).await;
         }
     }
 
@@ -89,27 +95,38 @@ impl Driver {
         let PageRequest { from, stream, query, planned, deadline } = question;
         let driver = self.clone();
         // The receiver is gone if the listing has ended.
-        let deliver = move |page, moved: Option<Arc<View>>| {
-            let page = ListEvent::Page { stream, page };
-            drop(events.send(moved.map_or(page, |view| ListEvent::Moved { stream, view })));
+        let deliver = move |event, moved: Option<Arc<View>>| {
+            drop(events.send(moved.map_or(event, |view| ListEvent::Moved { stream, view })));
+        };
+        let generation = self.local.store().buckets().generation_of(&query.range.bucket);
+        let listed = move |mut page: Option<Box<ListPage>>| {
+            // Another node may not know yet that a generation has ended, and hints outlast it.
+            if let Some(page) = &mut page {
+                page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
+            }
+            ListEvent::Page { stream, page }
         };
         if from == this {
             rondo_host::spawn(async move {
                 let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
-                deliver(page.ok().map(Box::new), driver.view_after_move(&query, planned));
+                deliver(listed(page.ok().map(Box::new)), driver.view_after_move(&query, planned));
             });
             return;
         }
-        let generation = self.local.store().buckets().generation_of(&query.range.bucket);
+        let want = query.want;
         let reply = Box::new(move |result| match result {
-            Ok(ReplicaReply::Listed(mut page)) => {
-                // The other node may not know yet that a generation has ended.
-                page.rows.retain(|row| row.summary.as_ref().is_none_or(|object| object.generation >= generation));
-                deliver(Some(page), None);
+            Ok(ReplicaReply::Listed(page)) => deliver(listed(Some(page)), None),
+            Ok(ReplicaReply::Value(ReplicaValue::Digest(digest))) if want == Want::Digest => {
+                deliver(ListEvent::Digest { stream, digest }, None);
             }
-            Ok(ReplicaReply::Moved(_)) => deliver(None, (driver.newest_view)()),
-            _ => deliver(None, None),
+            Ok(ReplicaReply::Moved(_)) => deliver(listed(None), (driver.newest_view)()),
+            _ => deliver(listed(None), None),
         });
         self.replicas.send(from, ReplicaRequest::List(Box::new(query)), planned, trace, deadline, reply);
     }
+}
+
+fn document_bytes(event: &ListEvent) -> usize {
+    let ListEvent::Page { page: Some(page), .. } = event else { return 0 };
+    page.rows.iter().filter_map(|row| Some(row.summary.as_ref()?.document_bytes())).sum()
 }

@@ -16,7 +16,7 @@ use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{
     Change, Consulted, IoMode, KeyHints, Proposal, Proposed, Store, StoreError, Stored, Updated, WriteCallback,
 };
-use rondo_storage::versions::{ConcurrentDots, Round};
+use rondo_storage::versions::{ConcurrentDots, Dot, Round};
 use smallvec::SmallVec;
 
 use crate::request::disk::{CallJob, Disk, MergeJob, ReadJob, UpdateJob};
@@ -37,6 +37,11 @@ impl LocalStore {
     /// The store itself, for calls that only use memory, and for threads that may wait for the disk.
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
+    }
+
+    /// How many reads and writes have had to wait for the disk since the start.
+    pub(crate) fn disk_jobs_total(&self) -> u64 {
+        self.disk.jobs_total()
     }
 
     /// Performs a client's write ([`Store::update`]). If memory was enough, the result is returned, so that the caller
@@ -129,7 +134,7 @@ impl LocalStore {
         durable: impl FnOnce(Result<(), EngineError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "propose {:?}", proposal.key);
-        let durable = Arc::new(Mutex::new(Some(durable)));
+        let (key, durable) = (proposal.key.clone(), Arc::new(Mutex::new(Some(durable))));
         let propose = move |store: &Store, mode, is_wanted: &dyn Fn() -> bool| {
             let durable = durable.clone();
             let done = || -> WriteCallback { Box::new(move |result| call(&durable, result)) };
@@ -137,7 +142,7 @@ impl LocalStore {
             store.registers().propose(&proposal, consulted.as_ref(), planned, mode, claim)
         };
         match propose(&self.store, IoMode::NonBlocking, &|| true) {
-            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(propose, proposed)),
+            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(propose, proposed).on(key)),
             result => proposed(result),
         }
     }
@@ -156,8 +161,23 @@ impl LocalStore {
         accepted: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) {
         tracing::trace!(target: "rondo::step", "accept a version of {key:?}");
-        self.write_version(accepted, move |store, mode, claim| {
+        self.write_version(key.clone(), accepted, move |store, mode, claim| {
             store.registers().accept(&key, n, round, &object, durability, planned, mode, claim)
+        });
+    }
+
+    /// Like [`accept`](Self::accept), for a version that should be here ([`Registers::confirm`]).
+    pub(crate) fn confirm(
+        &self,
+        key: Key,
+        n: ReplicationFactor,
+        dot: Dot,
+        durability: Durability,
+        planned: Epoch,
+        confirmed: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) {
+        self.write_version(key.clone(), confirmed, move |store, mode, claim| {
+            store.registers().confirm(&key, n, dot, durability, planned, mode, claim)
         });
     }
 
@@ -170,13 +190,14 @@ impl LocalStore {
         planned: Epoch,
         learnt: impl FnOnce(Result<(), StoreError>) + Send + 'static,
     ) {
-        self.write_version(learnt, move |store, mode, claim| {
+        self.write_version(key.clone(), learnt, move |store, mode, claim| {
             store.merge_decided(&key, &object, planned, mode, claim).map(drop)
         });
     }
 
     fn write_version(
         &self,
+        key: Key,
         written: impl FnOnce(Result<(), StoreError>) + Send + 'static,
         write: impl Fn(&Store, IoMode, &mut dyn FnMut() -> Option<WriteCallback>) -> Result<(), StoreError>
         + Send
@@ -202,7 +223,7 @@ impl LocalStore {
             }
         };
         match write(&self.store, IoMode::NonBlocking, &|| true) {
-            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(write, failed)),
+            Err(StoreError::NeedsDisk) => self.disk.submit(CallJob::new(write, failed).on(key)),
             result => failed(result),
         }
     }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::put::WriteRequest;
-use rondo_coordinator::{Failure, ReadAnswer, Trace, WriteAnswer};
+use rondo_coordinator::{ConsistencyLevel, Failure, QuorumKind, ReadAnswer, Trace, WriteAnswer};
 use rondo_ring::ClusterVersion;
-use rondo_simulation::mutant;
+use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Attempt;
-use rondo_storage::versions::Series;
+use rondo_storage::versions::{CausalContext, Series};
+use tokio::time::timeout_at;
 
 use crate::lifecycle::panics::{vital, vital_call};
 use crate::request::drive::Driver;
@@ -77,19 +78,55 @@ impl Service {
             }
         })
     }
+
+    /// Carries out a read for a follower of kept changes. It is answered once R owners have what it returns.
+    pub async fn read_settled(&self, request: ReadRequest) -> Result<ReadAnswer, Failure> {
+        let view = self.view().ok_or(Failure::Busy)?;
+        vital(vital_call(|| self.driver.read_settled(request, &view))).await.result
+    }
 }
 
-/// Repeats a read without the part of its context that all owners have seen. The rows that had it may be gone.
+/// Repeats a read without the parts of its context that no row may have any more: first those that all owners have seen, and then
+/// those that may be lost.
 async fn read_unsettled(
     shared: Arc<SharedServices>,
     driver: Arc<Driver>,
     request: ReadRequest,
-    first: Answered<ReadAnswer>,
+    mut answer: Answered<ReadAnswer>,
 ) -> Answered<ReadAnswer> {
-    let context = request.at_least.clone().unwrap_or_default();
-    let asking = shared.anti_entropy.unsettled(request.key.clone(), context);
-    let limit = request.deadline.saturating_sub(shared.clock.now());
-    let Ok(Some(left)) = tokio::time::timeout(limit, asking).await else { return first };
+    let (mut needed, key) = (request.at_least.clone().unwrap_or_default(), request.key.clone());
+    let deadline = shared.clock.instant(request.deadline);
+    if let Ok(Some(left)) = timeout_at(deadline, shared.anti_entropy.unsettled(key.clone(), needed.clone())).await {
+        answer = read_needing(&shared, &driver, request.clone(), left.clone()).await;
+        needed = left;
+    }
+    if !matches!(answer.result, Err(Failure::ContextNotReached)) {
+        return answer;
+    }
+    let Ok(Some(writing)) = timeout_at(deadline, shared.anti_entropy.instances_at_rest(key)).await else {
+        return answer;
+    };
+    if needed.actors().all(|(actor, _)| writing.contains(&actor)) {
+        return answer;
+    }
+    // An instance that has ended sends nothing more, and no hint waits. So a write of it that no owner has is lost for good.
+    needed.keep_actors(|actor| writing.contains(&actor));
+    let request = ReadRequest { r: ConsistencyLevel::All, quorum: QuorumKind::Strict, ..request };
+    let of_all = read_needing(&shared, &driver, request, needed).await;
+    if of_all.result.is_err() {
+        return answer;
+    }
+    reached("reads without a lost write");
+    of_all
+}
+
+/// Reads until the answer covers this part of the request's context.
+async fn read_needing(
+    shared: &SharedServices,
+    driver: &Arc<Driver>,
+    request: ReadRequest,
+    needed: CausalContext,
+) -> Answered<ReadAnswer> {
     let Some(view) = shared.membership.now().view.clone() else { return Failure::Busy.into() };
-    driver.read(ReadRequest { unsettled: Some(Box::new(left)), ..request }, &view, None).await
+    driver.read(ReadRequest { unsettled: Some(Box::new(needed)), ..request }, &view, None).await
 }

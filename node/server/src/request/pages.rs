@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_coordinator::ListQuery;
-use rondo_coordinator::message::Refusal;
+use rondo_coordinator::{ListQuery, Refusal, Want};
 use rondo_host::spawn_blocking;
 use rondo_ring::Epoch;
 use rondo_storage::store::{ListPage, Store};
@@ -76,7 +75,11 @@ impl Pages {
         let reading = self.begin().await?;
         let store = store.clone();
         let page = spawn_blocking(move || {
-            let page = store.list(&query.range, planned, query.rows_max as usize, PAGE_BYTES_MAX);
+            let (range, rows_max) = (&query.range, query.rows_max as usize);
+            let page = match query.want {
+                Want::Object | Want::Digest => store.list(range, planned, rows_max, PAGE_BYTES_MAX),
+                Want::Hinted => store.hints().list(range, rows_max, PAGE_BYTES_MAX),
+            };
             // The permit is held until the read has ended, even if the client has disconnected.
             drop(reading);
             page

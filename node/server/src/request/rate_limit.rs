@@ -66,6 +66,12 @@ impl RateLimits {
         Ok(())
     }
 
+    /// Counts a further line of a transaction that was admitted. It may exceed the limit, or a transaction with more lines than
+    /// a second allows would never pass. Then the next requests wait.
+    pub fn note_request(&self, now: Now) {
+        self.requests.iter().for_each(|limit| limit.take(1, now));
+    }
+
     /// Counts the bytes of a value that was written or read. They are known only after the request was admitted, so they
     /// may exceed the limit. Then the next requests wait.
     pub fn note_bytes(&self, bytes: usize, now: Now) {

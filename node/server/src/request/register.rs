@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use rondo_coordinator::put::Origin;
 use rondo_coordinator::register::{RegisterAction, RegisterEvent};
-use rondo_coordinator::{Failure, Now, Register, RegisterAnswer, RegisterRequest, StepNumber, Trace};
-use rondo_ring::{Epoch, View};
+use rondo_coordinator::{Failure, Now, Outcome, Register, RegisterAnswer, RegisterRequest, StepNumber, Trace};
+use rondo_ring::{ClusterVersion, Epoch, ReplicationFactor, View};
+use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::store::{Operation, StoreError};
 use rondo_storage::versions::ActorId;
@@ -22,6 +23,7 @@ use tokio::time::timeout_at;
 use crate::lifecycle::panics::{vital, vital_call};
 use crate::request::drive::Driver;
 use crate::request::steps::{Answered, Steps};
+use crate::request::transaction::Caller;
 use crate::service::Service;
 
 pub(crate) use acceptor::serve;
@@ -31,7 +33,22 @@ impl Service {
     /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
     pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
         match self.view() {
-            Some(view) => vital(self.driver.register(request, view, trace)).await,
+            Some(view) if self.is_lost_in(&view, request.key.bucket()) => {
+                without_owners(request.n, Outcome::NotApplied).into()
+            }
+            Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await,
+            None => Failure::Busy.into(),
+        }
+    }
+
+    /// Like [`register`](Self::register), also while the bucket [is lost](Self::is_lost).
+    pub async fn restore_register(
+        &self,
+        request: RegisterRequest,
+        trace: Option<Arc<Trace>>,
+    ) -> Answered<RegisterAnswer> {
+        match self.view() {
+            Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Restore)).await,
             None => Failure::Busy.into(),
         }
     }
@@ -57,20 +74,31 @@ struct Context<'a> {
 }
 
 impl Driver {
-    /// Carries out a request. Its work ends with the answer, or when the client disconnects.
+    /// Carries out a request, and leaves intents as they are. Its work ends with the answer, or when the client disconnects.
     pub(crate) async fn register(
+        self: &Arc<Self>,
+        request: RegisterRequest,
+        view: Arc<View>,
+        trace: Option<Arc<Trace>>,
+    ) -> Answered<RegisterAnswer> {
+        self.try_register(request, view, trace).await.0
+    }
+
+    /// Like [`register`](Self::register), but gives the request back.
+    pub(crate) async fn try_register(
         self: &Arc<Self>,
         mut request: RegisterRequest,
         mut view: Arc<View>,
         trace: Option<Arc<Trace>>,
-    ) -> Answered<RegisterAnswer> {
+    ) -> (Answered<RegisterAnswer>, RegisterRequest) {
         if let Some(answer) = self.read_leased(&mut request, &view) {
-            return Answered { result: Ok(answer), steps: None };
+            return (Answered { result: Ok(answer), steps: None }, request);
         }
+        self.date(&mut request, &view);
         tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
         let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
         let generation = self.local.store().buckets().generation_of(key.bucket());
-        let mut wake_at = deadline;
+        let (mut wake_at, last_loss) = (deadline, view.topology().last_loss(n));
         let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
         let (events, mut received) = unbounded_channel();
@@ -86,7 +114,7 @@ impl Driver {
                         if let Ok(RegisterAnswer::Read(read)) = result {
                             result = read.in_generation(generation).map(RegisterAnswer::Read);
                         }
-                        return Answered { result, steps: self.slow_steps(&steps, took) };
+                        return (Answered { result, steps: self.slow_steps(&steps, took) }, register.into_request());
                     }
                     RegisterAction::WakeAt(at) => wake_at = at,
                     RegisterAction::Elect { step, above } => {
@@ -102,20 +130,48 @@ impl Driver {
             }
             let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
             view = (self.newest_view)().unwrap_or(view);
+            // A request that was waiting for the lost owners must not go on with their empty successors.
+            if view.topology().last_loss(n) != last_loss && !mutant("serves lost registers") {
+                return (without_owners(n, Outcome::Unknown).into(), register.into_request());
+            }
             let now = self.clock.now();
             took = now.saturating_sub(began);
             actions = match event {
                 Ok(event) => {
                     let (step, event) = event.expect("invariant: `events` keeps the channel open");
                     steps.note_of_register(took, &event);
+                    if matches!(&event, RegisterEvent::Reply { result: Ok(reply), .. } if reply.is_setback()) {
+                        self.compare(&mut register, now);
+                    }
                     register.on_event(step, event, &view, now)
                 }
                 Err(_) => {
                     wake_at = deadline;
-                    steps.note_of_register(took, &RegisterEvent::Wake);
-                    register.on_wake(&view, now)
+                    self.compare(&mut register, now);
+                    let actions = register.on_wake(&view, now);
+                    if !matches!(actions[..], [RegisterAction::WakeAt(_)]) {
+                        steps.note_of_register(took, &RegisterEvent::Wake);
+                    }
+                    actions
                 }
             };
+        }
+    }
+
+    fn compare(&self, register: &mut Register, now: Now) {
+        register.compare(&|key, leader, others| self.replicas.pace_beside(key, leader, others), now);
+    }
+
+    /// Gives a client's write the time by which a second leader tells that it was not carried out. That says nothing of the attempts
+    /// that the client has sent to other nodes. The fastest clock counts, so that earlier writes have earlier receipts.
+    fn date(&self, request: &mut RegisterRequest, view: &View) {
+        let is_first = matches!(request.origin, Origin::Client { .. }) && !request.was_attempted;
+        if let Operation::Write(change) | Operation::Add(.., change) = &mut request.operation
+            && is_first
+            && change.attempt.asked_us == 0
+            && view.cluster_version() >= ClusterVersion::CONFIRMATIONS
+        {
+            change.attempt.asked_us = self.local.store().clock().fastest_us();
         }
     }
 
@@ -170,6 +226,10 @@ impl Driver {
             | RegisterAction::Answer(_) => unreachable!("`register` handles these"),
         }
     }
+}
+
+pub(crate) fn without_owners(n: ReplicationFactor, outcome: Outcome) -> Failure {
+    Failure::Unavailable { required: n.get() / 2 + 1, acked: 0, n: n.get(), outcome }
 }
 
 /// Whether an owner has to promise the round of a leader before it can serve it.

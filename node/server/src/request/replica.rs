@@ -206,7 +206,10 @@ fn merge(driver: &Arc<Driver>, key: Key, object: Bytes, durability: Durability, 
 fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
     rondo_host::spawn(async move {
         let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
-        let page = page.map_or_else(ReplicaReply::Refused, |page| ReplicaReply::Listed(Box::new(page)));
+        let page = page.map_or_else(ReplicaReply::Refused, |page| match query.want {
+            Want::Digest => ReplicaReply::Value(ReplicaValue::Digest(page.digest())),
+            Want::Object | Want::Hinted => ReplicaReply::Listed(Box::new(page)),
+        });
         let owners = driver.view_after_move(&query, planned).map(|view| MovedOwners::new(&view, Token(0), planned));
         reply(Ok(owners.map_or(page, |owners| ReplicaReply::Moved(Box::new(owners)))));
     });
@@ -254,6 +257,7 @@ mod tests {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
+            beside: None,
             durability: Durability::Fsync,
         };
         let write = ForwardedWrite {

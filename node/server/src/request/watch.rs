@@ -7,13 +7,19 @@
 //! everything after that. It may get an event twice, but misses none without being told.
 //!
 //! If the bucket keeps its changes, the ids and what a client has missed come from the members' disks (`kept`).
+//!
+//! The watch of a group depends only on the owners of its partition (`groups`).
 
+mod backlog;
 mod expiries;
+mod groups;
 mod kept;
 mod keys;
 mod log;
 mod missed;
+mod place;
 mod question;
+mod scope;
 mod subscription;
 mod witnesses;
 
@@ -38,24 +44,22 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::time::SystemClock;
+pub use backlog::{CATCH_UP_BYTES, Sent};
 pub use keys::KeyStates;
 use keys::{Arrival, Judge};
 pub(crate) use log::{ChangeLog, ChangePage};
 use log::{KEPT, Question};
 pub use missed::Missed;
+pub use place::Place;
 pub(crate) use question::WatchQuestion;
+use scope::Scope;
 pub use subscription::Subscription;
 use witnesses::Witnesses;
 
-/// Maximum number of watched buckets.
-const BUCKETS_MAX: usize = 1_000;
 /// Maximum number of events that wait for the slowest watcher. One that is further behind reads the logs instead.
 const EVENTS_WAITING_MAX: usize = 4_096;
-/// Maximum number of remembered changes of one bucket, and of all buckets.
+/// Maximum number of remembered changes of one bucket.
 const CHANGES_MAX: usize = 50_000;
-const ALL_CHANGES_MAX: usize = 400_000;
-/// Time limit until all members note the writes of a bucket.
-const BEGIN_MAX: Duration = Duration::from_secs(2);
 /// Pause between two questions to a node that has changes, so that one answer has many.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Pause after a question without an answer.
@@ -98,7 +102,7 @@ pub struct Watches {
     /// The runtime that talks to other nodes.
     control: Handle,
     own: Handle,
-    watched: Mutex<BTreeMap<String, Arc<WatchedBucket>>>,
+    watched: Mutex<BTreeMap<Scope, Arc<WatchedBucket>>>,
     /// Changes when a bucket is added.
     added: watch::Sender<()>,
     roster: Mutex<Roster>,
@@ -225,12 +229,12 @@ impl Watches {
         for round in 0.. {
             added.mark_unchanged();
             let mut watched: Vec<_> =
-                self.watched.lock().iter().map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
+                self.watched.lock().iter().map(|(scope, bucket)| (scope.clone(), bucket.clone())).collect();
             // An answer has a limit. Each bucket is the first one at times.
             let first = round % watched.len().max(1);
             watched.rotate_left(first);
             let positions: Vec<_> = watched.iter().map(|(_, bucket)| bucket.state.lock().position(node)).collect();
-            let names = watched.iter().map(|(name, _)| name.clone());
+            let names = watched.iter().map(|(scope, _)| scope.to_string());
             let questions = names.zip(positions.iter().map(|position| position.upto)).collect();
             let waits = positions.iter().all(|position| position.since.is_some());
             let pages = tokio::select! {
@@ -240,11 +244,11 @@ impl Watches {
             };
             let is_complete = pages.iter().flatten().count() == watched.len();
             let has_changes = pages.iter().flatten().any(|page| !page.changes.is_empty());
-            let changes_max = CHANGES_MAX.min(ALL_CHANGES_MAX / watched.len().max(1));
-            for ((name, bucket), page) in watched.iter().zip(pages) {
+            let changes_max = CHANGES_MAX.min(self.log.remembered_max() / watched.len().max(1));
+            for ((scope, bucket), page) in watched.iter().zip(pages) {
                 if let Some(page) = page {
-                    self.follow_witnesses(name, bucket);
-                    bucket.take(node, page, changes_max, &self.judge(name));
+                    self.follow_witnesses(scope, bucket);
+                    bucket.take(node, page, changes_max, &self.judge(scope));
                 }
             }
             match (is_complete, has_changes) {
@@ -289,57 +293,31 @@ impl Watches {
     }
 
     /// Chooses the witnesses anew if the topology or the properties have changed.
-    fn follow_witnesses(&self, name: &str, watched: &WatchedBucket) {
-        let (Some(view), bucket) = (self.membership.now().view.clone(), self.buckets.get(name)) else { return };
+    fn follow_witnesses(&self, scope: &Scope, watched: &WatchedBucket) {
+        let (Some(view), bucket) = (self.membership.now().view.clone(), self.buckets.get(&scope.bucket)) else {
+            return;
+        };
         let (basis, mut state) = (Some((view.topology().epoch(), bucket.clone())), watched.state.lock());
         if state.basis != basis {
-            (state.witnesses, state.basis) = (Witnesses::of(&view, name, &bucket), basis);
+            // With another `conflict`, reads show other values without any write. Kept changes begin a new period for that.
+            if state.kept.is_none() && state.basis.as_ref().is_some_and(|(_, old)| old.conflict != bucket.conflict) {
+                watched.report(WatchEvent::new(state.id, String::new(), Object::default()));
+            }
+            (state.witnesses, state.basis) = (Witnesses::of(&view, scope, &bucket), basis);
         }
     }
 
     /// Judges the writes of a bucket by its present owners and properties.
-    fn judge(&self, name: &str) -> impl Fn(&str, &[NodeId]) -> Visibility {
-        let (view, bucket) = (self.membership.now().view.clone(), self.buckets.get(name));
+    fn judge(&self, scope: &Scope) -> impl Fn(&str, &[NodeId]) -> Visibility {
+        let (view, name, mut bucket) =
+            (self.membership.now().view.clone(), &scope.bucket, self.buckets.get(&scope.bucket));
+        if scope.is_provisional {
+            Arc::make_mut(&mut bucket).keep_changes = None;
+        }
         move |key, holders| match (&view, Key::new(name, key)) {
             (Some(view), Ok(key)) => Visibility::of(view, &bucket, &key, holders),
             _ => Visibility::Partial,
         }
-    }
-
-    /// Begins to watch a bucket. All writes that begin after this are reported.
-    pub async fn subscribe(self: &Arc<Self>, name: &str) -> Result<Subscription, WatchRefused> {
-        let bucket = {
-            let mut watched = self.watched.lock();
-            if !watched.contains_key(name) {
-                if watched.len() >= BUCKETS_MAX {
-                    return Err(WatchRefused::Full);
-                }
-                watched.insert(name.to_owned(), WatchedBucket::new(&self.members()));
-                self.own.spawn(rondo_host::task(self.clone().follow_kept(name.into(), Arc::downgrade(&watched[name]))));
-                self.added.send_replace(());
-            }
-            let bucket = watched[name].clone();
-            bucket.state.lock().used = Instant::now();
-            bucket
-        };
-        let mut progress = bucket.progress.subscribe();
-        let begun = async {
-            while !bucket.state.lock().has_begun(|node| self.is_down(node)) {
-                // The sender lives as long as the bucket.
-                let _ = progress.changed().await;
-            }
-        };
-        // A member that does not answer is down, or will be soon.
-        let _ = timeout(BEGIN_MAX, begun).await;
-        self.until_kept_begins(name, &bucket).await?;
-        let (events, id) = {
-            let state = bucket.state.lock();
-            if !state.has_half(Position::notes_writes) {
-                return Err(WatchRefused::Unreachable);
-            }
-            (bucket.events.subscribe(), state.id)
-        };
-        Ok(Subscription { bucket, events, id })
     }
 }
 
@@ -402,7 +380,9 @@ impl WatchedBucket {
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
         page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, judge));
         for (key, object) in state.keys.events(arrival.at_us) {
-            self.report(WatchEvent::new(state.id, key, object));
+            // A follower must not get what one lost disk could take back. The read for the event repairs the other owners first.
+            let is_kept = state.kept.is_some() && state.keys.is_early(&key);
+            self.report(WatchEvent { is_kept, ..WatchEvent::new(state.id, key, object) });
         }
         let id = state.id;
         page.changes.iter().filter_map(|change| state.keys.expiries.event(id, change)).for_each(|it| self.report(it));
@@ -448,17 +428,32 @@ impl WatchState {
         self.positions.get(&node).copied().unwrap_or_else(Position::unread)
     }
 
-    /// Whether all members note the writes of the bucket, except those that are down, and a client can go on from here.
+    /// The positions of the members that may own keys of the bucket. The others are only asked in case it moves to them.
+    fn of_owners(&self) -> impl Iterator<Item = (&NodeId, &Position)> + Clone {
+        self.positions.iter().filter(|(node, _)| self.witnesses.may_own_keys(**node))
+    }
+
+    /// Whether all owners note the writes of the bucket, except those that are down, and a client can go on from here.
     fn has_begun(&self, is_down: impl Fn(NodeId) -> bool) -> bool {
-        let up = || self.positions.iter().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
+        let up = || self.of_owners().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
         let latest = up().filter_map(|position| position.since).max().unwrap_or_default();
         up().all(|position| position.since.is_some() && position.upto + log::BEGIN_US >= latest)
     }
 
-    /// Whether this holds for half of the witnesses.
-    fn has_half(&self, holds: impl Fn(&Position) -> bool) -> bool {
+    /// Lets the id pass the members that have never answered. Otherwise it would stay before the beginning of the others' logs,
+    /// and going on from it would be a gap. Call it only without clients: their writes of that time are not read any more.
+    fn pass_absent(&mut self) {
+        let answered = self.of_owners().filter(|(_, position)| position.notes_writes());
+        let upto = answered.map(|(_, position)| position.upto).min().unwrap_or(0);
+        let absent = self.positions.values_mut().filter(|position| position.since.is_none());
+        absent.for_each(|position| position.upto = position.upto.max(upto));
+        self.advance();
+    }
+
+    /// Whether this holds for enough witnesses.
+    fn has_enough(&self, holds: impl Fn(&Position) -> bool) -> bool {
         let witnesses = || self.positions.iter().filter(|(node, _)| self.witnesses.has(**node));
-        witnesses().filter(|(_, position)| holds(position)).count() * 2 >= witnesses().count()
+        self.witnesses.are_enough(witnesses().filter(|(_, position)| holds(position)).count(), witnesses().count())
     }
 
     fn advance(&mut self) {
@@ -470,8 +465,9 @@ impl WatchState {
     /// others have forgotten by then what it still has. But if such nodes may be the only ones with a write, the id stands
     /// still.
     fn lowest(&self) -> u64 {
-        let read = self.positions.values().filter(|position| position.answered.elapsed() < KEPT);
-        if self.positions.len() - read.clone().count() >= self.witnesses.writes_min {
+        let owners = self.of_owners().map(|(_, position)| position);
+        let read = owners.clone().filter(|position| position.answered.elapsed() < KEPT);
+        if owners.count() - read.clone().count() >= self.witnesses.writes_min {
             return self.read_upto;
         }
         read.map(|position| position.upto).min().unwrap_or(self.read_upto)

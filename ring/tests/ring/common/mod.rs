@@ -13,7 +13,7 @@ pub(crate) fn q(partitions: u16) -> PartitionCount {
 
 /// N as a `ReplicationFactor`.
 pub(crate) fn n(replicas: u8) -> ReplicationFactor {
-    ReplicationFactor::new(replicas).expect("1 to 7")
+    ReplicationFactor::new(replicas).expect("1 to 9")
 }
 
 /// The id of a test node. It looks as random as a real one.

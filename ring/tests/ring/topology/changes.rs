@@ -153,14 +153,14 @@ fn refused_changes_say_what_is_allowed() {
 #[test]
 fn a_plan_says_what_each_node_gets_and_gives() {
     let start = cluster(5, 64);
-    let plan = start.plan(&[Change::Leave(node(0)), Change::Join(member(5, "here"))]).unwrap();
+    let plan = start.plan(&[Change::Leave(node(0)), Change::Join(member(5, "here"))], &[n(3)].into()).unwrap();
     let of = |number: usize| plan.nodes.iter().find(|plan| plan.node == node(number)).unwrap();
     let share = start.current().owned_partitions(node(0));
     assert_eq!((of(0).receives, of(0).gives, of(0).owns), (0, share, 0));
     assert_eq!((of(5).receives, of(5).gives, of(5).owns), (share, 0, share));
     assert_eq!(plan.nodes.iter().map(|plan| plan.receives).sum::<usize>(), share);
-    assert!(start.plan(&[Change::Leave(node(9))]).is_err());
-    assert!(start.plan(&[]).unwrap().nodes.iter().all(|plan| plan.receives + plan.gives == 0));
+    assert!(start.plan(&[Change::Leave(node(9))], &[n(3)].into()).is_err());
+    assert!(start.plan(&[], &[n(3)].into()).unwrap().nodes.iter().all(|plan| plan.receives + plan.gives == 0));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests of the topology: the invariants T1 to T10.
+//! Tests of the topology: the invariants T1 to T12.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]
 

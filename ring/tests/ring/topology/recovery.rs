@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use rondo_ring::topology::{Change, Facts, Role};
-use rondo_ring::{NodeId, Phase, Topology};
+use rondo_ring::{ClusterVersion, NodeId, Phase, Topology};
 
 use super::{all_done, cluster, in_phase, member, settle};
 use crate::common::{n, node, partitions};
@@ -55,4 +55,45 @@ fn a_partition_goes_back_to_the_side_with_more_survivors() {
         assert!(topology.placement(partition, n(3)).read_set().contains(&node(0)), "it has a copy of {partition:?}");
     }
     assert!(filled.recover(&nodes(&[0]), 1).unwrap().lost.is_empty());
+}
+
+/// T12, for every two recoveries in a row of five members.
+#[test]
+fn a_loss_is_recorded_for_exactly_the_factors_that_have_lost_a_majority() {
+    let mut start = cluster(5, 8);
+    assert!(start.recover(&nodes(&[0]), 1).unwrap().topology.losses().is_empty(), "an earlier release would drop it");
+    start.set_cluster_version(ClusterVersion::LOSSES);
+    let of = |bits: usize| BTreeSet::from_iter((0..5).filter(|number| bits >> number & 1 == 1).map(node));
+    let recover = |before: &Topology, survivors: &BTreeSet<NodeId>| {
+        let after = before.recover(survivors, 7).unwrap().topology;
+        for n in (1..=5).map(n) {
+            let is_lost = |p| {
+                let owners = before.placement(p, n).read_set();
+                owners.iter().filter(|owner| !survivors.contains(owner)).count() > owners.len() / 2
+            };
+            let has_lost = partitions(before.current()).any(is_lost);
+            assert_eq!(after.last_loss(n), if has_lost { after.epoch().recovery() } else { before.last_loss(n) });
+        }
+        let settled = settle(after.clone()).pop().unwrap();
+        assert_eq!(settled.losses(), after.losses());
+        assert_eq!(serde_json::from_slice::<Topology>(&serde_json::to_vec(&settled).unwrap()).unwrap(), settled);
+        settled
+    };
+    for first in 1..32 {
+        let settled = recover(&start, &of(first));
+        (1..32).filter(|second| second & first == *second).for_each(|second| _ = recover(&settled, &of(second)));
+    }
+}
+
+#[test]
+fn partitions_without_a_majority_move_in_large_steps() {
+    let mut start = cluster(4, 1024);
+    start.set_cluster_version(ClusterVersion::HIGHEST);
+    let filling = |survivors: &[usize]| {
+        let recovered = start.recover(&nodes(survivors), 1).unwrap().topology;
+        let facts = Facts { factors_in_force: [n(3)].into(), ..all_done(&recovered) };
+        in_phase(&recovered.advance(&facts).unwrap(), Phase::Filling).len()
+    };
+    assert_eq!(filling(&[0]), Topology::FILLING_MAX);
+    assert!(filling(&[0, 1, 2]) <= 3 * Topology::FILLING_USUAL);
 }

@@ -1,10 +1,10 @@
-//! Regions: R9, T10, and their part of T1.
+//! Regions: R9, T10, T11, and their part of T1.
 
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use rondo_ring::topology::{Change, ChangeRefused, Facts, RegionRefused};
-use rondo_ring::{ClusterVersion, Liveness, NodeId, PartitionId, Places, Token, Topology, View};
+use rondo_ring::{ClusterVersion, Liveness, NodeId, PartitionId, Phase, Places, Token, Topology, View};
 use serde_json::json;
 
 use super::{all_done, cluster, member, settle};
@@ -20,7 +20,7 @@ pub(super) fn founded(sizes: &[usize], owners: u8) -> Topology {
 }
 
 fn upgraded(mut topology: Topology) -> Topology {
-    topology.set_cluster_version(ClusterVersion::REGIONS);
+    topology.set_cluster_version(ClusterVersion::HIGHEST);
     topology
 }
 
@@ -128,6 +128,72 @@ fn the_first_region_goes_and_comes_back() {
     assert_eq!(row(&without(&begun(&start, &[places("eu=3")]), 0..3)), "us us us", "the survivors had no places");
 }
 
+/// Lets the members do all that they can while these are down.
+fn without_hearing(start: Topology, changes: &[Change], down: &[usize]) -> Topology {
+    let next = |now: &Topology| {
+        let mut facts =
+            Facts { changes: changes.to_vec(), down: down.iter().copied().map(node).collect(), ..all_done(now) };
+        facts.installed.retain(|member, _| !facts.down.contains(member));
+        facts.complete.retain(|copied| !facts.down.contains(&copied.receiver));
+        now.advance(&facts)
+    };
+    std::iter::successors(Some(start), next).take(100).last().unwrap()
+}
+
+fn phases(topology: &Topology, owners: u8) -> BTreeSet<Phase> {
+    partitions(topology.current()).map(|partition| topology.placement(partition, n(owners)).phase).collect()
+}
+
+#[test]
+fn the_voters_follow_the_data_to_another_region() {
+    for (sizes, owners, wanted, expected) in [
+        (&[3, 3][..], 3, "us=3 eu=3", [0, 3, 0]),
+        (&[3, 3], 6, "us=3 eu=3", [0, 3, 0]),
+        (&[3, 3], 6, "us=3", [0, 3, 0]),
+        (&[3, 3, 1], 3, "us=3 eu=3 za=1", [2, 2, 1]),
+    ] {
+        let start = settled(without_hearing(founded(sizes, owners), &[places("eu=3 us=3")], &[]));
+        let moving = begun(&start, &[places(wanted)]);
+        let cut = without_hearing(moving.clone(), &[], &[3, 4, 5, 6]);
+        assert_eq!((voters(&cut), phases(&cut, 3)), ([3, 0, 0], [Phase::Old].into()), "eu goes on alone: {wanted}");
+        let joined = begun(&moving, &[Change::Join(member(9, "eu/a"))]);
+        assert!(settle(joined).iter().all(|step| step.next().is_none() || voters(step) == [3, 0, 0]), "{wanted}");
+        assert_eq!(voters(&settled(cut)), expected, "{wanted}");
+    }
+}
+
+#[test]
+fn the_voters_do_not_move_to_a_region_that_is_away() {
+    let mut steps = settle(begun(&founded(&[3, 3], 3), &[places("us=3 eu=3")]));
+    let filled = steps.swap_remove(steps.len() - 2);
+    let cut = without_hearing(filled, &[], &[3, 4, 5]);
+    assert_eq!((cut.is_changing(), voters(&cut)), (false, [3, 0, 0]));
+    assert_eq!(voters(&settled(cut)), [0, 3, 0]);
+}
+
+#[test]
+fn a_replacement_waits_for_a_later_region_only_in_its_buckets() {
+    let (start, change) = (founded(&[3, 3], 6), [Change::Replace { lost: node(0), by: member(9, "eu/zone-0") }]);
+    let cut = without_hearing(start.clone(), &change, &[0, 3, 4, 5]);
+    assert_eq!([phases(&cut, 3), phases(&cut, 4)], [[Phase::New].into(), [Phase::Filled].into()]);
+    assert_eq!(serde_json::from_value::<Topology>(json!(cut)).unwrap(), cut);
+    let recovered = cut.recover(&[1, 2, 9].map(node).into(), 1).unwrap().topology;
+    assert!(!settled(cut).is_changing() && !settled(recovered).is_changing());
+
+    assert_eq!(phases(&without_hearing(start.clone(), &change, &[0, 1]), 3), [Phase::Old].into(), "a near source");
+    let mut earlier = start;
+    earlier.set_cluster_version(ClusterVersion::PREVIOUS);
+    assert_eq!(phases(&without_hearing(earlier, &change, &[0, 3, 4, 5]), 3), [Phase::Old].into());
+}
+
+#[test]
+fn a_plan_has_the_buckets_that_move_within_the_table() {
+    let plan = founded(&[3, 3], 6).plan(&[places("us=3 eu=3")], &[n(3), n(6)].into()).unwrap();
+    assert_eq!(plan.copies, [(n(3), 48), (n(6), 0)].into());
+    let of = |number| plan.nodes.iter().find(|it| it.node == node(number)).map(|it| (it.receives, it.gives));
+    assert_eq!([of(0), of(3)], [Some((0, 16)), Some((16, 0))]);
+}
+
 #[test]
 fn places_wait_for_new_members_after_a_partial_loss() {
     let reduced = without(&founded(&[3, 3], 3), 0..2);
@@ -150,7 +216,7 @@ fn changes_that_break_a_region_are_refused() {
     for change in [Change::Leave(node(5)), Change::Remove(node(0)), places("eu=4"), places("eu=3 za=1")] {
         assert!(matches!(refusal(&two, &change), RegionRefused::TooFewMembers { .. }), "{change:?}");
     }
-    for text in ["eu", "eu=0", "=1", "a/b=1", "eu=1 eu=1", "eu=4 us=4"] {
+    for text in ["eu", "eu=0", "=1", "a/b=1", "eu=1 eu=1", "eu=5 us=5"] {
         assert!(text.parse::<Places>().is_err(), "{text}");
     }
 }
@@ -172,8 +238,33 @@ fn a_node_replaces_only_a_namesake_of_its_region() {
     let two = founded(&[3, 3], 6);
     let namesake = |zone| rondo_ring::TopologyMember { id: node(9), ..member(0, zone) };
     assert_eq!(two.admission(namesake("a"), |_| true), Ok(Change::Replace { lost: node(0), by: namesake("eu/a") }));
-    assert_eq!(two.admission(namesake("us/a"), |_| true), Err(ChangeRefused::NameTaken("n0".into())));
+    for set in ["us", "EU", "za"] {
+        let elsewhere = RegionRefused::Elsewhere { name: "n0".into(), region: "eu".into(), set: set.into() };
+        let namesake = rondo_ring::TopologyMember { id: node(9), ..member(0, &format!("{set}/a")) };
+        assert_eq!(two.admission(namesake, |_| true), Err(elsewhere.into()));
+    }
+    let spelling = RegionRefused::Spelling { region: "us".into(), set: "Us".into() };
+    assert_eq!(two.admission(member(9, "Us/a"), |_| true), Err(spelling.into()));
     assert_eq!(founded(&[3], 3).admission(member(9, "a"), |_| true), Ok(Change::Join(member(9, "eu/a"))));
+}
+
+#[test]
+fn three_regions_get_three_places_each_after_the_upgrade() {
+    let mut topology = founded(&[3, 4, 3], 3);
+    topology.set_cluster_version(ClusterVersion::REGIONS);
+    assert_eq!(refusal(&topology, &places("us=3 eu=3 za=3")), RegionRefused::TooManyPlaces);
+    topology.set_cluster_version(ClusterVersion::NINE_COPIES);
+    let wide = settled(begun(&topology, &[Change::Regions(topology.places_everywhere()), Change::Owners(n(9))]));
+    assert_eq!(row(&wide), "us us us eu eu eu za za za");
+    assert_eq!(wide.places().of_bucket(n(4)).to_string(), "us=3 eu=1");
+}
+
+#[test]
+fn every_region_gets_a_place_before_any_gets_three() {
+    let mut topology = founded(&[4, 3], 7);
+    topology.set_cluster_version(ClusterVersion::NINE_COPIES);
+    let joins = Vec::from_iter((7..11).map(|id| Change::Join(member(id, if id < 10 { "ap/a" } else { "za/a" }))));
+    assert_eq!(begun(&topology, &joins).places_everywhere().to_string(), "eu=4 us=3 ap=1 za=1");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! T9: a resize changes the N of a bucket through the phases of a move.
 
 use rondo_ring::topology::Change;
-use rondo_ring::{PartitionId, Replication};
+use rondo_ring::{FirstN, PartitionId, Replication};
 
 use super::*;
 
@@ -28,7 +28,7 @@ fn resize(start: Topology, after: u8, more: impl Fn(usize, &mut Facts)) -> Vec<T
 /// Checks each step of a partition: what reads ask after it is what writes needed before it, and a change raises the fence.
 fn check_steps(all: &[Topology], partition: PartitionId) {
     let sets = |topology: &Topology| {
-        let placement = topology.placement(partition, topology.replication("b", n(3)));
+        let placement = topology.placement(partition, topology.replication("b", FirstN::Default(n(3))));
         let read = BTreeSet::from_iter(placement.read_set().to_vec());
         let other = placement.other_set().map_or(read.clone(), |other| other.iter().copied().collect());
         (read, other, placement.since)
@@ -110,4 +110,45 @@ fn a_dead_owner_can_be_removed_once_the_widest_bucket_is_to_have_fewer() {
     });
     let last = &all[all.len() - 1];
     assert!(last.resized("b") == Some(n(3).into()) && last.members().len() == 4 && !last.is_changing(), "{last:?}");
+}
+
+/// The facts of a cluster whose default N is to be `after`, while the buckets `own` keep theirs.
+fn wanting_default(after: u8, own: &[(&str, u8)], topology: &Topology) -> Facts {
+    let wanted = own.iter().copied().chain([(Topology::DEFAULTS, after)]);
+    let factors = wanted.map(|(name, after)| (name.into(), Replication { before: n(3), after: n(after) })).collect();
+    let began_with_default = own.iter().map(|(name, _)| (*name).into()).collect();
+    Facts { factors, began_with_default, ..wanting(3, topology) }
+}
+
+fn resize_default(start: Topology, after: u8, own: &[(&str, u8)]) -> Vec<Topology> {
+    std::iter::successors(Some(start), |last| last.advance(&wanting_default(after, own, last))).take(1_000).collect()
+}
+
+#[test]
+fn a_resize_of_the_default_moves_all_buckets_that_began_with_it_unless_they_have_parted() {
+    let default = FirstN::Default(n(3));
+    for after in [1, 2, 5, 9] {
+        let all = resize_default(cluster(10, 16), after, &[("kept", 3)]);
+        for topology in &all {
+            let stays = [topology.replication("kept", default), topology.replication("own", n(3))];
+            assert_eq!(stays, [n(3).into(); 2]);
+        }
+        let last = &all[all.len() - 1];
+        assert!(last.replication("b", default) == n(after).into() && !last.is_changing(), "{last:?}");
+        for partition in crate::common::partitions(last.current()) {
+            check_steps(&all, partition);
+            let second = last.current().owners(partition)[1];
+            let foreign = last.foreign_buckets(partition, second, n(3));
+            assert_eq!(foreign.as_ref().is_some_and(|it| it.contains("b", default)), after == 1);
+            assert!(foreign.is_none_or(|it| !it.contains("kept", default) && !it.contains("own", n(3))));
+        }
+    }
+}
+
+#[test]
+fn a_bucket_parts_from_the_default_without_a_move() {
+    let wide = resize_default(cluster(6, 16), 5, &[]).pop().unwrap();
+    let all = resize_default(wide, 5, &[("late", 5)]);
+    assert!(all.len() == 2 && !all[1].is_changing(), "{all:?}");
+    assert_eq!(all[1].resized("late"), Some(n(5).into()));
 }

@@ -137,7 +137,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, cases: ProptestConfig::default().cases / 4, ..ProptestConfig::default() })]
 
-    /// T10 and R9: the same while regions come, go and change their places, also for majorities within a region.
+    /// T10, T11 and R9: the same while regions come, go and change their places, also for majorities within a region.
     #[test]
     fn regions_change_without_losing_writes(
         sizes in prop::collection::vec(3_usize..=4, 2..=3),
@@ -151,6 +151,7 @@ proptest! {
                 0 | 1 => world.request(any_places(random)),
                 // A move between regions needs many nodes, and would rarely end by chance.
                 2 => world.heal(check_decision),
+                3 => world.suspect_region_of(world.any_member(random)),
                 _ => happen(&mut world, event, random),
             }
         }

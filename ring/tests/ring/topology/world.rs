@@ -21,6 +21,18 @@ struct Node {
     serves: bool,
     /// The writes that the node holds.
     writes: BTreeMap<Place, BTreeSet<usize>>,
+    /// The partitions that it has copied without later sources, each with the greatest N for which its reads count (T11).
+    partial: BTreeMap<PartitionId, u8>,
+}
+
+impl Node {
+    fn new(installed: Arc<Topology>) -> Self {
+        Self { installed, serves: true, writes: BTreeMap::new(), partial: BTreeMap::new() }
+    }
+
+    fn counts(&self, (partition, bucket): Place) -> bool {
+        self.partial.get(&partition).is_none_or(|most| bucket <= *most)
+    }
 }
 
 /// A write with W acknowledgements. A read of R owners must find it, with R + W = N + 1.
@@ -67,7 +79,7 @@ impl World {
     /// A cluster of the members 0, 1, …
     pub(crate) fn new(topology: Topology) -> Self {
         let topology = Arc::new(topology);
-        let node = |id| (id, Node { installed: topology.clone(), serves: true, writes: BTreeMap::new() });
+        let node = |id| (id, Node::new(topology.clone()));
         Self {
             nodes: topology.members().iter().map(|m| node(m.id)).collect(),
             topology,
@@ -95,7 +107,8 @@ impl World {
     }
 
     fn can_give_up(&self, change: &Change) -> bool {
-        self.topology.members().iter().all(|m| m.role != Role::Lost) && self.topology.check(change).is_ok()
+        let is_whole = |m: &rondo_ring::TopologyMember| m.role != Role::Lost && self.nodes[&m.id].partial.is_empty();
+        self.topology.members().iter().all(is_whole) && self.topology.check(change).is_ok()
     }
 
     /// A new member with a number that no node had before.
@@ -123,6 +136,12 @@ impl World {
         self.nodes.get_mut(&id).unwrap().serves = false;
     }
 
+    /// The members of this node's region are considered down, and serve all the same.
+    pub(crate) fn suspect_region_of(&mut self, id: NodeId) {
+        let region = self.topology.region(id);
+        self.down.extend(self.topology.members().iter().filter(|m| m.region() == region).map(|m| m.id));
+    }
+
     /// The node is considered down, but serves all the same.
     pub(crate) fn suspect(&mut self, id: NodeId) {
         self.down.insert(id);
@@ -146,8 +165,7 @@ impl World {
         let next = Arc::new(self.topology.advance(&facts)?);
         let previous = std::mem::replace(&mut self.topology, next);
         for member in self.topology.members() {
-            let new = Node { installed: self.topology.clone(), serves: true, writes: BTreeMap::new() };
-            self.nodes.entry(member.id).or_insert(new);
+            self.nodes.entry(member.id).or_insert(Node::new(self.topology.clone()));
         }
         let gone = |id: &NodeId| self.topology.member(*id).is_none_or(|m| m.role == Role::Lost);
         let given_up = facts.changes.iter().filter_map(|change| match change {
@@ -205,6 +223,7 @@ impl World {
             return;
         }
         for partition in partitions(topology.current()) {
+            self.refill(&topology, partition, id);
             let Placement { phase, since, .. } = topology.placement(partition, n(1));
             let handovers = topology.handovers(partition);
             let Some(handover) = handovers.iter().find(|h| phase == Phase::Filling && h.receiver == id) else {
@@ -212,18 +231,35 @@ impl World {
             };
             let answers = |source: &NodeId| {
                 let source = &self.nodes[source];
-                source.serves && source.installed.epoch() >= since
+                source.serves && source.installed.epoch() >= since && !source.partial.contains_key(&partition)
             };
-            if handover.sources.iter().all(answers) {
-                (1..=7).for_each(|bucket| self.copy_bucket(&topology, (partition, bucket), id));
+            let silent = Vec::from_iter(handover.sources.iter().copied().filter(|source| !answers(source)));
+            let later = topology.later_sources(partition, handover).filter(|_| !silent.is_empty());
+            if silent.iter().all(|source| later.as_ref().is_some_and(|later| later.nodes.contains(source))) {
+                for bucket in 1..=7 {
+                    let handovers = topology.placement(partition, n(bucket)).sources_and_receivers();
+                    let sources = handovers.filter(|h| h.receiver == id).flat_map(|h| h.sources);
+                    self.copy_bucket((partition, bucket), id, sources.filter(|source| !silent.contains(source)));
+                }
+                self.nodes.get_mut(&id).unwrap().partial.extend(later.map(|it| (partition, it.n_without.get())));
                 self.complete.insert(Copied { receiver: id, partition, since });
             }
         }
     }
 
-    fn copy_bucket(&mut self, topology: &Topology, place: Place, id: NodeId) {
-        let handovers = topology.placement(place.0, n(place.1)).sources_and_receivers();
-        for source in handovers.filter(|h| h.receiver == id).flat_map(|h| h.sources) {
+    /// A node that has done without later sources copies from all owners, once they have installed the same topology.
+    fn refill(&mut self, topology: &Topology, partition: PartitionId, id: NodeId) {
+        let placement = topology.placement(partition, topology.n());
+        let is_source = |owner: &NodeId| placement.takes_writes(id) && !self.lost.contains(owner);
+        let sources = Vec::from_iter(placement.read_set().iter().copied().filter(is_source));
+        let answers = |source| self.nodes[source].serves && self.nodes[source].installed.epoch() >= placement.since;
+        if sources.iter().all(answers) && self.nodes.get_mut(&id).unwrap().partial.remove(&partition).is_some() {
+            (1..=7).for_each(|bucket| self.copy_bucket((partition, bucket), id, sources.iter().copied()));
+        }
+    }
+
+    fn copy_bucket(&mut self, place: Place, id: NodeId, sources: impl Iterator<Item = NodeId>) {
+        for source in sources {
             let held = self.nodes[&source].writes.get(&place).cloned().unwrap_or_default();
             self.nodes.get_mut(&id).unwrap().writes.entry(place).or_default().extend(held);
         }
@@ -288,7 +324,7 @@ impl World {
         let mut answers = self.accepting(write.place, random, |_, placement| placement.accepts_read(topology.epoch()));
         let placement = topology.placement(write.place.0, n(write.place.1));
         let Votes { of, r, .. } = write.votes(topology, placement.read_set());
-        answers.retain(|id| of.contains(id));
+        answers.retain(|id| of.contains(id) && self.nodes[id].counts(write.place));
         answers.truncate(r);
         // A read that only lost nodes answer is outside of the promise.
         if answers.len() == r && answers.iter().any(|id| !self.lost.contains(id)) {

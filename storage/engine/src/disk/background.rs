@@ -31,9 +31,14 @@ pub(super) fn flush_loop(core: &Core) {
         if let Err(error) = core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
-        core.log.release(core.catalogue.released.load(Ordering::Acquire));
+        core.log.release(core.catalogue.released.load(Ordering::Acquire), room_for_log(core));
         core.measure_space();
     }
+}
+
+/// Returns how much the log may take together with its spares. These pay off only under load, and must not fill the disk.
+fn room_for_log(core: &Core) -> u64 {
+    if core.is_idle.load(Ordering::Relaxed) { 0 } else { core.options.log_bytes_max.min(core.measure_space().ample()) }
 }
 
 /// Writes one table per keyspace, and the value tables. If several memtables have a row, the newest version is written.

@@ -1,5 +1,5 @@
 //! A consistent copy of the engine's directory, made of hard links. The copy can share the files, because tables and
-//! closed log segments never change.
+//! closed log segments never change, and a segment with a second name is not reused.
 //!
 //! This runs on the writer's thread right after the log was rotated, so that no batch is written meanwhile. The
 //! catalogue stays locked: a log segment is removed only after a manifest that does not need it has been written, and

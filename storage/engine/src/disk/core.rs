@@ -55,6 +55,8 @@ pub(super) struct Core {
     pub(super) failing: AtomicBool,
     /// True if the log syncer knows of writes that are not on disk yet.
     pub(super) syncer_has_work: AtomicBool,
+    /// True if nothing was written for some seconds. The log syncer sets it.
+    pub(super) is_idle: AtomicBool,
     /// Locked before `snapshots`.
     pub(super) gaps: Mutex<Gaps>,
     pub(super) snapshots: Snapshots,
@@ -91,6 +93,7 @@ impl Core {
             entering: AtomicU64::new(0),
             failing: AtomicBool::new(false),
             syncer_has_work: AtomicBool::new(false),
+            is_idle: AtomicBool::new(false),
             gaps: Mutex::default(),
             snapshots: Snapshots::default(),
             wants_flush: AtomicBool::new(false),
@@ -128,7 +131,7 @@ impl Core {
     /// Describes the current problem for the operator, if there is one.
     pub(super) fn trouble(&self) -> Option<String> {
         let damages = self.catalogue.damages().len();
-        let damaged = (damages > 0).then(|| format!("{damages} damaged key ranges wait for repair"));
+        let damaged = (damages > 0).then(|| format!("damaged key ranges that wait for repair: {damages}"));
         self.signal.failure().map(|failure| format!("tables cannot be written: {failure}")).or(damaged)
     }
 

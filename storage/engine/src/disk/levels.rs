@@ -2,6 +2,10 @@
 //! may overlap. In each deeper level, a key is in at most one table. A newer row is never in a deeper level than an
 //! older one.
 
+#[cfg(test)]
+mod tests;
+mod tiers;
+
 use std::sync::Arc;
 
 use super::damage::Damages;
@@ -9,7 +13,7 @@ use super::row::{IoMode, ReadError, Row, Source};
 use super::table::{KeyHash, Table};
 use crate::Order;
 
-/// Number of levels. Level 6 may hold 3,125 times as much as level 1.
+/// Number of levels.
 pub(super) const LEVELS: usize = 7;
 /// Level 0 is merged into level 1 when it has this many tables. Each such merge rewrites all of level 1.
 const FRESH_TABLES: usize = 8;
@@ -18,7 +22,7 @@ const FRESH_TABLES: usize = 8;
 const REMOVALS: u64 = 4;
 /// Tables are small if this many of them fit into a merged table.
 const SMALL_PER_TABLE: u64 = 4;
-/// Size limit of a level, as a multiple of the limit of the level above it.
+/// With [`Style::Levels`], the size limit of a level as a multiple of the limit of the level above it.
 const GROWTH: u64 = 5;
 /// Level 0 is merged into one table of its own while the tables below it are this many times as large.
 const LOPSIDED: u64 = 8;
@@ -36,6 +40,19 @@ pub(super) struct Limits {
     pub(super) level_bytes: u64,
     /// How much of level 0 one merge takes, unless its oldest table is larger.
     pub(super) fresh_bytes: u64,
+    pub(super) style: Style,
+}
+
+/// How rows get from level 1 to the deeper levels. The tables that one style has left are valid for the other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Style {
+    /// Each level has a size limit, and is merged into the next one. Few levels are in use, which suits scans.
+    Levels,
+    /// All levels are in use, and merges write half as much ([`tiers`]). It suits tables with filters.
+    Tiers {
+        /// The most that a merge through several levels takes.
+        merge_bytes: u64,
+    },
 }
 
 /// Tables that are to be merged into one sorted run.
@@ -84,7 +101,7 @@ impl Merge {
     pub(super) fn movable(&self, table_bytes: u64) -> Option<Vec<Arc<Table>>> {
         let tables = self.in_order()?;
         let are_large = bytes(&tables) >= tables.len() as u64 * table_bytes / SMALL_PER_TABLE;
-        let is_worth_it = if self.from == 0 { are_large } else { tables.len() == 1 };
+        let is_worth_it = self.from > 0 || are_large;
         let drops_removals = self.is_deepest && tables.iter().any(|table| table.info.removals > 0);
         (self.from != self.to && is_worth_it && !drops_removals).then_some(tables)
     }
@@ -188,22 +205,28 @@ impl Levels {
     /// Chooses the next merge. The level that exceeds its limit the most comes first. If level 0 always came first, level 1
     /// would keep growing, and each merge of level 0 would rewrite all of it.
     pub(super) fn next_merge(&self, limits: Limits, damages: &Damages) -> Option<Merge> {
-        self.damaged(damages).or_else(|| {
-            let weights = (0..LEVELS - 1).map(|level| (self.weight(level, limits.level_bytes), level));
-            let (weight, level) = weights.max_by_key(|&(weight, level)| (weight, LEVELS - level))?;
-            if weight < 1_000 {
-                return None;
+        let sinking = || if limits.style == Style::Levels { None } else { self.sinking() };
+        self.damaged(damages).or_else(sinking).or_else(|| {
+            let weights = (0..LEVELS - 1).map(|level| (self.weight(level, limits), level));
+            let full = weights.filter(|&(weight, _)| weight >= 1_000);
+            let fullest = full.max_by_key(|&(weight, level)| (weight, LEVELS - level)).map(|(_, level)| level);
+            match (fullest, limits.style) {
+                (Some(0), _) => Some(self.fresh_merge(limits.fresh_bytes)),
+                (Some(1), Style::Tiers { merge_bytes }) => self.relieving(limits.level_bytes, merge_bytes),
+                (Some(level), _) => self.cheapest(level),
+                (None, Style::Tiers { merge_bytes }) => self.settling(limits.level_bytes, merge_bytes),
+                (None, Style::Levels) => None,
             }
-            if level == 0 { Some(self.fresh_merge(limits.fresh_bytes)) } else { self.cheapest(level) }
         })
     }
 
     /// Returns how full a level is, in thousandths of its limit. Many removals also count as full.
-    fn weight(&self, level: usize, level_bytes: u64) -> u64 {
+    fn weight(&self, level: usize, limits: Limits) -> u64 {
         let tables = &self.0[level];
-        let by_size = match level {
-            0 => 1_000 * tables.len() as u64 / FRESH_TABLES as u64,
-            _ => 1_000 * bytes(tables) / level_bytes.saturating_mul(GROWTH.pow(level as u32 - 1)).max(1),
+        let by_size = match (level, limits.style) {
+            (0, _) => 1_000 * tables.len() as u64 / FRESH_TABLES as u64,
+            (2.., Style::Tiers { .. }) => 0,
+            _ => 1_000 * bytes(tables) / limits.level_bytes.saturating_mul(GROWTH.pow(level as u32 - 1)).max(1),
         };
         let removals: u64 = tables.iter().map(|table| table.info.removals).sum();
         let rows: u64 = self.0[level..].iter().flatten().map(|table| table.info.rows).sum();
@@ -241,31 +264,31 @@ impl Levels {
         Some(self.merge(vec![vec![Arc::clone(table)]], level, level + 1))
     }
 
+    /// Adds to `sources` all that lies below them, down to level `to`. So no row passes an older one of its key.
     fn merge(&self, mut sources: Vec<Vec<Arc<Table>>>, from: usize, to: usize) -> Merge {
-        let tables = || sources.iter().flatten();
-        let first = tables().map(|table| &table.info.first).min().cloned().unwrap_or_default();
-        let last = tables().map(|table| &table.info.last).max().cloned().unwrap_or_default();
-        if to > from {
-            sources.push(self.overlapping(to, &first, &last).cloned().collect());
+        // The tables of each level may extend the key range at both ends.
+        for level in from + 1..=to {
+            let (first, last) = key_range(&sources);
+            sources.push(self.overlapping(level, first, last).to_vec());
         }
-        // The tables from the next level may extend the key range at both ends. `is_deepest` must hold for the whole
-        // range.
-        let (first, last) = sources.iter().flatten().fold((first, last), |(first, last), table| {
-            (first.min(table.info.first.clone()), last.max(table.info.last.clone()))
-        });
-        let is_deepest =
-            to > 0 && (to + 1..LEVELS).all(|level| self.overlapping(level, &first, &last).next().is_none());
+        let (first, last) = key_range(&sources);
+        let is_deepest = to > 0 && (to + 1..LEVELS).all(|level| self.overlapping(level, first, last).is_empty());
         Merge { sources, from, to, is_deepest, newer: Self::default() }
     }
 
-    fn overlapping<'a>(
-        &'a self,
-        level: usize,
-        first: &'a [u8],
-        last: &'a [u8],
-    ) -> impl Iterator<Item = &'a Arc<Table>> {
-        self.0[level].iter().filter(move |table| table.overlaps(first, last))
+    /// Returns the tables that may have a key from `first` to `last`. Not for level 0.
+    fn overlapping(&self, level: usize, first: &[u8], last: &[u8]) -> &[Arc<Table>] {
+        let tables = &self.0[level];
+        let tables = &tables[tables.partition_point(|table| *table.info.last < *first)..];
+        &tables[..tables.partition_point(|table| *table.info.first <= *last)]
     }
+}
+
+/// Returns the first and the last key.
+fn key_range(sources: &[Vec<Arc<Table>>]) -> (&[u8], &[u8]) {
+    let infos = || sources.iter().flatten().map(|table| &table.info);
+    let (first, last) = (infos().map(|info| &info.first[..]).min(), infos().map(|info| &info.last[..]).max());
+    (first.unwrap_or_default(), last.unwrap_or_default())
 }
 
 fn bytes<'a>(tables: impl IntoIterator<Item = &'a Arc<Table>>) -> u64 {

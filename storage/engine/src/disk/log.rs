@@ -5,8 +5,11 @@
 //! After a failed sync, it is unknown what is on disk: the kernel reports the failure once and then treats the pages as
 //! written. So the process ends, and the next start reads the log ([`recovery`](super::recovery)).
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,9 +19,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
+use super::catalogue::log_dir;
 use super::files::{end_process, retry_or_end};
 use super::record::{self, BatchNumbers, RecordPosition};
-use super::segment::{self, NewSegment, PAGE_BYTES, RECORDS_START, Segment};
+use super::segment::{NewSegment, PAGE_BYTES, RECORDS_START, Segment};
+use super::spares::{self, Spares};
 use crate::Durability;
 
 /// Zeros in a segment make each sync cheaper, by about the time that the disk needs for this many of them.
@@ -56,10 +61,13 @@ struct NextSegment {
 }
 
 impl NextSegment {
-    fn create(&mut self, dir: &Path) -> io::Result<NewSegment> {
+    fn create(&mut self, dir: &Path, spares: &Spares) -> io::Result<NewSegment> {
         // A number is used only once, even if the file cannot be created.
         self.id += 1;
-        NewSegment::create(dir, self.id - 1)
+        match spares.take() {
+            Some(spare) => NewSegment::reuse(dir, self.id - 1, &spare).inspect_err(|_| spares::remove(&spare)),
+            None => NewSegment::create(dir, self.id - 1),
+        }
     }
 }
 
@@ -71,6 +79,7 @@ pub(super) struct LogShared {
     progress: Mutex<LogProgress>,
     pub(super) closed: Mutex<VecDeque<ClosedSegment>>,
     next: Mutex<NextSegment>,
+    spares: Spares,
     /// Whether the last segment was synced so often that zeros in the next one pay off. Otherwise they would halve the
     /// speed of large writes, such as the copies of a node that joins.
     needs_zeros: AtomicBool,
@@ -119,7 +128,7 @@ impl LogShared {
         let mut next = self.next.lock();
         let mut segment = match next.segment.take() {
             Some(segment) => segment,
-            None => next.create(&self.dir)?,
+            None => next.create(&self.dir, &self.spares)?,
         };
         let zeros = if self.needs_zeros.load(Ordering::Relaxed) { self.segment_bytes } else { 0 };
         let more = segment.prepare(&self.dir, zeros)?;
@@ -127,9 +136,10 @@ impl LogShared {
         Ok(more)
     }
 
-    /// Removes the next segment when the engine is closed.
-    pub(super) fn give_up_next(&self) {
+    /// Removes the next segment and the spares when the engine is closed.
+    pub(super) fn give_up_unused(&self) {
         self.next.lock().segment = None;
+        self.spares.shrink_to(0);
     }
 
     /// Returns the next segment, even if it is only partly prepared.
@@ -137,7 +147,7 @@ impl LogShared {
         let mut next = self.next.lock();
         let segment = match next.segment.take() {
             Some(segment) => segment,
-            None => next.create(&self.dir)?,
+            None => next.create(&self.dir, &self.spares)?,
         };
         segment.begin(&self.dir)
     }
@@ -162,22 +172,18 @@ impl LogShared {
         self.fsyncs_total.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Removes the segments whose batches are all in tables, which are the batches up to `flushed`.
-    pub(super) fn release(&self, flushed: u64) {
-        loop {
-            let released = {
-                let mut closed = self.closed.lock();
-                if closed.front().is_none_or(|oldest| oldest.last > flushed) {
-                    return;
-                }
-                closed.pop_front().expect("invariant: the queue is not empty")
-            };
-            let path = segment::path(&self.dir, released.id);
-            if let Err(error) = fs::remove_file(&path) {
-                // The next start removes the file. All its batches are in tables.
-                tracing::warn!(path = %path.display(), %error, "a commit log segment cannot be removed");
-            }
+    /// Removes the segments whose batches are all in tables, which are the batches up to `flushed`. Their files stay as
+    /// spares, as far as these and the log together fit into `bytes_max`.
+    pub(super) fn release(&self, flushed: u64, bytes_max: u64) {
+        while let Some(released) = self.take_oldest(flushed) {
+            self.spares.retire(&self.dir, released.id, self.segment_bytes);
         }
+        self.spares.shrink_to(bytes_max.saturating_sub(self.bytes()) / self.segment_bytes);
+    }
+
+    fn take_oldest(&self, flushed: u64) -> Option<ClosedSegment> {
+        let mut closed = self.closed.lock();
+        if closed.front()?.last <= flushed { closed.pop_front() } else { None }
     }
 }
 
@@ -199,14 +205,15 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Continues the log after the end that recovery found. The log syncer ends when `syncer` is dropped.
+    /// Continues the log of the engine in `dir` after the end that recovery found. The log syncer ends when `syncer` is dropped.
     pub(super) fn new(dir: &Path, segment_bytes: u64, end: LogEnd, syncer: Sender<()>) -> Self {
         let shared = LogShared {
-            dir: dir.to_owned(),
+            dir: log_dir(dir),
             segment_bytes: segment_bytes.next_multiple_of(PAGE_BYTES),
             progress: Mutex::new(LogProgress { file: None, bytes: 0, written: end.last, durable: end.last }),
             closed: Mutex::new(end.closed),
             next: Mutex::new(NextSegment { id: end.next_id, segment: None }),
+            spares: Spares::open(dir),
             needs_zeros: AtomicBool::new(true),
             one_sync: Mutex::default(),
             fsyncs_total: AtomicU64::new(0),
@@ -313,54 +320,5 @@ impl Log {
         drop(progress);
         self.wake_syncer();
         Ok(next)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crossbeam_channel::bounded;
-
-    use super::*;
-
-    /// The writer may need the next segment before the log syncer has finished it.
-    #[test]
-    fn segments_are_numbered_in_the_order_of_their_batches() {
-        let dir = tempfile::tempdir().unwrap();
-        let end = LogEnd { next_id: 1, last: 0, closed: VecDeque::new() };
-        let mut log = Log::new(dir.path(), 4 << 20, end, bounded(1).0);
-        let shared = log.shared();
-        for steps in [0, 1, 0, 9, 2, 0] {
-            (0..steps).for_each(|_| assert!(shared.prepare_next().is_ok()));
-            for _ in 0..2 {
-                let mut buffer = vec![0; 3 << 20];
-                log.append(&mut buffer, 1, Durability::Interval).unwrap();
-            }
-        }
-        let closed: Vec<_> = shared.closed.lock().iter().map(|segment| (segment.id, segment.last)).collect();
-        assert_eq!(closed.len(), 11);
-        assert!(closed.is_sorted() && closed.iter().is_sorted_by_key(|(_, last)| last));
-        let files = segment::list(dir.path()).unwrap();
-        assert_eq!(files.len(), 12, "every segment that was created was used: {files:?}");
-    }
-
-    #[test]
-    fn a_segment_gets_zeros_only_after_one_with_many_syncs() {
-        const SEGMENT_BYTES: u64 = 4 * ZEROS_PER_SYNC;
-        let dir = tempfile::tempdir().unwrap();
-        let end = LogEnd { next_id: 1, last: 0, closed: VecDeque::new() };
-        let mut log = Log::new(dir.path(), SEGMENT_BYTES, end, bounded(1).0);
-        let mut next_after = |durability, batches| {
-            for _ in 0..7 {
-                log.append(&mut vec![0; 128 << 10], batches, durability).unwrap();
-            }
-            log.rotate().unwrap();
-            while log.shared.prepare_next().unwrap() {}
-            let next = segment::list(dir.path()).unwrap().pop().unwrap();
-            fs::metadata(segment::path(dir.path(), next)).unwrap().len()
-        };
-        assert_eq!(next_after(Durability::Interval, 128), RECORDS_START);
-        assert_eq!(next_after(Durability::Fsync, 128), SEGMENT_BYTES);
-        assert_eq!(next_after(Durability::Interval, 128), RECORDS_START);
-        assert_eq!(next_after(Durability::Fsync, 12), RECORDS_START, "the batches are large");
     }
 }

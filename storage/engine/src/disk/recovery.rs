@@ -78,7 +78,7 @@ struct RecoveredSegment {
 }
 
 impl RecoveredSegment {
-    /// True if anything other than zeros follows the last record.
+    /// True if anything other than zeros follows the last record: a torn write, or the old records of a reused file.
     fn has_rest(&self) -> bool {
         self.bytes.get(self.content.end..).is_some_and(|rest| rest.iter().any(|&byte| byte != 0))
     }

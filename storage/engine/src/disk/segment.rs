@@ -1,7 +1,7 @@
 //! Segments of the commit log: their names, headers and creation.
 //!
-//! A segment gets its number when it is created. It is written once from front to back and then removed. It is never
-//! renamed or reused, so a name always refers to the same content.
+//! A segment gets its number and its salt when it is created, and is written once from front to back. Its file may be one
+//! of the [`spares`](super::spares). The old records in that have another salt, so they are no more valid than zeros.
 
 use std::fs::{self, File};
 use std::io;
@@ -89,8 +89,8 @@ pub(super) struct Segment {
     pub(super) file: Arc<File>,
 }
 
-/// A segment that is being prepared. It is filled with zeros before use, because overwriting changes no metadata, which
-/// makes `fdatasync` cheaper. It may be used before all of it is filled. Its file is removed if it never becomes a
+/// A segment that is being prepared. A new file is filled with zeros before use, because overwriting changes no metadata,
+/// which makes `fdatasync` cheaper. It may be used before all of it is filled. Its file is removed if it never becomes a
 /// [`Segment`].
 #[derive(Debug)]
 pub(super) struct NewSegment {
@@ -114,6 +114,24 @@ impl NewSegment {
         let new = Self { segment: Some(segment), path, written: RECORDS_START, is_durable: false };
         new.file().write_all_at(&header.encode(), 0)?;
         Ok(new)
+    }
+
+    /// Makes a segment of the file `spare`, which was one in `dir` before. The order of the steps leaves no moment at which
+    /// a crash finds a name in `dir` with the header of another segment. That would count as damage.
+    ///
+    /// # Errors
+    /// The disk returned an error. The caller removes `spare`.
+    pub(super) fn reuse(dir: &Path, id: u64, spare: &Path) -> io::Result<Self> {
+        let (header, path) = (Header::new(id)?, path(dir, id));
+        let file = File::options().read(true).write(true).open(spare)?;
+        let written = file.metadata()?.len().max(RECORDS_START);
+        // The old name must be gone for good before the header changes, and the header on disk before the new name.
+        sync_dir(dir)?;
+        file.write_all_at(&header.encode(), 0)?;
+        file.sync_data()?;
+        fs::rename(spare, &path)?;
+        let segment = Segment { header, file: Arc::new(file) };
+        Ok(Self { segment: Some(segment), path, written, is_durable: false })
     }
 
     fn file(&self) -> &File {

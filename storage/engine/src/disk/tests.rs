@@ -95,6 +95,29 @@ fn an_engine_at_rest_gives_the_memory_of_its_memtables_back() {
     assert!(has(&engine, "key 0") && has(&engine, "key 39"));
 }
 
+#[test]
+fn an_engine_at_rest_or_on_a_full_disk_keeps_no_spare_segments() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path(), &EngineOptions { log_bytes_max: 1 << 20, ..small() });
+    let spares = || fs::read_dir(dir.path().join("spare")).map_or(0, Iterator::count);
+    let write = |len| commit(&engine, batch("key", &"v".repeat(len)), Durability::Interval).unwrap();
+    let make_spares = || {
+        until(&engine, "spares", |_| {
+            (0..3).for_each(|_| write(30 << 10));
+            spares() > 3
+        });
+    };
+    make_spares();
+    engine.set_reserve(u64::MAX);
+    until(&engine, "no spares on a full disk", |_| {
+        write(1);
+        spares() == 0
+    });
+    engine.set_reserve(0);
+    make_spares();
+    until(&engine, "no spares at rest", |_| spares() == 0);
+}
+
 /// Rows are replaced, removed, flushed and merged before a running scan reads them.
 #[test]
 fn a_scan_under_way_keeps_what_it_will_read() {
@@ -234,15 +257,19 @@ fn the_space_of_removed_rows_is_given_back() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path(), &EngineOptions { memtable_bytes: 256 << 10, table_bytes: 64 << 10, ..small() });
     let key = |number: u32| Bytes::from(number.wrapping_mul(0x9E37_79B9).to_be_bytes().to_vec());
-    let write = |value: Option<Bytes>| {
+    let write = |value: fn(u32) -> Option<Bytes>| {
         for number in 0..4_000 {
-            let write = Write { keyspace: Keyspace::Objects, key: key(number), value: value.clone() };
+            let write = Write { keyspace: Keyspace::Objects, key: key(number), value: value(number) };
             commit(&engine, Batch::from_vec(vec![write]), Durability::Interval).unwrap();
         }
     };
-    write(Some(Bytes::from(vec![7; 1_000])));
-    until(&engine, "tables", |status| status.table_bytes > 1 << 20);
-    write(None);
+    // Random values, which do not compress.
+    write(|number| {
+        let mut random = rondo_ring::Random::new(number.into());
+        Some((0..125).flat_map(|_| random.bits().to_le_bytes()).collect())
+    });
+    until(&engine, "tables", |status| status.table_bytes > 3 << 20);
+    write(|_| None);
     // These writes cause a flush of what is still in memory.
     let filler = Write { keyspace: Keyspace::Meta, key: key(0), value: Some(Bytes::from(vec![7; 300 << 10])) };
     (0..2).for_each(|_| commit(&engine, Batch::from_vec(vec![filler.clone()]), Durability::Interval).unwrap());

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use crate::Key;
 use crate::engine::Durability;
 use crate::store::kept::KeptSince;
+use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use crate::store::{Buckets, Inner, IoMode, StoreError, Ttl};
@@ -180,6 +181,7 @@ impl Inner {
     ) -> Result<(), StoreError> {
         // If this write fails, the removal fails too (E6).
         self.keep_late_write(&access, key, object, Box::new(|_| ()))?;
+        self.note_removal(&access, key, object, Removal::Ended)?;
         let index = IndexChange { before: Some(IndexEntries::of(object)), after: IndexEntries::default() };
         let (replaced, durability, hints) = (digest_of(envelope), Durability::Fsync, SmallVec::new());
         let row = QueuedRow { replaced, object: Bytes::new(), durability, hints, index, cause: Cause::Upkeep };

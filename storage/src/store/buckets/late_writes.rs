@@ -63,7 +63,7 @@ impl Inner {
         object: &Object,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let (mut object, now_us) = (object.clone(), self.dropped_until_us());
+        let (mut object, now_us) = (object.clone(), self.clock.slowest_us());
         if let Some(serving) = self.serving.get().filter(|_| object.generation < access.gate.generation()) {
             object.drop_replaced(&serving.stable.of(key).seen, &Object::default());
         }

@@ -199,6 +199,10 @@ impl Store {
         if let Some(lifecycle) = self.inner.lifecycle.as_ref().filter(|_| version >= ClusterVersion::EXACT_WRITES) {
             lifecycle.flushed_trees.enable();
         }
+        self.inner.indexes.follow_cluster_version(version);
+        if version >= ClusterVersion::REMOVED_RECEIPTS {
+            self.inner.removed_receipts.make_durable();
+        }
         self.inner.has_exact_writes.fetch_or(version >= ClusterVersion::EXACT_WRITES, Ordering::Relaxed);
     }
 

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use rondo_ring::{NodeId, PartitionCount, PartitionId};
 
 use super::ledger::{HintEntry, Ledger};
+use super::omissions::Omissions;
 use super::{HintCount, HintRow, QueuedHint, ROWS_AT_ONCE, row};
 use crate::engine::{Engine, EngineError, Keyspace};
 use crate::store::StoreError;
@@ -24,6 +25,7 @@ pub(in crate::store) struct HintAccount {
     /// The pause after the hints could not be counted.
     backoff: Mutex<Backoff>,
     pub(in crate::store) counters: HintCounters,
+    pub(super) omissions: Omissions,
 }
 
 /// Totals since the start.
@@ -46,9 +48,12 @@ impl HintAccount {
         if let Err(error) = &counted {
             tracing::error!(%error, "some hints for other nodes cannot be read: they are counted again later");
         }
+        // The last process may have had no room for further hints.
+        let omissions = Omissions::default();
+        ledger.targets().into_iter().for_each(|(target, hints)| omissions.note(target, hints.oldest_us));
         let (ledger, counters) = (Mutex::new(ledger), HintCounters::default());
         let (is_certain, is_closed) = (AtomicBool::new(counted.is_ok()), AtomicBool::new(false));
-        Self { bytes_max, ledger, is_certain, is_closed, backoff: Mutex::default(), counters }
+        Self { bytes_max, ledger, is_certain, is_closed, backoff: Mutex::default(), counters, omissions }
     }
 
     /// Returns true if the ledger includes all hints.

@@ -1,7 +1,7 @@
 //! Reads hints: page by page for a target, or all at once for a key.
 
 use bytes::Bytes;
-use rondo_ring::{Epoch, NodeId};
+use rondo_ring::{Epoch, NodeId, Token};
 
 use super::{Hint, HintPage, KeyHints, ROWS_AT_ONCE, row};
 use crate::Key;
@@ -44,6 +44,33 @@ impl Hints<'_> {
             }
         }
         Ok(page)
+    }
+
+    /// Visits the key of each hint from one token through another, once for each target. Fails if there are more than `max`.
+    pub(in crate::store) fn visit_keys(
+        &self,
+        (first, last): (Token, Token),
+        max: usize,
+        mut visit: impl FnMut(&Key),
+    ) -> Result<(), StoreError> {
+        if !self.account.is_certain() {
+            return Err(StoreError::Damaged);
+        }
+        let mut left = max;
+        for (target, _) in self.account.counts() {
+            let mut from = row::row_of(target, &first.0.to_be_bytes());
+            // The name of a bucket follows the token, and never begins with this byte.
+            let to = row::row_of(target, &[&last.0.to_be_bytes()[..], &[0xff]].concat());
+            loop {
+                let rows = self.inner.engine.scan(Keyspace::Hints, &from, Some(&to), ROWS_AT_ONCE);
+                let rows = rows.map_err(|error| self.inner.damaged_or(error))?;
+                let Some((end, _)) = rows.last() else { break };
+                from = [end, &[0][..]].concat().into();
+                left = left.checked_sub(rows.len()).ok_or(StoreError::HintsFull)?;
+                rows.iter().filter_map(|(row, _)| row::names(row)).for_each(|(_, key)| visit(&key));
+            }
+        }
+        Ok(())
     }
 
     /// Reads the published hints for a key, for a request. Needs one look-up for each node that has hints. For

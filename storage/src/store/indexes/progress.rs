@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rondo_ring::KeyGroup;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::FIRST_BYTE;
@@ -29,8 +30,14 @@ impl IndexId {
         [&[FIRST_BYTE], self.bucket.as_bytes(), &[0], &xxh3_64(&self.json()).to_be_bytes()].concat()
     }
 
+    /// What follows the head in the entries of a group. The length keeps each group apart from those that begin with its name.
+    pub(in crate::store) fn part_of(group: Option<KeyGroup<'_>>) -> Vec<u8> {
+        let part = |name: &str| [&(name.len() as u16).to_be_bytes(), name.as_bytes()].concat();
+        group.map(KeyGroup::name).map(part).unwrap_or_default()
+    }
+
     fn json(&self) -> Vec<u8> {
-        serde_json::to_vec(&self.fields).expect("a list of texts is JSON")
+        serde_json::to_vec(&self.fields).expect("a definition is JSON")
     }
 
     /// The write that stores the progress, or removes it.
@@ -54,7 +61,7 @@ pub(super) enum Phase {
     Counting,
     /// The keys in the index of names get their entries.
     Named,
-    /// Expired and deleted documents do so. They have no name, but another owner may have renewed them (X1).
+    /// Before cluster version 9, expired and deleted documents do so too, although they have no name.
     Unnamed,
     Ready,
 }

@@ -13,7 +13,7 @@ use rondo_simulation::{mutant, reached};
 use smallvec::smallvec;
 
 use super::concerns_indexes;
-use super::entries::Maintained;
+use super::entries::{Indexing, Maintained};
 use super::progress::{self, IndexId, Phase, Progress};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
@@ -25,6 +25,8 @@ use crate::store::{Indexes, Inner, IoMode, Rebuild, StoreError};
 
 /// The number of keys that get their entries in one step.
 const KEYS_PER_STEP: usize = 512;
+/// A step also ends with the key that brings its entries to this number. With long arrays, they would fill the writer's queue.
+const ENTRIES_PER_STEP: usize = 4_096;
 /// The number of names that one step counts, and of entries that it removes. Neither reads an object.
 const NAMES_PER_STEP: usize = 8_192;
 
@@ -131,15 +133,13 @@ impl Step<'_> {
                 Ok(Progress { total: progress.total + rows.len() as u64, ..next })
             }
             Phase::Named => {
-                let (rows, next) = self.read(Keyspace::Names, &names, KEYS_PER_STEP)?;
                 let key = |name: &Bytes| Key::new(bucket, std::str::from_utf8(&name[names.len()..]).ok()?).ok();
-                self.add_entries(rows.iter().filter_map(key))?;
-                Ok(Progress { done: progress.done + rows.len() as u64, ..next })
+                let (count, next) = self.add_entries(Keyspace::Names, &names, key)?;
+                Ok(Progress { done: progress.done + count as u64, ..next })
             }
-            Phase::Unnamed if self.store.gate(bucket).holds_documents() => {
-                let (rows, next) = self.read(Keyspace::Meta, &dead_row(&[]), KEYS_PER_STEP)?;
-                let keys = rows.iter().filter_map(|row| Key::from_row(row_of_dead(row)).ok());
-                self.add_entries(keys.filter(|key| key.bucket() == bucket)).map(|()| next)
+            Phase::Unnamed if self.store.gate(bucket).holds_documents() && !self.store.indexes.are_lean() => {
+                let key = |row: &Bytes| Key::from_row(row_of_dead(row)).ok().filter(|key| key.bucket() == bucket);
+                self.add_entries(Keyspace::Meta, &dead_row(&[]), key).map(|(_, next)| next)
             }
             Phase::Unnamed | Phase::Ready => Ok(progress.next_phase()),
         }
@@ -152,20 +152,37 @@ impl Step<'_> {
         Ok(next)
     }
 
-    /// Each key is locked until its entries are queued, so they come before those of its next write.
-    fn add_entries(&self, keys: impl Iterator<Item = Key>) -> Result<(), StoreError> {
-        let index = Maintained::new(self.id, false);
-        for key in keys.filter(|_| !mutant("builds no index")) {
-            self.store.check_space(AllowedWrites::Everything)?;
-            let access = self.store.access(&key, Epoch::ANY, IoMode::Blocking)?;
-            if let StoredState::Found { object, .. } = self.store.stored_state(&access, &key, IoMode::Blocking)? {
-                reached("keys indexed by a build");
-                let mut entries = Batch::new();
-                index.change(&key, [None, Some(&object)], false, &mut entries);
-                self.write(entries)?;
+    /// Indexes the keys that the next rows with a prefix name. Also returns the number of these rows.
+    fn add_entries(
+        &self,
+        keyspace: Keyspace,
+        prefix: &[u8],
+        key_of: impl Fn(&Bytes) -> Option<Key>,
+    ) -> Result<(usize, Progress), StoreError> {
+        let index = Indexing::new([Maintained::new(self.id, false)].into(), self.store.indexes.are_lean());
+        let ((rows, next), mut entries) = (self.read(keyspace, prefix, KEYS_PER_STEP)?, 0);
+        for (count, row) in (1..).zip(&rows) {
+            if let Some(key) = key_of(row).filter(|_| !mutant("builds no index")) {
+                entries += self.add_entries_of(&key, &index)?;
+            }
+            if entries >= ENTRIES_PER_STEP {
+                return Ok((count, Progress { after: row.to_vec(), ..*self.progress }));
             }
         }
-        Ok(())
+        Ok((rows.len(), next))
+    }
+
+    /// Returns their number. The key is locked until they are queued, so they come before those of its next write.
+    fn add_entries_of(&self, key: &Key, index: &Indexing) -> Result<usize, StoreError> {
+        self.store.check_space(AllowedWrites::Everything)?;
+        let access = self.store.access(key, Epoch::ANY, IoMode::Blocking)?;
+        let StoredState::Found { object, .. } = self.store.stored_state(&access, key, IoMode::Blocking)? else {
+            return Ok(0);
+        };
+        reached("keys indexed by a build");
+        let entries = index.between(key, [None, Some(&object)], false);
+        let count = entries.len();
+        self.write(entries).map(|()| count)
     }
 
     fn write(&self, entries: Batch) -> Result<(), StoreError> {

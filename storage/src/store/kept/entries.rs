@@ -17,6 +17,8 @@ pub(super) const BUCKETS: [&[u8]; 2] = [&[FIRST, 1], &[FIRST + 1]];
 const MARK_US: u64 = 1 << 26;
 /// Precedes a [`Kind`] and a key. The value is the stamp of the key's last entry that `upkeep` has met.
 const LATEST: u8 = b'l';
+/// Precedes a key. The value is the stamp with which its row has moved here. It goes with that row.
+const ARRIVAL: u8 = b'a';
 /// The row of the bucket's [`Record`](super::ledger::Record).
 const RECORD: u8 = b'r';
 
@@ -26,7 +28,7 @@ const RECORD: u8 = b'r';
 pub(super) enum Kind {
     Write = b'w',
     Expiry = b'e',
-    /// A row that has come from another owner. Most have not changed for long, so readers skip them if they can.
+    /// A row that has come from another owner without its origin. Most have not changed for long, so readers skip them if they can.
     Copy = b'c',
     /// Rows of a partition were copied shortly before this stamp.
     Mark = b'm',
@@ -64,6 +66,10 @@ impl Entries {
         self.row(&[&[LATEST, kind as u8], name])
     }
 
+    pub(super) fn arrival(&self, name: &[u8]) -> Bytes {
+        self.row(&[&[ARRIVAL], name])
+    }
+
     pub(super) fn record(&self) -> Bytes {
         self.row(&[&[RECORD]])
     }
@@ -86,7 +92,12 @@ impl Entries {
     }
 
     pub(super) fn mark_of_copy(&self, stamp: u64, partition: PartitionId) -> Write {
-        write(self.entry(Kind::Mark, stamp | (MARK_US - 1), &partition.0.to_be_bytes()), Some(Bytes::new()))
+        write(self.entry(Kind::Mark, stamp | (MARK_US - 1), &partition.0.to_be_bytes()), Some(stamp_value(stamp)))
+    }
+
+    /// The stamp of the last copy that a mark stands for. The marks of release 0.3.0 have only the end of their time.
+    pub(super) fn time_of(&self, mark: &[u8], value: &[u8]) -> Option<u64> {
+        read_stamp(value).or(Some(self.parts(mark)?.0))
     }
 
     pub(super) fn read_mark(&self, entry: &[u8]) -> Option<PartitionId> {
@@ -102,6 +113,14 @@ impl Entries {
 
 pub(super) fn write(key: Bytes, value: Option<Bytes>) -> Write {
     Write { keyspace: Keyspace::Names, key, value }
+}
+
+pub(super) fn stamp_value(stamp: u64) -> Bytes {
+    Bytes::copy_from_slice(&stamp.to_le_bytes())
+}
+
+pub(super) fn read_stamp(value: &[u8]) -> Option<u64> {
+    value.first_chunk().copied().map(u64::from_le_bytes)
 }
 
 /// Whether the damage may concern kept changes.

@@ -24,6 +24,8 @@ const FIRST_AHEAD_US: u64 = 3_000_000;
 pub(in crate::store) struct Ledger {
     last: AtomicU64,
     has_stamps: AtomicBool,
+    /// How often a stamp had to be estimated.
+    estimates: AtomicU64,
     /// The values that have expired before this time have their entries.
     pub(super) noted_us: AtomicU64,
     pub(super) state: Mutex<LedgerState>,
@@ -32,6 +34,7 @@ pub(in crate::store) struct Ledger {
 #[derive(Default)]
 pub(super) struct LedgerState {
     pub(super) stamps: Stamps,
+    gaps: Gaps,
     /// The engine's generation in which the rows here were read or queued. After a failure they are written again (E6).
     generation: u64,
     /// Whether the stamps differ from those that were queued last.
@@ -43,6 +46,9 @@ pub(super) struct LedgerState {
     pub(super) may_have_leftovers: bool,
 }
 
+/// For each bucket, the stamp up to which enough owners may have lost writes. It stays until the bucket's rule says so too.
+pub type Gaps = BTreeMap<String, u64>;
+
 /// What holds for all buckets.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stamps {
@@ -50,8 +56,8 @@ pub(super) struct Stamps {
     promised: u64,
     /// Entries up to this may be lost here.
     pub(super) damaged_upto: u64,
-    /// Writes up to this may be lost on all owners.
-    pub(super) gap_upto: u64,
+    /// Writes of any bucket up to this may be lost on all owners.
+    gap_upto: u64,
 }
 
 /// What holds for one bucket.
@@ -68,21 +74,28 @@ fn encoded(row: Bytes, value: &impl Serialize) -> Write {
     entries::write(row, Some(postcard::to_stdvec(value).expect("invariant: numbers have an encoding").into()))
 }
 
+/// Release 0.3.0 writes no gaps after the stamps, and ignores them.
+fn decode(row: &[u8]) -> postcard::Result<(Stamps, Gaps)> {
+    let (stamps, rest) = postcard::take_from_bytes(row)?;
+    Ok((stamps, if rest.is_empty() { Gaps::new() } else { postcard::from_bytes(rest)? }))
+}
+
 impl Ledger {
     pub(in crate::store) fn load(engine: &dyn Engine, clock: &dyn WallClock) -> Self {
-        let stored = engine.get(Keyspace::Names, LEDGER).map(|row| row.map(|row| postcard::from_bytes::<Stamps>(&row)));
-        let (stamps, has_stamps) = match stored {
-            Ok(None) => (Stamps::default(), false),
-            Ok(Some(Ok(stamps))) => (stamps, true),
+        let stored = engine.get(Keyspace::Names, LEDGER).map(|row| row.map(|row| decode(&row)));
+        let (stamps, gaps, has_stamps) = match stored {
+            Ok(None) => (Stamps::default(), Gaps::new(), false),
+            Ok(Some(Ok((stamps, gaps)))) => (stamps, gaps, true),
             Ok(Some(Err(_))) | Err(_) => {
-                (Stamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 }, false)
+                (Stamps { promised: clock.now_us(), damaged_upto: clock.now_us(), gap_upto: 0 }, Gaps::new(), false)
             }
         };
-        let state =
-            LedgerState { stamps, generation: engine.generation(), may_have_leftovers: true, ..LedgerState::default() };
+        let generation = engine.generation();
+        let state = LedgerState { stamps, gaps, generation, may_have_leftovers: true, ..LedgerState::default() };
         Self {
             last: stamps.promised.into(),
             has_stamps: has_stamps.into(),
+            estimates: AtomicU64::new(0),
             noted_us: AtomicU64::new(0),
             state: Mutex::new(state),
         }
@@ -101,9 +114,19 @@ impl Ledger {
         self.last.fetch_max(at_least_us, Ordering::SeqCst);
         self.last.fetch_add(1, Ordering::SeqCst) + 1
     }
+
+    /// A stamp for a change that came at some time up to `stamp`. It is another one each time, because a page cannot end
+    /// among entries with the same stamp.
+    pub(super) fn stamp_soon_after(&self, stamp: u64, now_us: u64) -> u64 {
+        stamp.saturating_add(self.estimates.fetch_add(1, Ordering::Relaxed)).min(self.next_stamp(now_us))
+    }
 }
 
 impl LedgerState {
+    pub(super) fn gap_of(&self, bucket: &str) -> u64 {
+        self.stamps.gap_upto.max(self.gaps.get(bucket).copied().unwrap_or_default())
+    }
+
     /// Makes sure that the stamps after a restart are above this one, once the ledger is saved.
     pub(super) fn promise(&mut self, stamp: u64) {
         if stamp > self.stamps.promised {
@@ -124,11 +147,7 @@ impl LedgerState {
         if let Some(record) = self.records.get(bucket).copied().filter(is_present) {
             return Ok(record);
         }
-        let stored = match store.engine.get(Keyspace::Names, &Entries::of(bucket).record()) {
-            Err(EngineError::Damaged(_)) => None,
-            read => read?.and_then(|row| postcard::from_bytes(&row).ok()),
-        };
-        if let Some(record) = stored.filter(is_present) {
+        if let Some(record) = store.stored_record(bucket, began_us)? {
             self.records.insert(bucket.into(), record);
             return Ok(record);
         }
@@ -159,7 +178,7 @@ impl LedgerState {
         let generation = store.engine.generation();
         let has_failed = generation != self.generation;
         if self.is_unsaved || has_failed {
-            let mut batch: Batch = smallvec![encoded(Bytes::from_static(LEDGER), &self.stamps)];
+            let mut batch: Batch = smallvec![encoded(Bytes::from_static(LEDGER), &(self.stamps, &self.gaps))];
             let records = self.records.iter().filter(|_| has_failed);
             batch.extend(records.map(|(bucket, record)| encoded(Entries::of(bucket).record(), record)));
             store.write_entries(batch, generation, Durability::Fsync)?;
@@ -170,6 +189,15 @@ impl LedgerState {
 }
 
 impl Inner {
+    /// The record of a bucket in this period, as the engine has published it.
+    pub(super) fn stored_record(&self, bucket: &str, began_us: u64) -> Result<Option<Record>, StoreError> {
+        let stored = match self.engine.get(Keyspace::Names, &Entries::of(bucket).record()) {
+            Err(EngineError::Damaged(_)) => None,
+            read => read?.and_then(|row| postcard::from_bytes::<Record>(&row).ok()),
+        };
+        Ok(stored.filter(|record| record.began_us == began_us))
+    }
+
     /// Notes the rules that are about to come into force.
     pub(in crate::store) fn follow_kept_changes(&self, rules: &BucketRules) {
         let periods = |rules: &BucketRules| -> BTreeSet<(String, u64)> {
@@ -199,7 +227,7 @@ impl Inner {
         if !entries::are_hit_by(damage) || !self.may_have_readers() {
             return Ok(());
         }
-        self.note_loss(|stamps| &mut stamps.damaged_upto)
+        self.note_loss(self.clock.now_us(), |state, stamp| state.stamps.damaged_upto = stamp)
     }
 
     /// Just after a start, the rules may not be known yet.
@@ -207,20 +235,42 @@ impl Inner {
         self.ledger.has_stamps.load(Ordering::SeqCst) || self.keeps_any_changes()
     }
 
-    fn note_loss(self: &Arc<Self>, field: impl FnOnce(&mut Stamps) -> &mut u64) -> Result<(), StoreError> {
-        let (stamp, mut state) = (self.ledger.next_stamp(self.clock.now_us()), self.ledger.state.lock());
-        (*field(&mut state.stamps), state.is_unsaved) = (stamp, true);
+    /// Notes that owners have lost writes, if this node cannot tell yet which buckets that concerns.
+    pub(in crate::store) fn note_gap_of_unknown_buckets(self: &Arc<Self>) {
+        if !self.buckets.load().are_decided && self.may_have_readers() {
+            // If this fails, the next page saves it.
+            let _ = self.note_loss(self.clock.now_us(), |state, stamp| state.stamps.gap_upto = stamp);
+        }
+    }
+
+    fn note_loss(self: &Arc<Self>, at_us: u64, note: impl FnOnce(&mut LedgerState, u64)) -> Result<(), StoreError> {
+        let (stamp, mut state) = (self.ledger.next_stamp(at_us), self.ledger.state.lock());
+        note(&mut state, stamp);
+        state.is_unsaved = true;
         state.promise(stamp);
         state.save(self).map(drop)
     }
 }
 
 impl KeptChanges<'_> {
-    /// Notes that all owners of some keys may have lost writes. A watch from an earlier id then has a gap.
-    pub fn note_gap(&self) {
-        if self.inner.may_have_readers() {
+    /// Notes that keys of these buckets may have gone back to an earlier state. A watch from an earlier id then has a gap.
+    pub fn note_gaps(&self, buckets: Vec<String>) {
+        if !buckets.is_empty() {
+            // A disk that was put back has forgotten its promises, like a new one.
+            let at_us = self.inner.clock.now_us().saturating_add(FIRST_AHEAD_US);
+            let note = |state: &mut LedgerState, stamp| state.gaps.extend(buckets.into_iter().map(|it| (it, stamp)));
             // If this fails, the next page saves it.
-            let _ = self.inner.note_loss(|stamps| &mut stamps.gap_upto);
+            let _ = self.inner.note_loss(at_us, note);
         }
+    }
+
+    /// The gaps that the rules of their buckets do not have yet. The others are forgotten.
+    pub fn unshared_gaps(&self) -> Gaps {
+        let (mut state, rules) = (self.inner.ledger.state.lock(), self.inner.buckets.load());
+        let lacks = |bucket: &String, stamp: u64| {
+            rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some() && it.kept_since.after_us < stamp)
+        };
+        state.gaps.retain(|bucket, stamp| !rules.are_decided || lacks(bucket, *stamp));
+        state.gaps.clone()
     }
 }

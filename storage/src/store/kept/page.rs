@@ -11,12 +11,12 @@ use super::{DRIFT_US_MAX, KeptChanges, horizon_us};
 use crate::engine::{EngineError, Keyspace, Rows};
 use crate::store::{EarlierWrites, Inner, StoreError, Ttl};
 
-/// The maximum number of entries of one kind that are read for a page.
+/// The number of entries of one kind that are read for a page. Only those with the stamp of the last one follow.
 const ENTRIES_MAX: usize = 500;
 /// The size of these entries after which no further one is read.
 const BYTES_MAX: usize = 128 << 10;
 /// With more marks than this, a page says that rows of all partitions were copied.
-const MARKS_MAX: usize = 16 << 10;
+pub(super) const MARKS_MAX: usize = 16 << 10;
 
 /// A question for the kept changes on one disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,10 +114,10 @@ impl KeptChanges<'_> {
         page.changes.sort_by_key(|change| change.stamp);
         // All this is read last, because entries may have been lost or removed while they were read.
         untrusted.extend(inner.untrusted_for(question)?);
-        let ((keep, after_us), mut state) = (inner.period(question)?, inner.ledger.state.lock());
+        let (mut state, (keep, after_us)) = (inner.ledger.state.lock(), inner.period(question)?);
         let since = state.record(inner, &question.bucket, question.began_us)?.since.max(state.stamps.damaged_upto);
         let since = since.max(after_us).max(horizon_us(keep, inner.clock.now_us()));
-        Ok(KeptPage { since, gap_upto: state.stamps.gap_upto, untrusted: Vec::from_iter(untrusted), ..page })
+        Ok(KeptPage { since, gap_upto: state.gap_of(&question.bucket), untrusted: Vec::from_iter(untrusted), ..page })
     }
 }
 
@@ -133,17 +133,16 @@ impl Inner {
         if self.engine.damage().iter().any(entries::are_hit_by) {
             return Err(StoreError::Damaged);
         }
-        let partitions = self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions();
+        let partitions = self.partitions()?;
         let counts = |partition: &PartitionId| {
             let (first, _) = partitions.tokens(*partition);
-            self.eligibility.covers(first) && self.accepts_read(first, question.planned)
+            self.is_trusted(first, &question.bucket) && self.accepts_read(first, question.planned)
         };
         Ok((0..partitions.get()).map(PartitionId).filter(|partition| !counts(partition)).collect())
     }
 
     fn copied(&self, question: &KeptQuestion) -> Result<Vec<PartitionId>, StoreError> {
-        let (entries, partitions) =
-            (Entries::of(&question.bucket), self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions());
+        let (entries, partitions) = (Entries::of(&question.bucket), self.partitions()?);
         let (marks, has_more) = self.read_entries(entries.between(Kind::Mark, question.after, u64::MAX), MARKS_MAX)?;
         let mut copied = PartitionSet::empty(partitions);
         match has_more {
@@ -155,9 +154,11 @@ impl Inner {
 
     /// Adds the first entries of one kind. If there are more, the page ends with them.
     fn add_entries(&self, page: &mut KeptPage, question: &KeptQuestion, kind: Kind) -> Result<(), StoreError> {
-        let (entries, partitions) =
-            (Entries::of(&question.bucket), self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions());
-        let (rows, has_more) = self.read_entries(entries.between(kind, question.after, u64::MAX), ENTRIES_MAX)?;
+        let (entries, partitions) = (Entries::of(&question.bucket), self.partitions()?);
+        let (mut rows, has_more) = self.read_entries(entries.between(kind, question.after, u64::MAX), ENTRIES_MAX)?;
+        if let Some((last, _)) = rows.last().filter(|_| has_more) {
+            rows.extend(self.with_the_same_stamp(&entries, kind, last)?);
+        }
         let changes = rows.iter().map(|(entry, value)| entries.read_change(entry, value));
         let mut changes = changes.collect::<Option<Vec<_>>>().ok_or(StoreError::Damaged)?;
         // Stamps beyond the promise are from a clock that was ahead. The page cannot go on after them.
@@ -170,6 +171,14 @@ impl Inner {
         changes.retain(|change| kind != Kind::Copy || question.copies.binary_search(&partition(change)).is_ok());
         page.changes.append(&mut changes);
         Ok(())
+    }
+
+    /// The entries that follow one with the same stamp. Rows from different sources can share one, and the next page begins after it.
+    fn with_the_same_stamp(&self, entries: &Entries, kind: Kind, entry: &[u8]) -> Result<Rows, StoreError> {
+        let (stamp, _) = entries.parts(entry).ok_or(StoreError::Damaged)?;
+        let (from, [to, _]) = ([entry, &[0]].concat(), entries.between(kind, stamp, stamp));
+        let rows = self.engine.scan_bytes(Keyspace::Names, &from, Some(&to), usize::MAX, usize::MAX);
+        rows.map_err(|error| self.damaged_or(error))
     }
 
     /// Returns the first rows of a range, and whether more may follow.

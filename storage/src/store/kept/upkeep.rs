@@ -19,7 +19,7 @@ use crate::store::{Inner, Store, StoreError};
 /// Pause in seconds between two rounds through the buckets.
 const PAUSE_SECONDS: u64 = 10;
 /// An entry replaces earlier ones after this time, in µs. By then the entries before it are published.
-const SETTLED_US: u64 = 5_000_000;
+pub(super) const SETTLED_US: u64 = 5_000_000;
 
 /// Follows the index of expiry times. After a start it begins with the values that are not dropped yet, so their expiries
 /// can get a second entry.
@@ -52,7 +52,7 @@ impl Job for NoteExpiries {
         let expired = Vec::from_iter(unnoted.filter_map(|(expiry, _)| {
             let (key, at_us) = Key::from_row(row_expiring(expiry)).ok().zip(time_of_expiry(expiry))?;
             let rule = store.gate(key.bucket()).rule;
-            rule.keep_changes.filter(|_| at_us > rule.kept_since.after_us)?;
+            rule.keep_changes.filter(|_| at_us > rule.kept_since.began_us)?;
             Store::decode(&store.read_uncached(&key)).map(|object| (key, at_us, object))
         }));
         let _in_flight = store.in_flight.enter(|| true);
@@ -187,11 +187,8 @@ impl Inner {
         std::iter::successors(first_from(BUCKETS[0]), move |bucket| first_from(&Entries::of(bucket).all()[1]))
     }
 
-    fn latest_stamp(&self, row: &[u8]) -> Result<Option<u64>, StoreError> {
-        Ok(self
-            .engine
-            .get(Keyspace::Names, row)?
-            .and_then(|stamp| stamp.first_chunk().copied().map(u64::from_le_bytes)))
+    pub(super) fn latest_stamp(&self, row: &[u8]) -> Result<Option<u64>, StoreError> {
+        Ok(self.engine.get(Keyspace::Names, row)?.and_then(|value| entries::read_stamp(&value)))
     }
 
     fn replacements(&self, entries: &Entries, kind: Kind, rows: &Rows) -> Result<Batch, StoreError> {
@@ -201,7 +198,7 @@ impl Inner {
             let earlier = met.insert(name, stamp).map_or_else(|| self.latest_stamp(&latest), |it| Ok(Some(it)))?;
             let replaced = earlier.filter(|earlier| *earlier < stamp);
             batch.extend(replaced.map(|earlier| entries::write(entries.entry(kind, earlier, name), None)));
-            batch.push(entries::write(latest, Some(Bytes::copy_from_slice(&stamp.to_le_bytes()))));
+            batch.push(entries::write(latest, Some(entries::stamp_value(stamp))));
         }
         Ok(batch)
     }

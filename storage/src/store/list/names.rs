@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::ListRange;
 use crate::engine::{Damage, Engine, EngineError, Keyspace, Order};
+use crate::index::Neighbours;
 use crate::store::IndexId;
 
 /// The number of names in the first scan of the engine, and in the first one after a jump.
@@ -12,7 +13,7 @@ const NAMES_AT_FIRST: usize = 4;
 /// Each further scan has this many times more, up to `NAMES_AT_ONCE`.
 const GROWTH: usize = 4;
 const NAMES_AT_ONCE: usize = 1_024;
-/// The maximum number of names examined in one range, including those of deleted keys. They take little time, since their
+/// The maximum number of names examined in one range, including those of deleted keys and entries that are no positions. They take little time, since their
 /// objects are not read.
 const EXAMINED_MAX: usize = 256 << 10;
 
@@ -36,21 +37,22 @@ pub(super) struct Walk<'a> {
 impl<'a> Walk<'a> {
     pub(super) fn new(engine: &'a dyn Engine, range: &ListRange) -> Self {
         let (selection, mut parts) = (&range.selection, Vec::new());
-        let mut add = |head: Vec<u8>, from: &[u8], to: &[u8]| {
-            let mut names = Names::new(engine, selection.order, head, from, to);
+        let mut add = |head: &[u8], stem: &str, from: &[u8], to: &[u8]| {
+            let mut names = Names::new(engine, selection.order, (head, stem), from, to);
             range.after.iter().for_each(|after| names.narrow(selection.order, &names.name(after)));
             selection.end.iter().for_each(|end| names.narrow(selection.order.reversed(), &names.name(end)));
             parts.push((names, None));
         };
         if let Some(search) = &selection.search {
             let head = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() }.head();
+            let head = [head, IndexId::part_of(selection.group(&range.bucket))].concat();
             for stem in &search.stems {
-                search.ranges.iter().for_each(|(from, to)| add([&head, stem.as_bytes()].concat(), from, to));
+                search.ranges.iter().for_each(|(from, to)| add(&head, stem, from, to));
             }
         } else {
             // UTF-8 never contains the byte 0xff, so this end is above every key with the prefix.
             let prefix = selection.prefix.as_bytes();
-            add([range.bucket.as_bytes(), &[0]].concat(), prefix, &[prefix, &[0xff]].concat());
+            add(&[range.bucket.as_bytes(), &[0]].concat(), "", prefix, &[prefix, &[0xff]].concat());
         }
         Self { order: selection.order, parts }
     }
@@ -90,6 +92,10 @@ struct Names<'a> {
     order: Order,
     /// What precedes the key in each name.
     head: Vec<u8>,
+    /// The place in it at which the terms of an entry begin.
+    terms_at: usize,
+    /// The whole range, on all pages.
+    range: [Vec<u8>; 2],
     /// The names that no scan has reached yet. `to` is exclusive.
     from: Vec<u8>,
     to: Vec<u8>,
@@ -101,12 +107,15 @@ struct Names<'a> {
 }
 
 impl<'a> Names<'a> {
-    fn new(engine: &'a dyn Engine, order: Order, head: Vec<u8>, from: &[u8], to: &[u8]) -> Self {
+    fn new(engine: &'a dyn Engine, order: Order, (head, stem): (&[u8], &str), from: &[u8], to: &[u8]) -> Self {
+        let (terms_at, head) = (head.len(), [head, stem.as_bytes()].concat());
         let [from, to] = [from, to].map(|end| [&head, end].concat());
         Self {
             engine,
             order,
             head,
+            terms_at,
+            range: [from.clone(), to.clone()],
             from,
             to,
             scanned: Vec::new(),
@@ -160,10 +169,18 @@ impl<'a> Names<'a> {
             Some(last) => self.narrow(order, last),
             None => self.to.clear(),
         }
-        self.scanned = part.rows.into_iter().rev().map(|(name, _)| name).collect();
-        (self.stopped_at, self.examined) = (part.stopped_at, self.examined + part.examined);
+        self.examined += part.examined;
+        let last = part.rows.last().filter(|(name, value)| self.examined >= EXAMINED_MAX && self.is_later(name, value));
+        self.stopped_at = part.stopped_at.or_else(|| last.map(|(name, _)| name.clone()));
+        let firsts = part.rows.into_iter().rev().filter(|(name, value)| !self.is_later(name, value));
+        self.scanned = firsts.map(|(name, _)| name).collect();
         self.at_once = NAMES_AT_ONCE.min(GROWTH * self.at_once);
         Ok(())
+    }
+
+    /// Whether this is an entry of an index whose key has had its position in the range already (X6).
+    fn is_later(&self, name: &[u8], value: &[u8]) -> bool {
+        Neighbours::decode(value).precede((name, self.terms_at), self.range.each_ref().map(Vec::as_slice), self.order)
     }
 
     /// Keeps only the names that follow this one in an order.

@@ -1,7 +1,8 @@
 //! Which entries of an index nominate their keys, within one page.
 //!
-//! An array gives a key many entries, of which only the first in the range counts. Reading the row for each of them would take
-//! the square of their number. So a page remembers the positions of such keys.
+//! Of the many entries that an array gives a key, only the first in the range counts. The walk leaves out nearly all others by their
+//! [neighbours](crate::index::Neighbours), but entries from before cluster version 9 name none. So a page also remembers the
+//! positions of such keys.
 
 use std::collections::HashMap;
 

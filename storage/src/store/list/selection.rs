@@ -1,6 +1,6 @@
 //! Which keys of a bucket a listing has, in which order, and which of them form folders.
 
-use rondo_ring::Token;
+use rondo_ring::{KeyGroup, Token};
 
 use crate::Key;
 use crate::engine::Order;
@@ -9,7 +9,7 @@ use crate::index::Search;
 /// The keys of a listing. The default is all keys, in byte order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// The prefix of the keys. May be empty.
+    /// The prefix of the keys. May be empty. In a search of a grouped index, the name of the group.
     pub prefix: String,
     /// Keys that have this text after the prefix belong to a folder. Empty if there are no folders.
     pub delimiter: String,
@@ -18,8 +18,10 @@ pub struct Selection {
     /// The listing ends before it reaches this key.
     pub end: Option<String>,
     /// The listing goes through an index instead of the names. All that it says of keys then holds for positions in that
-    /// index. Needs cluster version 8, and has no prefix, delimiter or end.
+    /// index. Needs cluster version 8, and has no delimiter or end.
     pub search: Option<Box<Search>>,
+    /// Small rows come with their [envelopes](super::Listed::envelope). Needs cluster version 9.
+    pub with_values: bool,
 }
 
 impl Selection {
@@ -30,7 +32,32 @@ impl Selection {
 
     /// Whether only the prefix selects. Nodes below cluster version 7 know nothing else.
     pub fn is_plain(&self) -> bool {
-        self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none() && self.search.is_none()
+        let is_range = self.delimiter.is_empty() && self.order == Order::Ascending && self.end.is_none();
+        is_range && self.search.is_none() && !self.with_values
+    }
+
+    /// The group that has all keys of the listing, if there is one.
+    pub fn group<'a>(&'a self, bucket: &'a str) -> Option<KeyGroup<'a>> {
+        match &self.search {
+            Some(search) => KeyGroup::of_key(bucket, &self.prefix).filter(|_| search.fields.is_grouped()),
+            None => KeyGroup::of_prefix(bucket, &self.prefix),
+        }
+    }
+
+    /// The same for the keys after this one. A range between two keys of a group has no others.
+    pub fn group_after<'a>(&'a self, bucket: &'a str, after: Option<&'a str>) -> Option<KeyGroup<'a>> {
+        let [first, last] = [after, self.end.as_deref()].map(|key| KeyGroup::of_prefix(bucket, key?));
+        self.group(bucket).or(first.filter(|_| first == last))
+    }
+
+    /// Whether the key at a position has the prefix.
+    pub fn has_prefix(&self, position: &str) -> bool {
+        self.key_of(position).starts_with(&self.prefix)
+    }
+
+    /// The keys of the same group that the index of this search has skipped.
+    pub fn skipped_by(&self, search: &Search) -> Self {
+        Self { search: Some(Search::skipped(search.fields.clone()).into()), ..Self::with_prefix(&self.prefix) }
     }
 
     /// The key at a position.

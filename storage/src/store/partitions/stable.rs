@@ -128,7 +128,11 @@ impl StableContexts {
 
     pub(in crate::store) fn owns(&self, partition: PartitionId, bucket: &str) -> bool {
         let place = self.places[usize::from(partition.0)].load(Ordering::Acquire);
-        place < self.smallest_n.load(Ordering::Acquire) || place < n_of(&self.replication.lock(), bucket)
+        place < self.smallest_n.load(Ordering::Acquire) || place < self.n_of(bucket)
+    }
+
+    pub(in crate::store) fn n_of(&self, bucket: &str) -> u8 {
+        n_of(&self.replication.lock(), bucket)
     }
 
     /// Like [`of`](Self::of), together with the context that a copy under way will bring.
@@ -172,6 +176,11 @@ impl StableContexts {
             is_valid
         });
         set.fold(true, |all, one| all & one)
+    }
+
+    /// Whether any partition has a context. No row is reaped without one.
+    pub(in crate::store) fn allow_reaping(&self) -> bool {
+        (0..self.count.get()).any(|partition| !self.get(PartitionId(partition)).seen.is_empty())
     }
 
     /// The next partition whose dead rows may be reaped by now.
@@ -296,13 +305,17 @@ impl Stability<'_> {
             key: row_of(*partition),
             value: Some(postcard::to_stdvec(context).expect("a context has an encoding").into()),
         };
-        let (batch, inner): (Batch, _) = (joined.iter().map(row).collect(), inner.clone());
+        let (mut batch, inner): (Batch, _) = (joined.iter().map(row).collect(), inner.clone());
         let finish = Box::new(move |result: Result<(), EngineError>| {
             let set = || inner.serving.get().is_some_and(|serving| serving.stable.set(joined, since));
             let forgotten = || EngineError::Write("the stable context was forgotten meanwhile".into());
             done(result.and_then(|()| if set() { Ok(()) } else { Err(forgotten()) }));
         });
-        Ok(self.inner.engine.submit(self.inner.engine.generation(), batch, Durability::Fsync, finish)?)
+        // After a restart, a context without these times would mean that any row may have been reaped.
+        self.inner.removed_receipts.save(|times| {
+            batch.extend(times);
+            Ok(self.inner.engine.submit(self.inner.engine.generation(), batch, Durability::Fsync, finish)?)
+        })
     }
 
     /// Notes that this node has copied these partitions from every source. So it has all that the sources have seen.
@@ -316,6 +329,9 @@ impl Stability<'_> {
             Some((partition, (*expected).clone()))
         });
         let expected: Vec<_> = expected.collect();
+        if serving.stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
+            self.inner.removed_receipts.note_unknown(self.inner.clock.now_us());
+        }
         // Without it, the context stays empty until the owners agree again.
         if let Err(error) = self.join(expected, since, Box::new(|_| ())) {
             tracing::debug!(%error, "the stable contexts of copied partitions stay empty for now");
@@ -332,7 +348,12 @@ impl Stability<'_> {
         if *known == *replication {
             return Ok(());
         }
-        if mutant("forgets deletes when n grows") && known.iter().any(|(bucket, n)| *n < n_of(replication, bucket)) {
+        let grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
+        if known.keys().chain(replication.keys()).any(grows) && stable.allow_reaping() {
+            // An empty bucket is not copied, but its former owners may have reaped rows.
+            self.inner.removed_receipts.note_unknown(self.inner.clock.now_us());
+        }
+        if mutant("forgets deletes when n grows") && known.keys().any(grows) {
             let is_later = |partition: &u16| stable.places[usize::from(*partition)].load(Ordering::Acquire) > 0;
             (0..stable.count.get()).filter(is_later).for_each(|partition| stable.forget(PartitionId(partition)));
         }

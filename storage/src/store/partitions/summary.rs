@@ -12,8 +12,17 @@ const VERSION: u8 = 1;
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::store) struct Summary {
     pub(in crate::store) digest: u64,
-    pub(in crate::store) has_value: bool,
+    pub(in crate::store) content: Content,
     pub(in crate::store) counters: Counters,
+}
+
+/// What a row has, as far as the entries beside it depend on that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::store) enum Content {
+    Nothing = 0,
+    Value = 1,
+    /// With a value or without one. Only from cluster version 9 on.
+    Intent = 2,
 }
 
 impl Summary {
@@ -27,23 +36,29 @@ impl Summary {
 
     fn of_envelope(envelope: &Bytes) -> Option<Self> {
         let (object, digest) = (Object::decode(envelope).ok()?, Object::digest(envelope)?);
-        Some(Self { digest, has_value: object.has_value(), counters: counters_of(&object).collect() })
+        let content = match object.intent() {
+            Some(_) => Content::Intent,
+            None if object.has_value() => Content::Value,
+            None => Content::Nothing,
+        };
+        Some(Self { digest, content, counters: counters_of(&object).collect() })
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[VERSION, has_value], numbers) = bytes.split_first_chunk()? else { return None };
+        let (&[VERSION, content], numbers) = bytes.split_first_chunk()? else { return None };
+        let content = *[Content::Nothing, Content::Value, Content::Intent].get(usize::from(content))?;
         let (digest, counters) = numbers.as_chunks().0.split_first()?;
         let counter = |&[actor, counter]: &[_; 2]| (ActorId(u64::from_le_bytes(actor)), u64::from_le_bytes(counter));
         let counters = counters.as_chunks().0.iter().map(counter).collect();
-        Some(Self { digest: u64::from_le_bytes(*digest), has_value: has_value == 1, counters })
+        Some(Self { digest: u64::from_le_bytes(*digest), content, counters })
     }
 }
 
 /// Encodes the summary of an envelope. `None` if the envelope is damaged.
 pub(in crate::store) fn summarize(envelope: &Bytes) -> Option<Vec<u8>> {
-    let Summary { digest, has_value, counters } = Summary::of_envelope(envelope)?;
+    let Summary { digest, content, counters } = Summary::of_envelope(envelope)?;
     let numbers = std::iter::once(digest).chain(counters.iter().flat_map(|(actor, counter)| [actor.0, *counter]));
-    Some([VERSION, u8::from(has_value)].into_iter().chain(numbers.flat_map(u64::to_le_bytes)).collect())
+    Some([VERSION, content as u8].into_iter().chain(numbers.flat_map(u64::to_le_bytes)).collect())
 }
 
 #[cfg(test)]

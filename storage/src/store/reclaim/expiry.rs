@@ -4,8 +4,9 @@
 //! Each replica does this by its own clock, but never before the members agree that the time has come. If a replica has
 //! dropped a value too early all the same, it comes back from the others.
 //!
-//! A document stays whole until it is reaped, because another owner may have renewed it. It only loses its name, so that
-//! listings do not read it. Its entry in the index of expiry times stays, and gets its size as a value.
+//! A document stays whole until the owners [agree](super::reap) on its end, because one of them may have renewed it. It only loses
+//! its name and its entries in indexes, so that listings and queries do not read it. Its entry in the index of expiry times stays,
+//! and gets its size as a value.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,8 +22,9 @@ use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::rows::index::{IndexChange, IndexEntries, expiry_row, name_row, row_expiring, time_of_expiry};
 use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::IoMode;
-use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
+use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use crate::store::{Inner, StoreError};
+use crate::versions::Object;
 
 /// A value is dropped this long after it has expired. Until then, a node whose clock is behind may still return it.
 const KEPT_FOR_US: u64 = 60_000_000;
@@ -107,12 +109,12 @@ impl Inner {
             return self.remove_entry(expiry, generation).map(|()| None);
         };
         if object.is_document() && object.is_dead(until_us) {
-            // It is reaped whole, once no owner can have a later lifetime for it.
+            // It is reaped or shrunk, once no owner can have a later lifetime for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
             // An earlier release would not give a renewed document its name again.
             if self.has_exact_writes.load(Ordering::Relaxed) && object.expiries_us().eq(time_of_expiry(expiry)) {
                 let bytes = envelope.len() as u64;
-                return self.unlist(key, expiry, bytes, generation).map(|()| Some(bytes));
+                return self.unlist(&access, (key, &object), expiry, bytes).map(|()| Some(bytes));
             }
         }
         let before = Some(IndexEntries::of(&object));
@@ -125,17 +127,26 @@ impl Inner {
         self.commit(access, key, row, Box::new(|_| ())).map(|()| None)
     }
 
-    /// Removes the name of an expired document, and notes its size. The key must be locked.
-    fn unlist(self: &Arc<Self>, key: &Key, expiry: &[u8], bytes: u64, generation: u64) -> Result<(), StoreError> {
+    /// Removes the name of an expired document and its entries in indexes, and notes its size.
+    fn unlist(
+        self: &Arc<Self>,
+        access: &KeyAccess<'_>,
+        (key, document): (&Key, &Object),
+        expiry: &[u8],
+        bytes: u64,
+    ) -> Result<(), StoreError> {
         let size = Some(Bytes::copy_from_slice(&bytes.to_le_bytes()));
         if self.engine.get(Keyspace::Meta, expiry)? == size {
             return Ok(());
         }
-        let entries = smallvec![
+        let mut entries: Batch = smallvec![
             Write { keyspace: Keyspace::Names, key: Bytes::copy_from_slice(&name_row(key.row())), value: None },
             Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(expiry), value: size },
         ];
-        self.write_entries(entries, generation, Durability::Interval)
+        if let Some(indexing) = access.indexing.as_ref().filter(|_| self.indexes.are_lean()) {
+            entries.extend(indexing.between(key, [Some(document), None], true));
+        }
+        self.write_entries(entries, access.session.generation, Durability::Interval)
     }
 
     /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).

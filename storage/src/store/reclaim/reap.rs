@@ -1,6 +1,6 @@
 //! Removes the rows of deleted and expired objects, once every owner has seen all that they have
 //! ([`StableContext`](crate::store::StableContext), S7). No owner waits for another: one that still offers the row, or what it
-//! had replaced, is refused.
+//! had replaced, is refused. In a bucket that keeps its changes the row stays for that long, and a document shrinks to a tombstone.
 //!
 //! An index in [`Keyspace::Meta`] names the dead rows. A pass looks through those of one partition whenever the
 //! partition's stable context has grown.
@@ -9,18 +9,22 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
+use rondo_simulation::reached;
 use smallvec::{SmallVec, smallvec};
 
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::buckets::generations::Writer;
 use crate::store::directory::disk_space::AllowedWrites;
+use crate::store::kept::last_change_us;
+use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::index::{IndexChange, IndexEntries, dead_row, row_of_dead};
 use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::{IoMode, bounds};
 use crate::store::status::add_one;
-use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
+use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use crate::store::{Inner, StoreError};
+use crate::versions::Object;
 
 /// Goes through the dead rows of one partition.
 pub(in crate::store) struct Reaping;
@@ -61,49 +65,70 @@ impl Job for Reaping {
 impl Inner {
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
-        let StoredState::Found { envelope, object, .. } = state else {
+        let StoredState::Found { envelope, mut object, .. } = state else {
             return self.remove_entry(entry, access.session.generation);
         };
-        if object.has_value() && !object.is_dead(self.clock.now_us()) {
-            // All entries are written anew, because wrong clocks may have cost a document its name.
-            let (index, mut entries) =
-                (IndexChange { before: None, after: IndexEntries::of(&object) }, SmallVec::new());
-            index.write(&Bytes::copy_from_slice(key.row()), &mut entries);
-            return self.write_entries(entries, access.session.generation, Durability::Interval);
+        if object.is_in_use() && !object.is_dead(self.clock.now_us()) {
+            return self.list_again(&access, key, &object);
         }
         let stable = self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key);
-        if !stable.can_reap(&object) {
+        if !stable.can_reap(&object) || object.awaits_repetition(self.clock.now_us()) {
             return Ok(());
         }
-        let changed_us = object.siblings.iter().map(|it| it.metadata.modified_us.max(it.metadata.expires_us)).max();
-        if let Some(changed_us) = changed_us.filter(|time| self.keeps_dead_row(key, *time, stable.expired_us)) {
-            // With the time in the index, later passes need not read the row.
-            let value = Some(Bytes::copy_from_slice(&changed_us.to_le_bytes()));
-            let entry = Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(entry), value };
-            return self.write_entries(smallvec![entry], access.session.generation, Durability::Interval);
-        }
-        if object.awaits_repetition(self.clock.now_us()) {
-            return Ok(());
-        }
-        let index = IndexChange { before: Some(IndexEntries::of(&object)), after: IndexEntries::default() };
-        let (replaced, hints) = (digest_of(&envelope), SmallVec::new());
-        let row = QueuedRow {
-            replaced,
-            object: Bytes::new(),
-            durability: Durability::Interval,
-            hints,
-            index,
-            cause: Cause::Upkeep,
+        let before = IndexEntries::of(&object);
+        let changed_us = last_change_us(&object);
+        let Some(changed_us) = changed_us.filter(|time| self.keeps_dead_row(key, *time, stable.expired_us)) else {
+            self.note_removal(&access, key, &object, Removal::Reaped)?;
+            return self
+                .replace_dead(access, key, (&envelope, before), None)
+                .inspect(|()| add_one(&self.counters.reaped));
         };
-        self.commit(access, key, row, Box::new(|_| ()))?;
-        add_one(&self.counters.reaped);
-        Ok(())
+        // The kept changes get the expiry from the document's entry in the index of expiry times, which goes with its fields.
+        if object.expiries_us().any(|time| time >= self.unnoted_expiries_us()) {
+            return Ok(());
+        }
+        if stable.shrink(&mut object) {
+            reached("documents shrunk");
+            return self.replace_dead(access, key, (&envelope, before), Some(&object));
+        }
+        // With the time in the index, later passes need not read the row.
+        let value = Some(Bytes::copy_from_slice(&changed_us.to_le_bytes()));
+        let entry = Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(entry), value };
+        self.write_entries(smallvec![entry], access.session.generation, Durability::Interval)
+    }
+
+    /// Writes all entries of a living object anew, because wrong clocks may have cost a document its name.
+    fn list_again(self: &Arc<Self>, access: &KeyAccess<'_>, key: &Key, object: &Object) -> Result<(), StoreError> {
+        let of_fields = access.indexing.as_ref().map(|indexing| indexing.between(key, [None, Some(object)], false));
+        let (index, mut entries) =
+            (IndexChange { before: None, after: IndexEntries::of(object) }, of_fields.unwrap_or_default());
+        index.write(&Bytes::copy_from_slice(key.row()), &mut entries);
+        self.write_entries(entries, access.session.generation, Durability::Interval)
+    }
+
+    /// Replaces a row by a tombstone, or removes it.
+    fn replace_dead(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        key: &Key,
+        (envelope, before): (&Bytes, IndexEntries),
+        tombstone: Option<&Object>,
+    ) -> Result<(), StoreError> {
+        let index = IndexChange { before: Some(before), after: tombstone.map(IndexEntries::of).unwrap_or_default() };
+        let (replaced, object, hints) =
+            (digest_of(envelope), tombstone.map(Object::encode).unwrap_or_default(), SmallVec::new());
+        let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
+        self.commit(access, key, row, Box::new(|_| ()))
     }
 
     /// Adds an entry of the index that is missing, because it was lost or is older than the index. One for a row that is
     /// alive by now does no harm.
     pub(in crate::store) fn add_dead_row(&self, row: &Bytes) {
-        let entry = dead_row(row);
+        self.add_entry(dead_row(row));
+    }
+
+    /// Adds an empty row to [`Keyspace::Meta`], unless it is there.
+    pub(in crate::store) fn add_entry(&self, entry: Bytes) {
         if let Ok(None) = self.engine.get(Keyspace::Meta, &entry) {
             let row = Write { keyspace: Keyspace::Meta, key: entry, value: Some(Bytes::new()) };
             // If this fails, the next scan adds it.

@@ -47,7 +47,7 @@ impl Job for NameIndexRepair {
 
 /// The names of these objects that are in the damaged range. A key without a value has none.
 fn names_in(damage: &Damage, rows: &Rows) -> Batch {
-    let is_dead = |envelope| Object::decode(envelope).is_ok_and(|object| !object.has_value());
+    let is_dead = |envelope| Object::decode(envelope).is_ok_and(|object| !object.is_in_use());
     let names = rows.iter().filter(|(_, envelope)| !is_dead(envelope)).map(|(row, _)| &row[size_of::<Token>()..]);
     let damaged = names.filter(|name| damage.covers(Keyspace::Names, name));
     let write =

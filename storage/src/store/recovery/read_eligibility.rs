@@ -1,7 +1,7 @@
 //! The partitions whose reads count. After a loss of data, the reads of a partition do not count until it has been
 //! refilled from the other owners.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
@@ -76,6 +76,8 @@ pub(in crate::store) struct ReadEligibility {
     any: AtomicBool,
     /// Never locked during a disk write.
     untrusted: RwLock<UntrustedPartitions>,
+    /// Distrusted partitions that have been refilled for the buckets with up to this N. After a restart that is done again.
+    partly: RwLock<BTreeMap<PartitionId, u8>>,
     /// Serializes the changes. Contains the distrusted partitions that have lost more data since. A refill may already
     /// have passed the lost rows.
     changing: Mutex<BTreeSet<PartitionId>>,
@@ -86,12 +88,14 @@ impl ReadEligibility {
         Self {
             any: AtomicBool::new(untrusted != UntrustedPartitions::Nothing),
             untrusted: RwLock::new(untrusted),
+            partly: RwLock::default(),
             changing: Mutex::default(),
         }
     }
 
     pub(in crate::store) fn set(&self, untrusted: UntrustedPartitions) {
         let mut held = self.untrusted.write();
+        self.partly.write().clear();
         self.any.store(untrusted != UntrustedPartitions::Nothing, Ordering::Release);
         *held = untrusted;
     }
@@ -114,6 +118,27 @@ impl ReadEligibility {
         !self.any.load(Ordering::Acquire) || !self.untrusted.read().covers(token)
     }
 
+    /// Whether reads count in a bucket with this N, which is only asked for in a distrusted partition.
+    pub(in crate::store) fn covers_bucket(&self, token: Token, n: impl FnOnce() -> u8) -> bool {
+        self.covers(token) || self.n_covered(token).is_some_and(|most| n() <= most)
+    }
+
+    fn n_covered(&self, token: Token) -> Option<u8> {
+        let UntrustedPartitions::Partitions { of, .. } = *self.untrusted.read() else { return None };
+        self.partly.read().get(&of.partition_of(token)).copied()
+    }
+
+    /// Trusts partitions for the buckets with up to this N, unless they have lost more data. Their refill must then begin again.
+    pub(in crate::store) fn add_partly(&self, refilled: &[PartitionId], n: u8) {
+        let mut lost_again = self.changing.lock();
+        let refilled = refilled.iter().filter(|partition| !lost_again.remove(partition));
+        self.partly.write().extend(refilled.map(|partition| (*partition, n)));
+    }
+
+    pub(in crate::store) fn partly(&self) -> BTreeMap<PartitionId, u8> {
+        self.partly.read().clone()
+    }
+
     /// Trusts refilled partitions again, after `persist` has made that durable. A partition that has lost more data
     /// stays distrusted until the next refill.
     pub(in crate::store) fn add<E>(
@@ -123,7 +148,9 @@ impl ReadEligibility {
     ) -> Result<(), E> {
         let mut lost_again = self.changing.lock();
         let refilled = refilled.iter().copied().filter(|partition| !lost_again.remove(partition)).collect();
-        self.change(|held| held.without(&refilled), persist)
+        self.change(|held| held.without(&refilled), persist)?;
+        self.partly.write().retain(|partition, _| !refilled.contains(partition));
+        Ok(())
     }
 
     /// Distrusts these partitions, after `persist` has made that durable.
@@ -135,6 +162,7 @@ impl ReadEligibility {
     ) -> Result<(), E> {
         let mut lost_again = self.changing.lock();
         lost_again.extend(lost.iter().filter(|&&partition| !self.covers(of.tokens(partition).0)));
+        self.partly.write().retain(|partition, _| !lost.contains(partition));
         self.change(|held| held.with(of, lost), persist)
     }
 
@@ -169,6 +197,25 @@ impl ReadEligibility {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_partial_refill_holds_for_small_buckets_until_the_next_loss() {
+        let (of, first, saved) = (PartitionCount::new(2).unwrap(), [PartitionId(0)], |_: &_| Ok::<_, ()>(()));
+        let trust = ReadEligibility::new(UntrustedPartitions::Everything.in_partitions(of));
+        let counts = |token, n| trust.covers_bucket(Token(token), || n);
+        trust.add_partly(&first, 3);
+        assert_eq!(
+            [counts(0, 3), counts(0, 4), counts(u64::MAX, 3), trust.covers(Token(0))],
+            [true, false, false, false]
+        );
+        trust.remove(of, &first, saved).unwrap();
+        trust.add_partly(&first, 3);
+        assert!(!counts(0, 3), "that refill may have begun before the loss");
+        trust.add_partly(&first, 3);
+        assert!(counts(0, 3));
+        trust.distrust_all(of);
+        assert!(!counts(0, 3));
+    }
 
     fn count(q: u16) -> PartitionCount {
         PartitionCount::new(q).unwrap()

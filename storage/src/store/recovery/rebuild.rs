@@ -7,9 +7,10 @@ use super::name_index::NameIndexRepair;
 use super::quarantine::QuarantineReader;
 use crate::store::kept::{NoteExpiries, Tidy};
 use crate::store::partitions::merkle::ScannedPage;
-use crate::store::partitions::summary::Summary;
+use crate::store::partitions::summary::{Content, Summary};
 use crate::store::reclaim::{expiry::Expiry, reap::Reaping, sweep::Sweep};
 use crate::store::rows::in_flight::EarlierWrites;
+use crate::store::rows::index::intent_row;
 use crate::store::rows::pass::PagedPass;
 use crate::store::{Inner, Recovery, Store, scan};
 use crate::versions::ActorId;
@@ -139,8 +140,10 @@ impl Inner {
                     let highest = counters.entry(actor).or_default();
                     *highest = counter.max(*highest);
                 }
-                if !summary.has_value {
-                    self.add_dead_row(&row);
+                match summary.content {
+                    Content::Nothing => self.add_dead_row(&row),
+                    Content::Value => {}
+                    Content::Intent => self.add_entry(intent_row(&row)),
                 }
                 Some((row, summary.digest))
             }

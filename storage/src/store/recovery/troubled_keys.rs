@@ -48,18 +48,22 @@ pub(in crate::store) struct TroubledKeys {
     marked: Mutex<Vec<(Key, KeyTrouble)>>,
     /// The rows that the next review sets aside.
     undecodable: Mutex<BTreeSet<Bytes>>,
-    /// The last bulky rows that requests have read.
+    /// The last bulky rows that requests have read, and those for whose writes much JSON had to be read.
     bulky: Mutex<VecDeque<Token>>,
 }
 
 impl TroubledKeys {
     pub(in crate::store) fn note_read(&self, key: &Key, envelope: &[u8]) {
         if envelope.len() > BULKY_BYTES {
-            let mut bulky = self.bulky.lock();
-            bulky.retain(|token| *token != key.token());
-            bulky.push_front(key.token());
-            bulky.truncate(KEYS_MAX);
+            self.note_bulky(key);
         }
+    }
+
+    pub(in crate::store) fn note_bulky(&self, key: &Key) {
+        let mut bulky = self.bulky.lock();
+        bulky.retain(|token| *token != key.token());
+        bulky.push_front(key.token());
+        bulky.truncate(KEYS_MAX);
     }
 
     pub(in crate::store) fn note_undecodable(&self, row: &[u8]) {
@@ -80,7 +84,7 @@ fn entry(prefix: &[u8], row: &[u8], value: Option<Bytes>) -> Write {
 }
 
 impl Recovery<'_> {
-    /// Whether a request has lately found the key's row so large that a slow read says nothing about the disk.
+    /// Whether a request has lately found the key's row so large that slow work on it says nothing about the disk.
     pub fn is_bulky(&self, key: &Key) -> bool {
         self.inner.troubled.bulky.lock().contains(&key.token())
     }

@@ -14,7 +14,7 @@
 //! lasts.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use rondo_ring::{Epoch, ReplicationFactor};
@@ -50,7 +50,7 @@ impl Granted {
 
 /// The values of N for which a bucket has leases, as bits. Empty as long as the buckets are not known.
 #[derive(Default)]
-pub(in crate::store) struct Leases(OnceLock<AtomicU8>);
+pub(in crate::store) struct Leases(OnceLock<AtomicU16>);
 
 impl Leases {
     fn are_used(&self, n: ReplicationFactor) -> bool {
@@ -67,7 +67,7 @@ impl Leases {
     }
 }
 
-fn bit(n: ReplicationFactor) -> u8 {
+fn bit(n: ReplicationFactor) -> u16 {
     1 << (n.get() - 1)
 }
 
@@ -75,7 +75,7 @@ impl Registers<'_> {
     /// Sets the values of N for which a bucket has leases.
     pub fn follow_leases(&self, factors: impl IntoIterator<Item = ReplicationFactor>) {
         let factors = factors.into_iter().map(bit).fold(0, |all, one| all | one);
-        self.leases.0.get_or_init(AtomicU8::default).store(factors, Ordering::Release);
+        self.leases.0.get_or_init(AtomicU16::default).store(factors, Ordering::Release);
     }
 
     /// Grants a lease to the leader of this round.
@@ -91,7 +91,7 @@ impl Registers<'_> {
         let _entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
         // An owner that lacks rows may have forgotten that it follows a later leader. One that does not know of leases would
         // not wait after a restart.
-        if !self.inner.eligibility.covers(token) || !self.leases.are_used(group.n) {
+        if !self.inner.eligibility.covers_bucket(token, || group.n.get()) || !self.leases.are_used(group.n) {
             return Err(StoreError::Distrusted);
         }
         let own = &mut serving.rounds.of(group.partition)[place(group)];

@@ -43,12 +43,14 @@ pub struct ClusterClock {
     is_unknown: AtomicBool,
     /// How far the slowest clock among the members is behind this one, in µs.
     lead_us: AtomicU64,
+    /// How far the fastest one is ahead.
+    lag_us: AtomicU64,
 }
 
 impl ClusterClock {
     pub(in crate::store) fn new(machine: Arc<dyn WallClock>) -> Self {
-        let (origin_us, latest_origin_us, is_unknown, lead_us) = Default::default();
-        Self { machine, origin_us, latest_origin_us, is_unknown, lead_us }
+        let (origin_us, latest_origin_us, is_unknown, lead_us, lag_us) = Default::default();
+        Self { machine, origin_us, latest_origin_us, is_unknown, lead_us, lag_us }
     }
 
     /// Sets the present time of the cluster.
@@ -96,6 +98,16 @@ impl ClusterClock {
     /// A time that every member has reached, in µs since 1970.
     pub fn slowest_us(&self) -> u64 {
         self.now_us().saturating_sub(self.lead_us.load(Ordering::Relaxed))
+    }
+
+    /// Like [`note_slowest`](Self::note_slowest), for the fastest clock.
+    pub fn note_fastest(&self, fastest_us: u64) {
+        self.lag_us.store(fastest_us.saturating_sub(self.now_us()).min(2 * TOLERANCE_US), Ordering::Relaxed);
+    }
+
+    /// A time that no member has passed, in µs since 1970.
+    pub fn fastest_us(&self) -> u64 {
+        self.now_us().saturating_add(self.lag_us.load(Ordering::Relaxed))
     }
 
     /// How far the machine's clock is ahead, in µs. 0 within the tolerance.

@@ -1,10 +1,11 @@
 //! What the store keeps of an object beside its row: its name, for listings, the times at which its values expire, and
-//! whether it is dead. All are written in the same batch as the row.
+//! whether it is dead or has an intent. All are written in the same batch as the row.
 
 use bytes::Bytes;
 use rondo_ring::Token;
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::engine::{Batch, Keyspace, Write};
 use crate::versions::{ActorId, Object};
@@ -16,6 +17,14 @@ const EXPIRY: &[u8] = b"expiry/";
 /// The beginning of the rows in [`Keyspace::Meta`] that name the objects without a value. The row of the object follows.
 const DEAD: &[u8] = b"dead/";
 
+/// The beginning of the rows in [`Keyspace::Meta`] that name the registers with an intent. The row of the register follows.
+const INTENT: &[u8] = b"intent/";
+/// The first row after those.
+pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
+
+/// The row in [`Keyspace::Meta`] with the [mark](crate::store::Registers::mark) of transactions.
+pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
+
 /// The highest counter of each storage instance in an object's context.
 pub(in crate::store) type Counters = SmallVec<[(ActorId, u64); 2]>;
 
@@ -25,7 +34,7 @@ pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (Ac
     object
         .context
         .actors()
-        .filter(|(actor, _)| *actor != ActorId::REGISTER || !(object.has_value() || mutant("keeps deleted registers")))
+        .filter(|(actor, _)| *actor != ActorId::REGISTER || !(object.is_in_use() || mutant("keeps deleted registers")))
 }
 
 /// What a row holds.
@@ -34,7 +43,7 @@ enum RowKind {
     /// There is no row.
     #[default]
     Absent,
-    /// The key has a value. Only such keys have a name, so deleted ones cost a listing nothing.
+    /// The key has a value or an intent. Only such keys have a name, so deleted ones cost a listing nothing.
     Valued,
     /// All versions are deleted or have dropped their expired values. Such rows are reaped later.
     Dead,
@@ -45,6 +54,9 @@ enum RowKind {
 pub(in crate::store) struct IndexEntries {
     kind: RowKind,
     is_document: bool,
+    has_intent: bool,
+    /// The counter of the register's version, if its intent [changes keys](crate::versions::intent::Intent::changes_keys).
+    marked: Option<u64>,
     /// The expiry times of the values, in µs since 1970.
     expiries_us: SmallVec<[u64; 1]>,
     pub(in crate::store) counters: Counters,
@@ -53,12 +65,14 @@ pub(in crate::store) struct IndexEntries {
 impl IndexEntries {
     pub(in crate::store) fn of(object: &Object) -> Self {
         Self {
-            kind: match object.has_value() {
+            kind: match object.is_in_use() {
                 true => RowKind::Valued,
                 false if object.context.is_empty() => RowKind::Absent,
                 false => RowKind::Dead,
             },
             is_document: object.is_document(),
+            has_intent: object.intent().is_some(),
+            marked: object.intent().filter(|it| it.changes_keys()).and_then(|_| Some(object.register()?.dot.counter)),
             expiries_us: object.expiries_us().collect(),
             counters: counters_of(object).collect(),
         }
@@ -80,19 +94,41 @@ impl IndexChange {
         self.before = self.before.take().filter(|_| old_row_counts);
     }
 
+    /// Whether the name is written or removed. A document loses its name when it has expired, so another lifetime must bring it back.
+    fn changes_name(&self) -> bool {
+        self.before.as_ref().is_none_or(|before| {
+            let may_lack_name = before.is_document && !before.expiries_us.is_empty();
+            (before.kind == RowKind::Valued) != (self.after.kind == RowKind::Valued)
+                || may_lack_name && before.expiries_us != self.after.expiries_us
+        })
+    }
+
+    /// Whether the old row is sure to have its entries in the indexes of fields. They come and go with its name.
+    pub(in crate::store) fn has_field_entries(&self) -> bool {
+        !self.changes_name()
+    }
+
     /// Adds the changed entries of this row to the batch.
     pub(in crate::store) fn write(&self, row: &Bytes, batch: &mut Batch) {
         let (before, after) = (self.before.as_ref(), &self.after);
         let changes = |kind| before.is_none_or(|before| (before.kind == kind) != (after.kind == kind));
         let entry = |kind| (after.kind == kind).then(Bytes::new);
-        // A document loses its name when it has expired, so another lifetime must bring it back.
-        let may_lack_name = |it: &IndexEntries| it.is_document && !it.expiries_us.is_empty();
-        if changes(RowKind::Valued) || before.is_some_and(|it| may_lack_name(it) && it.expiries_us != after.expiries_us)
-        {
+        if self.changes_name() {
             batch.push(Write { keyspace: Keyspace::Names, key: name_row(row), value: entry(RowKind::Valued) });
         }
         if changes(RowKind::Dead) {
             batch.push(Write { keyspace: Keyspace::Meta, key: dead_row(row), value: entry(RowKind::Dead) });
+        }
+        // If the old row is not known, an entry that it had stays until the sweeper meets it.
+        if before.is_some_and(|before| before.has_intent) != after.has_intent {
+            let value = after.has_intent.then(Bytes::new);
+            batch.push(Write { keyspace: Keyspace::Meta, key: intent_row(row), value });
+        }
+        if let Some(counter) = after.marked
+            && before.is_none_or(|before| before.marked != after.marked)
+        {
+            let mark = Bytes::copy_from_slice(&xxh3_64_with_seed(row, counter).to_le_bytes());
+            batch.push(Write { keyspace: Keyspace::Meta, key: Bytes::from_static(MARK_ROW), value: Some(mark) });
         }
         let old = before.map_or(&[][..], |before| &before.expiries_us);
         let gone = old.iter().filter(|time| !after.expiries_us.contains(time)).map(|time| (time, None));
@@ -126,6 +162,16 @@ pub(in crate::store) fn time_of_expiry(expiry: &[u8]) -> Option<u64> {
 /// The row that says that the object in `row` is dead.
 pub(in crate::store) fn dead_row(row: &[u8]) -> Bytes {
     [DEAD, row].concat().into()
+}
+
+/// The row that says that the register in `row` has an intent.
+pub(in crate::store) fn intent_row(row: &[u8]) -> Bytes {
+    [INTENT, row].concat().into()
+}
+
+/// The row of the register that has an intent according to this row.
+pub(in crate::store) fn row_of_intent(entry: &Bytes) -> Bytes {
+    entry.slice(INTENT.len().min(entry.len())..)
 }
 
 /// The row of the object that this row calls dead.

@@ -15,8 +15,8 @@ const PAGE_ROWS: usize = 1_024;
 /// Learns of all writes of objects, in the order of their publication. What is copied from another owner to fill a
 /// partition, and what expires, is no write.
 pub trait WriteObserver: Send + Sync {
-    /// Called on the writer's thread before the write is acknowledged, with the row of the key and the new envelope. Must
-    /// not block, and must not call the store.
+    /// Called on the writer's thread before the write is acknowledged, with the row of the key and the new envelope. Reads
+    /// show the write by then. Must not block, and must not write.
     fn written(&self, row: &Bytes, envelope: &Bytes);
 
     /// Whether it wants to know of values that expire in this bucket.

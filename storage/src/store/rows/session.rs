@@ -81,6 +81,10 @@ impl Inner {
             );
             self.record_loss(&serving, &forgotten)?;
         }
+        let now_us = self.clock.now_us();
+        if !self.removed_receipts.load(&*self.engine, now_us) && serving.stable.allow_reaping() {
+            self.removed_receipts.note_unknown(now_us);
+        }
         self.handle_damage(&serving)?;
         self.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
         // Of two concurrent calls the first one wins. Both used the same directory.

@@ -1,11 +1,17 @@
-//! Reads JSON one level at a time, each within the limits. Numbers stay text, so that no digit changes.
+//! Reads JSON within the limits, in a number of passes that does not depend on its depth. Numbers stay text, so that no digit
+//! changes.
+
+mod cursor;
+mod select;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rondo_ring::ClusterVersion;
-use rondo_text::Container;
-use serde_json::value::RawValue;
+
+pub(crate) use cursor::{Cursor, Name};
+pub(super) use select::place;
+pub use select::{Selected, select, select_each};
 
 use super::entries::{Entries, Entry, Kind};
 use super::sight::{self, Room};
@@ -32,6 +38,11 @@ impl Fields {
         Self::read(text, Kind::Removal)
     }
 
+    /// The size of all names and values.
+    pub fn bytes(&self) -> usize {
+        self.0.bytes()
+    }
+
     /// See [`Object::sight`](crate::Object::sight).
     pub fn sight(&self) -> Vec<u8> {
         self.sight_at(ClusterVersion::HIGHEST, &CausalContext::default(), &Metadata::default())
@@ -45,7 +56,7 @@ impl Fields {
     /// `null`: what a member with that value is.
     fn read(text: &[u8], null: Kind) -> Result<Self> {
         let mut flat = Flattening { entries: Entries::default(), path: Vec::new(), null };
-        flat.add(parse(text)?, 0)?;
+        flat.add(&mut Cursor::of_valid(&canonical(&mut Cursor::checked(text)?)?))?;
         debug_assert!(flat.entries.iter().is_sorted_by(|one, next| one.path < next.path), "a path has one field");
         Ok(Self(Arc::new(flat.entries)))
     }
@@ -58,120 +69,86 @@ struct Flattening {
 }
 
 impl Flattening {
-    fn add(&mut self, value: &RawValue, depth: usize) -> Result<()> {
+    /// The JSON is [canonical], so its members are sorted and its depth is within the limit.
+    fn add(&mut self, json: &mut Cursor<'_>) -> Result<()> {
         if self.entries.len() > FIELDS_MAX {
             return Err(DocumentError::TooManyFields);
         }
-        if !value.get().starts_with('{') {
-            let mut data = Vec::new();
-            canonical(value, depth, &mut data)?;
-            let kind = if depth > 0 && data == b"null" { self.null } else { Kind::Value };
-            self.entries.push(Entry { path: &self.path, kind, dot: UNWRITTEN, data: &data });
+        if json.peek() != b'{' {
+            let data = json.value();
+            let kind = if !self.path.is_empty() && data == b"null" { self.null } else { Kind::Value };
+            self.entries.push(Entry { path: &self.path, kind, dot: UNWRITTEN, data });
             return Ok(());
         }
         self.entries.push(Entry { path: &self.path, kind: Kind::Object, dot: UNWRITTEN, data: &[] });
-        let (length, depth) = (self.path.len(), deeper(depth)?);
-        for (name, member) in members(value)? {
-            path::push(&mut self.path, &name)?;
-            self.add(member, depth)?;
+        let length = self.path.len();
+        json.each(|json, name| {
+            path::push(&mut self.path, &name.map(Name::text).transpose()?.unwrap_or_default())?;
+            self.add(json)?;
             self.path.truncate(length);
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 
-fn deeper(depth: usize) -> Result<usize> {
-    if depth < DEPTH_MAX { Ok(depth + 1) } else { Err(DocumentError::TooDeep) }
+/// Passes the next value, and returns it without white space, with sorted members and the fewest escapes. So a client that reads
+/// a value and sends it back has not changed it.
+pub(super) fn canonical(json: &mut Cursor<'_>) -> Result<Vec<u8>> {
+    let mut out = Vec::new();
+    put_value(json, 0, &mut out).map(|()| out)
 }
 
-/// Writes a value without white space, with sorted members and the fewest escapes. So a client that reads a value and
-/// sends it back has not changed it.
-pub(super) fn canonical(value: &RawValue, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    let text = value.get();
-    let (start, mut separator) = (out.len(), text.as_bytes()[0]);
-    let mut begin_part = |out: &mut Vec<u8>| out.push(std::mem::replace(&mut separator, b','));
-    match text.as_bytes()[0] {
-        b'{' => {
-            let depth = deeper(depth)?;
-            for (name, member) in members(value)? {
-                begin_part(out);
-                put_text(&name, out);
-                out.push(b':');
-                canonical(member, depth, out)?;
-            }
-            out.extend_from_slice(if out.len() == start { b"{}" } else { b"}" });
-        }
+/// `depth`: the number of objects and arrays around the value.
+fn put_value(json: &mut Cursor<'_>, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    match json.peek() {
+        b'{' | b'[' if depth == DEPTH_MAX => return Err(DocumentError::TooDeep),
+        b'{' => put_object(json, depth + 1, out)?,
         b'[' => {
-            let depth = deeper(depth)?;
-            each(value, |_, item| {
-                begin_part(out);
-                canonical(item, depth, out)
-            })?;
-            out.extend_from_slice(if out.len() == start { b"[]" } else { b"]" });
+            out.push(b'[');
+            json.each(|json, _| put_value(json, depth + 1, out).map(|()| out.push(b',')))?;
+            close(b']', out);
         }
-        // Half of a surrogate pair has no other form.
-        _ => match text.contains('\\').then(|| serde_json::from_str::<String>(text)) {
-            Some(Ok(unescaped)) => put_text(&unescaped, out),
-            _ => out.extend_from_slice(text.as_bytes()),
-        },
+        b'"' => {
+            let text = json.value();
+            // Half of a surrogate pair has no other form.
+            match text.contains(&b'\\').then(|| serde_json::from_slice::<String>(text)) {
+                Some(Ok(unescaped)) => put_text(&unescaped, out),
+                _ => out.extend_from_slice(text),
+            }
+        }
+        _ => out.extend_from_slice(json.value()),
     }
     Ok(())
 }
 
-pub(super) fn put_text(text: &str, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, text).expect("writing to a vector cannot fail");
-}
-
-/// Returns the part of a JSON text that the names of a pointer lead to (RFC 6901, section 4), if there is one.
-pub fn select<'a>(text: &'a [u8], names: &[String]) -> Result<Option<&'a [u8]>> {
-    if names.len() > DEPTH_MAX {
-        return Err(DocumentError::TooDeep);
-    }
-    let mut value = parse(text).map_err(|_| DocumentError::StoredNotJson)?;
-    for wanted in names {
-        let place = place(wanted);
-        let (mut found, mut places) = (None, 0..);
-        let searched = each(value, |name, part| {
-            let is_wanted = name.map_or_else(|| places.next() == place, |name| name == *wanted);
-            found = is_wanted.then_some(part).or(found);
-            Ok(())
-        });
-        searched.map_err(|_| DocumentError::StoredNotJson)?;
-        let Some(part) = found else { return Ok(None) };
-        value = part;
-    }
-    Ok(Some(value.get().as_bytes()))
-}
-
-/// The index in an array that a name in a pointer stands for. It has neither a sign nor leading zeros.
-pub(super) fn place(name: &str) -> Option<usize> {
-    name.parse::<usize>().ok().filter(|place| place.to_string() == name)
-}
-
-/// Checks the syntax of a whole text. Editors may have put a byte order mark before it (RFC 8259, section 8.1).
-pub(super) fn parse(text: &[u8]) -> Result<&RawValue> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    serde_json::from_slice(text).map_err(|error| DocumentError::BadJson(error.to_string()))
-}
-
-fn members(object: &RawValue) -> Result<BTreeMap<String, &RawValue>> {
-    let mut members = BTreeMap::new();
-    each(object, |name, member| {
-        members.insert(name.unwrap_or_default(), member);
+/// Writes the members as they come, and then moves them into their order. Of those with the same name, the last one counts.
+fn put_object(json: &mut Cursor<'_>, depth: usize, out: &mut Vec<u8>) -> Result<()> {
+    out.push(b'{');
+    let (start, mut members, mut is_sorted) = (out.len(), BTreeMap::new(), true);
+    json.each(|json, name| {
+        let (name, from) = (name.map(Name::text).transpose()?.unwrap_or_default(), out.len() - start);
+        put_text(&name, out);
+        out.push(b':');
+        put_value(json, depth, out)?;
+        out.push(b',');
+        is_sorted &= members.last_key_value().is_none_or(|(last, _)| *last < name);
+        members.insert(name, from..out.len() - start);
         if members.len() > FIELDS_MAX { Err(DocumentError::TooManyFields) } else { Ok(()) }
     })?;
-    Ok(members)
+    if !is_sorted {
+        let written = out.split_off(start);
+        members.into_values().for_each(|member| out.extend_from_slice(&written[member]));
+    }
+    close(b'}', out);
+    Ok(())
 }
 
-/// Visits the members of an object with their names, or the items of an array. Other values have no parts.
-pub(super) fn each<'a>(
-    value: &'a RawValue,
-    visit: impl FnMut(Option<String>, &'a RawValue) -> Result<()>,
-) -> Result<()> {
-    if !value.get().starts_with(['{', '[']) {
-        return Ok(());
-    }
-    let container = if value.get().starts_with('{') { Container::Object } else { Container::Array };
-    let invalid = |_| DocumentError::BadJson("a name has half of a surrogate pair".into());
-    container.each(&mut serde_json::Deserializer::from_str(value.get()), visit, invalid)
+/// The bracket takes the place of the comma after the last part.
+fn close(bracket: u8, out: &mut Vec<u8>) {
+    out.pop_if(|last| *last == b',');
+    out.push(bracket);
+}
+
+pub(super) fn put_text(text: &str, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, text).expect("writing to a vector cannot fail");
 }

@@ -1,7 +1,9 @@
-//! JSON Patch (RFC 6902), for the JSON in a register.
+//! JSON Patch (RFC 6902), for the JSON in a register. Two [operations on numbers](arithmetic) extend it.
 //!
 //! The libraries for it work on `serde_json::Value`, which rounds long numbers and respells others. Here a number stays text.
 
+mod arithmetic;
+mod decimal;
 mod tree;
 
 use std::collections::BTreeMap;
@@ -9,9 +11,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_simulation::mutant;
-use serde_json::value::RawValue;
 
+use super::json::{Cursor, Name};
 use super::{DocumentError, Fields, Path, json, spelling};
+use arithmetic::Arithmetic;
+use decimal::{DIGITS_MAX, Decimal};
 use tree::{Node, Tree};
 
 /// The maximum number of operations in a patch.
@@ -37,6 +41,14 @@ pub enum Mismatch {
     From,
     #[error("its `path` has another value than the test expects")]
     Test,
+    #[error("its `path` has no number")]
+    NotANumber,
+    #[error("the number at its `path`, or the sum, has more than {DIGITS_MAX} digits")]
+    TooManyDigits,
+    #[error("the sum would be below its `min`")]
+    BelowMin,
+    #[error("the sum would be above its `max`")]
+    AboveMax,
 }
 
 #[derive(Debug)]
@@ -54,16 +66,17 @@ enum Verb {
     Move(Vec<String>),
     Copy(Vec<String>),
     Test(Bytes),
+    Number(Box<Arithmetic>),
 }
 
 impl JsonPatch {
     /// Reads a patch, and refuses one that could not be applied to any value.
     pub fn parse(text: &[u8]) -> Result<Self> {
-        let (list, mut operations) = (json::parse(text)?, Vec::new());
-        if !list.get().starts_with('[') {
+        let (mut list, mut operations) = (Cursor::checked(text)?, Vec::new());
+        if list.peek() != b'[' {
             return Err(DocumentError::BadPatch("it must be an array of operations".into()));
         }
-        json::each(list, |_, operation| {
+        list.each(|operation, _| {
             if operations.len() == OPERATIONS_MAX {
                 return Err(DocumentError::PatchTooLarge);
             }
@@ -73,10 +86,15 @@ impl JsonPatch {
         Ok(Self(operations.into()))
     }
 
+    /// Whether it has an operation that RFC 6902 does not define. Such a patch needs cluster version 9.
+    pub fn has_extensions(&self) -> bool {
+        self.0.iter().any(|operation| matches!(operation.verb, Verb::Number(_)))
+    }
+
     /// Returns the JSON after all operations. It may have `bytes_max` bytes, or as many as it had before.
     pub(super) fn applied_to(&self, stored: Option<&[u8]>, bytes_max: usize) -> Result<Bytes> {
         let bytes_max = bytes_max.max(stored.map_or(0, <[u8]>::len));
-        let stored = stored.map(|text| canonical(json::parse(text)?)).transpose().map_err(|error| match error {
+        let stored = stored.map(|text| canonical(Cursor::checked(text)?)).transpose().map_err(|error| match error {
             DocumentError::BadJson(_) => DocumentError::StoredNotJson,
             error => error,
         })?;
@@ -105,6 +123,15 @@ impl Operation {
                 let is_same = spelling::is_same(Some(&found[..]), Some(&expected[..]));
                 return if is_same || mutant("passes every test") { Ok(()) } else { Err(failed(Mismatch::Test)) };
             }
+            Verb::Number(arithmetic) => {
+                tree.make_objects_above(path)?;
+                let stored = tree.remove(path)?.map(|node| node.text());
+                // An array gets no further item, because an index beyond its end is rather a mistake.
+                if stored.is_none() && !tree.is_member(path)? {
+                    return Err(DocumentError::PatchFailed(index, Mismatch::Path));
+                }
+                Node::Text(arithmetic.applied_to(stored).map_err(|why| DocumentError::PatchFailed(index, why))?)
+            }
             Verb::Remove => return tree.remove(path)?.map(drop).ok_or(failed(Mismatch::Path)),
             Verb::Add(value) => Node::Text(value.clone()),
             Verb::Replace(value) => {
@@ -122,18 +149,24 @@ impl Operation {
     }
 }
 
-/// The members of an operation as it was sent. Unknown ones are ignored (RFC 6902, section 4).
+/// The members of an operation as it was sent. Unknown ones are ignored (RFC 6902, section 4), except in an extension.
 struct Members<'a> {
     index: usize,
-    known: BTreeMap<String, &'a RawValue>,
+    known: BTreeMap<String, &'a [u8]>,
+    /// The number of all members.
+    count: usize,
 }
 
 impl<'a> Members<'a> {
-    fn read(index: usize, operation: &'a RawValue) -> Result<Self> {
-        let mut members = Self { index, known: BTreeMap::new() };
-        json::each(operation, |name, value| {
-            let name = name.filter(|name| ["op", "path", "from", "value"].contains(&name.as_str()));
+    fn read(index: usize, operation: &mut Cursor<'a>) -> Result<Self> {
+        let mut members = Self { index, known: BTreeMap::new(), count: 0 };
+        operation.each(|json, name| {
+            let (name, value) = (name.map(Name::text).transpose()?.map(String::from), json.value());
+            members.count += 1;
+            let name = name.filter(|name| ["op", "path", "from", "value", "min", "max"].contains(&name.as_str()));
             let repeated = name.filter(|name| members.known.insert(name.clone(), value).is_some());
+            // To the operations of RFC 6902, the bounds are unknown members. An extension counts its members.
+            let repeated = repeated.filter(|name| !matches!(name.as_str(), "min" | "max"));
             repeated.map_or(Ok(()), |name| Err(members.invalid(&format!("has `{name}` twice"))))
         })?;
         Ok(members)
@@ -147,7 +180,12 @@ impl<'a> Members<'a> {
             Some("move") => Verb::Move(self.pointer("from")?),
             Some("copy") => Verb::Copy(self.pointer("from")?),
             Some("test") => Verb::Test(self.value()?),
-            _ => return Err(self.invalid("must be an object whose `op` is add, remove, replace, move, copy or test")),
+            Some("rondo-add") => Verb::Number(Box::new(self.addition()?)),
+            Some("rondo-max") => Verb::Number(Box::new(self.maximum()?)),
+            _ => {
+                let ops = "add, remove, replace, move, copy, test, rondo-add or rondo-max";
+                return Err(self.invalid(&format!("must be an object whose `op` is {ops}")));
+            }
         };
         let path = self.pointer("path")?;
         match &verb {
@@ -159,12 +197,40 @@ impl<'a> Members<'a> {
         }
     }
 
+    fn addition(&self) -> Result<Arithmetic> {
+        self.refuse_all_but(&["op", "path", "value", "min", "max"])?;
+        let bound = |name: &str| self.known.get(name).filter(|json| **json != b"null").map(|_| self.number(name));
+        let (min, max) = (bound("min").transpose()?, bound("max").transpose()?);
+        if min.zip(max).is_some_and(|(min, max)| max.is_below(min)) {
+            return Err(self.invalid("has a `min` above its `max`"));
+        }
+        Ok(Arithmetic::Add { amount: self.number("value")?, min, max })
+    }
+
+    fn maximum(&self) -> Result<Arithmetic> {
+        self.refuse_all_but(&["op", "path", "value"])?;
+        Ok(Arithmetic::Max(self.number("value")?, self.value()?))
+    }
+
+    /// If a misspelt bound were ignored, the stock could fall below it.
+    fn refuse_all_but(&self, names: &[&str]) -> Result<()> {
+        if names.iter().filter(|name| self.known.contains_key(**name)).count() == self.count {
+            return Ok(());
+        }
+        Err(self.invalid(&format!("may only have the members {}, each once", names.join(", "))))
+    }
+
+    fn number(&self, name: &str) -> Result<Decimal> {
+        let number = self.known.get(name).and_then(|json| Decimal::read(json));
+        number.ok_or_else(|| self.invalid(&format!("needs a number of up to {DIGITS_MAX} digits as its `{name}`")))
+    }
+
     fn text(&self, name: &str) -> Option<String> {
-        serde_json::from_str(self.known.get(name)?.get()).ok()
+        serde_json::from_slice(self.known.get(name)?).ok()
     }
 
     fn value(&self) -> Result<Bytes> {
-        canonical(self.known.get("value").ok_or_else(|| self.invalid("needs a `value`"))?)
+        canonical(Cursor::of_valid(self.known.get("value").ok_or_else(|| self.invalid("needs a `value`"))?))
     }
 
     fn pointer(&self, name: &str) -> Result<Vec<String>> {
@@ -181,8 +247,6 @@ impl<'a> Members<'a> {
     }
 }
 
-fn canonical(value: &RawValue) -> Result<Bytes> {
-    let mut text = Vec::new();
-    json::canonical(value, 0, &mut text)?;
-    Ok(text.into())
+fn canonical(mut value: Cursor<'_>) -> Result<Bytes> {
+    json::canonical(&mut value).map(Bytes::from)
 }

@@ -45,7 +45,7 @@ pub enum Range {
 }
 
 /// UTF-8 never has this byte, so it is above every position.
-const ABOVE_ALL: u8 = 0xff;
+pub(super) const ABOVE_ALL: u8 = 0xff;
 /// In a summary, precedes the terms of a version that is a hit.
 const HIT: u8 = 1;
 
@@ -56,6 +56,7 @@ impl Search {
     pub const POSITION_BYTES_MAX: usize = IndexFields::MAX * (TERM_BYTES_MAX + 7) + Key::KEY_BYTES_MAX;
 
     /// Searches for entries whose leading fields each equal one of the values in `equal`, and whose next field is in the range.
+    /// The values have the form that the index [compares](IndexFields::compared).
     pub fn new(fields: IndexFields, equal: &[Vec<Literal>], range: &Range) -> Self {
         let longer = |stems: Vec<String>, meanings: &Vec<Literal>| {
             stems.iter().flat_map(|stem| meanings.iter().map(move |value| format!("{stem}{}", value.0))).collect()

@@ -5,9 +5,14 @@
 
 use std::borrow::Cow;
 
+use unicase::UniCase;
+
 /// The maximum length of a text, and of the digits of a number. The bytes 0 and 1 count twice.
 pub const TERM_BYTES_MAX: usize = 512;
 pub(super) const END: char = '\0';
+
+/// The term of a field that a value lacks. It is below all others, and of no type, so no range with a bound has it.
+pub(super) const MISSING: &str = "_\0";
 
 /// The first character of a term. Their order is that of jq.
 const NULL: char = 'a';
@@ -43,6 +48,11 @@ impl Literal {
         self.0.starts_with(TEXT)
     }
 
+    /// The same value without regard to case. `None` if it becomes too long.
+    pub(super) fn folded(self) -> Option<Self> {
+        folded(self.0).ok().map(Self)
+    }
+
     /// The first characters of the terms of its type: the lowest one, and the one after the highest.
     pub(super) fn type_bounds(&self) -> (u8, u8) {
         let (first, last) = match char::from(self.0.as_bytes()[0]) {
@@ -67,6 +77,15 @@ pub(super) fn of_value(json: &str) -> Result<Option<String>, TooLong> {
         Some(b'"') => of_text(&serde_json::from_str::<String>(json).map_err(|_| TooLong)?).map(Some),
         Some(_) => of_number(json).map(Some),
     }
+}
+
+/// A term after Unicode's full case folding. Each character is folded by itself, so a prefix stays a prefix.
+pub(super) fn folded(term: String) -> Result<String, TooLong> {
+    if !term.starts_with(TEXT) {
+        return Ok(term);
+    }
+    // The first character, the escapes and the end have no case.
+    Some(UniCase::new(term).to_folded_case()).filter(|term| term.len() <= TERM_BYTES_MAX + 2).ok_or(TooLong)
 }
 
 fn of_text(text: &str) -> Result<String, TooLong> {
@@ -131,6 +150,17 @@ mod tests {
             assert!(same.iter().all(|json| term(json) == term(same[0])), "{same:?}");
         }
         assert_eq!(term(r#""\u0061\/""#), term(r#""a/""#));
+    }
+
+    #[test]
+    fn folding_follows_unicode_and_keeps_the_limit() {
+        let fold = |text: &str| Literal::of_text(text).unwrap().folded();
+        for same in [["Straße", "STRASSE", "straẞe"], ["ΟΔΟΣ", "οδος", "οδοσ"], ["\u{212a}\0", "K\0", "k\0"]]
+        {
+            assert!(same.iter().all(|text| fold(text).is_some() && fold(text) == fold(same[0])), "{same:?}");
+        }
+        assert_ne!(fold("é"), fold("e"));
+        assert_eq!(fold(&"\u{390}".repeat(TERM_BYTES_MAX / 2)), None, "it folds to three characters");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Twins: the versions of one request that several owners have carried out. They count as one write.
 
+use std::cmp::Ordering;
+
 use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 
@@ -24,8 +26,11 @@ impl Object {
         if other.receipts.is_none() || self.receipts == other.receipts {
             return true;
         }
-        let is_later_register = self.context.highest(ActorId::REGISTER) > other.context.highest(ActorId::REGISTER);
-        is_later_register || self.receipts_with(other) == Some(self.receipts())
+        match self.context.highest(ActorId::REGISTER).cmp(&other.context.highest(ActorId::REGISTER)) {
+            Ordering::Greater => true,
+            Ordering::Equal => self.receipts().includes(&other.receipts()),
+            Ordering::Less => self.receipts() == other.receipts(),
+        }
     }
 
     /// Removes the versions of each request that has a replaced attempt (V11).

@@ -40,9 +40,7 @@ impl Citations {
 impl Object {
     /// Cites the latest repeated requests of which an absent owner may hold another attempt.
     pub fn citations(&self) -> Citations {
-        let receipts = self.citable();
-        let is_open = |it: &Receipt| it.is_repeated && it.at_us > receipts.settled_us;
-        receipts.cite_latest(|it| is_open(it) && !mutant("cites no repetitions"))
+        self.citable().citations()
     }
 
     /// For an answer that a majority may lack: also cites the latest attempts whose requests may still be repeated.
@@ -61,6 +59,12 @@ impl Object {
 }
 
 impl Receipts {
+    /// The [citations](Object::citations) of a plain value with these receipts.
+    pub(crate) fn citations(&self) -> Citations {
+        let is_open = |it: &Receipt| it.is_repeated && it.at_us > self.settled_us;
+        self.cite_latest(|it| is_open(it) && !mutant("cites no repetitions"))
+    }
+
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {
         Citations::of(self.iter().rev().filter(|it| is_needed(it) && !it.is_superseded).take(CITED_MAX).copied())
     }

@@ -7,7 +7,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Horizon, Receipt, Receipts, Series};
+use super::{Horizon, Place, Receipt, Receipts, Series};
 use crate::wire::{Reader, Sink, from_zigzag, zigzag};
 use crate::{ActorId, Dot, EnvelopeError, Metadata, Object};
 
@@ -82,9 +82,10 @@ impl Receipts {
             before = (at_us, dot.counter);
         }
         let with_keys = || self.iter().filter(|receipt| Metadata::is_chosen_by_client(receipt.id));
-        let has_fingerprints = with_keys().any(|receipt| receipt.fingerprint.is_some());
+        let has_places = with_keys().any(|receipt| receipt.place.is_some());
+        let has_fingerprints = has_places || with_keys().any(|receipt| receipt.fingerprint.is_some());
         let has_series = self.answered_us != 0 || self.iter().any(|receipt| receipt.series.is_some());
-        // Only their position tells the two optional parts apart.
+        // Only their position tells the optional parts apart.
         if has_series || has_fingerprints {
             out.put_varint(self.answered_us);
             for Receipt { series, .. } in &self.kept {
@@ -93,6 +94,9 @@ impl Receipts {
         }
         if has_fingerprints {
             with_keys().for_each(|receipt| out.put_u64(receipt.fingerprint.map_or(0, NonZeroU64::get)));
+        }
+        if has_places {
+            with_keys().for_each(|receipt| put_place(&mut out, receipt.place));
         }
         out.into()
     }
@@ -130,6 +134,7 @@ impl Receipts {
                 is_superseded: flags & SUPERSEDED != 0,
                 series: None,
                 fingerprint: None,
+                place: None,
             });
         }
         let mut answered_us = 0;
@@ -144,6 +149,30 @@ impl Receipts {
                 receipt.fingerprint = NonZeroU64::new(reader.u64()?);
             }
         }
+        if reader.remaining() > 0 {
+            for receipt in kept.iter_mut().filter(|receipt| Metadata::is_chosen_by_client(receipt.id)) {
+                receipt.place = take_place(&mut reader)?;
+            }
+        }
         reader.end().map(|()| Self { kept, forgotten, settled_us, answered_us })
     }
+}
+
+fn put_place(out: &mut Vec<u8>, place: Option<Place>) {
+    let above = |number: Option<u16>| number.map_or(0, |number| u64::from(number) + 1);
+    out.put_varint(above(place.map(|place| place.index)));
+    if let Some(Place { batch, rank, .. }) = place {
+        out.put_varint(above(rank));
+        out.put_u64(batch);
+    }
+}
+
+fn take_place(reader: &mut Reader<'_>) -> Result<Option<Place>, EnvelopeError> {
+    let mut below = || {
+        let number = reader.varint()?.checked_sub(1).map(u16::try_from).transpose();
+        number.map_err(|_| EnvelopeError::Content("a place beyond the end of a batch"))
+    };
+    let Some(index) = below()? else { return Ok(None) };
+    let rank = below()?;
+    Ok(Some(Place { batch: reader.u64()?, index, rank }))
 }

@@ -27,6 +27,11 @@ impl Series {
     pub fn from_bits(bits: u64) -> Option<Self> {
         Some(Self { name: bits as u32, number: NonZeroU32::new((bits >> 32) as u32)? })
     }
+
+    /// Whether this is a later request of the same series.
+    fn follows(self, other: Self) -> bool {
+        self.name == other.name && self.number > other.number
+    }
 }
 
 impl Receipts {
@@ -35,7 +40,15 @@ impl Receipts {
 
     /// Whether the client has gone on to a later request.
     pub(crate) fn has_passed(&self, series: Series) -> bool {
-        self.iter().filter_map(|receipt| receipt.series).any(|it| it.name == series.name && it.number > series.number)
+        self.iter().filter_map(|receipt| receipt.series).any(|it| it.follows(series))
+    }
+
+    /// Drops the receipts that this request shows to be answered, if the row has forgotten the answered ones of their time.
+    ///
+    /// The other owners drop them when they merge the row. If the coordinator kept them, its digest would differ from theirs.
+    pub(super) fn drop_passed(&mut self, series: Series) {
+        let is_passed = |receipt: &Receipt| !receipt.is_repeated && receipt.series.is_some_and(|it| series.follows(it));
+        self.kept.retain(|receipt| receipt.at_us > self.answered_us || !is_passed(receipt));
     }
 
     /// Forgets the receipts of answered requests, except the latest. `kept` returns their number.
@@ -45,7 +58,7 @@ impl Receipts {
         let last_us = answered.peek().is_some().then(|| answered.nth(kept())).flatten().map(|last| last.at_us);
         drop(answered);
         self.answered_us = self.answered_us.max(last_us.unwrap_or(0));
-        self.drop_forgotten();
+        self.drop_forgotten(is_answered);
     }
 
     /// Tells whether the client of a request has its answer, and no other attempt is known.

@@ -78,6 +78,21 @@ pub(super) fn write(
     })
 }
 
+/// Replaces the document with the merge of all versions of the write, as if they were concurrent.
+pub(super) fn write_all(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+    let mut written: Option<Updated> = None;
+    for version in change.writes_beside().chain([Change { beside: None, ..change.clone() }]) {
+        // The first version has seen everything, and the others nothing.
+        let version = Change { context: written.as_ref().map(|_| CausalContext::default()), ..version };
+        let Some(edit) = &version.edit else { continue };
+        let memory = Memory::if_needed(row, &version, facts);
+        let mut updated = write(row, &version, edit, memory, facts)?;
+        written.iter().for_each(|earlier| updated.context.join(&earlier.context));
+        written = Some(updated);
+    }
+    Ok(written.expect("invariant: the write itself has an edit"))
+}
+
 /// Whether a node that misses an owner keeps this receipt like that of a repeated request: until all owners have seen it.
 ///
 /// A client sends an increment to one side of a partition, loses the answer, and repeats it on the other side. If the first side

@@ -39,6 +39,13 @@ pub trait Node {
 
     /// Whether the node keeps a hint in the key's partition. Then an owner misses writes.
     fn keeps_hints(&self) -> bool;
+
+    /// The time before which receipts of clients may have gone with an earlier row of the key. No row with a receipt from
+    /// `reapable_us` on was reaped.
+    fn removed_until_us(&self, reapable_us: u64) -> u64;
+
+    /// Whether the key is known to have had this request in a generation that has ended.
+    fn has_ended_request(&self, id: u64) -> bool;
 }
 
 impl Facts<'_> {
@@ -58,6 +65,17 @@ impl Facts<'_> {
         // Every owner would take a write under a used dot for one that it has seen, and drop it.
         assert!(counter > own, "invariant: a dot is never used twice");
         Ok(Dot { actor: self.actor, counter })
+    }
+
+    /// Like [`fresh_dot`](Self::fresh_dot), but the `count` counters below the dot are new for this key as well.
+    pub(super) fn fresh_dot_after(&self, count: usize, row: &Object, seen: &CausalContext) -> Result<Dot, Refusal> {
+        let first = self.fresh_dot(row, seen)?;
+        if count == 0 {
+            return Ok(first);
+        }
+        // Writes of other keys may take counters in between.
+        let above = first.counter.saturating_add(count as u64 - 1);
+        Ok(Dot { counter: self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?, ..first })
     }
 
     /// When a value with this lifetime expires if it is written now, in µs since 1970. 0 means never.

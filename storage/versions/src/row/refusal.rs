@@ -34,6 +34,8 @@ pub enum Refusal {
     IdempotencyKeyReused,
     /// An earlier attempt of the request may have been carried out, and its receipt is forgotten (V12).
     OutcomeForgotten,
+    /// A later line of the same batch has taken effect (V16).
+    Overtaken,
     /// The node may lack writes of the key, so it cannot judge a condition.
     Distrusted,
     /// The object that arrives may have been replaced. The node cannot tell until it has copied the partition.

@@ -2,14 +2,19 @@
 //!
 //! The store makes sure that it leads and has that version, and it gives the next version its dot.
 
+mod intents;
+
 use bytes::Bytes;
 use rondo_simulation::mutant;
+use rondo_storage_engine::Durability;
 
 use super::{Facts, Memory, Refusal, repetition};
 use crate::document::DocumentError;
+use crate::intent::{IntentAnswer, Lock, Prepare, Step};
 use crate::register::{Bounds, number_text};
 use crate::{
-    ActorId, CausalContext, Change, Conflict, Dot, ETag, Metadata, Object, PastWrite, Receipt, Round, Sibling,
+    ActorId, CausalContext, Change, Condition, Conflict, Dot, ETag, Metadata, Object, PastWrite, Receipt, Round,
+    Sibling,
 };
 
 /// What a client wants from a register.
@@ -24,28 +29,67 @@ pub enum Operation {
     /// Add to the number that the register holds, if the sum is within the bounds. The change has the metadata; its value is
     /// not used. If it has an edit, that makes the addition.
     Add(i64, Bounds, Box<Change>),
+    /// A line of a transaction that only has the condition and the context of this change.
+    Check(Box<Change>),
+    /// Judge a line of a transaction, and lay its intent. Only from cluster version 9 on.
+    Prepare(Box<Prepare>),
+    /// Decide, apply or remove an intent. Only from cluster version 9 on.
+    Resolve(Box<Step>),
 }
 
 impl Operation {
+    /// A [`Check`](Self::Check) of this condition. Without one it always holds.
+    pub fn check(condition: Option<Condition>) -> Self {
+        Self::Check(Box::new(Change {
+            context: None,
+            blind: Default::default(),
+            conflict: Conflict::Siblings,
+            condition,
+            value: None,
+            metadata: Metadata::default(),
+            ttl: None,
+            siblings_max: 1,
+            edit: None,
+            beside: None,
+            durability: Durability::Fsync,
+            attempt: Default::default(),
+            findings: Default::default(),
+        }))
+    }
+
     /// Whether the operation can change the register.
     #[inline]
     pub fn writes(&self) -> bool {
-        self.change().is_some()
+        !matches!(self, Self::Read | Self::Settle)
     }
 
-    /// Whether its client has said that an earlier attempt may have been carried out, or has named a series. Both need
-    /// cluster version 8.
+    /// Whether its client has said that an earlier attempt may have been carried out, or it has a series or a fingerprint.
+    /// Each needs cluster version 8 or later, and so does a part of a transaction.
     #[inline]
     pub fn is_marked(&self) -> bool {
-        self.change().is_some_and(|change| change.attempt.is_repeated || change.attempt.series.is_some())
+        matches!(self, Self::Prepare(_) | Self::Resolve(_))
+            || self.change().is_some_and(|Change { attempt, .. }| {
+                attempt.is_repeated || attempt.series.is_some() || attempt.fingerprint.is_some()
+            })
     }
 
-    /// The change of an operation that writes.
+    /// The change that a client has sent.
     #[inline]
     pub fn change(&self) -> Option<&Change> {
         match self {
-            Self::Read | Self::Settle => None,
-            Self::Write(change) | Self::Add(.., change) => Some(change),
+            Self::Read | Self::Settle | Self::Resolve(_) => None,
+            Self::Write(change) | Self::Add(.., change) | Self::Check(change) => Some(change),
+            Self::Prepare(prepare) => prepare.line.change(),
+        }
+    }
+
+    /// See [`change`](Self::change).
+    #[inline]
+    pub fn change_mut(&mut self) -> Option<&mut Change> {
+        match self {
+            Self::Read | Self::Settle | Self::Resolve(_) => None,
+            Self::Write(change) | Self::Add(.., change) | Self::Check(change) => Some(change),
+            Self::Prepare(prepare) => prepare.line.change_mut(),
         }
     }
 }
@@ -53,7 +97,7 @@ impl Operation {
 /// The leader's decision on a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Judgement {
-    /// The client gets the present version.
+    /// The client gets the present version. For a check: its condition holds.
     Read,
     /// The write was carried out, now or by an earlier attempt.
     Written {
@@ -73,6 +117,12 @@ pub enum Judgement {
     NotANumber,
     /// The edit of the JSON is not possible, or the sum is out of bounds. Nothing was written.
     Invalid(DocumentError),
+    /// A later line of the same batch has taken effect (V16). Nothing was written.
+    Overtaken,
+    /// The key has the intent of a transaction, which must be resolved first. Nothing was written.
+    Locked(Box<Lock>),
+    /// What has become of an intent.
+    Intent(IntentAnswer),
 }
 
 /// What a request does to the register.
@@ -111,6 +161,8 @@ enum Origin<'a> {
     Renewal(&'a Change, Judgement),
     /// It is the present version, in another round or with other receipts. It keeps its name.
     Present(Judgement),
+    /// It gets an intent, or comes from one.
+    Intent(Box<intents::Completion>),
 }
 
 impl Verdict<'_> {
@@ -147,6 +199,7 @@ impl NextVersion<'_> {
                 judgement
             }
             Origin::Present(judgement) => judgement,
+            Origin::Intent(completion) => completion.complete(&mut version, current.generation, memory.as_mut()),
         };
         memory.iter().for_each(|memory| current.set_receipts(&memory.receipts));
         current.update(&current.context.clone(), version);
@@ -164,9 +217,18 @@ pub fn judge<'a>(
     attempted_after: Option<u64>,
     facts: &Facts<'_>,
 ) -> Result<Verdict<'a>, Refusal> {
-    let Some(change) = operation.change() else { return Ok(Verdict::READ) };
+    let change: &Change = match operation {
+        Operation::Read | Operation::Settle => return Ok(Verdict::READ),
+        Operation::Prepare(prepare) => return intents::prepare(current, prepare, facts),
+        Operation::Resolve(step) => return intents::take(current, step, attempted_after.is_some(), facts),
+        Operation::Write(change) | Operation::Add(.., change) | Operation::Check(change) => change,
+    };
     let mut memory = Memory::of(current, facts);
-    let earlier = recall(&memory, current, change, attempted_after)?;
+    let earlier = match recall(&memory, current, change, attempted_after, facts) {
+        // A majority must confirm that. The later line may be on this leader's disk alone, and this one on the others.
+        Err(Refusal::Overtaken) => return Ok(Verdict::Keep(Kept { judgement: Judgement::Overtaken, memory: None })),
+        earlier => earlier?,
+    };
     if earlier.is_some_and(|earlier| has_only_id_of(current, operation, &earlier)) {
         return Err(Refusal::IdempotencyKeyReused);
     }
@@ -176,21 +238,39 @@ pub fn judge<'a>(
     }
     // Before cluster version 8, the version itself remembers the past writes.
     let memory = facts.keeps_receipts(current).then_some(memory);
-    let keep = |judgement, memory| Ok(Verdict::Keep(Kept { judgement, memory }));
-    let write = |version, origin, memory| Ok(Verdict::Write(NextVersion { version, origin, memory }));
-
     if let Some(earlier) = earlier {
         let renewed = current.register().filter(|version| change.renews() && earlier.follows(version));
         let judgement = Judgement::Written { dot: renewed.map_or(earlier.dot, Sibling::name), sum: earlier.sum };
-        return match repeated {
+        return Ok(match repeated {
             // A majority must learn that the request was repeated, so that the receipt outlasts a further attempt.
-            Some((_, version)) => write(version.clone(), Origin::Present(judgement), memory),
-            None => keep(judgement, memory),
-        };
+            Some((_, version)) => {
+                Verdict::Write(NextVersion { version: version.clone(), origin: Origin::Present(judgement), memory })
+            }
+            None => Verdict::Keep(Kept { judgement, memory }),
+        });
     }
+    Ok(match current.intent() {
+        Some(intent) if !mutant("writes pass intents") => intents::locked(intent),
+        _ => judge_anew(current, operation, change, memory, facts),
+    })
+}
+
+/// Decides on a write that was not carried out before, and that no intent keeps out.
+fn judge_anew<'a>(
+    current: &Object,
+    operation: &Operation,
+    change: &'a Change,
+    memory: Option<Memory>,
+    facts: &Facts<'_>,
+) -> Verdict<'a> {
+    let keep = |judgement, memory| Verdict::Keep(Kept { judgement, memory });
+    let write = |version, origin, memory| Verdict::Write(NextVersion { version, origin, memory });
     if !is_as_expected(current, change, facts.now_us) {
         let (etag, context) = (current.etag(facts.now_us, Conflict::Siblings), current.context.clone());
         return keep(Judgement::Refused { etag, context }, memory);
+    }
+    if matches!(operation, Operation::Check(_)) {
+        return keep(Judgement::Read, memory);
     }
     if let Some(mut version) = current.register().filter(|_| change.renews()).cloned() {
         version.metadata.expires_us = facts.expires_us(change.lifetime());
@@ -210,9 +290,10 @@ fn recall(
     current: &Object,
     change: &Change,
     attempted_after: Option<u64>,
+    facts: &Facts<'_>,
 ) -> Result<Option<Receipt>, Refusal> {
     let id = change.metadata.write_id;
-    if let Some(earlier) = memory.recall(change)? {
+    if let Some(earlier) = memory.recall(change, facts)? {
         // What a node sends again is the same request, whatever its client does with its keys.
         let is_new_renewal = attempted_after.is_none() && repetition::renews_again(change, current, &earlier);
         let is_overlooked = change.renews() && mutant("recalls no renewal");
@@ -224,11 +305,13 @@ fn recall(
         return Err(Refusal::IdempotencyKeyReused);
     }
     // A leader carries out an addition and fails. Many writes later, the node that had sent it asks the next leader. If the
-    // receipt is forgotten by then, the addition would count twice.
-    if attempted_after.is_some_and(|after| memory.receipts.may_lack_after(id, after)) {
+    // receipt is forgotten by then, the addition would count twice. That node may know no counter of the key. But no attempt
+    // leaves a receipt below the request's time, so it is enough that only earlier ones are forgotten, whatever the clocks show.
+    let may_lack_by_time = memory.receipts.may_lack_since(id, change.attempt.asked_us) || change.attempt.asked_us == 0;
+    if may_lack_by_time && attempted_after.is_some_and(|after| memory.receipts.may_lack_after(id, after)) {
         return Err(Refusal::OutcomeForgotten);
     }
-    Ok(None)
+    if memory.may_lack_repetition(change, facts) { Err(Refusal::OutcomeForgotten) } else { Ok(None) }
 }
 
 /// Whether the register still has the version of this receipt, and that shows another request under the same id.
@@ -289,7 +372,7 @@ fn new_version(NewValue { value, sum }: NewValue, change: &Change, current: &Obj
     let past_writes = PastWrite::remember(earlier, write);
     let expires_us = facts.expires_us(change.ttl.filter(|_| value.is_some()));
     let mut metadata =
-        Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, ..change.metadata.clone() };
+        Metadata { modified_us: now_us, expires_us, write_id: 0, past_writes, intent: None, ..change.metadata.clone() };
     // An edit changes a part of the value, so the rest of the version stays.
     if let (Some(edit), Some(before)) = (&change.edit, current.live(now_us).next()) {
         metadata.user.clone_from(&before.metadata.user);

@@ -6,7 +6,7 @@ use rondo_simulation::{mutant, reached};
 
 use super::{Facts, Refusal, answer, value};
 use crate::document::Action;
-use crate::{Attempt, Change, Dot, Metadata, Object, Receipt, Receipts, Sibling, Updated};
+use crate::{Attempt, Change, Conflict, Dot, Metadata, Object, Receipt, Receipts, Sibling, Turn, Updated};
 
 /// The receipts of a row while a write changes it.
 #[derive(Debug)]
@@ -38,15 +38,17 @@ impl Memory {
         (row.has_receipts() || brings_receipts || leaves_receipt).then(|| Self::of(row, facts))
     }
 
-    /// The receipt of an earlier attempt of the write (V10). An attempt that might count twice is refused (V12, V13).
-    pub(super) fn recall(&self, change: &Change) -> Result<Option<Receipt>, Refusal> {
+    /// The receipt of an earlier attempt of the write (V10). An attempt that might count twice is refused (V12, V13), and so is
+    /// one that would come after a later line of its batch (V16).
+    pub(super) fn recall(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
         let Some(id) = change.request_id().filter(|_| !mutant("recalls no request")) else { return Ok(None) };
-        let Attempt { is_repeated, since_us, series, .. } = change.attempt;
+        let Attempt { is_repeated, since_us, series, place, .. } = change.attempt;
         let earlier = self.receipts.of(id);
         // Two different requests have the same id, because its short hashes of the key and the content happen to be equal. The
         // second one would get the answer of the first, and its increment or its value would be lost.
         let fingerprints = earlier.and_then(|earlier| earlier.fingerprint).zip(change.attempt.fingerprint);
-        if fingerprints.is_some_and(|(its, own)| its != own) {
+        let has_moved = place.is_some_and(|place| self.receipts.has_other_order(place));
+        if fingerprints.is_some_and(|(its, own)| its != own) || has_moved {
             return Err(Refusal::IdempotencyKeyReused);
         }
         // An attempt waits in a frozen node. Its client gets the answer of another one, and goes on with its series, which lets
@@ -55,6 +57,11 @@ impl Memory {
             reached("refused late attempts");
             return Err(Refusal::OutcomeForgotten);
         }
+        // A client writes a value and loses the answer. The value is deleted, and the empty bucket gets another mode.
+        if earlier.is_none() && facts.node.has_ended_request(id) {
+            return Err(Refusal::OutcomeForgotten);
+        }
+        let is_next_line = earlier.is_none() && self.is_next_line(id, change)?;
         if !is_repeated {
             return Ok(earlier);
         }
@@ -63,7 +70,7 @@ impl Memory {
         let is_safe = match earlier {
             Some(earlier) if earlier.is_repeated => true,
             Some(_) => !self.receipts.is_full(),
-            None => !self.may_have_forgotten(id, since_us) && !self.receipts.is_full(),
+            None => (is_next_line || !self.may_have_forgotten(id, since_us, facts)) && !self.receipts.is_full(),
         };
         if !is_safe {
             reached("refused repetitions");
@@ -72,17 +79,52 @@ impl Memory {
         Ok(earlier)
     }
 
+    /// Whether a line without a receipt is known to be new, whatever the row has forgotten: its receipt would have outlasted that
+    /// of the line before it. So a long batch can go on where its first attempt has stopped. An error if it is too late for the line.
+    fn is_next_line(&self, id: u64, change: &Change) -> Result<bool, Refusal> {
+        let Attempt { is_resent, since_us, place, .. } = change.attempt;
+        match place.map_or(Turn::First, |place| self.receipts.turn_of(place)) {
+            Turn::First => Ok(false),
+            Turn::After(counter) => Ok(!self.receipts.may_lack_after(id, counter)),
+            Turn::Taken => Err(Refusal::IdempotencyKeyReused),
+            Turn::Passed(known_us) => {
+                reached("overtaken lines");
+                // A repetition that does not tell its age is within the window.
+                let since_us = if is_resent { since_us } else { known_us.saturating_sub(Receipt::window_us(id)) };
+                let may_have_counted = self.receipts.may_lack_since(id, since_us);
+                Err(if may_have_counted { Refusal::OutcomeForgotten } else { Refusal::Overtaken })
+            }
+        }
+    }
+
     /// Whether the row may once have had the receipt of a request that began at this time. Its repetition would then bring back a
     /// value that another client has replaced, or add to a counter twice.
-    fn may_have_forgotten(&self, id: u64, since_us: u64) -> bool {
-        // A row that was reaped has taken its receipts with it.
-        let reaped_us = self.settled_us.min(self.now_us.saturating_sub(Receipt::window_us(id)));
-        since_us < reaped_us || self.receipts.may_lack_since(id, since_us)
+    fn may_have_forgotten(&self, id: u64, since_us: u64, facts: &Facts<'_>) -> bool {
+        // A row that was removed has taken its receipts with it.
+        let reapable_us = self.settled_us.min(self.now_us.saturating_sub(Receipt::window_us(id)));
+        let removed_us =
+            if Metadata::is_chosen_by_client(id) { facts.node.removed_until_us(reapable_us) } else { reapable_us };
+        since_us < removed_us || self.receipts.may_lack_since(id, since_us)
+    }
+
+    /// Whether a repetition of this first attempt may have been carried out and forgotten while the attempt waited for an intent.
+    /// Its client has given up on it, and has asked another node.
+    pub(super) fn may_lack_repetition(&self, change: &Change, facts: &Facts<'_>) -> bool {
+        let (id, asked_us) = (change.metadata.write_id, change.attempt.asked_us);
+        if asked_us == 0 || !Metadata::is_chosen_by_client(id) {
+            return false;
+        }
+        // The receipt of a repetition stays until every owner has seen it, and its row stays for the window.
+        let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
+        let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
+        (has_settled_since || is_beyond_window) && self.may_have_forgotten(id, asked_us, facts)
     }
 
     /// Notes that the write was carried out under this dot.
     pub(super) fn note(&mut self, change: &Change, dot: Dot, sum: Option<i64>) {
-        self.keep(change, Receipt { sum, ..Receipt::new(change.metadata.write_id, dot, self.now_us) });
+        // Even if this clock is behind. A further attempt tells by that time whether the receipt can be forgotten.
+        let asked_us = if mutant("dates receipts by the leader") { 0 } else { change.attempt.asked_us };
+        self.keep(change, Receipt { sum, ..Receipt::new(change.metadata.write_id, dot, self.now_us.max(asked_us)) });
     }
 
     /// Keeps the receipt of the write, if it needs one.
@@ -90,12 +132,13 @@ impl Memory {
         let Some(id) = change.request_id() else { return };
         assert_eq!(receipt.id, id, "invariant: a write leaves its own receipt");
         self.receipts.supersede(id, receipt.dot);
-        let Attempt { is_repeated, is_resent, series, fingerprint, .. } = change.attempt;
+        let Attempt { is_repeated, is_resent, series, fingerprint, place, .. } = change.attempt;
         self.receipts.add(Receipt {
             is_repeated: is_repeated || receipt.is_repeated,
             is_resent,
             series,
             fingerprint,
+            place,
             ..receipt
         });
     }
@@ -109,9 +152,14 @@ impl Memory {
     }
 
     /// The answer to a write of an eventual bucket that was carried out before. `None` if it is to be carried out now.
-    pub(super) fn repeat(&mut self, row: &mut Object, change: &Change) -> Result<Option<Updated>, Refusal> {
+    pub(super) fn repeat(
+        &mut self,
+        row: &mut Object,
+        change: &Change,
+        facts: &Facts<'_>,
+    ) -> Result<Option<Updated>, Refusal> {
         let is_done = |earlier: &Receipt| progress(earlier, row, change) == Progress::Done;
-        let Some(earlier) = self.recall(change)?.filter(is_done) else {
+        let Some(earlier) = self.recall(change, facts)?.filter(is_done) else {
             // A client sends two different increments under one key. A counter keeps no version that would show it.
             let adds = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Add(..)));
             let is_reused = adds && self.receipts.has_other_content(change.metadata.write_id);
@@ -126,7 +174,9 @@ impl Memory {
             self.receipts = row.receipts();
         }
         if change.attempt.is_repeated {
-            self.note_repetition(earlier);
+            let beside =
+                change.beside.iter().flatten().filter_map(|version| self.receipts.of(version.metadata.write_id));
+            Vec::from_iter(beside.chain([earlier])).into_iter().for_each(|receipt| self.note_repetition(receipt));
         }
         row.set_receipts(&self.receipts);
         Ok(Some(answer::of_receipt(row, change, &earlier, self.now_us)))
@@ -151,7 +201,8 @@ fn progress(earlier: &Receipt, row: &Object, change: &Change) -> Progress {
         // The write has read the owners before it began, so it needs no second round.
         return if renews_again(change, row, earlier) { Progress::RenewsAgain } else { Progress::Done };
     }
-    if change.edit.is_some() || change.condition.is_some() {
+    let stores_siblings = change.beside.is_some() && change.conflict != Conflict::Lww;
+    if change.edit.is_some() || change.condition.is_some() || stores_siblings {
         // These have read the owners as well.
         return Progress::Done;
     }

@@ -24,7 +24,7 @@ pub(super) fn write(
         keep_cited(memory, row, change, &mut seen, facts);
     }
     let replaced = with_expired(seen.clone(), row, change, facts)?;
-    let dot = facts.fresh_dot(row, &seen)?;
+    let dot = facts.fresh_dot_after(change.beside.as_deref().map_or(0, <[_]>::len), row, &seen)?;
     let expires_us = facts.expires_us(change.lifetime());
     if change.renews() {
         let renewed = renew(row, change, dot, expires_us, facts);
@@ -38,6 +38,9 @@ pub(super) fn write(
     let first_counter = first_counter(row, change, facts);
     let metadata = Metadata { modified_us: now_us, expires_us, first_counter, ..change.metadata.clone() };
     row.update_knowing(facts.knows_after, &replaced, Sibling { dot, value: change.value.clone(), metadata });
+    if change.beside.is_some() {
+        write_beside(row, change, dot, &mut memory, facts);
+    }
     let siblings = row.shown(now_us, change.conflict).count();
     before.check_growth(row, siblings, change)?;
     leave_receipt(row, change, dot, &mut memory);
@@ -51,15 +54,32 @@ pub(super) fn write(
         expires_us,
         hinted: 0,
         has_counters: false,
-        citations: row.citations(),
+        citations: memory.map(|memory| memory.receipts.citations()).unwrap_or_default(),
     })
+}
+
+/// Adds the versions that a write stores beside its own, which has the dot `last`. They get the counters just below that, so the
+/// answer need not name them. Where the last writer wins, they only leave their receipts.
+fn write_beside(row: &mut Object, change: &Change, last: Dot, memory: &mut Option<Memory>, facts: &Facts<'_>) {
+    let (mut versions, count) = (Vec::new(), change.beside.as_deref().map_or(0, <[_]>::len));
+    for (write, counter) in change.writes_beside().zip(last.counter - count as u64..) {
+        let (dot, expires_us) = (Dot { counter, ..last }, facts.expires_us(write.lifetime()));
+        memory.iter_mut().for_each(|memory| memory.note(&write, dot, None));
+        let metadata = Metadata { modified_us: facts.now_us, expires_us, ..write.metadata };
+        versions.push(Sibling { dot, value: write.value, metadata });
+    }
+    if change.conflict != Conflict::Lww {
+        row.add_beside(versions);
+    }
 }
 
 /// The versions that the client of the write counts as having seen.
 pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
     let mut seen = match (&change.context, change.conflict) {
-        (Some(context), Conflict::Siblings | Conflict::Merge) => context.clone(),
-        (Some(context), Conflict::Lww) => {
+        (Some(context), Conflict::Siblings | Conflict::Merge) if change.beside.is_none() => context.clone(),
+        // What has arrived since the first round may be the write of a client that has read that round.
+        (Some(context), Conflict::Lww) if change.findings.first_round.is_some() => context.clone(),
+        (Some(context), _) => {
             let mut all = row.context.clone();
             all.join(context);
             all
@@ -76,6 +96,7 @@ pub(super) fn seen_by(change: &Change, row: &Object) -> CausalContext {
 /// Whether a write without a context is concurrent with all versions.
 fn adds_sibling(change: &Change) -> bool {
     match (change.blind, &change.value, &change.condition) {
+        _ if change.beside.is_some() => false,
         (BlindPut::Overwrite, ..) => false,
         // A delete that left the values in place would do nothing.
         (BlindPut::Sibling, None, _) => false,
@@ -197,7 +218,7 @@ impl Size {
     fn before(row: &Object, change: &Change, now_us: u64) -> Self {
         let (stored, bytes) = (row.siblings.len(), row.values_bytes());
         let is_full = stored >= usize::from(change.siblings_max);
-        let is_large = bytes + value_bytes(change) > ALONE_BYTES_MAX;
+        let is_large = bytes + change.value_bytes() > ALONE_BYTES_MAX;
         let resolving = (is_full || is_large).then(|| (row.seen().into_owned(), row.weak_citations(now_us)));
         Self { shown: row.shown(now_us, change.conflict).count(), stored, bytes, resolving }
     }
@@ -205,7 +226,7 @@ impl Size {
     /// Refuses the write that has made `row`, of which readers get `shown` versions, if that has grown too much.
     fn check_growth(self, row: &Object, shown: usize, change: &Change) -> Result<(), Refusal> {
         let bytes_max = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
-        let is_too_large = row.values_bytes() > bytes_max.max(self.bytes).max(value_bytes(change));
+        let is_too_large = row.values_bytes() > bytes_max.max(self.bytes).max(change.value_bytes());
         // Clients add large siblings at each owner alone. Their merge must still fit into a row, or it could never be stored.
         // So the higher limit holds only for a write that knows what the others have.
         let may_ask_quorum = !change.knows_quorum() && !change.findings.is_final;
@@ -222,8 +243,4 @@ impl Size {
         }
         Ok(())
     }
-}
-
-fn value_bytes(change: &Change) -> usize {
-    change.value.as_ref().map_or(0, |value| value.len())
 }

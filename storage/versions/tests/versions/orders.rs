@@ -7,6 +7,7 @@
 //! A scenario also names the mutants of the rules that it must find. A failure prints the shortest way to it.
 
 mod documents;
+mod first_attempts;
 mod model;
 mod owners;
 mod registers;

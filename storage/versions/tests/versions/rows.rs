@@ -48,6 +48,14 @@ impl Node for Instance {
     fn keeps_hints(&self) -> bool {
         false
     }
+
+    fn removed_until_us(&self, reapable_us: u64) -> u64 {
+        reapable_us
+    }
+
+    fn has_ended_request(&self, _: u64) -> bool {
+        false
+    }
 }
 
 /// A write of this value, or a delete, without a context or an option.
@@ -65,6 +73,7 @@ pub(crate) fn change(value: Option<&str>) -> Change {
         durability: Durability::Fsync,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
     }
 }
 

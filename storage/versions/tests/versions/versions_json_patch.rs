@@ -91,3 +91,80 @@ fn no_patch_outgrows_the_limits() {
         assert_eq!(apply(Some(stored), &steps), Err(error), "{steps:.50}");
     }
 }
+
+/// Applies one extension with these members to `{"n":STORED}`, and returns the JSON at `/n`.
+fn compute(stored: &str, op: &str, members: &str) -> Result<String, DocumentError> {
+    let patch = JsonPatch::parse(format!(r#"[{{"op":"rondo-{op}","path":"/n",{members}}}]"#).as_bytes())?;
+    assert!(patch.has_extensions());
+    let (json, _) = Edit::new(Action::JsonPatch(patch)).applied_to(Some(format!(r#"{{"n":{stored}}}"#).as_bytes()))?;
+    Ok(String::from_utf8(json[5..json.len() - 1].into()).unwrap())
+}
+
+#[test]
+fn sums_and_maxima_are_exact() {
+    let most = "9".repeat(38);
+    for [stored, op, value, result] in [
+        ["0.1", "add", "0.2", "0.3"],
+        ["19.90", "add", "-20", "-0.10"],
+        ["-0.5", "add", "0.5", "0.0"],
+        ["1e2", "add", "25E-3", "100.025"],
+        ["9007199254740992", "add", "1", "9007199254740993"],
+        ["9223372036854775807", "add", "1", "9223372036854775808"],
+        [&most, "add", "-0", &most],
+        ["9007199254740992", "max", "9007199254740993", "9007199254740993"],
+        ["10", "max", "9.99", "10"],
+        ["1.50", "max", "1.5", "1.50"],
+        ["-1.2", "max", "-1.10", "-1.10"],
+        ["-0.5", "max", "1e-38", "1e-38"],
+        [&most, "max", "1e-38", &most],
+    ] {
+        assert_eq!(compute(stored, op, &format!(r#""value":{value}"#)).as_deref(), Ok(result), "{stored} {op} {value}");
+    }
+    assert_eq!(compute("1", "add", r#""value":-1,"min":0.0,"max":0"#).as_deref(), Ok("0"));
+    for (stored, members, why) in [
+        ("0.1", r#""value":-0.11,"min":0"#, Mismatch::BelowMin),
+        ("9007199254740992", r#""value":1,"max":9007199254740992,"min":null"#, Mismatch::AboveMax),
+        (&most, r#""value":1"#, Mismatch::TooManyDigits),
+        (&most, r#""value":0.1"#, Mismatch::TooManyDigits),
+        ("1e400", r#""value":1"#, Mismatch::TooManyDigits),
+        ("1e-99999999999", r#""value":1"#, Mismatch::TooManyDigits),
+        (r#""1""#, r#""value":1"#, Mismatch::NotANumber),
+        ("null", r#""value":1"#, Mismatch::NotANumber),
+    ] {
+        assert_eq!(compute(stored, "add", members), Err(DocumentError::PatchFailed(0, why)), "{stored} {members}");
+    }
+}
+
+#[test]
+fn an_extension_creates_a_missing_number_but_no_item() {
+    let apply = |stored: Option<&str>, op: &str, path: &str| {
+        let patch = JsonPatch::parse(format!(r#"[{{"op":"rondo-{op}","path":"{path}","value":-2}}]"#).as_bytes())?;
+        let (json, _) = Edit::new(Action::JsonPatch(patch)).applied_to(stored.map(str::as_bytes))?;
+        Ok::<_, DocumentError>(String::from_utf8(json.into()).unwrap())
+    };
+    for op in ["add", "max"] {
+        assert_eq!(apply(None, op, "").as_deref(), Ok("-2"));
+        assert_eq!(apply(None, op, "/a/b").as_deref(), Ok(r#"{"a":{"b":-2}}"#));
+        assert_eq!(apply(Some("[{}]"), op, "/0/a/b").as_deref(), Ok(r#"[{"a":{"b":-2}}]"#));
+        for path in ["/1", "/-", "/1/a", "/0/a"] {
+            assert_eq!(apply(Some("[1]"), op, path), Err(DocumentError::PatchFailed(0, Mismatch::Path)), "{path}");
+        }
+    }
+    assert_eq!(apply(Some("[1,5,3]"), "add", "/1").as_deref(), Ok("[1,3,3]"));
+}
+
+#[test]
+fn an_extension_ignores_no_member() {
+    for (op, members, cause) in [
+        ("add", r#""value":1,"minimum":0"#, "only have"),
+        ("add", r#""value":1,"min":0,"min":-9"#, "each once"),
+        ("max", r#""value":1,"max":9"#, "only have"),
+        ("add", r#""value":"1""#, "`value`"),
+        ("max", r#""value":1e38"#, "38 digits"),
+        ("add", r#""value":1,"min":"0""#, "`min`"),
+        ("add", r#""value":1,"min":1,"max":0"#, "above its `max`"),
+    ] {
+        let error = compute("1", op, members).unwrap_err();
+        assert!(matches!(&error, DocumentError::BadPatch(why) if why.contains(cause)), "{members}: {error}");
+    }
+}

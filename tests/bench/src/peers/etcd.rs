@@ -1,5 +1,8 @@
 //! etcd, as its own client uses it: over gRPC, with all requests to a member on one connection.
 
+mod accounts;
+mod protobuf;
+
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -11,6 +14,7 @@ use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
+use self::protobuf::field;
 use super::load::{Protocol, Read, VALUE_BYTES};
 use crate::process::{Running, local, metric, wait};
 use crate::{Result, Sizes};
@@ -95,16 +99,4 @@ impl Etcd {
             status => Err(format!("a request has the gRPC status {status:?}").into()),
         }
     }
-}
-
-/// Appends a field of bytes in the format of Protocol Buffers.
-fn field(message: &mut BytesMut, number: u8, value: &[u8]) {
-    message.put_u8(number << 3 | 2);
-    let mut length = value.len();
-    while length >= 0x80 {
-        message.put_u8(length as u8 | 0x80);
-        length >>= 7;
-    }
-    message.put_u8(length as u8);
-    message.put_slice(value);
 }

@@ -34,7 +34,7 @@ pub(crate) enum Read {
 }
 
 /// What a run does.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Workload {
     pub(crate) put_percent: u32,
     pub(crate) read: Read,
@@ -87,6 +87,11 @@ impl<P: Protocol> Servers<P> {
         let servers = Self { version, running, clients, protocol: PhantomData };
         servers.load(sizes, Workload::PUT, None)?;
         Ok(servers)
+    }
+
+    /// The addresses for clients.
+    pub(crate) fn clients(&self) -> &[SocketAddr] {
+        &self.clients
     }
 
     pub(crate) fn run(&self, sizes: &Sizes, workload: Workload) -> Result<Figures> {

@@ -44,6 +44,29 @@ fn a_new_cluster_begins_with_the_highest_version() {
 }
 
 #[test]
+fn grouped_buckets_wait_for_the_upgrade() {
+    let cluster = Cluster::builder(1).env(HOLD, true).env(SETTLE, 0).start();
+    let node = &cluster[0];
+    wait_for(node, "held");
+    let send = |method, path: &str, body: &str| request(method, &node.url(path)).body(body).send();
+    for (method, path, body) in [
+        ("PUT", "/v1/kv/b~grouped/a/1", "1"),
+        ("GET", "/v1/kv/b~grouped?prefix=a/", ""),
+        ("GET", "/v1/watch/b~grouped", ""),
+        ("GET", "/v1/replicas/b~grouped/a/1", ""),
+        ("PUT", "/v1/buckets/b~grouped", r#"{"ttl":60}"#),
+    ] {
+        assert!(send(method, path, body).expect_any(&[400, 409]).text().contains("cluster version 9"), "{path}");
+    }
+    let batch = request("POST", &node.url("/v1/batch")).header("Content-Type", "application/x-ndjson");
+    let line = json!({"op": "put", "bucket": "b~grouped", "key": "a/1", "value": 1});
+    assert!(batch.body(line.to_string()).send().text().contains("cluster version 9"));
+    run(node, "upgrade finish").expect(0);
+    wait_for(node, "finished");
+    send("PUT", "/v1/kv/b~grouped/a/1", "1").expect(204);
+}
+
+#[test]
 fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
     let mut cluster = Cluster::builder(3).env(HOLD, true).env(SETTLE, 0).start();
     wait_for(&cluster[0], "held");

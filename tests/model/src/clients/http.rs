@@ -1,11 +1,12 @@
 //! Calls as HTTP (docs/reference/api.md), by themselves or as the line of a batch.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::history::{Answer, Condition, KeyHistory, Kind, Operation, Quorum, Request, Version};
+use crate::history::{Answer, Call, Condition, KeyHistory, Kind, Operation, Quorum, Request, Version};
 
 /// The deadline of a single request. The clients leave a silent node only after a longer time.
 const TIMEOUT: &str = "1500ms";
@@ -43,6 +44,15 @@ pub(super) struct Reply {
     pub(super) is_sloppy: bool,
     /// Whether the node has refused a repetition as too late.
     pub(super) is_forgotten: bool,
+    /// Whether it has refused a line because a later one has taken effect.
+    pub(super) is_overtaken: bool,
+}
+
+impl Reply {
+    /// Whether another attempt may succeed.
+    pub(super) fn may_pass(&self) -> bool {
+        matches!(self.answer, Answer::NotApplied | Answer::Unknown) && !self.is_forgotten && !self.is_overtaken
+    }
 }
 
 /// Translates between calls and HTTP.
@@ -55,11 +65,17 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    pub(super) fn request(&self, history: &KeyHistory, index: usize) -> HttpRequest {
-        let request = &history.calls[index].request;
-        let (options, body) = (options(history, request), self.body(request, index));
-        let mut http = if request.is_batched { batch } else { single }(history, request, options, body);
-        http.headers.extend(request.has_key.then(|| ("Idempotency-Key", format!("{}-{index}", history.key))));
+    /// The request for one call, or for the lines of one batch.
+    pub(super) fn request(&self, history: &KeyHistory, calls: Range<usize>) -> HttpRequest {
+        let alone = |index: usize| {
+            let request = &history.calls[index].request;
+            let (options, body) = (options(history, request), self.body(request, index));
+            (if request.is_batched { batch } else { single })(history, request, options, body)
+        };
+        let (first, mut http) = (calls.start, alone(calls.start));
+        http.body.extend(calls.clone().skip(1).map(|index| alone(index).body));
+        let has_key = history.calls[calls].iter().any(|call| call.request.has_key);
+        http.headers.extend(has_key.then(|| ("Idempotency-Key", format!("{}-{first}", history.key))));
         http
     }
 
@@ -75,9 +91,15 @@ impl Codec {
         }
     }
 
-    pub(super) fn reply(&self, history: &KeyHistory, request: &Request, response: &HttpResponse) -> Reply {
-        let body = serde_json::from_str(&response.body).unwrap_or_default();
+    pub(super) fn reply(
+        &self,
+        history: &KeyHistory,
+        Call { request, line, .. }: &Call,
+        response: &HttpResponse,
+    ) -> Reply {
         let is_line = request.is_batched && response.status == 200;
+        let text = if is_line { response.body.lines().nth(line.unwrap_or(0)) } else { Some(&*response.body) };
+        let body = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         let line = if is_line { body } else { as_line(history, request, response, body) };
         let is_sloppy = response.headers.get("rondo-quorum").map_or(history.bucket.is_sloppy, |kind| kind == "sloppy");
         self.reply_in(&line, request, is_sloppy)
@@ -88,6 +110,7 @@ impl Codec {
         let (is_read, error) = (request.operation == Operation::Get, &line["error"]);
         let problem = error["type"].as_str().unwrap_or_default().trim_start_matches("urn:rondo:problem:");
         let answer = match (line["status"].as_u64().unwrap_or(0), line["siblings"].as_array()) {
+            (409, _) if problem == "overtaken" => Answer::NotApplied,
             (200, _) if is_read => Answer::Read(vec![self.version(line)]),
             (404, _) if is_read => Answer::Read(Vec::new()),
             (409, Some(siblings)) if is_read => Answer::Read(siblings.iter().map(|it| self.version(it)).collect()),
@@ -105,6 +128,7 @@ impl Codec {
             etag,
             is_sloppy: is_sloppy && has_succeeded,
             is_forgotten: problem == "outcome-forgotten",
+            is_overtaken: problem == "overtaken",
         }
     }
 

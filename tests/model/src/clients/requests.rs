@@ -15,7 +15,7 @@ const INCREMENTS_MAX: usize = 30;
 
 /// How often the clients of one key use each feature, per thousand. A key leaves out many of them: where clients delete all the
 /// time, any missing value has an explanation (Groce et al., "Swarm Testing", 2012).
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Habits {
     /// The number of calls after which the clients go on to a new key.
     pub(super) calls_max: usize,
@@ -96,6 +96,18 @@ impl Habits {
             request.quorum = if needs_each { Quorum::Each } else { Quorum::Local };
         }
         request
+    }
+
+    /// Draws a line for a batch with an `Idempotency-Key` and several lines on one key. Only the first can build on an answer.
+    pub(super) fn line(&self, random: &mut Random, history: &KeyHistory, client: usize, place: usize) -> Request {
+        let contexts = if place == 0 { 900 } else { 0 };
+        let habits = Self { contexts, conditions: 400, keys: 1_000, batches: 1_000, other_quorums: 0, ..*self };
+        let suits = |it: &Request| {
+            let is_stale = place > 0 && matches!(it.condition, Some(Condition::Matches(_)));
+            let may_miss_conflicts = it.operation == Operation::Get && history.bucket.kind == Kind::Merge;
+            it.is_batched && !is_stale && !may_miss_conflicts
+        };
+        std::iter::repeat_with(|| habits.request(random, history, client)).find(suits).expect("the draws never end")
     }
 
     fn request_without_regions(&self, random: &mut Random, history: &KeyHistory, client: usize) -> Request {

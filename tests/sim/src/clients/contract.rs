@@ -65,15 +65,21 @@ impl World {
         self.histories().iter().map(key_of).collect()
     }
 
-    fn has_properties(&self, node: usize, bucket: Bucket, wanted: &Value) -> bool {
-        let shown = json!(*self.process(node).service.bucket(&bucket.name()));
+    fn has_properties(&self, node: usize, bucket: &str, wanted: &Value) -> bool {
+        let shown = json!(*self.process(node).service.bucket(bucket));
         wanted.as_object().into_iter().flatten().all(|(name, value)| shown[name] == *value)
     }
 
     /// Sets properties of a bucket in a cluster without faults, and waits until all nodes have them.
     pub(crate) async fn set_everywhere(&mut self, bucket: Bucket, properties: Value) {
-        let (node, fields) = (self.any_answering().expect("a node serves"), properties.clone());
-        self.ask(node, move |service| async move { set_bucket(&service, &bucket.name(), fields).await }, |_, _| ());
+        self.set_bucket_everywhere(&bucket.name(), properties).await;
+    }
+
+    /// The same for any bucket.
+    pub(crate) async fn set_bucket_everywhere(&mut self, bucket: &str, properties: Value) {
+        let (node, name, fields) =
+            (self.any_answering().expect("a node serves"), bucket.to_owned(), properties.clone());
+        self.ask(node, move |service| async move { set_bucket(&service, &name, fields).await }, |_, _| ());
         let is_set = |world: &Self| world.running().all(|(node, _)| world.has_properties(node, bucket, &properties));
         assert!(self.run_until(PATIENCE, is_set).await, "{bucket:?} does not get {properties}");
     }
@@ -168,8 +174,12 @@ impl World {
         self.judge_indexes().await;
         for bucket in Vec::from_iter(self.contract_buckets().filter(|bucket| bucket.kind == Kind::Lww)) {
             self.set_everywhere(bucket, json!({ "conflict": "siblings" })).await;
+            self.note_other_conflict(&bucket.name());
         }
         self.survey().await;
+        if self.setup.follows_all.is_some() && self.contract_buckets().any(|bucket| bucket.kind == Kind::Lww) {
+            self.judge_followers().await;
+        }
         let Some(Contract { clients, outdated_at, .. }) = self.contract.take() else { return };
         for history in clients.histories() {
             let answered = history.calls.iter().filter(|call| call.survey.is_none());

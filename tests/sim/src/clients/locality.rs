@@ -43,6 +43,7 @@ fn is_local(history: &KeyHistory, call: &Call, geography: Geography) -> bool {
         None => true,
         Some(RegionChange::Gain) => call.region == 0,
         Some(RegionChange::GiveUp(region) | RegionChange::Loss(region)) => call.region != region,
+        Some(RegionChange::ReplaceInCut | RegionChange::CutInSwap) => false,
     };
     // Any other level may have shown the client a version that its site lacks.
     let mut sources = std::iter::successors(Some(call), |call| Some(&history.calls[call.request.context?]));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{ConsistencyLevel, ListRequest, Now, Origin, QuorumKind, ReadRequest, WriteRequest};
-use rondo_ring::{Random, ReplicationFactor};
+use rondo_ring::{FirstN, Random};
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
@@ -177,7 +177,7 @@ impl World {
     }
 
     /// What the HTTP server of a node adds to a request.
-    pub(crate) fn n_and_deadline(&self, node: usize, key: &Key, timeout: Duration) -> (ReplicationFactor, Now) {
+    pub(crate) fn n_and_deadline(&self, node: usize, key: &Key, timeout: Duration) -> (FirstN, Now) {
         let service = &self.process(node).service;
         (service.bucket(key.bucket()).first_n(), service.now() + timeout)
     }
@@ -204,6 +204,7 @@ impl World {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
+            beside: None,
             durability: if self.random.chance(100) { Durability::Interval } else { Durability::Fsync },
         }
     }
@@ -273,6 +274,7 @@ impl World {
         let random = &mut Random::new(self.history.ops.len() as u64);
         let asked = listings::draw(random, key, self.informed_votes(node, required));
         let limit = self.setup.bucket(key).keys.len() / [1, 1, 3][random.index(3)] + 1;
+        let quorum = if random.chance(self.setup.sloppy) { QuorumKind::Sloppy } else { QuorumKind::Strict };
         let ListRecord { selection, only_siblings, .. } = asked.clone();
         let op = self.open_op(client, node, ClientRequest::List(asked), timeout);
         let (n, deadline) = self.n_and_deadline(node, key, timeout);
@@ -284,6 +286,7 @@ impl World {
             limit,
             n,
             r,
+            quorum,
             conflict: Conflict::Siblings,
             now_us: self.nodes[node].wall.now_us(),
             deadline,

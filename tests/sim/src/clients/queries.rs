@@ -31,7 +31,7 @@ impl World {
         let buckets = Vec::from_iter(self.contract_buckets());
         let (Some(&bucket), Some(node)) = (self.random.pick(&buckets), self.any_answering()) else { return };
         if self.random.chance(CHANGES) || self.process(node).service.bucket(&bucket.name()).indexes.is_empty() {
-            let properties = Query::indexes(|_| self.random.chance(800));
+            let properties = Query::indexes(bucket, |_| self.random.chance(800));
             self.send_http(node, request("PUT", format!("/v1/buckets/{}", bucket.name()), properties), |_, _| ());
         }
         let is_local = self.setup.geography.is_some() && bucket.kind != Kind::Linearizable;
@@ -57,7 +57,7 @@ impl World {
     /// Adds all indexes to a cluster at rest, and reads each of them at each node.
     pub(crate) async fn survey_indexes(&mut self) {
         for bucket in Vec::from_iter(self.contract_buckets().filter(|_| self.setup.has_queries)) {
-            self.set_everywhere(bucket, Query::indexes(|_| true)).await;
+            self.set_everywhere(bucket, Query::indexes(bucket, |_| true)).await;
             for node in self.answering() {
                 for index in 0..Query::INDEXES {
                     self.survey_index(node, bucket, index).await;

@@ -75,6 +75,7 @@ pub(crate) fn plain_change(condition: Option<Condition>, value: Option<&str>) ->
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     }
 }
@@ -166,7 +167,8 @@ impl World {
                 (false, true) if !is_leased => BROKEN_LINK_TIMEOUT,
                 _ => LAST_TIMEOUT,
             };
-        let (n, deadline) = self.n_and_deadline(node, &key, timeout);
+        let (first, deadline) = self.n_and_deadline(node, &key, timeout);
+        let n = first.n();
         let (reached, origin) = (self.process(node).service.counter_reached(&key), Origin::Client { write_id });
         let request =
             RegisterRequest { key, n, operation: asked, reached, was_attempted: false, is_leased, deadline, origin };
@@ -210,6 +212,7 @@ impl World {
                     Failure::Unavailable { outcome: Outcome::NotApplied, .. }
                     | Failure::TimedOut { outcome: Outcome::NotApplied, .. }
                     | Failure::Busy
+                    | Failure::Locked(_)
                     | Failure::LowDisk,
                 ),
             ) => {

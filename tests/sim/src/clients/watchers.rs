@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_ring::KeyGroup;
 use rondo_server::WatchEvent;
 use rondo_storage::Key;
 use rondo_storage::versions::Object;
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 
 use crate::exclusions;
 use crate::history::{At, WriteRecord};
+use crate::plan::groups::watched_prefix;
 use crate::world::World;
 use crate::world::machine::Machine;
 
@@ -39,7 +41,12 @@ impl World {
         let machine = self.process(node).machine.clone();
         self.ask(
             node,
-            move |service| async move { service.watches().subscribe(bucket).await },
+            move |service| async move {
+                match KeyGroup::of_prefix(bucket, watched_prefix(bucket)) {
+                    Some(group) => service.watches().subscribe_to_group(bucket, group.token()).await,
+                    None => service.watches().subscribe(bucket).await,
+                }
+            },
             move |world, subscribed| {
                 let (Ok(mut subscription), index) = (subscribed, world.watchers.len()) else { return };
                 let (began, seen) = (world.now, BTreeMap::new());
@@ -88,7 +95,9 @@ impl World {
     fn unwatched(&self) -> Vec<(&Watcher, &WriteRecord)> {
         let mut missed = Vec::new();
         for watcher in self.watchers.iter().filter(|watcher| watcher.machine.is_alive()) {
-            for (key, of_key) in self.history.keys.iter().filter(|(key, _)| key.bucket() == watcher.bucket) {
+            let is_watched =
+                |key: &Key| key.bucket() == watcher.bucket && key.key().starts_with(watched_prefix(watcher.bucket));
+            for (key, of_key) in self.history.keys.iter().filter(|(key, _)| is_watched(key)) {
                 let seen = watcher.seen.get(key).cloned().unwrap_or_default();
                 let writes = of_key.acknowledged.iter().filter(|write| write.write.began > watcher.began);
                 let unknown = writes.filter(|write| !of_key.is_known(&seen, write.dot));

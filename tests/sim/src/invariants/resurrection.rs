@@ -16,7 +16,7 @@ pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
     let mut found = Vec::new();
     for sibling in object.siblings.iter().filter(|sibling| sibling.value.is_some()) {
         let replaces = |by: &&Coordinated| {
-            by.dot != sibling.dot && object.context.contains(by.dot) && has_replaced(of_key, by, sibling.dot)
+            by.dot != sibling.dot && object.context.contains(by.dot) && has_replaced(of_key, by, sibling.dot, object)
         };
         if let Some(by) = of_key.coordinated.iter().find(replaces) {
             let label = name(&sibling.metadata.content_type);
@@ -55,17 +55,31 @@ fn shown_in_spite_of(of_key: &KeyHistory, is_known: impl Fn(&Coordinated) -> boo
     let shown = object.siblings.iter().filter(|sibling| sibling.value.is_some());
     let replacing = |sibling: &Sibling| {
         let label = &sibling.metadata.content_type;
-        let replaces = |by: &&Coordinated| by.label != *label && is_known(by) && has_replaced(of_key, by, sibling.dot);
+        let replaces =
+            |by: &&Coordinated| by.label != *label && is_known(by) && has_replaced(of_key, by, sibling.dot, object);
         let by = of_key.coordinated.iter().find(replaces)?;
         Some(format!("{} is back, but {} had replaced it", name(label), name(&by.label)))
     };
     shown.filter_map(replacing).collect()
 }
 
-/// Whether this attempt has replaced the version for good. It has not if the version comes after a twin of the attempt.
-fn has_replaced(of_key: &KeyHistory, by: &Coordinated, version: Dot) -> bool {
-    let closes_circle = |twin: &Coordinated| are_twins(by, twin) && comes_after(of_key, version, twin.dot);
-    by.replaces.contains(version) && !CIRCLE.applies_if(of_key.coordinations(&by.label).any(closes_circle))
+/// Whether this attempt has replaced a version of the object for good.
+fn has_replaced(of_key: &KeyHistory, by: &Coordinated, version: Dot, object: &Object) -> bool {
+    by.replaces.contains(version) && !CIRCLE.applies_if(survives_circle(of_key, by, version, object))
+}
+
+/// Whether the version is all that is left of a circle: it has replaced one attempt of a request, and another attempt has replaced it.
+fn survives_circle(of_key: &KeyHistory, by: &Coordinated, version: Dot, object: &Object) -> bool {
+    let earlier = replaced_by(of_key, version, Links::All);
+    let in_order = replaced_by(of_key, version, Links::Seen);
+    // A twin that has seen the version did not come before it. And if the version has seen the twin, `by` has found its receipt.
+    let closes_circle = |twin: &Coordinated| {
+        let is_unordered = !twin.replaces.contains(version) && !in_order.contains(&twin.dot);
+        are_twins(by, twin) && is_unordered && earlier.contains(&twin.dot)
+    };
+    // A survivor is kept only because the key would have no value without it.
+    let is_alone = !object.siblings.iter().any(|other| earlier.contains(&other.dot));
+    is_alone && of_key.coordinations(&by.label).any(closes_circle)
 }
 
 /// Whether these are two attempts of a request that did not know of each other, unlike the two rounds of an overwrite.
@@ -74,16 +88,28 @@ fn are_twins(one: &Coordinated, other: &Coordinated) -> bool {
     one.label == other.label && one.dot != other.dot && !knows(one, other) && !knows(other, one)
 }
 
-/// Whether a chain of replacements leads from the later dot to the earlier one. Twins count as one link of the chain.
-fn comes_after(of_key: &KeyHistory, later: Dot, earlier: Dot) -> bool {
-    let (mut reached, mut rest): (Vec<_>, Vec<_>) = of_key.coordinated.iter().partition(|it| it.dot == later);
-    while let Some(write) = reached.pop() {
+/// The links of a chain of replacements.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Links {
+    /// From a write to what its client or its coordinator had seen.
+    Seen,
+    /// Also to what its second round has covered, and to its twins.
+    All,
+}
+
+/// The dots to which a chain of replacements leads from this one.
+fn replaced_by(of_key: &KeyHistory, later: Dot, links: Links) -> Vec<Dot> {
+    let (mut to_follow, mut rest): (Vec<_>, Vec<_>) = of_key.coordinated.iter().partition(|it| it.dot == later);
+    let mut reached = Vec::new();
+    while let Some(write) = to_follow.pop() {
         let covers = |dot| of_key.overwritten.iter().any(|(by, covered)| *by == write.label && covered.contains(dot));
-        let is_next = |it: &mut &Coordinated| write.replaces.contains(it.dot) || covers(it.dot) || are_twins(write, it);
-        reached.extend(rest.extract_if(.., is_next));
-        if reached.iter().any(|it| it.dot == earlier) {
-            return true;
+        let is_next = |it: &mut &Coordinated| {
+            write.replaces.contains(it.dot) || links == Links::All && (covers(it.dot) || are_twins(write, it))
+        };
+        for next in rest.extract_if(.., is_next) {
+            reached.push(next.dot);
+            to_follow.push(next);
         }
     }
-    false
+    reached
 }

@@ -79,6 +79,8 @@ impl World {
             let mut left = self.nodes.iter().filter(|machine| machine.presence != Presence::Gone);
             let has_namesake = left.any(|machine| machine.name == self.nodes[lost].name);
             (!has_namesake).then(|| self.start_namesake(lost, Default::default())).map(|()| "advised: replace")
+        } else if let Some(bucket) = word_after(remedy, "rondo bucket accept-loss ") {
+            self.command(node, "accept-loss", json!({ "bucket": bucket })).await.map(|_| "advised: accept a loss")
         } else if remedy.starts_with("Add nodes") {
             (self.do_all_serve() && self.join()).then_some("advised: add a node")
         } else if remedy.starts_with("Synchronise the clocks") {

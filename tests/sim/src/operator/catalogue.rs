@@ -1,6 +1,7 @@
 //! An operator who sets the properties of buckets, and creates and revokes access tokens.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_config::AccessToken;
@@ -93,6 +94,10 @@ impl World {
         if self.setup.buckets[index].followed_every.is_some() {
             fields["keep_changes"] = "1d".into();
         }
+        if self.setup.buckets[index].has_default_n {
+            // Without other properties, the catalogue does not know the bucket.
+            fields = self.setup.buckets[index].followed_every.map_or(Value::Null, |_| json!({ "keep_changes": "1d" }));
+        }
         self.trace.event(self.now, node, "creates", 0, || format!("{name} {fields}"));
         self.ask(
             node,
@@ -111,7 +116,14 @@ impl World {
         if !self.shows(node, plan) {
             let (name, fields) = (plan.name, json!({ "n": plan.wanted_n(self.now) }));
             self.trace.event(self.now, node, "resizes", 0, || format!("{name} {fields}"));
-            self.ask(node, move |service| async move { set_bucket(&service, name, fields).await }, |_, _| ());
+            let has_default_n = plan.has_default_n;
+            let change = move |service: Arc<Service>| async move {
+                match fields.as_object().filter(|_| has_default_n) {
+                    Some(fields) => service.set_defaults(fields.clone()).await.is_ok(),
+                    None => set_bucket(&service, name, fields).await,
+                }
+            };
+            self.ask(node, change, |_, _| ());
         }
     }
 

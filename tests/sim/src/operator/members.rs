@@ -130,7 +130,7 @@ impl World {
         true
     }
 
-    fn replace(&mut self, node: usize) -> bool {
+    pub(super) fn replace(&mut self, node: usize) -> bool {
         if !self.stop_for_good(node, Presence::Gone) {
             return false;
         }
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Whether the data of a member may be lost. Losses happen one at a time, and each is repaired before the next.
-    fn may_lose_a_member(&mut self, node: usize) -> bool {
+    pub(super) fn may_lose_a_member(&mut self, node: usize) -> bool {
         self.may_go_away(node)
             && !exclusions::SECOND_LOSS.applies_if(
                 !(self.may_lose_votes_of(node) && self.all_disks_are_whole() && self.topology().next().is_none()),

@@ -1,10 +1,12 @@
 //! The operator after a disaster: gives up members with `recover`, or restores all disks from snapshots.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_ring::NodeId;
 use rondo_ring::topology::{Change, Role};
+use rondo_server::Service;
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::Stored;
@@ -69,6 +71,7 @@ impl World {
         let left: BTreeSet<_> =
             lost.iter().copied().filter(|&id| !self.topology().shows(&Change::Remove(id))).collect();
         if left.is_empty() {
+            self.accept_losses();
             let waiting = lost.into_iter().filter(|_| !have_namesakes);
             return waiting.for_each(|id| self.start_namesake(self.index_of(id), Duration::ZERO));
         }
@@ -82,6 +85,28 @@ impl World {
                 world.trace.event(world.now, node, "recovers", 0, || format!("{answer:?}"));
             },
         );
+    }
+
+    /// Reopens the linearizable buckets that a recovery has closed, until every member takes their requests.
+    pub(crate) fn accept_losses(&mut self) {
+        let mut is_done = true;
+        for node in (0..self.nodes.len()).filter(|&node| self.nodes[node].presence == Presence::Here) {
+            let service = self.nodes[node].is_answering(self.now).then(|| self.process(node).service.clone());
+            let knows =
+                |it: &Arc<Service>| it.view().is_some_and(|it| it.topology().losses() == self.topology().losses());
+            let Some(service) = service.filter(knows) else {
+                is_done &= self.topology().losses().is_empty();
+                continue;
+            };
+            for (name, _) in service.buckets().all().into_iter().filter(|(name, _)| service.is_lost(name)) {
+                is_done = false;
+                self.requested_until = self.requested_until.max(self.now + 2 * RETRY_AFTER);
+                self.ask(node, |it| async move { drop(it.accept_loss(&name, "operator").await) }, |_, ()| ());
+            }
+        }
+        if !is_done {
+            self.after(RETRY_AFTER, Self::accept_losses);
+        }
     }
 
     /// Takes snapshots of all disks at once, and goes back to them later. No node can notice that.

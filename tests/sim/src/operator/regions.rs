@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rondo_model::Kind;
+use rondo_ring::Topology;
 use rondo_server::Service;
 use rondo_storage::engine::memory::CrashLoss;
 use serde_json::{Value, json};
@@ -28,16 +29,23 @@ impl World {
         match change {
             RegionChange::Gain => {
                 self.start_region(1);
-                self.assign_places(&[0, 1]).await;
-                self.spread_buckets().await;
+                if (self.setup.seed / 6).is_multiple_of(2) {
+                    self.spread().await;
+                } else {
+                    self.assign_places(&[0, 1]).await;
+                    self.spread_buckets().await;
+                }
             }
             RegionChange::GiveUp(region) => {
                 self.assign_places(&[1 - region]).await;
                 self.assign_places(&[1 - region, region]).await;
             }
+            RegionChange::ReplaceInCut => self.replace_during_a_cut().await,
+            RegionChange::CutInSwap => self.swap_until_a_cut().await,
             RegionChange::Loss(region) => {
                 let body = json!({ "lost": self.destroy_region(region).await, "confirm": true });
                 self.insist("POST", "/v1/admin/recover", body, |world| world.topology().epoch().recovery() > 0).await;
+                self.accept_losses();
                 self.await_moves().await;
                 self.start_region(region);
                 self.assign_places(&[1 - region, region]).await;
@@ -58,6 +66,18 @@ impl World {
         let places = Vec::from_iter(regions.iter().map(|&it| json!({ "name": site_name(it), "places": PLACES })));
         let is_done = |world: &Self| world.topology().places().iter().count() == regions.len();
         self.insist("POST", "/v1/admin/regions", json!({ "regions": places }), is_done).await;
+        self.await_moves().await;
+    }
+
+    /// Gives the new region places and changes the defaults, in one request.
+    async fn spread(&mut self) {
+        let have_joined = |world: &Self| world.topology().members().len() == usize::from(2 * PLACES);
+        assert!(self.run_until(PATIENCE, have_joined).await, "the nodes of the new region do not join");
+        let is_done = |world: &Self| {
+            let n = world.topology().resized(Topology::DEFAULTS).map(|n| n.after);
+            n == Some(factor(2 * PLACES)) && world.topology().places().total() == usize::from(2 * PLACES)
+        };
+        self.insist("POST", "/v1/admin/spread", json!({}), is_done).await;
         self.await_moves().await;
     }
 
@@ -99,7 +119,13 @@ impl World {
     }
 
     /// Repeats a request until it has had its effect.
-    async fn insist(&mut self, method: &'static str, target: &str, body: Value, is_done: impl Fn(&Self) -> bool) {
+    pub(super) async fn insist(
+        &mut self,
+        method: &'static str,
+        target: &str,
+        body: Value,
+        is_done: impl Fn(&Self) -> bool,
+    ) {
         let (end, mut response) = (self.now + PATIENCE, None);
         while !is_done(self) {
             assert!(self.now < end, "{target} with {body} has no effect: {response:?}");
@@ -111,7 +137,7 @@ impl World {
         }
     }
 
-    async fn await_moves(&mut self) {
+    pub(super) async fn await_moves(&mut self) {
         let have_ended = |world: &Self| world.topology().next().is_none() && !world.topology().is_resizing();
         assert!(self.run_until(PATIENCE, have_ended).await, "the partitions do not reach their regions");
     }

@@ -26,6 +26,18 @@ pub struct Rates {
     pub broken: u64,
     /// Commits that fail.
     pub disk: u64,
+    /// The shortest and the longest time of every commit, if all disks are slow.
+    pub slow_syncs: Option<(Duration, Duration)>,
+    /// If all nodes are short of CPU: the longest time for which each has to wait, again and again.
+    pub starved_for: Option<Duration>,
+}
+
+impl Rates {
+    /// Returns whether all nodes are slow.
+    #[must_use]
+    pub fn slows_all(&self) -> bool {
+        self.slow_syncs.is_some() || self.starved_for.is_some()
+    }
 }
 
 /// A kind of fault that happens again and again.
@@ -130,6 +142,8 @@ impl FaultPlan {
             slow_commits: often(random, 50, 80),
             broken: often(random, 50, 30),
             disk: often(random, 30, 15),
+            slow_syncs: None,
+            starved_for: None,
         };
         let mut faults = Vec::new();
         for fault in Fault::ALL {
@@ -172,7 +186,9 @@ impl FaultPlan {
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let Rates { loss, slow, slow_requests, late, late_requests, slow_commits, broken, disk, .. } = self.rates;
-        self.faults.is_empty() && loss + slow + slow_requests + late + late_requests + slow_commits + broken + disk == 0
+        self.faults.is_empty()
+            && !self.rates.slows_all()
+            && loss + slow + slow_requests + late + late_requests + slow_commits + broken + disk == 0
     }
 
     /// Returns whether the run has this fault.

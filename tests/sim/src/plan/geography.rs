@@ -38,6 +38,10 @@ pub enum RegionChange {
     GiveUp(usize),
     /// This one is cut off, and then destroyed. After the recovery it returns with empty nodes.
     Loss(usize),
+    /// The second one is cut off, and a member of the first one is replaced meanwhile.
+    ReplaceInCut,
+    /// The second one becomes the first, and is cut off while the data moves.
+    CutInSwap,
 }
 
 impl Geography {
@@ -61,6 +65,7 @@ type Founding = (&'static [usize], u8);
 const THREE_AND_THREE: Founding = (&[0, 1, 0, 1, 0, 1], 6);
 const FOUR_AND_THREE: Founding = (&[0, 1, 0, 1, 0, 1, 0], 6);
 const WITH_A_SEVENTH: Founding = (&[0, 1, 0, 1, 0, 1, 2], 7);
+const THREE_THREES: Founding = (&[0, 1, 2, 0, 1, 2, 0, 1, 2], 9);
 const THREE_PAIRS: Founding = (&[0, 1, 2, 0, 1, 2], 3);
 
 /// Zones are data centres. With even seeds, their cuts are the only fault.
@@ -73,9 +78,9 @@ pub fn zones(seed: u64) -> Setup {
 /// The same with regions. In some runs the members change too.
 #[must_use]
 pub fn regions(seed: u64) -> Setup {
-    let founding = [FOUR_AND_THREE, THREE_AND_THREE, WITH_A_SEVENTH, THREE_PAIRS][seed as usize / 2 % 4];
+    let founding = [FOUR_AND_THREE, THREE_AND_THREE, WITH_A_SEVENTH, THREE_PAIRS, THREE_THREES][seed as usize / 2 % 5];
     let (mut drawn, random) = (distant("regions", seed, founding, None), &mut Random::new(seed ^ 0x4e61));
-    let may_lose = founding.1 == 6 && seed % 2 == 1;
+    let may_lose = [6, 9].contains(&founding.1) && seed % 2 == 1;
     let changes = [Join, Leave, Weight].into_iter().chain(may_lose.then_some(Replace)).filter(|_| seed % 3 == 1);
     drawn.members.changes = changes.map(|change| (millis(random, 1_000, 12_000), change)).collect();
     drawn
@@ -95,6 +100,16 @@ pub fn relocating(seed: u64) -> Setup {
     Setup { heals_at: Duration::from_secs(40), ..drawn }
 }
 
+/// A long cut meets a replacement, or a swap of the regions. With even seeds, nothing else fails.
+#[must_use]
+pub fn interrupted(seed: u64) -> Setup {
+    let change = [RegionChange::ReplaceInCut, RegionChange::CutInSwap][seed as usize / 2 % 2];
+    let mut drawn = distant("interrupted", seed, THREE_AND_THREE, Some(change));
+    drawn.plan.faults.retain(|(fault, _)| seed % 2 == 1 && !fault.loses_a_disk() && *fault != Fault::SiteCut);
+    drawn.plan.away_max = drawn.plan.away_max.max(1);
+    Setup { heals_at: Duration::from_secs(45), ..drawn }
+}
+
 fn distant(kind: &'static str, seed: u64, (sites, n): Founding, change: Option<RegionChange>) -> Setup {
     let random = &mut Random::new(seed ^ 0xd157);
     let round_trip = Duration::from_millis([1, 30, 80, 150, 150, 220, 300][random.index(7)]);
@@ -109,7 +124,7 @@ fn distant(kind: &'static str, seed: u64, (sites, n): Founding, change: Option<R
     };
     let mut plan = if seed % 2 == 1 { FaultPlan::draw_mixed(random, sites.len()) } else { FaultPlan::default() };
     // Otherwise a local quorum can be a single disk.
-    plan.faults.retain(|(fault, _)| n == 6 || !fault.loses_a_disk());
+    plan.faults.retain(|(fault, _)| [6, 9].contains(&n) || !fault.loses_a_disk());
     plan.faults.push((Fault::SiteCut, Duration::from_secs(12)));
     let workload = Workload::new(some_buckets(random), (6, 4), millis(random, 80, 400));
     let (nodes, heals_at) = (sites.len(), Duration::from_secs(20));

@@ -11,21 +11,28 @@ use rondo_ring::{ClusterVersion, Random};
 use crate::clients::ledger::{EVENTUAL, LINEARIZABLE};
 use crate::history::At;
 use crate::plan::faults::{Fault, FaultPlan, Rates};
-pub use crate::plan::geography::{regions, relocating, zones};
+pub use crate::plan::geography::{interrupted, regions, relocating, zones};
 use crate::plan::incidents::{self, Incident};
 use crate::plan::members::{MemberChange, MemberPlan};
+use crate::plan::resizing::resizes;
+pub use crate::plan::resizing::{defaults, resizing};
 use crate::plan::setup::{BucketPlan, Setup};
+pub use crate::plan::transactions::transactions;
+pub use crate::run::deaths::deaths;
+pub use crate::run::slowness::slow;
 
 /// A kind of run.
 pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
-pub const ALL: [Kind; 24] = [
+#[rustfmt::skip]
+pub const ALL: [Kind; 31] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
-    racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating, querying,
+    racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating, querying, following,
+    batches, interrupted, slow, defaults, transactions, deaths,
 ];
 
-pub(super) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
+pub(crate) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {
     random.duration(Duration::from_millis(low), Duration::from_millis(high))
 }
 
@@ -68,6 +75,8 @@ pub fn fixed(seed: u64) -> Setup {
         workload: None,
         outlasts_receipts: false,
         has_queries: false,
+        follows_all: None,
+        transactions: None,
         clock_error: Duration::from_secs(1),
         plan: FaultPlan::draw(&mut random, nodes),
         incidents: Vec::new(),
@@ -151,29 +160,6 @@ pub fn rushed(seed: u64) -> Setup {
     }
 }
 
-/// The bucket gets another N every few seconds, while the members change as well. It begins with 3, as the table does.
-#[must_use]
-pub fn resizing(seed: u64) -> Setup {
-    let mut random = Random::new(seed ^ 0x04e5_12e5);
-    let mut drawn = if seed % 4 == 3 { rushed(seed) } else { moving(seed) };
-    let n_min = if drawn.plan.loses_disks() || random.chance(200) { 3 } else { 1 };
-    let n_max = if n_min == 3 || random.chance(300) { 5 } else { 3 };
-    // With an N below 3, a member that is lost may have the only copy of a write.
-    let is_allowed = |change: MemberChange| change.is_planned() || n_min >= 3 && change.loses_a_disk();
-    drawn.members.changes.retain(|(_, change)| is_allowed(*change) && random.chance(500));
-    (drawn.buckets[0].n, drawn.buckets[0].resizes) = (3, resizes(&mut random, n_min..=n_max, At::from_secs(36)));
-    Setup { kind: "resizing", nodes: drawn.nodes.max(n_max.into()), n: 3, reads_back: 500, ..drawn }
-}
-
-fn resizes(random: &mut Random, factors: RangeInclusive<u8>, until: At) -> Vec<(At, u8)> {
-    let (mut at, factors, mut resizes) = (millis(random, 1_000, 8_000), Vec::from_iter(factors), Vec::new());
-    while at < until {
-        resizes.extend(random.pick(&factors).map(|&n| (at, n)));
-        at += millis(random, 500, 10_000);
-    }
-    resizes
-}
-
 /// Of few requests, many are deletes. So deleted objects leave the disks soon, while hints, late messages and old disks may
 /// still have what they had replaced.
 #[must_use]
@@ -228,7 +214,7 @@ pub fn links(seed: u64) -> Setup {
     Setup { kind: "links", nodes, n: 3, partitions: 8, buckets, think, plan, heals_at, ..fixed(seed) }
 }
 
-fn linearizable(random: &mut Random, name: &'static str, n: u8) -> BucketPlan {
+pub(super) fn linearizable(random: &mut Random, name: &'static str, n: u8) -> BucketPlan {
     BucketPlan { is_linearizable: true, leases: random.chance(500), ..BucketPlan::new(name, n, 1 + random.index(5)) }
 }
 
@@ -309,6 +295,21 @@ pub fn querying(seed: u64) -> Setup {
     }
 }
 
+/// Every bucket has a follower, and its properties change, in any of these kinds of run. Where only members and disks change, further
+/// buckets with other numbers of owners stand beside the usual one.
+#[must_use]
+pub fn following(seed: u64) -> Setup {
+    let kinds: [Kind; 11] =
+        [contract, disks, regions, moving, expiring, relocating, mixed, losing, resizing, registers, reaping];
+    let (mut setup, random) = (kinds[seed as usize % 11](seed / 11), &mut Random::new(seed ^ 0xf011));
+    if ["disks", "moving"].contains(&setup.kind) {
+        setup.buckets.extend([BucketPlan::new("single", 1, 6), BucketPlan::new("pairs", 2, 6)]);
+    }
+    let mut pause = || Some(Duration::from_secs([1, 4, 12, 60][random.index(4)]));
+    setup.buckets.iter_mut().filter(|it| it.created_at.is_none()).for_each(|bucket| bucket.followed_every = pause());
+    Setup { kind: "following", seed, follows_all: pause(), upgrade: None, outlasts_receipts: false, ..setup }
+}
+
 /// Many quick clients race in one bucket, while requests are late or lost and nodes are cut off.
 #[must_use]
 pub fn racing(seed: u64) -> Setup {
@@ -322,11 +323,23 @@ pub fn racing(seed: u64) -> Setup {
     with_workload("racing", workload, drawn)
 }
 
+/// Clients send batches with several lines on one key, and send them again after a lost answer or a failed line. Requests are late
+/// or lost, and nodes are cut off or crash.
+#[must_use]
+pub fn batches(seed: u64) -> Setup {
+    let bucket = Bucket::of([Siblings, Linearizable, Merge, Lww][seed as usize % 4]);
+    let workload = Workload::new(vec![bucket], (6, 3), Duration::from_millis(80));
+    let mut drawn = racing(seed);
+    drawn.plan.faults.extend((seed % 3 == 2).then_some((Fault::Crash, Duration::from_secs(2))));
+    with_workload("batches", Workload { long_batches: 300, ..workload }, drawn)
+}
+
 /// Values live for seconds unless they are renewed. Nodes are cut off for longer, and take sloppy writes meanwhile.
 #[must_use]
 pub fn expiring(seed: u64) -> Setup {
     let (kind, ttl) = ([Merge, Siblings, Merge][seed as usize % 3], (seed % 3 < 2).then_some(Duration::from_secs(2)));
-    let workload = Workload::new(vec![Bucket { kind, ttl, is_sloppy: true }], (0, 30), Duration::from_millis(1_200));
+    let workload =
+        Workload::new(vec![Bucket { ttl, is_sloppy: true, ..Bucket::of(kind) }], (0, 30), Duration::from_millis(1_200));
     with_workload("expiring", Workload { renews: ttl.is_none(), ..workload }, split(seed))
 }
 

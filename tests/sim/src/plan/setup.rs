@@ -12,6 +12,7 @@ use crate::plan::faults::{Fault, FaultPlan};
 use crate::plan::geography::{Geography, RegionChange};
 use crate::plan::incidents::Step;
 use crate::plan::members::{MemberChange, MemberPlan};
+use crate::plan::transactions::TransactionPlan;
 
 /// The setup of one run.
 #[derive(Clone, Debug)]
@@ -72,6 +73,11 @@ pub struct Setup {
     pub outlasts_receipts: bool,
     /// Whether the buckets of the workload get indexes, which a further client queries.
     pub has_queries: bool,
+    /// If these buckets keep their changes, the mean time between two requests of a follower. An operator then also changes the
+    /// properties of all followed buckets.
+    pub follows_all: Option<Duration>,
+    /// The clients of transactions.
+    pub transactions: Option<TransactionPlan>,
     /// How far the wall clock of a node is off at most, until it jumps.
     pub clock_error: Duration,
     /// The faults.
@@ -112,12 +118,14 @@ pub struct BucketPlan {
     pub created_at: Option<At>,
     /// The times from which it is to have another N, in order.
     pub resizes: Vec<(At, u8)>,
+    /// Whether it has the default N, with which the cluster must be founded. Its resizes then change the default.
+    pub has_default_n: bool,
     /// Set during the run, once its first properties were acknowledged.
     pub(crate) exists: bool,
 }
 
 pub(crate) fn factor(n: u8) -> ReplicationFactor {
-    ReplicationFactor::new(n).expect("1 to 7")
+    ReplicationFactor::new(n).expect("1 to 9")
 }
 
 impl BucketPlan {
@@ -141,7 +149,7 @@ impl Setup {
             && self.upgrade.is_none()
             && self.members.is_planned()
             && self.is_moving()
-            && !matches!(self.region_change(), Some(RegionChange::Loss(_)))
+            && matches!(self.region_change(), None | Some(RegionChange::Gain | RegionChange::GiveUp(_)))
     }
 
     pub(crate) fn region_change(&self) -> Option<RegionChange> {
@@ -197,7 +205,10 @@ impl Setup {
     /// Returns whether any client uses a linearizable bucket.
     pub(crate) fn has_registers(&self) -> bool {
         let mut modelled = self.workload.iter().flat_map(|workload| &workload.buckets);
-        self.races.is_some() || !self.registers().is_empty() || modelled.any(|bucket| bucket.kind == Kind::Linearizable)
+        self.races.is_some()
+            || self.transactions.is_some()
+            || !self.registers().is_empty()
+            || modelled.any(|bucket| bucket.kind == Kind::Linearizable)
     }
 
     /// The number of owners of a key, unless that changes.

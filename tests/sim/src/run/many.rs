@@ -17,14 +17,14 @@ pub struct Summary {
     pub failed: Vec<String>,
 }
 
-/// Runs these setups. `on_failure` gets each complaint at once.
+/// Runs these setups, [half of them](Setup::grouped_by_seed) with grouped buckets. `on_failure` gets each complaint at once.
 pub fn run_all(setups: impl Iterator<Item = Setup> + Send, on_failure: impl Fn(&str) + Sync) -> Summary {
     let (setups, sum) = (Mutex::new(setups), Mutex::new(Summary::default()));
     let next = || setups.lock().next();
     let work = || {
         while let Some(setup) = next() {
             let _core = Core::wait();
-            let report = run(setup);
+            let report = run(setup.grouped_by_seed());
             sum.lock().add(&report, &on_failure);
         }
     };

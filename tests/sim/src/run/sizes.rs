@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rondo_config::Settings;
-use rondo_coordinator::{ConsistencyLevel, ListRequest};
+use rondo_coordinator::{ConsistencyLevel, ListRequest, QuorumKind};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::{Selection, Store, WallClock};
 use rondo_storage::versions::Conflict;
@@ -120,6 +120,7 @@ impl World {
             limit: KEYS as _,
             n,
             r: ConsistencyLevel::Quorum,
+            quorum: QuorumKind::Strict,
             conflict: Conflict::Siblings,
             now_us: self.nodes[0].wall.now_us(),
             deadline,

@@ -77,7 +77,7 @@ impl World {
             .find(|(_, it)| it.service.view().is_some())
             .map(|(_, it)| it.service.bucket(bucket).first_n());
         let planned = self.setup.buckets.iter().find(|plan| plan.name == bucket).map_or(self.setup.n, |plan| plan.n);
-        self.topology().replication(bucket, first.unwrap_or(factor(planned)))
+        self.topology().replication(bucket, first.unwrap_or(factor(planned).into()))
     }
 
     /// Returns whether the bucket has the N that it is to have, in a table that is wide enough.
@@ -134,9 +134,8 @@ impl World {
         due.map(|member| self.index_of(member.id)).collect()
     }
 
-    /// Returns the partitions of which a node holds rows although it does not own them. `is_excused` says whether it may
-    /// keep those that it would own with the N of the table.
-    fn strange_rows(&self, is_excused: impl Fn() -> bool) -> Vec<(usize, PartitionId)> {
+    /// Returns the partitions of which a node holds rows although it does not own them.
+    fn strange_rows(&self) -> Vec<(usize, PartitionId)> {
         let mut strange = Vec::new();
         for (node, process) in self.running() {
             let rows = self.nodes[node].disk.engine.scan(Keyspace::Objects, &[], None, usize::MAX).unwrap_or_default();
@@ -145,9 +144,8 @@ impl World {
                 self.setup.buckets.iter().any(|it| it.name == key.bucket()) && process.service.view().is_some()
             }) {
                 let partition = self.topology().current().partition_of(key.token());
-                let owns =
-                    |n: Replication| self.topology().placement(partition, n).takes_writes(process.service.node_id());
-                if !(owns(self.replication(key.bucket())) || owns(self.topology().n().into()) && is_excused()) {
+                let placement = self.topology().placement(partition, self.replication(key.bucket()));
+                if !placement.takes_writes(process.service.node_id()) {
                     strange.push((node, partition));
                 }
             }
@@ -196,14 +194,14 @@ impl World {
             && self.setup.buckets.iter().all(|bucket| bucket.exists && self.has_owners(bucket))
             && self.kept_hints().is_empty()
             && !self.awaits_upgrade()
-            && self.strange_rows(|| !self.history.is_calm).is_empty()
+            && self.strange_rows().is_empty()
             && self.is_contract_idle()
+            && self.are_transactions_idle()
     }
 
     /// Checks where the data is at the end of the run.
     pub(crate) fn judge_moves(&mut self) {
-        let (leaving, strange) =
-            (self.leaving(), self.strange_rows(|| exclusions::FOREIGN_ROWS.applies_if(!self.history.is_calm)));
+        let (leaving, strange) = (self.leaving(), self.strange_rows());
         let describe =
             |partition| format!("{partition:?} {:?}", self.topology().placement(partition, self.topology().n()));
         let mut stuck: Vec<String> = self.stuck().into_iter().map(describe).collect();

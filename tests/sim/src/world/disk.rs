@@ -88,7 +88,10 @@ impl World {
         }
         let (machine, engine) = (process.machine.clone(), self.nodes[node].disk.engine.clone());
         let most_ms = if self.random.chance(self.rates.slow_commits) { 200 } else { 3 };
-        let takes = Duration::from_millis(1 + self.random.below(most_ms));
+        let takes = match self.rates.slow_syncs {
+            Some((shortest, longest)) => self.random.duration(shortest, longest),
+            None => Duration::from_millis(1 + self.random.below(most_ms)),
+        };
         if self.random.chance(self.rates.disk) {
             self.history.count("failed commits");
             let is_full = self.random.chance(300);

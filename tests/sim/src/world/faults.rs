@@ -19,6 +19,8 @@ const CLIENTS_GO_ON: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 /// A connection stays silent for 2 s after a lost message. A link that broke sooner after another could cut a node off.
 const LINK_RECOVERS: Duration = Duration::from_secs(5);
+/// The longest time for which a node runs that is short of CPU.
+const TIME_SLICE_MAX: Duration = Duration::from_millis(20);
 /// The latest beginning of each kind of fault.
 const FIRST_FAULT_MAX: Duration = Duration::from_secs(25);
 /// Furthest that a wall clock is set, in µs.
@@ -49,7 +51,17 @@ impl World {
         if self.setup.plan.has(Fault::OldDisk) {
             self.copy_disks();
         }
+        (0..self.nodes.len()).for_each(|node| self.starve(node));
         self.at(self.setup.heals_at, Self::heal);
+    }
+
+    /// Lets a node wait for the CPU, and then run for a time slice.
+    fn starve(&mut self, node: usize) {
+        let Some(longest) = self.rates.starved_for else { return };
+        let until = self.now + self.random.duration(Duration::ZERO, longest);
+        self.nodes[node].paused_until = self.nodes[node].paused_until.max(until);
+        let slice = self.random.duration(Duration::from_millis(1), TIME_SLICE_MAX);
+        self.at(until + slice, move |world| world.starve(node));
     }
 
     /// Takes snapshots of the disks from time to time.
@@ -143,7 +155,8 @@ impl World {
             Fault::Flap => self.flap(),
             Fault::ClockJump => self.clock_jumps(node),
             Fault::Damage => {
-                let key = self.contract_keys().into_iter().nth_back(node).unwrap_or_else(|| self.any_key());
+                let used = [self.contract_keys(), self.transaction_keys()].concat();
+                let key = used.into_iter().nth_back(node).unwrap_or_else(|| self.any_key());
                 self.damage(node, &key)
             }
             Fault::BlockedFile => self.block_file(node),
@@ -179,7 +192,12 @@ impl World {
         if topology.epoch().recovery() > 0 && (topology.voters().len() < 3 || topology.is_changing()) {
             return false;
         }
-        let is_whole = |node: &Node| !node.has_loss;
+        // A replacement that has done without a later region has not repaired the loss before its refill.
+        let lacks_a_region = |node: &Node| {
+            !topology.places().is_empty()
+                && node.process.as_ref().is_some_and(|it| !it.store.recovery().untrusted().is_empty())
+        };
+        let is_whole = |node: &Node| !node.has_loss && !lacks_a_region(node);
         self.nodes.iter().all(|node| node.presence == Presence::Gone || is_whole(node)) && self.no_member_is_lost()
     }
 
@@ -223,7 +241,7 @@ impl World {
     }
 
     /// Whether an old disk that needs all members has yet to hear from one. Only the others can tell it from a restart, so
-    /// the operator keeps them within reach (docs/start/guarantees.md).
+    /// the operator keeps them within reach (docs/reference/corner-cases.md).
     pub(crate) fn an_old_disk_needs_witnesses(&mut self) -> bool {
         let waits = |&node: &usize| self.nodes[node].presence == Presence::Here && !self.has_heard_all(node);
         self.restored = self.restored.filter(waits);
@@ -293,7 +311,7 @@ impl World {
         self.note_loss(node, Extent::OneDisk);
         self.crash(node, CrashLoss::Process);
         let restored = &mut self.nodes[node];
-        (restored.disk, restored.has_loss, restored.is_restored, restored.may_exit) = (old, true, true, true);
+        (restored.disk, restored.has_loss, restored.is_restored) = (old, true, true);
         self.trace.event(self.now, node, "gets an old disk", 0, String::new);
         let away = self.random.duration(Duration::from_millis(100), Duration::from_secs(4));
         self.start_later(node, away);

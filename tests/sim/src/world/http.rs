@@ -80,5 +80,21 @@ async fn exchange(http: Arc<Http>, HttpRequest { method, target, headers, body }
 fn parse(response: &str) -> Option<HttpResponse> {
     let (head, body) = response.split_once("\r\n\r\n")?;
     let headers = head.lines().filter_map(|line| line.split_once(": ")).map(|(name, it)| (name.into(), it.into()));
-    Some(HttpResponse { status: head.split(' ').nth(1)?.parse().ok()?, headers: headers.collect(), body: body.into() })
+    let is_chunked = head.to_ascii_lowercase().contains("transfer-encoding: chunked");
+    let body = if is_chunked { joined(body)? } else { body.into() };
+    Some(HttpResponse { status: head.split(' ').nth(1)?.parse().ok()?, headers: headers.collect(), body })
+}
+
+/// The chunks of a body as one text.
+fn joined(mut chunks: &str) -> Option<String> {
+    let mut body = String::new();
+    loop {
+        let (size, rest) = chunks.split_once("\r\n")?;
+        let (chunk, rest) = rest.split_at_checked(usize::from_str_radix(size, 16).ok()?)?;
+        if chunk.is_empty() {
+            return Some(body);
+        }
+        body += chunk;
+        chunks = rest.strip_prefix("\r\n")?;
+    }
 }

@@ -10,6 +10,7 @@ use rondo_http::Http;
 use rondo_peers::{PeerServer, SimulatedSession};
 use rondo_ring::{ClusterVersion, NodeId, PartitionCount};
 use rondo_server::{MembershipEnd, Server, ServerError, Service};
+use rondo_simulation::reached;
 use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::store::{DataDirectory, Store};
@@ -55,8 +56,6 @@ pub(crate) struct Node {
     pub(crate) has_loss: bool,
     /// True if that loss is a return to an earlier state.
     pub(crate) is_restored: bool,
-    /// Whether it has not exited since that return.
-    pub(crate) may_exit: bool,
     /// The setting `restored`.
     pub(crate) declared_restores: Vec<String>,
     /// A file of the node cannot be written until this time.
@@ -120,7 +119,6 @@ impl World {
             old_progress: None,
             has_loss: false,
             is_restored: false,
-            may_exit: false,
             declared_restores: Vec::new(),
             blocked_until: At::ZERO,
             paused_until: At::ZERO,
@@ -213,15 +211,20 @@ impl World {
     fn on_end(&mut self, machine: Arc<Machine>, end: Result<MembershipEnd, ServerError>) {
         let node = machine.node;
         self.trace.event(self.now, node, "ends", 0, || format!("{end:?}"));
-        let Node { blocked_until, paused_until, is_restored, may_exit, .. } = self.nodes[node];
+        let Node { blocked_until, paused_until, is_restored, .. } = self.nodes[node];
         let was_blocked = blocked_until > At::ZERO && self.now <= blocked_until.max(paused_until);
         match end {
             Ok(MembershipEnd::Left) => self.nodes[node].presence = Presence::Gone,
             Ok(MembershipEnd::Removed) => {}
-            Err(ServerError::System(_)) if exclusions::FAILED_START.applies_if(was_blocked) => {}
-            Err(ServerError::Succeeded { .. }) if exclusions::OLD_DISK_EXITS.applies_if(is_restored && may_exit) => {
-                self.nodes[node].may_exit = false;
+            Ok(MembershipEnd::Outdated) if is_restored => reached("starts again after news of a later start"),
+            Ok(MembershipEnd::Outdated) => {
+                self.history.violated(
+                    "no node gives up",
+                    self.now,
+                    format!("node {node} takes its disk for an old one"),
+                );
             }
+            Err(ServerError::System(_)) if exclusions::FAILED_START.applies_if(was_blocked) => {}
             Err(error) => self.history.violated("no node gives up", self.now, format!("node {node}: {error}")),
         }
         machine.close();

@@ -70,9 +70,10 @@ fn nodes_that_are_starting_make_no_cluster_healthy() {
 /// One owner is down and another one waits for its refill, in sets of owners that only a leader needs together.
 #[test]
 fn the_status_knows_what_registers_need_during_a_move() {
-    for seed in [380_394_543, 380_395_749] {
-        let report = run(Setup { is_readable: true, ..kinds::advice(seed) });
+    let reports = [380_394_543, 380_395_749].map(|seed| run(Setup { is_readable: true, ..kinds::advice(seed) }));
+    for report in &reports {
         assert!(report.violations.is_empty(), "{}", report.complaint());
-        assert!(report.lines.iter().any(|line| line.contains("of bucket locks cannot be written")), "{seed}");
     }
+    // In the second run, the move begins only after the refill.
+    assert!(reports[0].lines.iter().any(|line| line.contains("of bucket locks cannot be written")));
 }

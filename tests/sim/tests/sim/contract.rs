@@ -14,7 +14,13 @@ fn the_model_allows_every_answer_under_any_faults() {
 
 #[test]
 fn the_model_allows_every_answer_to_racing_clients() {
-    run_all((0..2).map(kinds::racing), |_| {}).check(&["calls that read", "calls that wrote when repeated"]);
+    let summary = run_all((0..2).map(kinds::racing), |_| {});
+    summary.check(&["calls that read", "calls that wrote when repeated", "hedges before a write"]);
+}
+
+#[test]
+fn a_repeated_batch_has_the_effect_of_one() {
+    run_all((0..4).map(kinds::batches), |_| {}).check(&["overtaken lines", "calls that wrote when repeated"]);
 }
 
 #[test]

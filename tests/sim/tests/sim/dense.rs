@@ -40,6 +40,14 @@ pub(crate) fn resizes(seed: u64) -> Setup {
     setup
 }
 
+/// The same through the default N, beside a bucket that keeps its own.
+pub(crate) fn resizes_of_the_default(seed: u64) -> Setup {
+    let mut setup = resizes(seed);
+    setup.buckets[0].has_default_n = true;
+    setup.buckets.push(BucketPlan::new("kept", 3, 6));
+    setup
+}
+
 fn disks(seed: u64) -> Setup {
     Setup { clients: 3, ..quiet(seed, 3, (3, 6), 45) }
 }

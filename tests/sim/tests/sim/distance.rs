@@ -61,6 +61,23 @@ fn a_region_comes_goes_and_is_lost_while_the_other_one_serves() {
     summary.check(&["local calls judged", "calls that wrote", "rows copied"]);
 }
 
+/// A member is replaced during a cut, and nothing else fails.
+pub(crate) fn replaced_in_a_cut(seed: u64) -> Setup {
+    kinds::interrupted(4 * seed)
+}
+
+#[test]
+fn the_first_region_mends_itself_during_a_cut() {
+    let summary = run_all([replaced_in_a_cut(0)].into_iter(), |_| {});
+    summary.check(&["requests in long cuts judged"]);
+    assert!(summary.happened.contains_key("copies without a later region"), "{summary:?}");
+}
+
+#[test]
+fn a_cut_during_a_swap_leaves_the_keys_to_the_region_that_has_them() {
+    run_all([2, 6].map(kinds::interrupted).into_iter(), |_| {}).check(&["requests in long cuts judged"]);
+}
+
 /// Nodes that give up late messages open more than 700 connections in the same time.
 #[test]
 fn a_starved_link_is_no_outage() {

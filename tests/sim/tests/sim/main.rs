@@ -1,14 +1,17 @@
 //! Tests of simulated clusters.
 
 mod advice;
+mod aftermath;
 mod circles;
 mod contract;
 mod dense;
 mod distance;
+mod followers;
 mod growth;
 mod mutants;
 mod scenes;
 mod seeds;
+mod transactions;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

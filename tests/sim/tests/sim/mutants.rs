@@ -4,6 +4,7 @@
 //! A voter that forgets its votes is not here. It does harm only if two members propose at once, which they hardly ever do
 //! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
 //! `antientropy/src/stability.rs`. The mutants of the rules of a row need no seed: `storage/versions/tests/versions/orders.rs` finds them.
+//! Those of transactions that need a rare order are in `coordinator/tests/coordinator/transactions.rs`.
 
 #![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
 
@@ -12,11 +13,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, registers};
+use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, registers, transactions};
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
-use rondo_sim::operator::{catalogue, recovery, upgrades};
-use rondo_sim::{Setup, advised, run};
+use rondo_sim::operator::{catalogue, long_cuts, recovery, upgrades};
+use rondo_sim::{Setup, advised, run, slowness};
 
 use crate::scenes;
 
@@ -84,7 +85,7 @@ mutants! {
     keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
     old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 7, read_your_writes::NAME;
     serves_old_readers: "serves old readers", hurried_moves_of_one_owner 1, read_your_writes::NAME;
-    compares_the_fence_first: "compares the fence first", hurried_moves 21, read_your_writes::NAME;
+    compares_the_fence_first: "compares the fence first", hurried_moves 25, read_your_writes::NAME;
     stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 3, read_your_writes::NAME;
     skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
@@ -102,7 +103,10 @@ mutants! {
     forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 12, resurrection::NAME;
     writes_below_reaped_registers: "writes below reaped registers", reaped_registers 365, registers::NAME;
     keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves 0, followers::NAME;
-    reads_no_copies: "reads no copies", followed_moves 0, followers::NAME;
+    reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
+    moves_rows_without_their_origins: "moves rows without their origins", followed_moves 0, followers::NO_REPLAY;
+    notes_no_gaps: "notes no gaps", followed_old_disks 0, followers::NAME;
+    depends_on_all_members: "depends on all members", followed_cuts 0, followers::GETS_THROUGH;
     follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
     deposes_new_leaders: "deposes new leaders", far_rivals 4, contract::NAME;
     reaps_kept_deletes: "reaps kept deletes", followed_moves 2, followers::NAME;
@@ -113,39 +117,60 @@ mutants! {
     drops_late_writes: "drops late writes", new_modes 2, modes::NAME;
     keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
     takes_writes_of_other_modes: "takes writes of other modes", new_modes 0, modes::NAME;
-    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 122, hints::NAME;
+    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 173, hints::NAME;
     keeps_reset_buckets: "keeps the entries of reset buckets", resets 0, catalogue::HAS_ROOM;
     takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
     takes_over_the_latest_mode: "takes over the latest mode", split_registries 0, catalogue::NAME;
     takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
-    follows_the_earlier_clock: "follows the earlier clock", starting_clocks 54, contract::NAME;
+    follows_the_earlier_clock: "follows the earlier clock", starting_clocks 113, contract::NAME;
     amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
-    counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 68, contract::NAME;
+    counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 69, contract::NAME;
     renews_at_the_common_judge: "renews at the common judge", far_zones 0, locality::NAME;
-    marks_no_local_overwrite: "marks no local overwrite", far_zones 3, overwrites::NAME;
+    marks_no_local_overwrite: "marks no local overwrite", far_zones 10, overwrites::NAME;
+    trusts_half_a_copy: "trusts half a copy", replaced_in_a_cut 0, long_cuts::FINDS;
     counts_generations: "counts generations", forks 2, ledger::NAME;
     gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
-    follows_two_leaders: "follows two leaders", forks 380_394_171, ledger::NAME;
+    follows_two_leaders: "follows two leaders", forks 380_394_221, ledger::NAME;
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 1, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 1, moves::NAME;
     keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
-    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 3, planned::NAME;
-    releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 0, hints::NAME;
+    forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 19, planned::NAME;
+    releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 11, hints::NAME;
     edits_without_reading: "edits without reading", edits 3, contract::NAME;
-    repeats_increments: "repeats increments", upgraded_counters 4, contract::NAME;
-    takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 8, contract::NAME;
-    counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 3, contract::NAME;
+    repeats_increments: "repeats increments", upgraded_counters 5, contract::NAME;
+    takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 41, contract::NAME;
+    counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 4, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
-    writes_for_the_former_n: "writes for the former N", first_writes 109, read_your_writes::NAME;
+    keeps_no_order_in_a_batch: "keeps no order in a batch", batches 0, contract::NAME;
+    keeps_no_order_in_a_batch_of_registers: "keeps no order in a batch", register_batches 0, contract::NAME;
+    writes_for_the_former_n: "writes for the former N", first_writes 151, read_your_writes::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
-    renews_late: "renews late", late_renewals 14, contract::NAME;
-    believes_entries: "believes the entries of an index", queried_edits 1, queries::NAME;
-    searches_an_unfinished_index: "searches an unfinished index", queried_edits 29, queries::NAME;
+    believes_entries: "believes the entries of an index", queried_edits 2, queries::NAME;
+    searches_an_unfinished_index: "searches an unfinished index", queried_edits 68, queries::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
-    awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 21, registers::SERVED;
+    awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
+    fails_slow_leaders: "takes slow for silent", slow 0, slowness::SERVED;
+    passes_over_slow_judges: "takes slow for silent", slow 0, slowness::ONE_JUDGE;
+    writes_pass_intents_on_lists: "writes pass intents", contended_lists 1, transactions::SERIALIZABLE;
+    writes_pass_intents_on_accounts: "writes pass intents", contended_accounts 0, transactions::BALANCED;
+    commits_without_its_home_on_lists: "commits without its home", delayed_lists 2, transactions::SERIALIZABLE;
+    drops_without_asking_on_lists: "drops without asking", contended_lists 0, transactions::SERIALIZABLE;
+    drops_without_asking_on_accounts: "drops without asking", contended_accounts 0, transactions::BALANCED;
+    reads_pass_intents_on_lists: "reads pass intents", contended_lists 0, transactions::SERIALIZABLE;
+    reads_pass_intents_on_accounts: "reads pass intents", contended_accounts 2, transactions::BALANCED;
+    reads_several_keys_once_on_lists: "reads several keys once", contended_lists 0, transactions::SERIALIZABLE;
+    reads_several_keys_once_on_accounts: "reads several keys once", contended_accounts 0, transactions::BALANCED;
+    releases_the_home_early_on_lists: "releases the home early", contended_lists 0, transactions::SERIALIZABLE;
+    releases_the_home_early_on_accounts: "releases the home early", contended_accounts 0, transactions::BALANCED;
+    prepares_in_spite_of_a_receipt_on_lists: "prepares in spite of a receipt", contended_lists 0, transactions::SERIALIZABLE;
+    prepares_in_spite_of_a_receipt_on_accounts: "prepares in spite of a receipt", contended_accounts 0, transactions::BALANCED;
+    answers_at_the_commit: "answers at the commit", contended_lists 0, transactions::LISTED;
+    waits_with_higher_keys: "waits with higher keys", contended_lists 0, transactions::SERVED;
+    leaves_intents_at_the_deadline: "leaves intents at the deadline", contended_lists 0, transactions::SERVED;
+    sweeps_no_intents: "sweeps no intents", deaths 0, transactions::NO_INTENT;
 }
 
 /// The mutant lets `remove` give up the only copies, as a recovery does. None of them is back after their owner has returned.
@@ -157,10 +182,18 @@ fn a_member_that_was_given_up_brings_nothing_back() {
     };
     for seed in 0..2 {
         let report = run(Setup { mutant: "gives up majorities", ..scenes::removal_of_an_only_owner(seed) });
-        // A node that stayed away would violate a further invariant.
-        let losses = [acknowledged::NAME, read_your_writes::NAME];
-        assert!(report.violations.iter().all(|it| losses.contains(&it.invariant)), "{}", report.complaint());
-        assert!(report.violations.iter().any(|it| it.invariant == acknowledged::NAME), "{}", report.complaint());
+        let lost: Vec<_> = report.violations.iter().filter(|it| it.invariant == acknowledged::NAME).collect();
+        assert!(!lost.is_empty(), "{}", report.complaint());
+        // Only the loss may show. A node that stayed away would violate a further invariant.
+        for violation in &report.violations {
+            let names_a_lost_write = |dot| lost.iter().any(|loss| loss.what.contains(dot));
+            let shows_the_loss = match violation.invariant {
+                acknowledged::NAME | read_your_writes::NAME => true,
+                contexts::NAME => violation.what.rsplit("does not cover ").next().is_some_and(names_a_lost_write),
+                _ => false,
+            };
+            assert!(shows_the_loss, "{violation}\n{}", report.complaint());
+        }
         let [absent, back] = only_copies(&report);
         assert!(absent > 1 && back == 0, "{back} of {absent} are back");
     }

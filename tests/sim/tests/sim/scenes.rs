@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_model::{Bucket, Kind, Usage, Workload};
-pub(crate) use rondo_sim::kinds::{forks, links, racing, split};
+pub(crate) use rondo_sim::kinds::{batches, deaths, forks, links, racing, slow, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
@@ -11,7 +11,9 @@ use rondo_sim::plan::members::MemberChange::{
 use rondo_sim::{BucketPlan, Setup, kinds};
 
 pub(crate) use crate::advice::death_at_the_admission;
-pub(crate) use crate::distance::{far_rivals, far_zones};
+pub(crate) use crate::distance::{far_rivals, far_zones, replaced_in_a_cut};
+pub(crate) use crate::followers::scenes::*;
+pub(crate) use crate::transactions::{contended_accounts, contended_lists, delayed_lists};
 
 pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -59,21 +61,6 @@ pub(crate) fn cut_off(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates { broken: 100, ..Rates::default() })
 }
 
-/// The only owner of some keys leaves long after their last writes, and only then does a client ask for the kept changes.
-pub(crate) fn followed_moves(seed: u64) -> Setup {
-    let mut setup = Setup { writes_until: Some(ms(2_000)), reap_interval: ms(4_000), ..quiet(seed, 4, (1, 12), 20) };
-    setup.buckets[0].followed_every = Some(ms(60_000));
-    setup.members.changes = vec![(ms(15_000), Leave)];
-    setup
-}
-
-/// A client follows kept changes while the clocks of all nodes jump.
-pub(crate) fn followed_jumps(seed: u64) -> Setup {
-    let mut setup = with_faults(quiet(seed, 3, (3, 4), 20), &[Fault::ClockJump], Rates::default());
-    setup.buckets[0].followed_every = Some(ms(60_000));
-    setup
-}
-
 /// Buckets get another N while clients write their first keys.
 pub(crate) fn first_writes(seed: u64) -> Setup {
     let bucket = |index: usize| {
@@ -104,7 +91,7 @@ pub(crate) fn stranded_attempts(seed: u64) -> Setup {
 
 /// Clients read and PUT documents that expire on one side of a split, while the other side renews them.
 pub(crate) fn split_lives(seed: u64) -> Setup {
-    let bucket = Bucket { kind: Kind::Merge, ttl: Some(ms(2_000)), is_sloppy: true };
+    let bucket = Bucket { ttl: Some(ms(2_000)), is_sloppy: true, ..Bucket::of(Kind::Merge) };
     let workload = Workload::new(vec![bucket], (0, 60), ms(500));
     Setup {
         kind: "scene",
@@ -131,15 +118,13 @@ pub(crate) fn guarded_edits(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition, Fault::Crash], Rates { broken: 20, ..slow_requests(20) })
 }
 
-pub(crate) fn renewals(seed: u64) -> Setup {
-    Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
+/// Clients repeat batches in a linearizable bucket.
+pub(crate) fn register_batches(seed: u64) -> Setup {
+    batches(4 * seed + 1)
 }
 
-/// The read before a forwarded renewal often takes so long that another owner is asked. No client numbers its writes.
-pub(crate) fn late_renewals(seed: u64) -> Setup {
-    let workload = Workload::new(vec![Bucket::of(Kind::Siblings)], (40, 0), ms(10));
-    let workload = Some(Workload { numbering: 0, pause_max: ms(100), ..workload });
-    with_faults(Setup { workload, ..edits(seed) }, &[], slow_requests(250))
+pub(crate) fn renewals(seed: u64) -> Setup {
+    Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
 }
 
 /// Clients read and replace forwarded writes whose first owner is slow to reach the others.

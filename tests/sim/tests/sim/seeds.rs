@@ -70,6 +70,23 @@ fn every_invariant_holds_while_the_members_stay() {
 }
 
 #[test]
+fn the_listings_of_groups_are_complete_and_have_the_right_values() {
+    let scene = |seed| Setup { kind: "scene", ..dense::restarts(seed) }.grouped();
+    run_these([first(scene, 16)]).check(&["listings", "values in listings"]);
+}
+
+#[test]
+fn requests_within_a_group_work_whenever_gets_of_its_keys_do() {
+    for Setup { seed, .. } in first(kinds::fixed, 2) {
+        let report = rondo_sim::groups::lose_owners(seed);
+        assert!(report.violations.is_empty(), "{}", report.complaint());
+        for what in ["sloppy listings", "provisional watches", "groups without a quorum"] {
+            assert!(report.happened.get(what) > Some(&0), "seed {seed} has no {what}");
+        }
+    }
+}
+
+#[test]
 fn the_first_writes_of_a_bucket_succeed_while_it_gets_another_n() {
     run_these([first(scenes::first_writes, 20)]).check(&["writes of other generations refused"]);
 }
@@ -124,6 +141,15 @@ fn every_invariant_holds_while_members_change_all_the_time() {
 #[test]
 fn every_invariant_holds_while_the_n_of_the_bucket_changes() {
     run_these([first(kinds::resizing, 2), first(dense::resizes, 2)]).check(&[
+        "resizes down",
+        "resizes up",
+        "rows copied",
+    ]);
+}
+
+#[test]
+fn every_invariant_holds_while_the_default_n_changes() {
+    run_these([first(kinds::defaults, 1), first(dense::resizes_of_the_default, 2)]).check(&[
         "resizes down",
         "resizes up",
         "rows copied",
@@ -219,4 +245,9 @@ fn the_same_seed_is_the_same_run_whether_it_is_shown_or_not() {
     assert_eq!(first, runs(true));
     assert_ne!(first[0].0, first[1].0);
     assert!(first.iter().all(|(_, events)| *events > 500), "{first:?}");
+}
+
+#[test]
+fn slow_nodes_keep_their_leaders_and_judges() {
+    run_these([first(kinds::slow, 6)]).check(&["keys created", "conditions refused"]);
 }

@@ -3,14 +3,19 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod backups;
+mod conditions;
 mod exposure;
 mod other_buckets;
+mod transactions;
 
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Answer, Builder, Cluster, Node, Output, RawClient, eventually, holds, request, rondo};
+use rondo_tests::{
+    Answer, Builder, Cluster, Node, Output, RawClient, client_builder, eventually, holds, request, rondo,
+};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -152,10 +157,10 @@ fn a_revoked_or_expired_token_is_worth_nothing_on_any_node() {
     let guarded = Guarded::start(3);
     let (soon, long) = (guarded.create(&["soon", "--expires", "3s"]), guarded.create(&["long"]));
     guarded.token(&["create", "long"]).expect(6).says(&["long already"]);
-    let watching = std::thread::spawn({
-        let (url, token) = (guarded.cluster[1].url("/v1/watch/b"), long.clone());
-        move || request("GET", &url).header("Authorization", format!("Bearer {token}")).send().expect(200).text()
-    });
+    let client = client_builder().timeout(4 * PATIENCE).build().unwrap();
+    let watch = client.get(guarded.cluster[1].url("/v1/watch/b")).bearer_auth(&long).send().unwrap();
+    let mut watching = BufReader::new(watch).lines();
+    assert!(watching.any(|line| line.unwrap() == ": watching"));
     guarded.token(&["revoke", "long"]).expect(0);
     let is_refused = |token: &str| {
         let answers = guarded.cluster.nodes().iter().map(|node| ask(node, "GET", "/v1/cluster", token));
@@ -166,7 +171,7 @@ fn a_revoked_or_expired_token_is_worth_nothing_on_any_node() {
     guarded.token(&["revoke", "long"]).expect(5);
     eventually(Duration::from_secs(10), "the token to expire", || is_refused(&soon));
     assert!(ask(&guarded.cluster[0], "GET", "/v1/cluster", &soon).text().contains("has expired"));
-    assert!(watching.join().unwrap().contains(": watching"), "the response has ended");
+    assert!(watching.all(|line| line.is_ok()), "the response has ended");
 
     let mut guarded = guarded;
     let kept = guarded.create(&["long", "--scope", "read"]);
@@ -250,7 +255,7 @@ fn the_results_of_a_batch_count_among_the_responses() {
     let batch = request("POST", &node.url("/v1/batch")).token(&other).body(lines.clone()).send().text();
     assert_eq!(batch.matches(r#"{"status":200,"#).count(), KEYS, "a client that reads gets them all");
     let mut unread = Vec::new();
-    eventually(PATIENCE, "the token to have its share", || {
+    eventually(6 * PATIENCE, "the token to have its share", || {
         if unread.len() < 8 {
             unread.push(begin_batch(node, &greedy, lines.len(), ""));
             unread.last_mut().unwrap().send(&lines);

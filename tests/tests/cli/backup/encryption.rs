@@ -38,7 +38,7 @@ fn encrypted_backups_are_continued_checked_and_pruned_without_the_private_key() 
     };
     restore(&other, &folder, &[]).expect(1).says(&["--identity"]);
     with(&keys[2]).expect(1).says(&["needs the private key of age1"]);
-    assert!(with(&keys[0]).expect(0).text().contains("1 tokens"));
+    assert!(with(&keys[0]).expect(0).text().contains("1 token "));
     with(&keys[1]).expect(0);
     assert_eq!(dump(&other[0], "b"), dump(&cluster[0], "b"));
     spoil(&rows_file(&last_folder(&folder)));

@@ -9,9 +9,11 @@ mod damage;
 mod encryption;
 mod indexes;
 mod plans;
+mod recovery;
 mod s3;
 mod s3_settings;
 mod succession;
+mod transactions;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -181,7 +183,7 @@ fn a_backup_of_three_nodes_comes_back_in_one() {
 
     // A key that the nodes refuse does not keep the others from coming back.
     let small = Cluster::builder(1).env("RONDO_LIMITS__VALUE_BYTES", 1 << 20).start();
-    restore(&small, &folder, &[]).expect(1).says(&["key \"large\" in bucket full: 413", "1 keys are not restored"]);
+    restore(&small, &folder, &[]).expect(1).says(&["key \"large\" in bucket full: 413", "1 key is not restored"]);
     let restored: Vec<_> =
         dump(&small[0], "full").iter().filter_map(|line| line["key"].as_str().map(str::to_owned)).collect();
     assert_eq!(restored, ["all", "binary", "json", "siblings"].map(String::from).to_vec());

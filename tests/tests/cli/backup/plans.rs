@@ -55,7 +55,7 @@ fn a_dry_run_counts_expired_keys_as_the_restore_does() {
         let run = |more: &[&str]| {
             restore(&cluster, &folder, &[&["--bucket", "b", "--as", bucket], more].concat()).expect(0).text()
         };
-        assert!(run(&["--dry-run"]).contains("would be restored; 1 have expired"));
+        assert!(run(&["--dry-run"]).contains("would be restored; 1 has expired"));
         let [plan, done] = [&["--dry-run", "--output", "json"][..], &["--output", "json"]]
             .map(|more| serde_json::from_str::<Value>(&run(more)).unwrap());
         assert_eq!(plan["buckets"][0]["comparison"], json!({"new": new, "replaced": 0, "equal": equal}));

@@ -20,7 +20,8 @@ impl Python {
         assert!(
             pip.exists() || command("python3".as_ref()).args(["-m", "venv"]).arg(&venv).status().unwrap().success()
         );
-        let install = "install --quiet --disable-pip-version-check --constraint tests/requirements.txt httpx";
+        let install =
+            "install --quiet --disable-pip-version-check --constraint tests/requirements.txt httptools httpx xxhash";
         assert!(command(&pip).current_dir(&package).args(install.split(' ')).status().unwrap().success());
         let mut python = command(&venv.join("bin/python"));
         python

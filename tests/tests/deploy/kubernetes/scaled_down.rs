@@ -173,8 +173,9 @@ async fn an_autoscaler_that_the_nodes_may_not_hold_is_a_finding() {
     let server = ApiServer::with_replicas(1).await;
     tokio::task::block_in_place(|| {
         let cluster = pods(&server, 1);
-        for (manager, is_named) in [("kube-controller-manager", true), ("kubectl", false)] {
-            let managers = json!([{"manager": manager, "subresource": "scale"}]);
+        for (manager, is_named) in [("k3s", true), ("kubectl", false)] {
+            let managers =
+                json!([{"manager": manager, "subresource": "scale"}, {"manager": "k3s", "subresource": "status"}]);
             server.change(|cluster| cluster.set.as_mut().unwrap()["metadata"]["managedFields"] = managers);
             eventually(CHANGED, "the advice to change", || {
                 let status = cluster[0].get("/v1/cluster").text();

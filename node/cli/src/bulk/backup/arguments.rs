@@ -29,9 +29,15 @@ pub(crate) struct BackupArgs {
     /// Afterwards remove all but the last COUNT whole backups, and those that they build on
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) keep: Option<u16>,
+    /// Let --keep also remove backups from before a `rondo recover`, which may have the only copies of lost keys
+    #[arg(long, requires = "keep")]
+    pub(crate) drop_before_recovery: bool,
     /// Go on in the place of a lost cluster, after its restore. Needed once: that cluster's backups are then refused here
     #[arg(long)]
     pub(crate) take_over: bool,
+    /// Let transactions that write wait during the copy, so that the backup has each one whole or not at all. Other requests go on
+    #[arg(long)]
+    pub(crate) hold_transactions: bool,
     /// Copy at most this many MiB per second [default: half of what is possible]. Nodes also slow the backup down while
     /// clients have to wait
     #[arg(long, value_name = "MIB", value_parser = crate::terminal::typed::mebibytes)]
@@ -94,8 +100,8 @@ pub(crate) struct VerifyArgs {
 #[command(group(ArgGroup::new("one_bucket").multiple(true)))]
 pub(crate) struct RestoreArgs {
     /// Folder of the backups, or s3://BUCKET/PREFIX
-    #[arg(value_name = "DIR")]
-    pub(crate) folder: String,
+    #[arg(value_name = "DIR", required_unless_present = "disks")]
+    pub(crate) folder: Option<String>,
     /// Name of the backup [default: the last complete one]
     pub(crate) name: Option<BackupName>,
     /// Take the last backup that was complete at this time: 2026-12-22T17:05Z, 2026-12-22T18:05+01:00 or "2h ago"
@@ -113,10 +119,22 @@ pub(crate) struct RestoreArgs {
     /// Restore the bucket under another name
     #[arg(long = "as", value_name = "OTHER", requires = "one_bucket")]
     pub(crate) other: Option<String>,
+    /// In place of a backup, read the data directories of members that were given up, or their folders left-…. Name all of
+    /// them at once. No newer value is replaced
+    #[arg(long, value_name = "DIR", num_args = 1..)]
+    #[arg(conflicts_with_all = ["folder", "at", "tokens", "identity", "overwrite_registers"])]
+    pub(crate) disks: Vec<PathBuf>,
+    /// With --disks: also write the keys of which the cluster has no trace. Those that were deleted since come back too
+    #[arg(long, conflicts_with = "folder")]
+    pub(crate) missing: bool,
+    /// With --disks: only keys that were last written after this time
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), conflicts_with = "folder")]
+    pub(crate) written_after: Option<Timestamp>,
     /// Print the plan, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Also write into linearizable buckets that hold keys. This sets their counters and locks back
+    /// Also write into linearizable buckets that hold keys. This sets their counters and locks back. A bucket that has lost
+    /// keys takes requests again
     #[arg(long)]
     pub(crate) overwrite_registers: bool,
     /// Restore what is intact of a damaged backup, and say what lacks

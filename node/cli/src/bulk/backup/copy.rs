@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use rondo_api::Cluster;
 use rondo_api::backup::SURVEYS_SINCE;
 use rondo_backup::{CopyOptions, Depth, Error, Manifest, Pruned, Target, Verifier, copy};
+use rondo_text::counted;
 use serde_json::json;
 
 use super::arguments::BackupArgs;
@@ -15,6 +16,9 @@ use crate::catalogue::buckets::Buckets;
 use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
+
+const NOT_HELD: &str = "the backup is stored, but transactions were not held back for certain: the hold has lapsed, an intent is \
+    stuck, or members are away or have changed. Look at `rondo status`, and run the command again";
 
 pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> {
     let (began, endpoints) = (Instant::now(), &args.target.endpoint);
@@ -33,6 +37,7 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         depth: args.check.depth().min(Depth::Recent),
         encrypt_to,
         mib_per_second: args.rate,
+        holds_transactions: args.hold_transactions,
     };
     let mut verifier = verifier(Arc::new(Target::create(folder)?));
     let nodes = Nodes::new(endpoints, buckets.live().keys)?;
@@ -44,10 +49,27 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         last::report(endpoints, finding).await;
     }
     let (manifest, removed) = concluded?;
-    show(args, &manifest, &place, removed, began.elapsed())
+    show(args, &manifest, &place, removed, began.elapsed())?;
+    manifest.of_transactions().iter().for_each(|sentence| say(sentence));
+    match manifest.warning() {
+        // A schedule must not take this for a backup of all buckets.
+        Some(warning) if manifest.gaps.lacks_buckets() => {
+            return Err(Failure::Unavailable(format!(
+                "{warning}\nit is stored, and `rondo restore` brings back all else"
+            )));
+        }
+        Some(warning) => say(&format!("warning: {warning}")),
+        None => {}
+    }
+    match (manifest.may_split_transactions(), args.hold_transactions) {
+        (true, true) => return Err(Failure::Unavailable(NOT_HELD.into())),
+        (true, false) => say("with --hold-transactions, a backup has each one whole or not at all"),
+        (false, _) => {}
+    }
+    Ok(())
 }
 
-/// Tells the cluster of the new backup, unless that proves damaged. Returns it, and the number of removed ones.
+/// Tells the cluster of the new backup, unless that proves damaged or lacks buckets. Returns it, and the number of removed ones.
 async fn conclude(
     args: &BackupArgs,
     verifier: Verifier,
@@ -64,7 +86,9 @@ async fn conclude(
         removed => removed?,
     };
     // The backup is complete, whatever the cluster knows of it.
-    if let Err(failure) = last::note(&args.target.endpoint, &manifest, place.into()).await {
+    if !manifest.gaps.lacks_buckets()
+        && let Err(failure) = last::note(&args.target.endpoint, &manifest, place.into()).await
+    {
         say(&format!(
             "the cluster did not note the backup, so `rondo status` shows an earlier one: {}",
             failure.message()
@@ -79,7 +103,10 @@ async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manife
     if !reads_back && args.keep.is_none() {
         return Ok(0);
     }
-    let catalogue = verifier.catalogue().await?;
+    let mut catalogue = verifier.catalogue().await?;
+    if args.drop_before_recovery {
+        catalogue.ignore_recoveries();
+    }
     if reads_back && let Some(what) = verifier.damage(&catalogue, &new.name, Depth::Recent).await?.pop() {
         return Err(Error::Damaged { file: format!("the backup {}", new.name), what });
     }
@@ -106,11 +133,15 @@ fn show(args: &BackupArgs, manifest: &Manifest, place: &str, removed: usize, too
     match args.target.output {
         Output::Table => {
             let on = builds_on.map(|name| format!(" (builds on {name})")).unwrap_or_default();
-            let removed = if removed > 0 { format!("; {removed} old ones removed") } else { String::new() };
+            let removed = if removed > 0 {
+                format!("; {removed} removed", removed = counted(removed, "old one", "old ones"))
+            } else {
+                String::new()
+            };
             print(&format!(
-                "backup {}{on} in {place}: {} keys ({}), {} written after {:.1} s{removed}",
+                "backup {}{on} in {place}: {} ({}), {} written after {:.1} s{removed}",
                 manifest.name,
-                live.keys,
+                counted(live.keys, "key", "keys"),
                 bytes(live.bytes),
                 bytes(stored),
                 took.as_secs_f64(),
@@ -124,6 +155,8 @@ fn show(args: &BackupArgs, manifest: &Manifest, place: &str, removed: usize, too
             "bytes": live.bytes,
             "stored_bytes": stored,
             "removed": removed,
+            "lacks": manifest.gaps.in_words(),
+            "transactions": manifest.transactions,
             "seconds": took.as_secs_f64(),
         })),
     }

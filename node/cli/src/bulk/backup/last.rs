@@ -4,11 +4,12 @@ use jiff::Timestamp;
 use rondo_api::backup::{BackupFinding, Finding, FinishedBackup};
 use rondo_backup::Manifest;
 use rondo_client::Endpoint;
+use rondo_text::counted;
 use serde_json::json;
 
-use super::age::age;
 use crate::connection::client::{PATIENCE, call, fetch};
 use crate::operate::members::admin;
+use crate::terminal::age::age;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::bytes;
 
@@ -33,7 +34,7 @@ impl LastBackup {
         };
         let ago = started.parse().map_or_else(|_| format!("of {started}"), |time| format!("{} ago", age(time, now)));
         let place = if target.is_empty() { String::new() } else { format!(" in {target}") };
-        format!("last backup {ago}: {keys} keys ({}){place}", bytes(*size))
+        format!("last backup {ago}: {keys} ({}){place}", bytes(*size), keys = counted(keys, "key", "keys"))
     }
 }
 

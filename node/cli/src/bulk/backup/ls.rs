@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use rondo_backup::{BackupName, Catalogue, Depth, Manifest, State, Verifier};
 use serde_json::{Value, json};
 
-use super::age::age;
 use super::arguments::LsArgs;
 use super::{open, verifier};
+use crate::terminal::age::age;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, table};
 
@@ -54,7 +54,11 @@ impl Listed<'_> {
             self.manifest.and_then(|manifest| Some(manifest.builds_on.as_ref()?.to_string())),
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".into()));
-        let state = self.error.clone().unwrap_or_else(|| self.state.into());
+        let lacks = self.manifest.and_then(|manifest| manifest.gaps.in_words()).map(|what| format!("lacks {what}"));
+        let mut state = self.error.clone().or(lacks).unwrap_or_else(|| self.state.into());
+        if let Some(transactions) = self.manifest.and_then(|manifest| manifest.transactions) {
+            state = format!("{state}; {}", transactions.in_words());
+        }
         vec![self.name.to_string(), age(self.name.started(), Timestamp::now()), keys, size, builds_on, state]
     }
 
@@ -68,6 +72,8 @@ impl Listed<'_> {
                 "cluster": manifest.cluster,
                 "finished": manifest.finished,
                 "encrypted_to": manifest.encrypted_to,
+                "lacks": manifest.gaps.in_words(),
+                "transactions": manifest.transactions,
             })
         });
         (shown["name"], shown["state"]) = (json!(self.name), json!(self.state));

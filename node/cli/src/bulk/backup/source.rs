@@ -1,15 +1,17 @@
 //! The cluster as the source of a backup, over HTTP.
 
 use std::cell::Cell;
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
-use rondo_api::backup::{Definitions, Finding, LiveCount, PAGE_TYPE, PageRequest, Surveyed, decode, encode};
+use rondo_api::backup::{
+    Definitions, Finding, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, SurveyRequest, Surveyed, decode,
+    encode,
+};
 use rondo_backup::Source;
-use rondo_client::{Attempts, Client, Endpoint, Error, Request};
+use rondo_client::{Answer, Attempts, Client, Endpoint, Error, Request};
 
 use crate::catalogue::buckets::Buckets;
 use crate::connection::client::{call, for_streams};
@@ -21,6 +23,8 @@ use crate::terminal::progress::Progress;
 const FIRST_PATIENCE: Duration = Duration::from_secs(130);
 /// Time limit for a further page. The nodes have 30 s for it.
 const PATIENCE: Duration = Duration::from_secs(40);
+/// Time limit for the marks, for which the nodes have 2 s. Another node must be asked before a hold lapses.
+const MARKS_PATIENCE: Duration = Duration::from_secs(5);
 /// How long to look for a node that continues.
 const RETRY_FOR: Duration = Duration::from_secs(60);
 
@@ -49,7 +53,7 @@ impl<'a> Nodes<'a> {
         reader: usize,
         path: &str,
         mut next: impl FnMut() -> (Vec<u8>, Duration),
-    ) -> Result<Bytes, Failure> {
+    ) -> Result<Answer, Failure> {
         let request = Request::new(Method::POST, format!("/v1/admin/backup/{path}")).only_reading();
         let request = request.header("Content-Type", PAGE_TYPE);
         let mut attempts = Attempts::new(&self.client.via(reader), &request);
@@ -57,7 +61,7 @@ impl<'a> Nodes<'a> {
             let (body, patience) = next();
             attempts.set_attempt_timeout(patience);
             match attempts.attempt(&request.clone().body(body)).await {
-                Ok(answer) => return Ok(answer.successful()?.body),
+                Ok(answer) => return Ok(answer),
                 Err(error) => attempts.failed(error).await.map_err(incomplete)?,
             }
         }
@@ -69,9 +73,24 @@ pub(crate) async fn definitions(endpoints: &[Endpoint]) -> Result<Definitions, F
     let answer = call(endpoints, Request::get("/v1/admin/backup/definitions"), PATIENCE).await?;
     // Release 0.1.0 takes this for the path of a partition.
     if answer.status == StatusCode::METHOD_NOT_ALLOWED {
-        return Ok(Definitions { buckets: Buckets::read(endpoints).await?.own_properties(), tokens: None });
+        return Ok(Definitions { buckets: Buckets::read(endpoints).await?.own_properties(), ..Definitions::default() });
     }
     Ok(answer.successful()?.json()?)
+}
+
+/// Whether a member of the cluster has seen a transaction.
+pub(crate) async fn has_seen_transactions(endpoints: &[Endpoint]) -> Result<bool, Failure> {
+    let request = Request::new(Method::POST, "/v1/admin/backup/transactions").only_reading();
+    let request = request.header("Content-Type", PAGE_TYPE).body(encode(&MarksRequest::default()));
+    Ok(marks_in(call(endpoints, request, PATIENCE).await?)?.is_some_and(|marks| marks.has_any()))
+}
+
+fn marks_in(answer: Answer) -> Result<Option<Marks>, Failure> {
+    // Releases without transactions take the path for that of a partition.
+    if answer.status == StatusCode::BAD_REQUEST {
+        return Ok(None);
+    }
+    Ok(decode(&answer.successful()?.body).ok_or(rondo_backup::Error::UnknownPage)?)
 }
 
 fn incomplete(error: Error) -> Failure {
@@ -83,13 +102,17 @@ impl Source for Nodes<'_> {
     type Error = Failure;
 
     async fn page(&self, reader: usize, partition: u16, mut wanted: PageRequest) -> Result<Bytes, Failure> {
-        let next = || (encode(&wanted), if wanted.source.take().is_none() { FIRST_PATIENCE } else { PATIENCE });
-        self.ask(reader, &partition.to_string(), next).await
+        let next = || (wanted.encode(), if wanted.source.take().is_none() { FIRST_PATIENCE } else { PATIENCE });
+        Ok(self.ask(reader, &partition.to_string(), next).await?.successful()?.body)
     }
 
-    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, Failure> {
-        let answer = self.ask(0, "survey", || (encode(&partitions), FIRST_PATIENCE)).await?;
-        Ok(decode(&answer).ok_or(rondo_backup::Error::UnknownPage)?)
+    async fn survey(&self, wanted: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Failure> {
+        let answer = self.ask(0, "survey", || (encode(&wanted), FIRST_PATIENCE)).await?;
+        Ok(decode(&answer.successful()?.body).ok_or(rondo_backup::Error::UnknownPage)?)
+    }
+
+    async fn marks(&self, wanted: MarksRequest) -> Result<Option<Marks>, Failure> {
+        marks_in(self.ask(0, "transactions", || (encode(&wanted), MARKS_PATIENCE)).await?)
     }
 
     fn found(&self, finding: Finding) {

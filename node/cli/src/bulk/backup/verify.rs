@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rondo_backup::{Depth, State};
+use rondo_text::{agreeing, counted};
 use serde_json::json;
 
 use super::arguments::VerifyArgs;
@@ -20,6 +21,11 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
             State::Interrupted(_) => say(&format!("{name} is not checked: it is running, or was interrupted")),
             State::Complete(_) | State::Unreadable(_) => {
                 let found = verifier.damage(&catalogue, name, Depth::Content).await?;
+                if let State::Complete(manifest) = state {
+                    manifest.warning().iter().for_each(|warning| say(&format!("warning: {warning}")));
+                    let is_split = manifest.may_split_transactions();
+                    manifest.of_transactions().iter().filter(|_| is_split).for_each(|sentence| say(sentence));
+                }
                 whole.extend(found.is_empty().then_some(name));
                 damage.extend(found);
             }
@@ -33,7 +39,10 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
     }
     match args.output {
         _ if whole.is_empty() => Err(none_complete(&args.folder)),
-        Output::Table => print(&format!("{} backups with {files} files are whole", whole.len())),
+        Output::Table => {
+            let (backups, files) = (counted(whole.len(), "backup", "backups"), counted(files, "file", "files"));
+            print(&format!("{backups} with {files} {} whole", agreeing(whole.len(), "is", "are")))
+        }
         Output::Json => print_json(&json!({"backups": whole, "files": files})),
     }
 }

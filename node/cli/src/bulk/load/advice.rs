@@ -4,8 +4,12 @@
 mod lists;
 mod names;
 
+use rondo_text::counted;
+
 use super::arguments::{Format, ReadOptions};
+use super::cassandra::{Python, Signs};
 use super::lines::Lines;
+use super::record::EMPTY_KEY;
 use super::sample::{SAMPLE_ENDS, Sample};
 use super::table;
 use crate::bulk::input::fields::short;
@@ -20,7 +24,11 @@ pub(super) fn advise(sample: &Sample, given: &ReadOptions) -> Option<String> {
     if given.format == Some(Format::Dump) || search.attempt(given).is_some() {
         return None;
     }
-    search.candidates().iter().find_map(|options| search.attempt(options))
+    // The record needs a key. Any flag would give all other records another one.
+    if search.finds_empty_key(given) {
+        return None;
+    }
+    search.candidates().iter().find_map(|options| search.attempt(options).filter(|_| !search.hides_empty_key(options)))
 }
 
 struct Search<'a> {
@@ -45,10 +53,23 @@ impl Search<'_> {
         self.bytes_read += lines.recording().bytes();
         let first = short(&first.filter(|_| end.err().is_none_or(|bad| bad.what.ends_with(SAMPLE_ENDS)))?);
         let part = if self.sample.is_whole { "the file" } else { "the start of the file" };
-        let (format, plural) = (lines.reading().format.in_words(), if count == 1 { "" } else { "s" });
+        let (format, records) = (lines.reading().format.in_words(), counted(count, "record", "records"));
         let flags = options.flags();
         let how = if flags.is_empty() { format!("leave out {}", self.given.flags()) } else { format!("use {flags}") };
-        Some(format!("to read {part} as {format} ({count} record{plural}, first key {first:?}), {how}"))
+        Some(format!("to read {part} as {format} ({records}, first key {first:?}), {how}"))
+    }
+
+    fn finds_empty_key(&mut self, options: &ReadOptions) -> bool {
+        let mut lines = self.open(options);
+        let is_found = lines.any(|record| record.is_err_and(|bad| bad.what.starts_with(EMPTY_KEY)));
+        self.bytes_read += lines.recording().bytes();
+        is_found
+    }
+
+    /// Whether a key of two parts is accepted only because the second one fills an empty first one.
+    fn hides_empty_key(&mut self, options: &ReadOptions) -> bool {
+        let [first, _] = &options.key[..] else { return false };
+        self.finds_empty_key(&ReadOptions { key: vec![first.clone()], ..options.clone() })
     }
 
     fn open(&self, options: &ReadOptions) -> Lines {
@@ -70,7 +91,7 @@ impl Search<'_> {
         let (lines, begins_well) = self.begin(given);
         let format = if begins_well { lines.reading() } else { self.begin(&bare).0.reading() }.format;
         match format {
-            Format::Csv | Format::Tsv => self.for_table(),
+            Format::Csv | Format::Tsv | Format::Cassandra | Format::CassandraOld => self.for_table(),
             // The file is what it was taken for. Another reading would only hide a damaged record.
             _ if begins_well && given.key.is_empty() => self.for_consul(given),
             _ if begins_well => with_keys(given, names::longer(&given.key, &names::of_json(&lines))),
@@ -82,9 +103,10 @@ impl Search<'_> {
 
     fn for_table(&self) -> Vec<ReadOptions> {
         let mut given = ReadOptions { records: None, ..self.given.clone() };
-        if !self.begin(&given).1 {
+        if Python::of(given.format).is_none() && !self.begin(&given).1 {
             given.format = None;
         }
+        given.format = self.cqlsh().map(Python::format).or(given.format);
         let (delimiter, mut columns) = table::likely_header(&self.sample.bytes, &given);
         let has_key = given.key.iter().any(|key| columns.iter().any(|name| rondo_text::is_word(name, key)));
         // A first row that is a record would be lost as a header.
@@ -102,6 +124,19 @@ impl Search<'_> {
         };
         let keys = [given.key.clone()].into_iter().chain(keys);
         keys.flat_map(|key| ways.iter().map(move |way| ReadOptions { key: key.clone(), ..way.clone() })).collect()
+    }
+
+    /// The cqlsh that explains all backslashes of the sample. `"C:\new"` alone is no reason to assume one.
+    fn cqlsh(&self) -> Option<Python> {
+        let rows = self.sample.bytes.split_inclusive(|byte| *byte == b'\n');
+        let rows = rows.filter(|row| self.sample.is_whole || row.ends_with(b"\n"));
+        self.given.delimiter.into_iter().chain(table::DELIMITERS).find_map(|delimiter| {
+            let mut signs = Signs::default();
+            rows.clone().for_each(|row| signs.see(row, delimiter));
+            let is_certain = signs.has_escaped_quote || Python::of(self.given.format).is_some();
+            let is_likely = |python| python == Python::Since3_10 && self.given.format.is_none();
+            signs.writer().filter(|python| is_certain || is_likely(*python))
+        })
     }
 
     /// Many words are valid base64, so only a field of Consul is a reason to decode them.

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::numbers::Mark;
+use super::types::Types;
 use crate::arguments::{BulkWrite, Target};
 use crate::terminal::output::shell_word;
 use crate::terminal::typed;
@@ -48,6 +50,12 @@ pub(super) struct ReadOptions {
     /// Names for the columns of a table that has no header
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(super) columns: Vec<String>,
+    /// Types of a table's columns, such as amount=number,paid=boolean,tags=json [default: text]
+    #[arg(long, value_name = "NAME=TYPE,…", value_parser = Types::parse)]
+    pub(super) types: Vec<Types>,
+    /// Decimal mark in the columns of numbers. The other mark may then stand between thousands
+    #[arg(long, value_name = "MARK", value_enum, requires = "types")]
+    pub(super) decimal: Option<Mark>,
     /// Character between the cells of a table, or "tab" [default: the one in the header]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
@@ -82,12 +90,21 @@ pub(super) enum Format {
     Consul,
     /// An export to S3 in DynamoDB JSON, or the output of `aws dynamodb scan`
     Dynamodb,
+    /// The CSV of `COPY … TO` in Cassandra or ScyllaDB, with its backslashes
+    #[value(alias = "scylla", alias = "cqlsh")]
+    Cassandra,
+    /// The same, if cqlsh ran on a Python before 3.10
+    CassandraOld,
 }
 
 impl Format {
     /// Its value of `--format`.
     pub(super) fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().into()).unwrap_or_default()
+    }
+
+    pub(super) fn is_table(self) -> bool {
+        matches!(self, Self::Csv | Self::Tsv | Self::Cassandra | Self::CassandraOld)
     }
 
     pub(super) fn in_words(self) -> &'static str {
@@ -99,6 +116,7 @@ impl Format {
             Self::Etcd => "an export of etcd",
             Self::Consul => "an export of Consul",
             Self::Dynamodb => "an export of DynamoDB",
+            Self::Cassandra | Self::CassandraOld => "an export of Cassandra",
         }
     }
 }
@@ -108,12 +126,16 @@ impl ReadOptions {
     pub(super) fn flags(&self) -> String {
         let joined = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
         let delimiter = self.delimiter.map(|byte| char::from(byte).to_string().replace('\t', "tab"));
+        let types: Vec<_> = self.types.iter().map(|types| types.as_typed.clone()).collect();
+        let decimal = self.decimal.and_then(|mark| mark.to_possible_value());
         let values = [
             ("--format", self.format.map(Format::name)),
             ("--records", self.records.clone()),
             ("--columns", joined(&self.columns)),
             ("--key", joined(&self.key)),
             ("--value", self.value.clone()),
+            ("--types", joined(&types)),
+            ("--decimal", decimal.map(|mark| mark.get_name().into())),
             ("--delimiter", delimiter),
         ];
         let values = values.into_iter().filter_map(|(flag, value)| {

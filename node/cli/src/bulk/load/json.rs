@@ -1,5 +1,6 @@
 //! Tells by its first record what a JSON file is, and at its end whether a dump or an export is complete.
 
+use rondo_text::counted;
 use serde_json::value::RawValue;
 
 use super::arguments::{Format, ReadOptions};
@@ -81,7 +82,7 @@ impl Objects {
 
     pub(super) fn reading(&self) -> Reading {
         let note = (self.may_be_consul && self.format == Some(Format::Json)).then_some(MAY_BE_CONSUL);
-        Reading { format: self.format.unwrap_or_default(), note }
+        Reading { format: self.format.unwrap_or_default(), notes: Vec::from_iter(note.map(String::from)) }
     }
 
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
@@ -154,7 +155,7 @@ impl Objects {
         if let (None, None, Source::Whole(scanner)) = (self.format, export, &mut self.source) {
             scanner.expect_no_envelope();
         }
-        let is_dump = !options.names_fields() && (fields.has("op") && fields.only(&FIELDS).is_ok() || is_end(fields));
+        let is_dump = !options.names_fields() && (fields.has("op") && check_names(fields).is_ok() || is_end(fields));
         let found = export.unwrap_or(if is_dump { Format::Dump } else { Format::Json });
         match *self.format.get_or_insert(found) {
             first if first == found => Ok(first),
@@ -202,8 +203,8 @@ impl Objects {
         let (records, dump_lines) = (std::mem::take(&mut self.records), std::mem::take(&mut self.dump_lines));
         // Plain records may stand beside the lines of a dump.
         if let Some(count) = count.filter(|count| *count != records && *count != dump_lines) {
-            let plural = if records == 1 { "" } else { "s" };
-            self.missing.get_or_insert(format!("the file has {records} record{plural}, but {counter} counts {count}"));
+            let records = counted(records, "record", "records");
+            self.missing.get_or_insert(format!("the file has {records}, but {counter} counts {count}"));
         }
     }
 }
@@ -212,9 +213,15 @@ fn is_end(fields: &Fields<'_>) -> bool {
     fields.only(&["end", "count", "next"]).is_ok() && fields.read("end") == Ok(Some(true))
 }
 
+/// The hit of a listing also has the version that was found. As in a batch, that is no condition.
+fn check_names(fields: &Fields<'_>) -> Result<(), String> {
+    let is_hit = fields.has("op") && fields.has("etag");
+    if is_hit { fields.only(&[&FIELDS[..], &["etag", "context"]].concat()) } else { fields.only(&FIELDS) }
+}
+
 fn record(fields: &Fields<'_>) -> Result<Entry, String> {
     let refused = |why: String| format!("not a record: {why}; {SCHEMA}");
-    fields.only(&FIELDS).map_err(refused)?;
+    check_names(fields).map_err(refused)?;
     if let Some(op) = fields.read::<String>("op")?.filter(|op| !rondo_text::is_word(op, "put")) {
         return Err(format!("the operation {:?} cannot be loaded: only put", short(&op)));
     }

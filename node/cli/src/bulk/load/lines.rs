@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::io::{self, BufRead, Cursor, Read};
 
+use rondo_text::counted;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::{Format, ReadOptions};
@@ -89,8 +90,8 @@ impl Lines {
     pub(super) fn reading(&self) -> Reading {
         match &self.reader {
             Reader::Json(objects) => objects.reading(),
-            Reader::Table(table) => table.reading(),
-            Reader::Stopped(_, format) => Reading { format: *format, note: None },
+            Reader::Table(table) => table.reading(&self.options),
+            Reader::Stopped(_, format) => Reading { format: *format, notes: Vec::new() },
         }
     }
 
@@ -127,7 +128,11 @@ impl Lines {
         if bad > named.len() {
             message.push(format!("… and {} more", bad - named.len()));
         }
-        message.push(format!("nothing was written: {bad} bad lines, {} good ones", totals.records));
+        message.push(format!(
+            "nothing was written: {bad}, {}",
+            counted(totals.records, "good one", "good ones"),
+            bad = counted(bad, "bad line", "bad lines")
+        ));
         Err(Failure::Failed(message.join("\n")))
     }
 
@@ -182,7 +187,7 @@ impl Reader {
         let is_table = match (start.trim_ascii(), options.format) {
             // The command that wrote the file has failed. Success would look as if everything was loaded.
             ([], _) => return Err(Broken { line: 1, what: "the file is empty: there are no lines".into() }),
-            (_, Some(format)) => matches!(format, Format::Csv | Format::Tsv),
+            (_, Some(format)) => format.is_table(),
             _ if options.records.is_some() => false,
             _ if !options.columns.is_empty() => true,
             // An array begins with a record, unlike the title `[Draft] Prices`.
@@ -191,6 +196,9 @@ impl Reader {
         };
         if (is_table && options.records.is_some()) || (!is_table && !options.columns.is_empty()) {
             return Err(Broken { line: 1, what: "--records is only for JSON, and --columns only for tables".into() });
+        }
+        if !is_table && !options.types.is_empty() {
+            return Err(Broken { line: 1, what: "--types is only for tables; JSON has its own types".into() });
         }
         let text = Box::new(Cursor::new(start).chain(text));
         Ok(if is_table {

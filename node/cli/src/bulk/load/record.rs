@@ -13,17 +13,19 @@ use crate::bulk::input::fields::{object, quoted};
 pub(crate) const DEFAULT_BUCKET: &str = "default";
 /// Longest text of a record, which can have several values: the limit of a batch.
 pub(super) const RECORD_BYTES_MAX: usize = 64 << 20;
+/// How the error for an empty key begins, here and in the nodes.
+pub(super) const EMPTY_KEY: &str = "the key is empty";
 pub(super) const NOT_UTF8: &str = "not UTF-8; save the file as UTF-8 or UTF-16";
 
 /// The line on which a record begins, and the record or what is wrong with it.
 pub(super) type Found = (u64, Result<Entry, String>);
 
 /// What a reader has taken its file for.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Reading {
     pub(super) format: Format,
-    /// An assumption that the user should check.
-    pub(super) note: Option<&'static str>,
+    /// Assumptions that the user should check.
+    pub(super) notes: Vec<String>,
 }
 
 /// A record that is not checked yet.

@@ -7,38 +7,63 @@ use std::io::{self, Read};
 use csv::{ByteRecord, ReaderBuilder, StringRecord};
 
 use super::arguments::ReadOptions;
+use super::cassandra::{Python, Signs};
 use super::record::{NOT_UTF8, RECORD_BYTES_MAX};
 use crate::bulk::input::Broken;
 
-/// Bytes that a row may have in addition to its value, whose quotes are doubled.
+/// Bytes that a row may have in addition to its value.
 const AROUND_VALUE_BYTES_MAX: u64 = 1 << 20;
 const BAD_QUOTES: &str = "a cell begins with a quote, but does not end with it: the file is cut off, or a quote \
                           inside is not doubled; --no-quotes takes quotes as ordinary characters";
+const ESCAPED_QUOTE: &str = "a backslash stands before a quote, as in an export of Cassandra; \
+                             --format cassandra removes such backslashes, and --format csv keeps them";
+const NOT_OF_CQLSH: &str = "the quotes or backslashes are not those of this --format; cassandra is for cqlsh on \
+                            Python 3.10 or later, and cassandra-old for earlier ones";
 
 /// The first line of a row, and its cells or what is wrong with them.
 pub(super) type Row = (u64, Result<StringRecord, String>);
 
 pub(super) struct Rows<R> {
     reader: csv::Reader<Recorder<R>>,
-    has_quotes: bool,
+    delimiter: u8,
+    quoting: Quoting,
+    /// `None` if the user has said how the table is written.
+    signs: Option<Signs>,
     line: u64,
     /// The last byte of the row before. A row ends between CR and LF.
     previous: u8,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Quoting {
+    None,
+    Rfc4180,
+    Cqlsh(Python),
+}
+
 impl<R: Read> Rows<R> {
     pub(super) fn new(source: R, delimiter: u8, options: &ReadOptions) -> Self {
-        let bytes_max = 2 * options.value_bytes_max.min(RECORD_BYTES_MAX as u64 / 2) + AROUND_VALUE_BYTES_MAX;
-        let (has_quotes, recorder) = (!options.no_quotes, Recorder { source, bytes: VecDeque::new(), bytes_max });
+        let plain = if options.no_quotes { Quoting::None } else { Quoting::Rfc4180 };
+        let quoting = Python::of(options.format).map_or(plain, Quoting::Cqlsh);
+        let signs = (options.format.is_none() && !options.no_quotes).then(Signs::default);
+        // The longest way to write one byte is `\\x00` or `""`.
+        let growth = if matches!(quoting, Quoting::Cqlsh(_)) { 5 } else { 2 };
+        let cells_bytes_max = options.value_bytes_max.saturating_mul(growth).min(RECORD_BYTES_MAX as u64);
+        let recorder = Recorder { source, bytes: VecDeque::new(), bytes_max: cells_bytes_max + AROUND_VALUE_BYTES_MAX };
         let mut builder = ReaderBuilder::new();
-        builder.has_headers(false).flexible(true).delimiter(delimiter).quoting(has_quotes);
-        Self { reader: builder.from_reader(recorder), has_quotes, line: 1, previous: 0 }
+        builder.has_headers(false).flexible(true).delimiter(delimiter).quoting(quoting == Quoting::Rfc4180);
+        Self { reader: builder.from_reader(recorder), delimiter, quoting, signs, line: 1, previous: 0 }
+    }
+
+    /// The cqlsh that can have written the backslashes which the rows so far have kept.
+    pub(super) fn suspected_writer(&self) -> Option<Python> {
+        self.signs.as_ref()?.writer()
     }
 
     /// Returns the next row that is not empty.
     pub(super) fn next(&mut self) -> Result<Option<Row>, Broken> {
-        let mut cells = ByteRecord::new();
         loop {
+            let mut cells = ByteRecord::new();
             let begin = self.reader.position().byte();
             if !self.reader.read_byte_record(&mut cells).map_err(|error| Broken::unreadable(self.line, error))? {
                 return Ok(None);
@@ -48,12 +73,28 @@ impl<R: Read> Rows<R> {
             let (empty_lines, row) = bytes.split_at(bytes.iter().take_while(|byte| b"\r\n".contains(byte)).count());
             let line = self.count_lines(empty_lines);
             self.count_lines(row);
-            if self.has_quotes && !is_well_quoted(row, &cells) {
-                return Ok(Some((line, Err(BAD_QUOTES.into()))));
+            let texts = self.texts(row, cells);
+            if !texts.as_ref().is_ok_and(|texts| texts.as_slice().trim_ascii().is_empty()) {
+                return Ok(Some((line, texts.map_err(String::from))));
             }
-            if !cells.as_slice().trim_ascii().is_empty() {
-                return Ok(Some((line, StringRecord::from_byte_record(cells).map_err(|_| NOT_UTF8.into()))));
+        }
+    }
+
+    /// `cells` are what the crate `csv` has made of the row.
+    fn texts(&mut self, row: &[u8], cells: ByteRecord) -> Result<StringRecord, &'static str> {
+        if let Some(signs) = &mut self.signs {
+            signs.see(row, self.delimiter);
+            if signs.has_escaped_quote && row.windows(2).any(|pair| pair == b"\\\"") {
+                return Err(ESCAPED_QUOTE);
             }
+        }
+        match self.quoting {
+            Quoting::Cqlsh(python) => {
+                let row = std::str::from_utf8(row).map_err(|_| NOT_UTF8)?;
+                python.cells(row, self.delimiter).ok_or(NOT_OF_CQLSH)
+            }
+            Quoting::Rfc4180 if !is_well_quoted(row, &cells) => Err(BAD_QUOTES),
+            Quoting::Rfc4180 | Quoting::None => StringRecord::from_byte_record(cells).map_err(|_| NOT_UTF8),
         }
     }
 

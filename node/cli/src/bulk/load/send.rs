@@ -8,6 +8,7 @@ use futures_util::{StreamExt, stream};
 use http::Method;
 use rondo_api::Problem;
 use rondo_client::{BatchLine, Endpoint, Request};
+use rondo_text::counted;
 use tokio::sync::{mpsc, oneshot};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -65,7 +66,10 @@ pub(crate) async fn send(
     let (summary, progress) = so_far.into_inner();
     progress.finish();
     let acknowledged = summary.totals.records;
-    let stopped = format!("stopped after {acknowledged} records were acknowledged; others may be stored too");
+    let stopped = format!(
+        "stopped after {acknowledged} acknowledged; others may be stored too",
+        acknowledged = counted(acknowledged, "record was", "records were")
+    );
     done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
     let (incomplete, reading) = end.await.map(|lines| (lines.incomplete(), lines.reading())).unwrap_or_default();
     Ok(Summary { duration: started.elapsed(), retries: nodes.retries(), incomplete, reading, ..summary })

@@ -1,19 +1,22 @@
-//! Finds the header of a table, and turns the rows below it into records. Cells stay texts: `007` is not the number 7.
+//! Finds the header of a table, and turns the rows below it into records.
 
 use std::collections::BTreeSet;
 use std::io::{Cursor, Read};
 
 use csv::StringRecord;
-use rondo_text::{is_word, trim};
+use rondo_text::{counted, is_word, trim};
 use serde::de::IgnoredAny;
 
 use super::arguments::{Format, ReadOptions};
-use super::record::{Entry, Found, Reading};
+use super::cassandra::Python;
+use super::numbers::Decimal;
+use super::record::{EMPTY_KEY, Entry, Found, Reading};
 use super::rows::Rows;
+use super::types::{self, Column};
 use crate::bulk::input::fields::{listed, object, position, quoted, short};
 use crate::bulk::input::{Broken, Text};
 
-const DELIMITERS: [u8; 4] = *b",;\t|";
+pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 /// The header is within this many bytes, and this many rows that are not empty.
 const START_BYTES_MAX: u64 = 256 << 10;
 const START_ROWS_MAX: usize = 20;
@@ -24,8 +27,10 @@ pub(super) struct Table {
     rows: Rows<Text>,
     header: Header,
     keys: Vec<usize>,
-    /// `None` if the value is the whole row.
-    value: Option<usize>,
+    /// The columns that are stored.
+    columns: Vec<Column>,
+    /// Whether the value is an object of these columns, or the cell of the only one.
+    is_object: bool,
 }
 
 /// A row that may be the header.
@@ -65,13 +70,29 @@ impl Table {
             options.key_names().iter().map(|key| position(header.names.iter(), key)).collect();
         let keys = keys.map_err(refused)?;
         let value = header.value_column(&keys, options).map_err(refused)?;
+        let mut columns = Column::all(header.names.iter(), options).map_err(refused)?;
+        columns.retain(|column| value.map_or(!column.name.is_empty(), |at| at == column.at));
         let whole: Text = Box::new(Cursor::new(start).chain(text));
-        Ok(Self { rows: Rows::new(whole, header.delimiter, options), header, keys, value })
+        Ok(Self {
+            rows: Rows::new(whole, header.delimiter, options),
+            header,
+            keys,
+            columns,
+            is_object: value.is_none(),
+        })
     }
 
-    pub(super) fn reading(&self) -> Reading {
-        let format = if self.header.delimiter == b'\t' { Format::Tsv } else { Format::Csv };
-        Reading { format, note: self.header.row_numbers.map(|_| ROW_NUMBERS) }
+    pub(super) fn reading(&self, options: &ReadOptions) -> Reading {
+        let plain = if self.header.delimiter == b'\t' { Format::Tsv } else { Format::Csv };
+        let backslashes = self.rows.suspected_writer().map(|python| {
+            let format = python.format().name();
+            format!("the backslashes are kept; if Cassandra's COPY TO has written them, add --format {format}")
+        });
+        // An id is a name, even if it is made of digits.
+        let numbers = types::note(self.columns.iter().filter(|column| self.keys != [column.at]));
+        let notes = [self.header.row_numbers.map(|_| ROW_NUMBERS.into()), backslashes, numbers];
+        let format = Python::of(options.format).map_or(plain, Python::format);
+        Reading { format, notes: notes.into_iter().flatten().collect() }
     }
 
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
@@ -83,7 +104,7 @@ impl Table {
         Ok(None)
     }
 
-    fn entry(&self, mut cells: StringRecord, options: &ReadOptions) -> Result<Entry, String> {
+    fn entry(&mut self, mut cells: StringRecord, options: &ReadOptions) -> Result<Entry, String> {
         self.header.check_spaces(&cells, options)?;
         self.header.check(&cells, options)?;
         if options.trim {
@@ -91,13 +112,21 @@ impl Table {
         }
         let cell = |at: usize| cells.get(at).unwrap_or_default();
         let key = self.keys.iter().map(|at| cell(*at)).collect::<Vec<_>>().join("/");
-        Ok(match self.value {
-            Some(at) => Entry::bytes(key, cell(at).as_bytes()),
-            None => {
-                let named = self.header.names.iter().zip(&cells).filter(|(name, _)| !name.is_empty());
-                Entry::json(key, object(named.map(|(name, cell)| (name, quoted(cell)))))
+        if key.is_empty() {
+            let column = listed(self.keys.iter().map(|at| &self.header.names[*at]));
+            return Err(format!("{EMPTY_KEY}; fill in the cell of {column}, or remove the row"));
+        }
+        let decimal = Decimal::of(options.decimal, self.header.delimiter);
+        let mut fields = Vec::new();
+        for column in &mut self.columns {
+            let text = cell(column.at);
+            match (column.read(text, decimal)?, self.is_object) {
+                (None, false) => return Ok(Entry::bytes(key, text.as_bytes())),
+                (Some(json), false) => return Ok(Entry::json(key, json)),
+                (json, true) => fields.push((column.name.as_str(), json.unwrap_or_else(|| quoted(text)))),
             }
-        })
+        }
+        Ok(Entry::json(key, object(fields)))
     }
 }
 
@@ -127,8 +156,8 @@ impl Header {
         let mut fitting = rows.iter().filter(|row| row.line == rows[0].line && row.names.len() == names.len());
         let (Some(row), None) = (fitting.next(), fitting.next()) else {
             let what = format!(
-                "no single delimiter gives the first row {} cells; check --columns, or add --delimiter",
-                names.len()
+                "no single delimiter gives the first row {}; check --columns, or add --delimiter",
+                counted(names.len(), "cell", "cells")
             );
             return Err(Broken { line: 1, what });
         };
@@ -300,7 +329,8 @@ impl Header {
         if cells.iter().skip(expected).any(is_filled) {
             let delimiter = char::from(self.delimiter);
             return Err(format!(
-                "the row has more than the header's {expected} cells; a cell with {delimiter:?} needs quotes"
+                "the row has more than the header's {expected}; a cell with {delimiter:?} needs quotes",
+                expected = counted(expected, "cell", "cells")
             ));
         }
         let written = self.names.iter().enumerate().map(|(at, name)| if at < self.unnamed { "" } else { name });

@@ -72,6 +72,13 @@ fn a_line_of_a_dump_is_sent_as_it_stands_but_for_its_bucket() {
 }
 
 #[test]
+fn a_hit_is_loaded_without_its_version() {
+    let hit = r#"{"op":"put","bucket":"default","key":"k","text":"a","etag":"a-1","context":"AQ"}"#;
+    assert_eq!([read(hit, ""), read(hit, "--format dump")], [[r#"k="text":"a"}"#]; 2]);
+    refused(hit.replace(r#""etag":"a-1","#, ""), "", "unknown field `context`");
+}
+
+#[test]
 fn a_bad_record_is_named_with_what_is_wrong() {
     for (fields, part) in [
         (r#""op":"delete""#, "only put"),
@@ -301,6 +308,106 @@ fn only_an_index_of_numbers_is_left_out() {
     let numbered: String = (0..30).map(|row| format!("{row},k{row},1\n")).collect();
     refused(format!(",id,n\n{numbered}total,all,30\n"), "--key id", "f:32: column 1 has no name");
     refused(",id,n\n0,a,1\n,id,n\n", "--key id", "repeats the header");
+}
+
+#[test]
+fn a_column_gets_the_type_that_is_named() {
+    let table = "id,Amount,paid,tags,zip\n07,12345678901234567890.10,True,\"[1, 2]\",010\n8, NA ,f,,\n";
+    let first = r#"07={"id":7,"Amount":12345678901234567890.10,"paid":true,"tags":[1, 2],"zip":"010"}"#;
+    let flags = "--key id --types id=number,amount=Number --types paid=boolean,tags=json,zip=text";
+    assert_eq!(read(table, flags), [first, r#"8={"id":8,"Amount":null,"paid":false,"tags":null,"zip":""}"#]);
+    assert_eq!(read("key,value\na,1\nb,", "--types value=number"), ["a=1", "b=null"]);
+    assert_eq!(read("id,\"a,b\"\nx,1", "--key id --value a,b --types a,b=number"), ["x=1"]);
+    refused(table, "--key id --types amonut=number", r#"f:1: --types: there is no "amonut" among"#);
+    refused(table, "--key id --types zip=text,ZIP=number", "two types");
+    refused("id,a\n1,maybe", "--key id --types a=boolean", r#"f:2: the column "a" has "maybe", which is neither"#);
+    refused("id,a\n1,1}", "--key id --types a=json", "which is not JSON");
+    refused(r#"{"id":1}"#, "--key id --types id=number", "only for tables");
+    for types in ["a", "a=date", "=number", "a=number,", "a=number,b"] {
+        assert!(Flags::try_parse_from(["load", "--types", types]).is_err(), "{types}");
+    }
+}
+
+#[test]
+fn a_number_is_read_only_if_it_has_one_meaning() {
+    let (point, comma, unclear, none) = ("--decimal point", "--decimal ,", Err("not certain"), Err("not a number"));
+    for (delimiter, cell, flags, expected) in [
+        ('|', "-1.50E+3", "", Ok("-1.50E+3")),
+        ('|', "+007", "", Ok("7")),
+        ('|', "−.5", "", Ok("-0.5")),
+        ('|', "1\u{a0}234.", "", Ok("1234")),
+        ('|', "1.234", "", Ok("1.234")),
+        ('|', "1,234", "", unclear),
+        ('|', "1,234", point, Ok("1234")),
+        ('|', "1,234", comma, Ok("1.234")),
+        (';', "1.234", "", unclear),
+        (';', "0.125", "", Ok("0.125")),
+        (';', "1,5", "", unclear),
+        (';', "1.234,50", comma, Ok("1234.50")),
+        (';', "1.5", comma, none),
+        (';', "1,5", point, none),
+        ('|', "NaN", "", none),
+        ('|', "-", "", none),
+        ('|', "1e", "", none),
+        ('|', "1 2", "", none),
+        ('|', "5 €", "", none),
+    ] {
+        let table = format!("key{delimiter}value\na{delimiter}{cell}");
+        let flags = format!("--types value=number {flags}");
+        match expected {
+            Ok(number) => assert_eq!(read(table, &flags), [format!("a={number}")], "{cell}"),
+            Err(part) => refused(table, &flags, part),
+        }
+    }
+}
+
+fn notes(text: &str, flags: &str) -> String {
+    let mut lines = lines(text, flags);
+    lines.check().unwrap();
+    lines.reading().notes.join("\n")
+}
+
+#[test]
+fn a_note_names_the_columns_of_numbers_that_stay_texts() {
+    let table = "id;amount;unit price;zip;size;none\n1;7;1,50;01067;1;\n2;;2;10115;XL;\n";
+    assert!(notes(table, "--key id").ends_with("add --types 'amount=number,unit price=number'"));
+    assert!(notes(table, "--key id --types amount=text").ends_with("add --types 'unit price=number'"));
+    assert!(notes(table, "--key id,zip --value id").ends_with("add --types 'id=number'"));
+    assert_eq!(notes(table, "--key id --value size"), "");
+}
+
+#[test]
+fn the_texts_of_cqlsh_are_those_of_its_table() {
+    // Each text, and how it is written with Python 3.10 and before.
+    for (text, new, old) in [
+        (r#""a" b""#, r#"\"a\" b\""#, r#"\"a\" b\""#),
+        (r#"a,"b""#, r#""a,\"b\"""#, r#""a,\"b\"""#),
+        ("é\r\n\t\u{a0}", r"é\\r\\n\\t\\xa0", r#""é\r\n\t\xa0""#),
+        (r"C:\new", r"C:\\\\new", r#""C:\\new""#),
+        (r#"a,\"\"#, r#""a,\\\\\"\\\\""#, r#""a,\\\"\\""#),
+        ("", "", ""),
+    ] {
+        for (cell, format) in [(new, "cassandra"), (old, "cassandra-old")] {
+            let found = read(format!("1,{cell},x\r\n"), &format!("--format {format} --columns id,a,b --key id"));
+            assert_eq!(found, [format!(r#"1={{"id":"1","a":{},"b":"x"}}"#, json!(text))], "{cell}");
+        }
+    }
+    for cell in [r#""C:\\new""#, r#""a\nb""#, r"a\\x1", r"a\\q", r#""a,b"#, r#""a,""b""#, r"a\"] {
+        refused(format!("key,value\n1,{cell}\n2,b\n"), "--format cassandra", "f:2: the quotes or backslashes");
+    }
+    refused("key,value\n1,a\\\\nb", "--format cassandra-old", "f:2: the quotes or backslashes");
+}
+
+#[test]
+fn the_backslashes_of_cqlsh_are_not_kept_silently() {
+    let plate = "key,value\n1,12\\\" plate\n";
+    refused(plate, "", "f:2: a backslash stands before a quote");
+    assert_eq!(read(plate, "--format csv"), [r#"1="text":"12\\\" plate"}"#]);
+    assert!(notes("key,value\n1,a\\\\nb", "").ends_with("add --format cassandra"));
+    assert!(notes("key,value\n1,\"a\\nb\"", "").ends_with("add --format cassandra-old"));
+    for other in [r"C:\dir", r#""C:\new\""#, r#"{"a":"\"b\""}"#, r#""say \""a\""""#] {
+        assert_eq!(notes(&format!("key,value\n1,{other}\n2,a\\\\nb"), ""), "", "{other}");
+    }
 }
 
 #[test]

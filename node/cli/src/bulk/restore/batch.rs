@@ -1,12 +1,13 @@
 //! Writes versions with `POST /v1/batch`.
 
 use rondo_api::{Problem, push};
-use rondo_client::{BatchLine, Entry, Error};
-use rondo_lines::push_version;
+use rondo_client::{Answer, BatchLine, Entry, Error};
+use rondo_lines::{Spelling, push_version};
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 
 use super::plan::{BucketPlan, Writing};
+use super::salvage::Fate;
 use crate::bulk::nodes::{Nodes, given_up};
 use crate::terminal::failure::Failure;
 
@@ -20,10 +21,22 @@ pub(super) enum Outcome {
     Refused(String),
     /// They have not taken it so far.
     Unavailable(String),
+    /// The key is left as it is in the cluster.
+    Spared(Fate),
 }
 
-/// The line that writes a version. It replaces what the context covers, and without one everything.
-pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, context: Option<&str>) -> Vec<u8> {
+/// What a line replaces.
+#[derive(Clone, Copy)]
+pub(super) enum Replacing<'a> {
+    Everything,
+    /// What this context covers.
+    Context(&'a str),
+    /// What this answer to a read has shown, and only if the key has not changed since.
+    Read(&'a Answer),
+}
+
+/// The line that writes a version.
+pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing: Replacing<'_>) -> Vec<u8> {
     let mut out = vec![b'{'];
     let mut field = |name, value: &str| {
         push(&mut out, name, &value);
@@ -32,6 +45,17 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, context: O
     field("op", "put");
     field("bucket", &bucket.name);
     field("key", key);
+    let context = match replacing {
+        Replacing::Everything => None,
+        Replacing::Context(context) => Some(context),
+        Replacing::Read(answer) => {
+            match answer.header("ETag") {
+                Some(etag) => field("if_match", etag.trim_matches('"')),
+                None => field("if_none_match", "*"),
+            }
+            answer.header("Rondo-Context")
+        }
+    };
     context.into_iter().for_each(|context| field("context", context));
     match bucket.writing {
         Writing::Eventual(w) => {
@@ -45,7 +69,7 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, context: O
     // Without `siblings`, a write into such a bucket would be a sibling of what is there.
     let is_list = context.is_none() && bucket.properties.during.blind_put == BlindPut::Sibling;
     out.extend_from_slice(if is_list { b"\"siblings\":[{" } else { b"" });
-    push_version(&mut out, version);
+    push_version(&mut out, version, Spelling::Exact);
     out.extend_from_slice(if is_list { b"}]}\n" } else { b"}\n" });
     out
 }

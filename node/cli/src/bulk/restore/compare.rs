@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 
 use futures_util::{TryStreamExt, stream};
-use http::{Method, StatusCode};
+use http::StatusCode;
 use jiff::Timestamp;
-use rondo_client::{Answer, Request};
+use rondo_client::Answer;
 use rondo_lines::content_type;
 use rondo_storage::versions::Sibling;
 use serde::Serialize;
 
 use super::plan::BucketPlan;
+use super::salvage::{self, Fate};
 use super::selection::{Entry, Selection};
 use crate::bulk::nodes::Nodes;
 use crate::terminal::failure::Failure;
@@ -26,6 +27,28 @@ pub(super) struct Comparison {
     pub(super) replaced: u64,
     /// It has the same value, type and metadata.
     pub(super) equal: u64,
+    /// Only if no newer value is replaced: the key has [diverged](Fate::Diverged).
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) diverged: u64,
+    /// The same for a key that is [withheld](Fate::Withheld).
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) withheld: u64,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+impl Comparison {
+    pub(super) fn count(&mut self, fate: Fate) {
+        *match fate {
+            Fate::Added => &mut self.new,
+            Fate::Replaces => &mut self.replaced,
+            Fate::Known => &mut self.equal,
+            Fate::Diverged => &mut self.diverged,
+            Fate::Withheld => &mut self.withheld,
+        } += 1;
+    }
 }
 
 /// Gives the wanted buckets their comparison, or a failure.
@@ -35,22 +58,25 @@ pub(super) async fn all(
     nodes: &Nodes<'_>,
     is_wanted: impl Fn(&BucketPlan) -> bool,
 ) -> Result<(), Failure> {
-    // The name in the cluster and the R of each bucket that has to be read.
+    // For each bucket that has to be read: its name in the cluster, and whether it is linearizable.
     let mut read = BTreeMap::new();
     for (name, bucket) in buckets.iter_mut().filter(|(_, bucket)| bucket.failure.is_none() && is_wanted(bucket)) {
-        let new = if bucket.holds_keys { 0 } else { bucket.content.keys - bucket.content.expired };
+        // A deleted key matters too, if no newer state is replaced.
+        let is_read = bucket.holds_keys || bucket.salvage.is_some();
+        let new = if is_read { 0 } else { bucket.content.keys - bucket.content.expired };
         bucket.comparison = Some(Comparison { new, ..Comparison::default() });
-        let r = (!bucket.properties.before.is_linearizable()).then_some("quorum");
-        read.extend(bucket.holds_keys.then(|| (name.clone(), (bucket.name.clone(), r))));
+        read.extend(is_read.then(|| (name.clone(), (bucket.name.clone(), bucket.properties.before.is_linearizable()))));
     }
     if read.is_empty() {
         return Ok(());
     }
     let (read, now) = (&read, Timestamp::now());
-    let requests = stream::try_unfold(selection.entries(), |mut entries| async move {
+    let requests = stream::try_unfold(selection.entries()?, |mut entries| async move {
         while let Some(entry) = entries.next().await? {
-            let Some((name, r)) = read.get(entry.key.bucket()).filter(|_| entry.is_live(now)) else { continue };
-            let request = Request::object(Method::GET, name, entry.key.key()).optional("Rondo-R", *r);
+            let Some((name, is_linearizable)) = read.get(entry.key.bucket()).filter(|_| entry.is_live(now)) else {
+                continue;
+            };
+            let request = salvage::request(name, *is_linearizable, &entry);
             return Ok(Some((async move { Ok::<_, Failure>((entry, nodes.send(&request).await?)) }, entries)));
         }
         Ok(None)
@@ -66,16 +92,20 @@ pub(super) async fn all(
 }
 
 fn count(bucket: &mut BucketPlan, entry: &Entry, answer: &Answer) {
-    let comparison = bucket.comparison.get_or_insert_default();
-    match (answer.status, &entry.versions[..]) {
-        (StatusCode::NOT_FOUND, _) => comparison.new += 1,
-        (StatusCode::OK, [only]) if is_equal(only, answer) => comparison.equal += 1,
-        (StatusCode::OK | StatusCode::CONFLICT, _) => comparison.replaced += 1,
-        _ => bucket.failure = Some(format!("its keys cannot be read: {}", answer.error())),
+    let fate = match (bucket.salvage, answer.status, &entry.versions[..]) {
+        (Some(salvage), ..) => salvage.fate(entry, answer),
+        (None, StatusCode::NOT_FOUND, _) => Some(Fate::Added),
+        (None, StatusCode::OK, [only]) if is_equal(only, answer) => Some(Fate::Known),
+        (None, StatusCode::OK | StatusCode::CONFLICT, _) => Some(Fate::Replaces),
+        _ => None,
+    };
+    match fate {
+        Some(fate) => bucket.comparison.get_or_insert_default().count(fate),
+        None => bucket.failure = Some(format!("its keys cannot be read: {}", answer.error())),
     }
 }
 
-fn is_equal(Sibling { value, metadata, .. }: &Sibling, answer: &Answer) -> bool {
+pub(super) fn is_equal(Sibling { value, metadata, .. }: &Sibling, answer: &Answer) -> bool {
     let fields = answer
         .headers
         .iter()

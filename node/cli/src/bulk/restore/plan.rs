@@ -5,14 +5,17 @@ use std::collections::BTreeMap;
 use http::StatusCode;
 use jiff::Timestamp;
 use rondo_api::Cluster;
-use rondo_backup::{BackupName, Damage};
+use rondo_api::backup::Transactions;
+use rondo_backup::{BackupName, BackupReader, Damage, Manifest};
 use rondo_client::{Request, encoded};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
 use rondo_storage::versions::Conflict;
+use rondo_text::counted;
 use serde_json::{Map, Value};
 
 use super::compare::{self, Comparison};
 use super::properties::{self, Properties};
+use super::salvage::Salvage;
 use super::selection::{Selection, refuse};
 use super::tokens::Tokens;
 use crate::bulk::backup::arguments::RestoreArgs;
@@ -22,13 +25,18 @@ use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
 pub(super) struct Plan {
-    pub(super) backup: BackupName,
+    /// `None` for old disks.
+    pub(super) backup: Option<BackupName>,
+    /// Where the keys come from, in words.
+    pub(super) origin: String,
     /// By their names in the backup.
     pub(super) buckets: BTreeMap<String, BucketPlan>,
     pub(super) tokens: Tokens,
     pub(super) damage: Damage,
     /// Whether all of another cluster's backup is restored, as after the loss of that cluster.
     pub(super) is_succession: bool,
+    /// What the restored keys will have of transactions. `None` if neither they nor the cluster have seen one.
+    pub(super) transactions: Option<Transactions>,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +52,10 @@ pub(super) struct BucketPlan {
     /// `None` if the keys were not compared with the cluster's.
     pub(super) comparison: Option<Comparison>,
     pub(super) writing: Writing,
+    /// Set if no newer value may be replaced.
+    pub(super) salvage: Option<Salvage>,
+    /// Whether the bucket refuses its clients, because it has lost keys.
+    pub(super) is_lost: bool,
     /// Why the bucket must not be restored over what is there.
     pub(super) conflict: Option<String>,
     /// Why it cannot be restored.
@@ -89,26 +101,29 @@ struct Planner<'a> {
 }
 
 impl Plan {
-    pub(super) async fn make(args: &RestoreArgs, selection: &Selection, nodes: &Nodes<'_>) -> Result<Self, Failure> {
-        // This fails before the backup is read if no node is reachable.
-        let planner = Planner::new(args, nodes).await?;
+    pub(super) async fn make(
+        args: &RestoreArgs,
+        selection: &Selection,
+        listed: Buckets,
+        nodes: &Nodes<'_>,
+    ) -> Result<Self, Failure> {
+        let planner = Planner::new(args, listed, nodes).await?;
         let mut plan = Self::survey(args, selection).await?;
-        plan.is_succession = args.bucket.is_none()
-            && selection.has_whole_buckets()
-            && planner.cluster_id != selection.backup.manifest().cluster;
-        if args.tokens {
-            plan.tokens = Tokens::plan(&selection.backup, &args.target.endpoint, &mut plan.damage).await?;
-        } else if plan.is_succession {
-            plan.tokens = Tokens::left_out(&selection.backup, &args.target.endpoint).await;
-        }
+        let is_foreign = selection.backup().is_some_and(|backup| backup.manifest().cluster != planner.cluster_id);
+        plan.is_succession = args.bucket.is_none() && selection.has_whole_buckets() && is_foreign;
+        plan.tokens = match selection.backup() {
+            Some(backup) if args.tokens => Tokens::plan(backup, &args.target.endpoint, &mut plan.damage).await?,
+            Some(backup) if plan.is_succession => Tokens::left_out(backup, &args.target.endpoint).await,
+            _ => Tokens::default(),
+        };
         if plan.damage != Damage::default() && !args.skip_damaged {
             return Err(refuse(&[&plan.damage.files[..], &plan.losses()].concat()));
         }
         if let Some(key) = args.key.as_ref().filter(|_| plan.keys() == 0 && plan.damage.partitions.is_empty()) {
-            return Err(Failure::NotFound(format!("the backup {} has no value of {key:?}", plan.backup)));
+            return Err(Failure::NotFound(format!("{} has no value of {key:?}", plan.origin)));
         }
         for (name, bucket) in &mut plan.buckets {
-            bucket.is_original = bucket.name == *name && planner.cluster_id == selection.backup.manifest().cluster;
+            bucket.is_original = bucket.name == *name && !is_foreign;
             let planned = planner.bucket(bucket, &selection.buckets[name].properties).await;
             bucket.failure = planned.err().map(|failure| failure.message().into());
         }
@@ -122,13 +137,14 @@ impl Plan {
 
     /// Reads and counts the selected keys.
     async fn survey(args: &RestoreArgs, selection: &Selection) -> Result<Self, Failure> {
-        let (manifest, mut buckets) = (selection.backup.manifest(), BTreeMap::new());
+        let (manifest, mut buckets) = (selection.backup().map(BackupReader::manifest), BTreeMap::new());
         for (saved_as, saved) in &selection.buckets {
             let name = args.other.as_ref().unwrap_or(saved_as).clone();
             let content = Content { lost: saved.live.keys, ..Content::default() };
             buckets.insert(saved_as.clone(), BucketPlan { name, content, ..BucketPlan::default() });
         }
-        let (mut entries, finished, now) = (selection.entries(), manifest.finished_at(), Timestamp::now());
+        let (mut entries, now) = (selection.entries()?, Timestamp::now());
+        let finished = manifest.map_or(now, Manifest::finished_at);
         let (mut progress, mut keys) = (Progress::new(None, "keys checked"), 0);
         while let Some(entry) = entries.next().await? {
             let content = &mut buckets.get_mut(entry.key.bucket()).expect("invariant: the bucket is selected").content;
@@ -142,12 +158,21 @@ impl Plan {
             keys += 1;
             progress.set(keys, None);
         }
-        let mut damage = entries.objects.damage;
+        let mut damage = entries.damage();
         damage.files.extend_from_slice(&selection.damage.files);
         if damage.partitions.is_empty() || !selection.has_whole_buckets() {
             buckets.values_mut().for_each(|bucket| bucket.content.lost = 0);
         }
-        Ok(Self { backup: manifest.name.clone(), buckets, tokens: Tokens::default(), damage, is_succession: false })
+        let (backup, origin) = (manifest.map(|manifest| manifest.name.clone()), selection.origin.to_string());
+        Ok(Self {
+            backup,
+            origin,
+            buckets,
+            tokens: Tokens::default(),
+            damage,
+            is_succession: false,
+            transactions: None,
+        })
     }
 
     /// The number of keys to send to the nodes, which leave out those that have expired.
@@ -165,13 +190,15 @@ impl Plan {
         let partitions = &self.damage.partitions;
         let rows = (!partitions.is_empty()).then(|| format!("the backup lacks rows of the partitions {partitions:?}"));
         let buckets = self.buckets.values().filter(|bucket| bucket.content.lost > 0);
-        let keys = buckets.map(|bucket| format!("bucket {} lacks up to {} keys", bucket.name, bucket.content.lost));
+        let keys = buckets.map(|bucket| {
+            format!("bucket {} lacks up to {}", bucket.name, counted(bucket.content.lost, "key", "keys"))
+        });
         rows.into_iter().chain(keys).chain(self.tokens.are_lost.then(|| "the backup lacks its tokens".into())).collect()
     }
 }
 
 impl<'a> Planner<'a> {
-    async fn new(args: &'a RestoreArgs, nodes: &'a Nodes<'a>) -> Result<Self, Failure> {
+    async fn new(args: &'a RestoreArgs, listed: Buckets, nodes: &'a Nodes<'a>) -> Result<Self, Failure> {
         let w = args
             .write
             .w
@@ -179,7 +206,6 @@ impl<'a> Planner<'a> {
             .map(str::parse)
             .transpose()
             .map_err(|why| Failure::Failed(format!("--w: {why}")))?;
-        let listed = Buckets::read(&args.target.endpoint).await?;
         let cluster: Cluster = nodes.send(&Request::get("/v1/cluster")).await?.successful()?.json()?;
         let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
         Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
@@ -209,14 +235,26 @@ impl<'a> Planner<'a> {
         } else if plan.content.versions_max > 1 && (after.is_linearizable() || after.conflict != Conflict::Siblings) {
             plan.conflict = Some("its keys have siblings, which it would not keep here; reset it, or use --as".into());
         }
-        (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after), holds_keys, properties);
+        plan.is_lost = self.listed.buckets.iter().any(|bucket| bucket.name == plan.name && bucket.lost);
+        plan.salvage = self.salvage(plan.is_lost, after);
+        (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after, plan.salvage), holds_keys, properties);
         Ok(())
     }
 
-    fn writing(&self, bucket: &Bucket) -> Writing {
+    fn salvage(&self, is_lost: bool, bucket: &Bucket) -> Option<Salvage> {
+        // No client has written or deleted a key of a lost bucket since the loss.
+        (is_lost || !self.args.disks.is_empty()).then(|| Salvage {
+            replaces_older: is_lost || !bucket.is_linearizable(),
+            adds_missing: is_lost || self.args.missing || self.args.other.is_some(),
+        })
+    }
+
+    fn writing(&self, bucket: &Bucket, salvage: Option<Salvage>) -> Writing {
         let owners = self.members.min(bucket.n.get().into());
         match self.w.unwrap_or(bucket.w) {
-            _ if bucket.is_linearizable() && self.args.overwrite_registers => Writing::OverRegisters,
+            _ if bucket.is_linearizable() && (self.args.overwrite_registers || salvage.is_some()) => {
+                Writing::OverRegisters
+            }
             _ if bucket.is_linearizable() => Writing::NewRegisters,
             ConsistencyLevel::Count(count) if usize::from(count) > owners => Writing::Eventual(ConsistencyLevel::All),
             w => Writing::Eventual(w),

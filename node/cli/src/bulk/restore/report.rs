@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
+use rondo_text::counted;
 use serde_json::{Value, json};
 
+use super::compare::Comparison;
 use super::plan::{BucketPlan, Plan, Writing};
 use super::properties::{Properties, difference, shown};
+use super::transactions;
 use super::write::Written;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::terminal::failure::Failure;
-use crate::terminal::output::{Output, bytes, print, print_json, table};
+use crate::terminal::output::{Output, bytes, print, print_json, say, table};
 
 /// What a restore has done.
 pub(super) struct Done {
@@ -26,8 +29,9 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
     let buckets = plan.buckets.values().filter(|bucket| bucket.obstacle().is_none()).flat_map(|bucket| {
         let (name, Properties { saved, after, .. }) = (&bucket.name, &bucket.properties);
         let kept = || format!("bucket {name} keeps {}; the backup has {}", shown(saved, after), shown(after, saved));
-        let has_registers =
-            matches!(bucket.writing, Writing::NewRegisters | Writing::OverRegisters) && bucket.content.keys > 0;
+        let has_registers = matches!(bucket.writing, Writing::NewRegisters | Writing::OverRegisters)
+            && bucket.content.keys > 0
+            && plan.backup.is_some();
         let registers =
             || format!("bucket {name} gets the locks and counters of the backup: raise its fencing numbers");
         (saved != after).then(kept).into_iter().chain(has_registers.then(registers))
@@ -53,7 +57,16 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let tokens: Vec<_> = plan.tokens.new.iter().map(|token| token.name.as_str()).collect();
     let expired: u64 = plan.contents().map(|content| content.expired).sum();
     require_live_key(args, plan, expired)?;
-    let (keys, name) = (plan.keys() - expired, &plan.backup);
+    let salvaged = plan.buckets.values().filter(|bucket| bucket.salvage.is_some() && bucket.obstacle().is_none());
+    let spared = salvaged.filter_map(|bucket| bucket.comparison).fold(Comparison::default(), |all, one| Comparison {
+        equal: all.equal + one.equal,
+        diverged: all.diverged + one.diverged,
+        withheld: all.withheld + one.withheld,
+        ..all
+    });
+    let keys = (plan.keys() - expired).saturating_sub(spared.equal + spared.diverged + spared.withheld);
+    let (name, origin) = (&plan.backup, &plan.origin);
+    say_diverged(spared);
     let printed = match args.target.output {
         Output::Table => {
             let rows: Vec<_> = plan.buckets.values().map(row).collect();
@@ -61,7 +74,8 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
             let tokens = if tokens.is_empty() { String::new() } else { format!("tokens: {}\n", tokens.join(", ")) };
             let expired = mention_expired(expired);
             print(&format!(
-                "{table}\n{tokens}{keys} keys of the backup {name} would be restored{expired}; nothing was written"
+                "{table}\n{tokens}{keys} of {origin} would be restored{expired}; nothing was written",
+                keys = counted(keys, "key", "keys")
             ))
         }
         Output::Json => print_json(&json!({
@@ -71,6 +85,7 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
             "buckets": Value::from_iter(plan.buckets.values().map(bucket_json)),
             "tokens": tokens,
             "damaged": plan.damage.files,
+            "transactions": plan.transactions,
         })),
     };
     let tight = plan
@@ -79,17 +94,55 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
         .filter(|bucket| bucket.obstacle().is_none() && !bucket.content.fits(&bucket.properties.during));
     let refusals =
         tight.map(|bucket| format!("bucket {} refuses keys: raise limits.value_bytes or max_siblings", bucket.name));
-    verdict(plan, refusals.collect()).and(printed)
+    verdict(plan, refusals.collect(), Vec::from_iter(withheld(spared))).and(printed)
 }
 
 /// Fails if the one key that `--key` asks for has expired.
 fn require_live_key(args: &RestoreArgs, plan: &Plan, expired: u64) -> Result<(), Failure> {
     let Some(key) = args.key.as_ref().filter(|_| expired > 0) else { return Ok(()) };
-    Err(Failure::NotFound(format!("the value of {key:?} in the backup {} has expired", plan.backup)))
+    Err(Failure::NotFound(format!("the value of {key:?} in {} has expired", plan.origin)))
+}
+
+fn say_diverged(Comparison { diverged, .. }: Comparison) {
+    if diverged > 0 {
+        say(&format!(
+            "{diverged}; --bucket with --as restores a copy to compare",
+            diverged = counted(
+                diverged,
+                "key keeps another value, or stays deleted",
+                "keys keep another value, or stay deleted"
+            )
+        ));
+    }
+}
+
+fn withheld(Comparison { withheld, .. }: Comparison) -> Option<String> {
+    (withheld > 0).then(|| {
+        let keys = counted(withheld, "key is", "keys are");
+        format!(
+            "{keys} left out, because the cluster has no trace of such keys: they were lost, or were deleted since. \
+             --missing brings back both kinds; --bucket, --prefix and --written-after narrow that"
+        )
+    })
+}
+
+fn still_lost(plan: &Plan) -> impl Iterator<Item = String> {
+    plan.buckets.values().filter(|bucket| bucket.is_lost).map(|BucketPlan { name, content, .. }| {
+        if content.keys == 0 {
+            return format!(
+                "bucket {name} still refuses its clients, and none of its keys was found: choose a backup from before the \
+                 loss with --at, or run `rondo bucket accept-loss {name}`"
+            );
+        }
+        format!(
+            "bucket {name} still refuses its clients, because it may lack the last numbers of its counters. Raise them with \
+             the header `Rondo-Restoring: true`, and then run `rondo bucket accept-loss {name}`"
+        )
+    })
 }
 
 fn mention_expired(keys: u64) -> String {
-    if keys > 0 { format!("; {keys} have expired") } else { String::new() }
+    if keys > 0 { format!("; {} expired", counted(keys, "has", "have")) } else { String::new() }
 }
 
 fn row(bucket: &BucketPlan) -> Vec<String> {
@@ -115,16 +168,22 @@ fn bucket_json(bucket: &BucketPlan) -> Value {
 
 pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Failure> {
     let Done { written, tokens, mut problems, retries, took } = done;
-    let Written { keys, bytes: size, expired, refused, named, given_up } = written;
-    let (name, seconds) = (&plan.backup, took.as_secs_f64());
+    let Written { keys, bytes: size, expired, refused, named, spared, named_spared, given_up } = written;
+    let (name, origin, seconds) = (&plan.backup, &plan.origin, took.as_secs_f64());
+    named_spared.iter().for_each(|line| say(line));
+    say_diverged(spared);
     require_live_key(args, plan, expired)?;
+    let lacks_keys = refused > 0 || !given_up.is_empty() || plan.buckets.values().any(|it| it.failure.is_some());
+    let transactions = transactions::after(plan.transactions, lacks_keys);
     let printed = match args.target.output {
         Output::Table => {
-            let tokens = if args.tokens { format!(" and {tokens} tokens") } else { String::new() };
+            let tokens =
+                if args.tokens { format!(" and {}", counted(tokens, "token", "tokens")) } else { String::new() };
             let (expired, size) = (mention_expired(expired), bytes(size));
-            print(&format!(
-                "{keys} keys ({size}){tokens} of the backup {name} are restored after {seconds:.1} s{expired}"
-            ))
+            let known = if spared.equal > 0 { format!("; {} needed no write", spared.equal) } else { String::new() };
+            let verb = if keys == 1 && !args.tokens { "is" } else { "are" };
+            let keys = counted(keys, "key", "keys");
+            print(&format!("{keys} ({size}){tokens} of {origin} {verb} restored after {seconds:.1} s{known}{expired}"))
         }
         Output::Json => print_json(&json!({
             "name": name,
@@ -133,26 +192,36 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
             "seconds": seconds,
             "retries": retries,
             "refused": refused,
+            "known": spared.equal,
+            "diverged": spared.diverged,
+            "withheld": spared.withheld,
             "expired": expired,
             "tokens": tokens,
             "buckets": Value::from_iter(plan.buckets.values().map(bucket_json)),
             "damaged": plan.damage.files,
+            "transactions": transactions,
         })),
     };
     problems.extend(
         given_up.iter().map(|(bucket, why)| format!("bucket {bucket} is incomplete; run the restore again: {why}")),
     );
     problems.extend(named);
-    problems.extend((refused > 0).then(|| format!("{refused} keys are not restored, because the nodes refuse them")));
-    verdict(plan, problems).and(printed)
+    problems.extend((refused > 0).then(|| {
+        counted(
+            refused,
+            "key is not restored, because the nodes refuse it",
+            "keys are not restored, because the nodes refuse them",
+        )
+    }));
+    verdict(plan, problems, withheld(spared).into_iter().chain(still_lost(plan)).collect()).and(printed)
 }
 
 /// Fails unless everything comes back. It is a conflict if nothing else is wrong.
-fn verdict(plan: &Plan, mut problems: Vec<String>) -> Result<(), Failure> {
+fn verdict(plan: &Plan, mut problems: Vec<String>, conflicts: Vec<String>) -> Result<(), Failure> {
     problems.extend(plan.losses());
     let has_failed = !problems.is_empty() || plan.buckets.values().any(|bucket| bucket.failure.is_some());
     let left_out = |bucket: &BucketPlan| Some(format!("bucket {} is left out: {}", bucket.name, bucket.obstacle()?));
-    problems.extend(plan.buckets.values().filter_map(left_out));
+    problems.extend(plan.buckets.values().filter_map(left_out).chain(conflicts));
     match problems.join("\n") {
         message if has_failed => Err(Failure::Failed(message)),
         message if message.is_empty() => Ok(()),

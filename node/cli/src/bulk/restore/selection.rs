@@ -1,37 +1,56 @@
-//! The backup to restore, and which of its keys.
+//! The backup or the old disks to restore, and which of their keys.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use jiff::Timestamp;
-use rondo_backup::{BackupBucket, BackupName, BackupReader, Catalogue, Damage, Identities, Objects, State};
+use rondo_backup::{BackupBucket, BackupName, BackupReader, Catalogue, Damage, Identities, Manifest, Objects, State};
 use rondo_storage::Key;
 use rondo_storage::key::check_bucket;
-use rondo_storage::versions::{Conflict, Sibling};
+use rondo_storage::store::{DirectoryError, OldDisks, OldObjects};
+use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
 
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::backup::{check_name, none_complete, open};
+use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
 pub(super) struct Selection {
-    pub(super) backup: BackupReader,
+    pub(super) origin: Origin,
     /// What is wrong with its manifests.
     pub(super) damage: Damage,
     pub(super) buckets: BTreeMap<String, BackupBucket>,
     prefix: String,
     key: Option<Key>,
+    /// In µs since 1970.
+    written_after_us: Option<i64>,
+}
+
+/// Where the keys come from.
+pub(super) enum Origin {
+    Backup(Box<BackupReader>),
+    Disks(OldDisks),
+}
+
+/// The objects of an [`Origin`].
+enum Reading<'a> {
+    Backup(Box<Objects<'a>>),
+    Disks(&'a OldDisks, OldObjects<'a>),
 }
 
 /// A key of the backup, and the versions that a read would have returned. There is at least one.
 pub(super) struct Entry {
     pub(super) key: Key,
     pub(super) versions: Vec<Sibling>,
+    /// These versions, and all that they have replaced.
+    pub(super) context: CausalContext,
 }
 
 /// The selected keys, in the order of the backup.
 pub(super) struct Entries<'a> {
     selection: &'a Selection,
-    pub(super) objects: Objects<'a>,
+    reading: Reading<'a>,
 }
 
 impl Selection {
@@ -41,33 +60,72 @@ impl Selection {
             .try_for_each(|name| check_bucket(name))
             .map_err(|why| Failure::Usage(format!("--as: {why}")))?;
         let key = args.key.as_ref().map(|text| key(args.bucket.as_deref(), text)).transpose()?;
-        let (backup, damage) = open_backup(args).await?;
-        let (name, mut buckets) = (&backup.manifest().name, backup.manifest().buckets.clone());
+        let (origin, mut buckets, damage) = match &args.folder {
+            Some(folder) => {
+                let (backup, damage) = open_backup(args, folder).await?;
+                let buckets = backup.manifest().buckets.clone();
+                (Origin::Backup(Box::new(backup)), buckets, damage)
+            }
+            None => {
+                let disks = OldDisks::open(&args.disks, args.skip_damaged).map_err(unreadable)?;
+                let buckets = buckets_on(&disks, &Buckets::read(&args.target.endpoint).await?)?;
+                (Origin::Disks(disks), buckets, Damage::default())
+            }
+        };
         if let Some(wanted) = key.as_ref().map(Key::bucket).or(args.bucket.as_deref()) {
             let Some(found) = buckets.remove_entry(wanted) else {
                 let all = Vec::from_iter(buckets.into_keys()).join(", ");
-                return Err(Failure::NotFound(format!("the backup {name} has no bucket {wanted}; it has: {all}")));
+                return Err(Failure::NotFound(format!("{origin} has no bucket {wanted}; it has: {all}")));
             };
             buckets = [found].into();
         }
-        Ok(Self { backup, damage, buckets, prefix: args.prefix.clone(), key })
+        let written_after_us = args.written_after.map(Timestamp::as_microsecond);
+        Ok(Self { origin, damage, buckets, prefix: args.prefix.clone(), key, written_after_us })
+    }
+
+    pub(super) fn backup(&self) -> Option<&BackupReader> {
+        if let Origin::Backup(backup) = &self.origin { Some(backup) } else { None }
     }
 
     pub(super) fn has_whole_buckets(&self) -> bool {
-        self.key.is_none() && self.prefix.is_empty()
+        self.key.is_none() && self.prefix.is_empty() && self.written_after_us.is_none()
     }
 
-    pub(super) fn entries(&self) -> Entries<'_> {
-        let only = self.key.as_ref().map(|key| self.backup.partition_of(key));
-        let partitions = only.map_or(0..self.backup.manifest().partitions, |only| only..only + 1);
-        Entries { selection: self, objects: self.backup.objects(partitions) }
+    pub(super) fn entries(&self) -> Result<Entries<'_>, Failure> {
+        let reading = match &self.origin {
+            Origin::Backup(backup) => {
+                let only = self.key.as_ref().map(|key| backup.partition_of(key));
+                let partitions = only.map_or(0..backup.manifest().partitions, |only| only..only + 1);
+                Reading::Backup(Box::new(backup.objects(partitions)))
+            }
+            Origin::Disks(disks) => Reading::Disks(disks, disks.objects().map_err(unreadable)?),
+        };
+        Ok(Entries { selection: self, reading })
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Backup(backup) => write!(f, "the backup {}", backup.manifest().name),
+            Self::Disks(_) => f.write_str("the old data"),
+        }
+    }
+}
+
+impl Reading<'_> {
+    async fn next(&mut self) -> Result<Option<(Key, Object)>, Failure> {
+        match self {
+            Self::Backup(objects) => Ok(objects.next().await?),
+            Self::Disks(_, objects) => objects.next_object().map_err(unreadable),
+        }
     }
 }
 
 impl Entries<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<Entry>, Failure> {
-        let Selection { buckets, prefix, key: only, .. } = self.selection;
-        while let Some((key, mut object)) = self.objects.next().await? {
+        let Selection { buckets, prefix, key: only, written_after_us, .. } = self.selection;
+        while let Some((key, mut object)) = self.reading.next().await? {
             let is_selected = key.key().starts_with(prefix) && only.as_ref().is_none_or(|only| *only == key);
             let Some(bucket) = buckets.get(key.bucket()).filter(|_| is_selected) else { continue };
             object.render();
@@ -75,11 +133,22 @@ impl Entries<'_> {
             // The nodes leave out what has expired by their clocks. That of this machine may be wrong.
             let versions: Vec<_> =
                 object.shown(0, if is_lww { Conflict::Lww } else { Conflict::Siblings }).cloned().collect();
-            if !versions.is_empty() {
-                return Ok(Some(Entry { key, versions }));
+            let is_recent = |it: &Sibling| written_after_us.is_none_or(|time| it.metadata.modified_us as i64 > time);
+            if versions.iter().any(is_recent) {
+                return Ok(Some(Entry { key, versions, context: object.context }));
             }
         }
         Ok(None)
+    }
+
+    /// What was wrong with the files that were read.
+    pub(super) fn damage(self) -> Damage {
+        match self.reading {
+            Reading::Backup(objects) => objects.damage,
+            Reading::Disks(disks, _) => {
+                Damage { files: disks.skipped().map(|error| error.to_string()).collect(), ..Damage::default() }
+            }
+        }
     }
 }
 
@@ -90,7 +159,12 @@ impl Entry {
     }
 
     pub(super) fn is_live(&self, at: Timestamp) -> bool {
-        self.versions.iter().any(|version| version.is_live(at.as_microsecond().try_into().unwrap_or_default()))
+        self.first_live(at).is_some()
+    }
+
+    /// The place of the first version that has not expired.
+    pub(super) fn first_live(&self, at: Timestamp) -> Option<usize> {
+        self.versions.iter().position(|version| version.is_live(at.as_microsecond().try_into().unwrap_or_default()))
     }
 }
 
@@ -100,30 +174,62 @@ pub(super) fn refuse(lines: &[String]) -> Failure {
     Failure::Failed(format!("{}\nnothing was written: {advice}", lines.join("\n")))
 }
 
+fn unreadable(error: DirectoryError) -> Failure {
+    let advice = if matches!(error, DirectoryError::Damaged { .. }) { "; --skip-damaged reads the others" } else { "" };
+    Failure::Failed(format!("{error}{advice}"))
+}
+
+/// The buckets that have rows on the disks. The catalogue has outlived those, so the properties are the cluster's.
+fn buckets_on(disks: &OldDisks, listed: &Buckets) -> Result<BTreeMap<String, BackupBucket>, Failure> {
+    let (mut objects, mut buckets) = (disks.objects().map_err(unreadable)?, BTreeMap::new());
+    while let Some((key, _)) = objects.next_object().map_err(unreadable)? {
+        if !buckets.contains_key(key.bucket()) {
+            let properties = listed.properties(key.bucket()).clone();
+            buckets.insert(key.bucket().to_owned(), BackupBucket { properties, ..BackupBucket::default() });
+        }
+    }
+    Ok(buckets)
+}
+
 fn key(bucket: Option<&str>, text: &str) -> Result<Key, Failure> {
     let parts = bucket.map(|bucket| (bucket, text)).or_else(|| text.split_once('/'));
     let (bucket, key) = parts.ok_or_else(|| Failure::Usage("--key needs BUCKET/KEY, or --bucket".into()))?;
     Key::new(bucket, key).map_err(|why| Failure::Usage(format!("--key: {why}")))
 }
 
-async fn open_backup(args: &RestoreArgs) -> Result<(BackupReader, Damage), Failure> {
+async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, Damage), Failure> {
     let identities = args.identity.as_deref().map(Identities::read).transpose();
     let identities = identities.map_err(|why| Failure::Usage(format!("--identity: {why}")))?;
-    let (target, catalogue) = open(&args.folder).await?;
-    let name = args.name.as_ref().map_or_else(|| last(&catalogue, args), Ok)?;
-    check_name(&catalogue, &args.folder, name)?;
+    let (target, catalogue) = open(folder).await?;
+    let name = args.name.as_ref().map_or_else(|| last(&catalogue, folder, args), Ok)?;
+    check_name(&catalogue, folder, name)?;
     let (chain, mut damage) = (catalogue.remains(name).await, Damage::default());
     match catalogue.chain(name) {
         Err(error) if chain.is_empty() => return Err(error.into()),
         Err(error) if !args.skip_damaged => return Err(refuse(&[error.to_string()])),
         checked => damage.note(checked)?,
     };
+    if let Some(warning) = chain.first().and_then(Manifest::warning) {
+        let other =
+            catalogue.last_without_gaps(name).map(|other| format!("; the last one that lacks nothing is {other}"));
+        say(&format!("warning: {warning}{}", other.unwrap_or_default()));
+    }
+    if let Some(before) = catalogue.last_before_recovery(name) {
+        say(&format!("warning: the backup {name} can lack what a recovery has given up; restore that from {before}"));
+    }
+    if let Some(manifest) = chain.first()
+        && let Some(sentence) = manifest.of_transactions()
+    {
+        let other = catalogue.last_with_whole_transactions(name).filter(|_| manifest.may_split_transactions());
+        let other = other.map(|other| format!("; the last one that cannot is {other}"));
+        say(&format!("{sentence}{}", other.unwrap_or_default()));
+    }
     Ok((BackupReader::new(target, chain).unlock(identities.unwrap_or_default())?, damage))
 }
 
 /// The last backup that was complete at the wanted time. It may be damaged: only the operator chooses an older one.
-fn last<'a>(catalogue: &'a Catalogue, args: &RestoreArgs) -> Result<&'a BackupName, Failure> {
-    let (folder, at) = (&args.folder, args.at.unwrap_or(Timestamp::MAX));
+fn last<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs) -> Result<&'a BackupName, Failure> {
+    let at = args.at.unwrap_or(Timestamp::MAX);
     for (name, state) in catalogue.backups().iter().rev().filter(|(name, _)| name.started() <= at) {
         match state {
             State::Interrupted(_) => say(&format!("the backup {name} is passed over: it has no manifest")),

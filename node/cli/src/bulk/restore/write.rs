@@ -7,8 +7,10 @@ use bytes::Bytes;
 use futures_util::stream;
 use parking_lot::Mutex;
 
-use super::batch::{self, Outcome};
+use super::batch::{self, Outcome, Replacing};
+use super::compare::Comparison;
 use super::plan::{Plan, Writing};
+use super::salvage::{self, Fate, Salvage};
 use super::selection::{Entries, Entry, Selection};
 use crate::bulk::nodes::{Job, Nodes};
 use crate::terminal::failure::Failure;
@@ -30,8 +32,19 @@ pub(super) struct Written {
     pub(super) refused: u64,
     /// The first refused keys, each with the reason.
     pub(super) named: Vec<String>,
+    /// The keys that were left as they are in the cluster.
+    pub(super) spared: Comparison,
+    /// The first of those whose old value the cluster lacks, each with the reason.
+    pub(super) named_spared: Vec<String>,
     /// The buckets that have taken no writes for too long, each with the reason.
     pub(super) given_up: BTreeMap<String, String>,
+}
+
+impl Written {
+    /// Whether no key has failed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.refused == 0 && self.given_up.is_empty()
+    }
 }
 
 struct Run<'a> {
@@ -44,13 +57,13 @@ struct Run<'a> {
 pub(super) async fn all(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -> Result<Written, Failure> {
     let run =
         &Run { plan, nodes, written: Mutex::default(), progress: Progress::new(Some(plan.keys()), "keys").into() };
-    let mut entries = selection.entries();
+    let mut entries = selection.entries()?;
     let batches = stream::try_unfold(&mut entries, |entries| async move {
         let (content, bytes) = run.next_batch(entries).await?;
         Ok((!content.is_empty()).then_some((Job { content, bytes, lane: None }, entries)))
     });
     nodes.write_all(batches, async |batch| run.write(batch).await).await?;
-    match entries.objects.damage.files.into_iter().find(|file| !plan.damage.files.contains(file)) {
+    match entries.damage().files.into_iter().find(|file| !plan.damage.files.contains(file)) {
         Some(file) => Err(Failure::Failed(format!("the backup has changed since it was checked: {file}"))),
         None => Ok(std::mem::take(&mut run.written.lock())),
     }
@@ -87,7 +100,18 @@ impl Run<'_> {
         entries
             .iter_mut()
             .for_each(|entry| entry.versions.sort_by_key(|version| Reverse(version.value.as_ref().map(Bytes::len))));
-        let lines = entries.iter().map(|entry| self.line(entry, 0, None)).collect();
+        let mut plain = Vec::new();
+        for entry in entries {
+            match self.plan.buckets[entry.key.bucket()].salvage {
+                Some(salvage) => self.note(&entry, self.salvage(salvage, &entry).await?),
+                None => plain.push(entry),
+            }
+        }
+        if plain.is_empty() { Ok(()) } else { self.replace(&plain).await }
+    }
+
+    async fn replace(&self, entries: &[Entry]) -> Result<(), Failure> {
+        let lines = entries.iter().map(|entry| self.line(entry, 0, Replacing::Everything)).collect();
         for (entry, first) in entries.iter().zip(batch::send(self.nodes, lines).await?) {
             let outcome = if entry.versions.len() > 1 { self.write_siblings(entry, first).await? } else { first };
             self.note(entry, outcome);
@@ -95,18 +119,39 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Writes a key unless the cluster has a newer state of it.
+    async fn salvage(&self, salvage: Salvage, entry: &Entry) -> Result<Outcome, Failure> {
+        // Only the first write has the condition, so it must not be left out as expired.
+        let Some(version) = entry.first_live(jiff::Timestamp::now()) else { return Ok(Outcome::Expired) };
+        let bucket = &self.plan.buckets[entry.key.bucket()];
+        let request = salvage::request(&bucket.name, bucket.properties.during.is_linearizable(), entry);
+        let answer = self.nodes.send(&request).await?;
+        let first = match salvage.fate(entry, &answer) {
+            Some(Fate::Added | Fate::Replaces) => {
+                self.send(self.line(entry, version, Replacing::Read(&answer))).await?
+            }
+            Some(fate) => Outcome::Spared(fate),
+            None => Outcome::Refused(answer.error().to_string()),
+        };
+        let has_siblings = matches!(first, Outcome::Stored(_)) && entry.versions.len() > 1;
+        if has_siblings { self.write_siblings(entry, first).await } else { Ok(first) }
+    }
+
+    async fn send(&self, line: Vec<u8>) -> Result<Outcome, Failure> {
+        Ok(batch::send(self.nodes, vec![line]).await?.remove(0))
+    }
+
     /// Writes the versions one by one, because together they can be larger than a batch. One of them first replaces what
     /// the key had. Then all are written with the context of that write, so that none replaces another.
     async fn write_siblings(&self, entry: &Entry, mut first: Outcome) -> Result<Outcome, Failure> {
-        let send = async |line| Ok::<_, Failure>(batch::send(self.nodes, vec![line]).await?.remove(0));
         for version in 1..entry.versions.len() {
             if matches!(first, Outcome::Expired) {
-                first = send(self.line(entry, version, None)).await?;
+                first = self.send(self.line(entry, version, Replacing::Everything)).await?;
             }
         }
         let Outcome::Stored(context) = &first else { return Ok(first) };
         for version in 0..entry.versions.len() {
-            match send(self.line(entry, version, Some(context))).await? {
+            match self.send(self.line(entry, version, Replacing::Context(context))).await? {
                 Outcome::Stored(_) | Outcome::Expired => {}
                 failed => return Ok(failed),
             }
@@ -114,8 +159,8 @@ impl Run<'_> {
         Ok(first)
     }
 
-    fn line(&self, Entry { key, versions }: &Entry, version: usize, context: Option<&str>) -> Vec<u8> {
-        batch::line(&self.plan.buckets[key.bucket()], key.key(), &versions[version], context)
+    fn line(&self, Entry { key, versions, .. }: &Entry, version: usize, replacing: Replacing<'_>) -> Vec<u8> {
+        batch::line(&self.plan.buckets[key.bucket()], key.key(), &versions[version], replacing)
     }
 
     fn note(&self, entry: &Entry, outcome: Outcome) {
@@ -132,7 +177,16 @@ impl Run<'_> {
                 written.named.truncate(NAMED_MAX);
             }
             Outcome::Unavailable(why) => drop(written.given_up.insert(bucket.clone(), why)),
+            Outcome::Spared(fate) => {
+                written.spared.count(fate);
+                if fate != Fate::Known && written.named_spared.len() < NAMED_MAX {
+                    let why = if fate == Fate::Withheld { "is missing" } else { "has changed" };
+                    written.named_spared.push(format!("key {:?} in bucket {bucket} {why}", entry.key.key()));
+                }
+            }
         }
-        self.progress.lock().set(written.keys + written.expired + written.refused, Some(written.bytes));
+        let Comparison { equal, diverged, withheld, .. } = written.spared;
+        let done = written.keys + written.expired + written.refused + equal + diverged + withheld;
+        self.progress.lock().set(done, Some(written.bytes));
     }
 }

@@ -2,6 +2,7 @@
 
 use http::Method;
 use rondo_client::{Lines, Problem, Request, encoded};
+use rondo_text::counted;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -33,7 +34,7 @@ pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
     progress.finish();
     let deleted = deleted?;
     match args.target.output {
-        Output::Table => print(&format!("{deleted} keys deleted")),
+        Output::Table => print(&counted(deleted, "key deleted", "keys deleted")),
         Output::Json => print_json(&json!({"bucket": args.bucket, "prefix": args.prefix, "deleted": deleted})),
     }
 }
@@ -42,7 +43,10 @@ pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
 async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failure> {
     let mut deleted = 0;
     let stopped = |deleted, why: &str| {
-        format!("stopped after {deleted} keys were deleted: {why}\nrun the command again for the rest")
+        format!(
+            "stopped after {deleted} deleted: {why}\nrun the command again for the rest",
+            deleted = counted(deleted, "key was", "keys were")
+        )
     };
     loop {
         let text = match next_line(lines).await {
@@ -78,6 +82,7 @@ fn request(args: &DropArgs) -> Request {
         .query("end", args.end.as_deref())
         .optional("Rondo-R", args.r.as_deref())
         .optional("Rondo-W", args.w.as_deref())
+        .optional("Rondo-Quorum", args.quorum.as_deref())
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use http::{HeaderName, HeaderValue};
+use rondo_client::Request;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::name::{ObjectName, not_empty, one_too_many};
 use crate::arguments::Target;
@@ -53,6 +55,17 @@ pub(crate) struct Condition {
     /// Write only if there is a value
     #[arg(long, conflicts_with = "if_match")]
     if_exists: bool,
+    /// Write only if a field has this value, as in /status=held. A value that is not JSON is a text. May be repeated. The bucket
+    /// must be linearizable
+    #[arg(long, value_name = "POINTER=VALUE", value_parser = field_test, conflicts_with_all = ["if_match", "if_exists"])]
+    pub(crate) if_field: Vec<FieldTest>,
+}
+
+/// The value that a field must have.
+#[derive(Clone, Debug)]
+pub(crate) struct FieldTest {
+    pub(crate) pointer: String,
+    pub(crate) value: Box<RawValue>,
 }
 
 /// `rondo get`.
@@ -105,7 +118,7 @@ pub(crate) struct PutArgs {
     /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
     #[arg(long)]
     pub(crate) w: Option<String>,
-    /// Lifetime of the value, in seconds or with a unit: 90s, 15m, 1h, 7d [default: the bucket's]
+    /// Lifetime of the value, in seconds or with a unit: 90s, 15m, 1h, 7d; or none [default: the bucket's]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
     #[command(flatten)]
@@ -130,7 +143,7 @@ pub(crate) struct PatchArgs {
     /// Replicas that must acknowledge the write, in a bucket with conflict=merge
     #[arg(long)]
     pub(crate) w: Option<String>,
-    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d [default: it stays]
+    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d; or none [default: it stays]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
     /// Give --ttl only to a new key
@@ -171,7 +184,7 @@ pub(crate) struct DelArgs {
 pub(crate) struct RenewArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d
+    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d; or none
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: String,
     /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
@@ -187,6 +200,14 @@ impl Condition {
     /// The value of `If-Match`.
     pub(crate) fn if_match(&self) -> Option<&str> {
         self.if_match.as_deref().or(self.if_exists.then_some("*"))
+    }
+
+    /// Gives a request the condition.
+    pub(crate) fn add_to(&self, request: Request) -> Request {
+        let request = self.if_field.iter().fold(request, |request, FieldTest { pointer, value }| {
+            request.query("if_field", Some(pointer.as_str())).query("eq", Some(value.get()))
+        });
+        request.flag("typed", !self.if_field.is_empty()).optional("If-Match", self.if_match())
     }
 }
 
@@ -260,6 +281,13 @@ fn etags(given: &str) -> Result<String, String> {
         bare => Ok(format!("\"{bare}\"")),
     };
     Ok(given.split(',').map(quoted).collect::<Result<Vec<_>, _>>()?.join(", "))
+}
+
+/// Splits `POINTER=VALUE` at the first `=`.
+fn field_test(given: &str) -> Result<FieldTest, String> {
+    let (pointer, value) = given.split_once('=').ok_or("expected POINTER=VALUE, as in /status=held")?;
+    let value = RawValue::from_string(value.to_owned()).or_else(|_| to_raw_value(value));
+    Ok(FieldTest { pointer: pointer.to_owned(), value: value.map_err(|error| error.to_string())? })
 }
 
 /// Splits `NAME: VALUE`. An empty value is refused, because the nodes would take the header for absent.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rondo_api::Cluster;
 use rondo_client::Endpoint;
+use rondo_text::counted;
 use tokio::time::{Instant, sleep};
 
 use super::ports::{NODES_MAX, Ports, node_name};
@@ -23,8 +24,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the other nodes may still take a node for a member after it has left. They know within milliseconds.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
 
-/// The most owners that a key can have.
-const N_MAX: usize = 7;
+/// The default N, as in any other cluster.
+const N: usize = 3;
 
 /// The nodes of the local cluster.
 #[derive(Debug)]
@@ -73,7 +74,7 @@ impl LocalCluster {
             secret: self.secret.clone(),
             seeds: peers.join(","),
             nodes: peers.len(),
-            n: peers.len().min(3 * usize::from(self.regions.as_ref().map_or(1, Regions::count))).min(N_MAX),
+            n: peers.len().min(N),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().div_ceil(peers.len())),
         }
     }
@@ -143,7 +144,7 @@ impl LocalCluster {
             return Ok(end);
         }
         self.remove(index)?;
-        Ok(format!("{name} has left the cluster, which now has {} nodes", self.nodes.len()))
+        Ok(format!("{name} has left the cluster, which now has {}", counted(self.nodes.len(), "node", "nodes")))
     }
 
     /// Whether the other nodes say that this one is not a member.

@@ -26,6 +26,8 @@ const LOG_LINES: usize = 15;
 /// Variables of the user's environment that the nodes do not inherit, because all nodes would get the same value.
 const NOT_INHERITED: [&str; 5] =
     ["RONDO_CONFIG", "RONDO_ADVERTISE", "RONDO_ADVERTISE_CLIENT", "RONDO_ZONE", "RONDO_REGION"];
+/// So few partitions move at once, and `rondo spread` takes seconds. With 1,024, even empty ones take minutes over a slow link.
+const PARTITIONS_WITH_REGIONS: u16 = 32;
 /// Names that no page on the internet can have. Containers reach their host under `.internal`.
 const ALLOWED_HOSTS: &str = "localhost,*.localhost,*.localdomain,*.internal,*.test";
 
@@ -40,7 +42,7 @@ pub(super) struct Shared {
     pub(super) seeds: String,
     /// Number of nodes. If there is no cluster yet, they found it together.
     pub(super) nodes: usize,
-    /// Owners of each key: 3 in each region, as far as there are nodes.
+    /// Owners of each key: 3, as far as there are nodes.
     pub(super) n: usize,
     /// Worker threads of each node. The nodes share the machine's cores.
     pub(super) worker_threads: usize,
@@ -133,7 +135,8 @@ impl LocalNode {
             ("RONDO_WORKER_THREADS", self.worker_threads.to_string()),
             ("RONDO_BACKUP_TARGET", self.directory.with_file_name("backups").display().to_string()),
         ];
-        for (variable, value) in defaults {
+        let partitions = self.region.as_ref().map(|_| ("RONDO_PARTITIONS", PARTITIONS_WITH_REGIONS.to_string()));
+        for (variable, value) in defaults.into_iter().chain(partitions) {
             if std::env::var_os(variable).is_none() {
                 command.env(variable, value);
             }

@@ -11,8 +11,8 @@ use crate::connection::client::connect;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{print, shell_word};
 
-/// Time limit for a response. The server's own deadline is 5 s.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Time limit for a response. The server's own deadline is 5 s for a key, but longer for a change of the defaults.
+const PATIENCE: Duration = Duration::from_secs(40);
 /// Response headers that are shown.
 const SHOWN: [&str; 6] = ["Rondo-Acks", "Rondo-Siblings", "ETag", "Rondo-Context", "Rondo-Deleted", "Retry-After"];
 /// Longer lines of a value are cut. Headers stay whole, because later commands need them.
@@ -146,7 +146,7 @@ pub(super) fn to_try(cluster: &LocalCluster) -> String {
         format!("rondo dev add --base-port {}", cluster.base_port),
     ];
     if let Some(regions) = &cluster.regions {
-        lines.push(format!("rondo bucket set fruit r=local-quorum w=local-quorum --endpoint {first}"));
+        lines.push(format!("rondo spread --wait --endpoint {first}"));
         lines.push(format!("rondo dev cut {} --base-port {}", regions.of(2), cluster.base_port));
         lines.push(format!("rondo dev heal --base-port {}", cluster.base_port));
     }

@@ -61,6 +61,12 @@ pub(crate) struct BenchArgs {
     /// Replicas that must acknowledge a PUT [default: the bucket's]
     #[arg(long)]
     pub(crate) w: Option<String>,
+    /// Give each write an Idempotency-Key, as the client libraries do
+    #[arg(long)]
+    pub(crate) idempotency_keys: bool,
+    /// Send each request to the first owner of its key, as the client libraries do. Each connection is then one to every member
+    #[arg(long)]
+    pub(crate) route: bool,
     /// How long to wait for a response
     #[arg(long, default_value = "10s", value_parser = timeout)]
     pub(crate) timeout: Duration,

@@ -16,7 +16,7 @@ use tokio::task::LocalSet;
 use super::connection::{Connection, NoAnswer, ReadResponse};
 use super::mix::Operation;
 use super::open_loop::OpenLoop;
-use super::requests::{Recipe, Requests};
+use super::requests::{Recipe, Requests, Series};
 use super::tally::{Done, Tally};
 use crate::terminal::failure::Failure;
 
@@ -216,7 +216,9 @@ async fn work(
     for number in (thread..shared.run.connections).step_by(shared.run.threads) {
         let mut client = Client::new(shared.clone(), number, tally.clone());
         // The first request opens a failed connection again, and counts the failure if it persists.
-        let _ = client.connection.open().await;
+        for way in &mut client.ways {
+            let _ = way.connection.open().await;
+        }
         clients.push(client);
     }
     let _ = opened.send(());
@@ -228,11 +230,18 @@ async fn work(
     tally.replace(Tally::new())
 }
 
-/// A connection with the state that it needs to send requests.
-struct Client {
-    shared: Arc<Shared>,
+/// A connection with the requests for its node.
+struct Way {
     requests: Requests,
     connection: Connection,
+}
+
+/// Sends one request at a time.
+struct Client {
+    shared: Arc<Shared>,
+    /// One for each target of the routes, or a single one without routes.
+    ways: Vec<Way>,
+    series: Series,
     random: SmallRng,
     tally: Rc<RefCell<Tally>>,
 }
@@ -240,10 +249,14 @@ struct Client {
 impl Client {
     fn new(shared: Arc<Shared>, number: usize, tally: Rc<RefCell<Tally>>) -> Self {
         let run = &shared.run;
-        let target = &run.targets[number % run.targets.len()];
-        Self {
+        let own = std::slice::from_ref(&run.targets[number % run.targets.len()]);
+        let way = |target: &Target| Way {
             requests: Requests::new(&run.recipe, &target.endpoint),
             connection: Connection::new(&target.endpoint, target.address, run.timeout),
+        };
+        Self {
+            ways: run.recipe.routes.as_ref().map_or(own, |routes| &routes.targets).iter().map(way).collect(),
+            series: Series::new(),
             random: SmallRng::seed_from_u64(run.seed.wrapping_add(number as u64)),
             shared,
             tally,
@@ -251,12 +264,17 @@ impl Client {
     }
 
     async fn work(mut self, begin: Instant) {
-        let mut request = Vec::new();
+        let (mut key, mut request) = (Vec::new(), Vec::new());
         while let Some((number, due)) = self.shared.next(begin).await {
-            let operation = self.requests.write(&self.shared.run.recipe, number, &mut self.random, &mut request);
+            let recipe = &self.shared.run.recipe;
+            key.clear();
+            recipe.keys.write(recipe.keys.pick(number, &mut self.random), &mut key);
+            let way = recipe.routes.as_ref().map_or(0, |routes| routes.target_of(&recipe.bucket, &key));
+            let operation =
+                self.ways[way].requests.write(recipe, &key, &mut self.series, &mut self.random, &mut request);
             let started = Instant::now();
             let due = due.unwrap_or(started);
-            let result = self.exchange(&request).await;
+            let result = self.exchange(way, &request).await;
             let ended = Instant::now();
             let done = Done {
                 operation,
@@ -266,16 +284,16 @@ impl Client {
                 lag: started - due,
                 in_time: self.shared.in_time(ended - begin),
             };
-            self.record(done);
+            self.record(way, done);
             if result == Err(NoAnswer::Connect) {
                 tokio::time::sleep(RECONNECT).await;
             }
         }
     }
 
-    async fn exchange(&mut self, request: &[u8]) -> Result<ReadResponse, NoAnswer> {
+    async fn exchange(&mut self, way: usize, request: &[u8]) -> Result<ReadResponse, NoAnswer> {
         loop {
-            let result = self.connection.exchange(request).await;
+            let result = self.ways[way].connection.exchange(request).await;
             let stands = result.is_ok_and(|taken| !matches!(taken.status, 429 | 503));
             if stands || self.shared.repeats.fetch_sub(1, Ordering::Relaxed) <= 0 {
                 return result;
@@ -284,13 +302,13 @@ impl Client {
         }
     }
 
-    fn record(&mut self, done: Done) {
+    fn record(&mut self, way: usize, done: Done) {
         self.shared.done.fetch_add(1, Ordering::Relaxed);
         let mut tally = self.tally.borrow_mut();
         tally.record(done);
         let Ok(taken) = done.result else { return };
         if tally.complaint.is_none() && !self.shared.run.expected.has(done.operation, taken.status) {
-            let (operation, body) = (done.operation.name(), self.connection.excerpt());
+            let (operation, body) = (done.operation.name(), self.ways[way].connection.excerpt());
             tally.complaint = Some(format!("{operation} was answered with {}: {body}", taken.status));
         }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use rondo_text::counted;
 use serde::Serialize;
 
 use super::mix::Operation;
@@ -44,6 +45,8 @@ pub(crate) struct Setup {
     pub(crate) mix: String,
     pub(crate) r: Option<String>,
     pub(crate) w: Option<String>,
+    pub(crate) idempotency_keys: bool,
+    pub(crate) route: bool,
     pub(crate) connections: usize,
     pub(crate) threads: usize,
     /// Rate of an open loop.
@@ -226,16 +229,18 @@ impl Setup {
     fn in_words(&self) -> String {
         let quorum = |name: &str, value: &Option<String>| value.as_ref().map(|value| format!(", {name}={value}"));
         format!(
-            "{} in bucket {}{}{}: {} keys of {} bytes ({}), values of {} bytes; {} connections to {}",
+            "{} in bucket {}{}{}{}{}: {} of {} ({}), values of {}; {} to {}",
             self.mix,
             self.bucket,
             quorum("R", &self.r).unwrap_or_default(),
             quorum("W", &self.w).unwrap_or_default(),
-            self.keys,
-            self.key_bytes,
+            if self.idempotency_keys { ", with idempotency keys" } else { "" },
+            if self.route { ", routed" } else { "" },
+            counted(self.keys, "key", "keys"),
+            counted(self.key_bytes, "byte", "bytes"),
             self.distribution,
-            self.value_bytes,
-            self.connections,
+            counted(&self.value_bytes, "byte", "bytes"),
+            counted(self.connections, "connection", "connections"),
             self.endpoints.join(", "),
         )
     }
@@ -265,6 +270,8 @@ mod tests {
             mix: "put".into(),
             r: None,
             w: Some("2".into()),
+            idempotency_keys: false,
+            route: false,
             connections: 4,
             threads: 1,
             rate_per_second: None,

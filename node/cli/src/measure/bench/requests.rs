@@ -1,5 +1,6 @@
 //! Builds requests as bytes. The constant parts are built once.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 
 use http::Method;
@@ -9,6 +10,7 @@ use rondo_client::{Endpoint, Request};
 
 use super::keys::Keys;
 use super::mix::{Mix, Operation};
+use super::routes::Routes;
 use super::values::Values;
 use crate::connection::credentials;
 
@@ -21,6 +23,8 @@ pub(crate) struct Recipe {
     pub(crate) values: Values,
     pub(crate) r: Option<String>,
     pub(crate) w: Option<String>,
+    pub(crate) has_idempotency_keys: bool,
+    pub(crate) routes: Option<Routes>,
 }
 
 /// Builds the requests of one connection.
@@ -38,6 +42,31 @@ pub(crate) struct Requests {
 struct Head {
     before_key: Vec<u8>,
     after_key: Vec<u8>,
+    /// What follows the `Idempotency-Key` of a write.
+    last: Vec<u8>,
+}
+
+/// The writes of one connection, which follow each other like those of a series in a client library.
+#[derive(Debug)]
+pub(crate) struct Series {
+    /// Not from the seed, or the nodes would take a later run for a repetition.
+    name: u64,
+    writes: u32,
+}
+
+impl Series {
+    pub(crate) fn new() -> Self {
+        Self { name: RandomState::new().hash_one(0), writes: 0 }
+    }
+
+    fn write_headers(&mut self, out: &mut Vec<u8>) {
+        let Self { name, writes } = *self;
+        let _ = write!(out, "Idempotency-Key: {name:016x}{writes:016x}\r\n");
+        if writes > 0 {
+            let _ = write!(out, "Idempotency-Series: {name:x}:{writes}\r\n");
+        }
+        self.writes += 1;
+    }
 }
 
 impl Requests {
@@ -46,14 +75,17 @@ impl Requests {
         let authorization = credentials::token(endpoint).ok().flatten();
         let authorization = authorization.map(|token| format!("Authorization: Bearer {token}\r\n"));
         let authorization = authorization.unwrap_or_default();
-        let common = format!(" HTTP/1.1\r\nHost: {}\r\n{authorization}", endpoint.authority());
+        let cluster = recipe.routes.as_ref().map(|routes| format!("Rondo-Cluster: {}\r\n", routes.cluster_id));
+        let cluster = cluster.unwrap_or_default();
+        let common = format!(" HTTP/1.1\r\nHost: {}\r\n{authorization}{cluster}", endpoint.authority());
         let quorum = |name: &str, value: &Option<String>| {
             value.as_ref().map(|value| format!("{name}: {value}\r\n")).unwrap_or_default()
         };
         let objects = Request::object(Method::GET, &recipe.bucket, "").path;
-        let head = |method: Method, after: String| Head {
+        let head = |method: Method, last: String| Head {
             before_key: format!("{method} {}", endpoint.target(&objects)).into(),
-            after_key: (common.clone() + &after).into(),
+            after_key: common.clone().into(),
+            last: last.into(),
         };
         let get = || head(Method::GET, quorum("Rondo-R", &recipe.r) + "\r\n");
         let mut list = get();
@@ -66,14 +98,21 @@ impl Requests {
             patch: head(Method::PATCH, quorum("Rondo-W", &recipe.w) + "Content-Length: 33\r\n\r\n"),
             get: get(),
             add: Head {
-                before_key: head(Method::POST, String::new()).before_key,
-                after_key: format!("?add=1{common}Content-Length: 0\r\n\r\n").into(),
+                after_key: format!("?add=1{common}").into(),
+                ..head(Method::POST, "Content-Length: 0\r\n\r\n".into())
             },
         }
     }
 
-    /// Replaces the content of `out` with the request of this number. Returns its operation.
-    pub(crate) fn write(&self, recipe: &Recipe, number: u64, random: &mut SmallRng, out: &mut Vec<u8>) -> Operation {
+    /// Replaces the content of `out` with a request for this key. Returns its operation.
+    pub(crate) fn write(
+        &self,
+        recipe: &Recipe,
+        key: &[u8],
+        series: &mut Series,
+        random: &mut SmallRng,
+        out: &mut Vec<u8>,
+    ) -> Operation {
         out.clear();
         let operation = recipe.mix.pick(random);
         let head = match operation {
@@ -84,8 +123,12 @@ impl Requests {
             Operation::List => &self.list,
         };
         out.extend_from_slice(&head.before_key);
-        recipe.keys.write(recipe.keys.pick(number, random), out);
+        out.extend_from_slice(key);
         out.extend_from_slice(&head.after_key);
+        if recipe.has_idempotency_keys && !matches!(operation, Operation::Get | Operation::List) {
+            series.write_headers(out);
+        }
+        out.extend_from_slice(&head.last);
         if operation == Operation::Patch {
             let _ = write!(out, r#"{{"field-{:02}":"{:018x}"}}"#, random.random_range(0..32), random.random::<u64>());
         }
@@ -113,11 +156,13 @@ mod tests {
             values: Values::new("5".parse().unwrap(), 1),
             r: Some("1".into()),
             w: None,
+            has_idempotency_keys: false,
+            routes: None,
         };
         let (endpoint, mut random) = ("h:7700".parse().unwrap(), SmallRng::seed_from_u64(1));
         let mut text = |mix: &str| {
             let (recipe, mut out) = (recipe(mix), b"old".to_vec());
-            Requests::new(&recipe, &endpoint).write(&recipe, 12, &mut random, &mut out);
+            Requests::new(&recipe, &endpoint).write(&recipe, b"002", &mut Series::new(), &mut random, &mut out);
             out
         };
         assert_eq!(text("get"), b"GET /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
@@ -126,5 +171,14 @@ mod tests {
         let put = text("put");
         let head = b"PUT /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nContent-Length: 5\r\n\r\n";
         assert!(put.starts_with(head) && put.len() == head.len() + 5);
+
+        let keyed = Recipe { has_idempotency_keys: true, ..recipe("add") };
+        let (requests, mut out) = (Requests::new(&keyed, &endpoint), Vec::new());
+        let mut series = Series { name: 0xab, writes: 0 };
+        for headers in ["0", "1\r\nIdempotency-Series: ab:1"] {
+            requests.write(&keyed, b"002", &mut series, &mut random, &mut out);
+            let end = format!("Idempotency-Key: 00000000000000ab000000000000000{headers}\r\nContent-Length: 0\r\n\r\n");
+            assert!(out.ends_with(end.as_bytes()), "{}", String::from_utf8_lossy(&out));
+        }
     }
 }

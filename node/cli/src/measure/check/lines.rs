@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use rondo_linearizability::transactions::{Outcome, Transaction};
 use rondo_linearizability::{Action, CasAnswer, Condition, Operation, Time};
 use serde::de::IntoDeserializer;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
+use super::transactions::{self, Numbers, Transactions};
 use crate::bulk::input::fields::explain;
 use crate::bulk::input::scanner::{Piece, Scanner};
 use crate::bulk::input::{self, Broken, Text};
@@ -23,10 +25,11 @@ const OPERATIONS_MAX: usize = 10_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Histories {
     pub(super) keys: BTreeMap<String, KeyHistory>,
+    pub(super) transactions: Transactions,
 }
 
 impl Histories {
-    /// Returns the number of operations.
+    /// Returns the number of operations, without the transactions.
     pub(super) fn operations(&self) -> u64 {
         self.keys.values().map(|history| history.operations.len() as u64).sum()
     }
@@ -44,7 +47,8 @@ pub(super) struct KeyHistory {
 #[serde(deny_unknown_fields)]
 struct Line {
     client: Value,
-    key: Value,
+    #[serde(default, deserialize_with = "given")]
+    key: Option<Value>,
     #[serde(deserialize_with = "word")]
     op: Op,
     #[serde(default, deserialize_with = "given")]
@@ -52,6 +56,12 @@ struct Line {
     #[serde(default, deserialize_with = "given")]
     expected: Option<Value>,
     amount: Option<i64>,
+    #[serde(default)]
+    read: BTreeMap<String, Value>,
+    #[serde(default)]
+    append: Numbers,
+    #[serde(default)]
+    add: Numbers,
     begin: f64,
     end: Option<f64>,
     #[serde(default, deserialize_with = "word")]
@@ -66,6 +76,7 @@ enum Op {
     Delete,
     Cas,
     Add,
+    Transaction,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -91,11 +102,15 @@ fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Resu
 /// An operation whose times are still those of the file.
 struct Parsed {
     line: u64,
-    key: String,
     client: String,
-    action: Action,
+    request: Request,
     begin: f64,
     end: Option<f64>,
+}
+
+enum Request {
+    OnKey(String, Action),
+    Transaction(Box<Transaction>),
 }
 
 /// Reads a file, or stdin.
@@ -121,34 +136,51 @@ fn parse(text: Text) -> Result<Histories, String> {
             return Err(bad(format!("{OPERATIONS_MAX} operations are allowed")));
         }
     }
-    if operations.is_empty() { Err("1: there are no operations".into()) } else { Ok(by_key(operations)) }
+    if operations.is_empty() {
+        return Err("1: there are no operations".into());
+    }
+    let histories = by_key(operations);
+    histories.transactions.check_keys(|key| histories.keys.contains_key(key))?;
+    Ok(histories)
 }
 
-/// Returns `None` for an operation that did not happen.
+/// Returns `None` for an operation on one key that did not happen.
 fn operation(number: u64, text: &[u8]) -> Result<Option<Parsed>, String> {
     let line: Line = serde_json::from_slice(text).map_err(|error| explain(&error))?;
     if line.end.is_some_and(|end| end < line.begin) {
         return Err("`end` is before `begin`".into());
     }
-    let name = |value: &Value, field| text_of(value, field)?.ok_or(format!("`{field}` is null: a text is allowed"));
-    let (client, key) = (name(&line.client, "client")?, name(&line.key, "key")?);
+    let (client, begin) = (name(&line.client, "client")?, line.begin);
     let end = line.end.filter(|_| line.result != LineResult::Unknown);
-    let action = action(&line, end.is_some())?;
-    let parsed = Parsed { line: number, key, client, action, begin: line.begin, end };
-    Ok((line.result != LineResult::NotApplied).then_some(parsed))
+    let is_void = line.result == LineResult::NotApplied && line.op != Op::Transaction;
+    let request = request(line, end.is_some())?;
+    Ok((!is_void).then_some(Parsed { line: number, client, request, begin, end }))
 }
 
-fn action(line: &Line, is_answered: bool) -> Result<Action, String> {
-    if line.result == LineResult::Refused && line.op != Op::Cas {
-        return Err("`result` is refused: only a cas can be refused".into());
+fn name(value: &Value, field: &str) -> Result<String, String> {
+    text_of(value, field)?.ok_or(format!("`{field}` is null: a text is allowed"))
+}
+
+fn transaction(line: Line) -> Result<Request, String> {
+    if line.key.is_some() || line.value.is_some() || line.expected.is_some() || line.amount.is_some() {
+        return Err("a transaction has its keys and values in `read`, `append` and `add`".into());
     }
+    let mut transaction = transactions::steps(line.read, line.append, line.add)?;
+    if matches!(line.result, LineResult::Refused | LineResult::NotApplied) {
+        transaction.outcome = Outcome::NotApplied;
+    }
+    Ok(Request::Transaction(Box::new(transaction)))
+}
+
+fn request(line: Line, is_answered: bool) -> Result<Request, String> {
     let value = || match &line.value {
         Some(value) => text_of(value, "value"),
         None => Err("`value` is missing: a text is allowed, or null for no value".to_owned()),
     };
     // What the answer would have said.
     let answered = || if is_answered { value() } else { Ok(None) };
-    Ok(match line.op {
+    let action = match line.op {
+        Op::Transaction => return transaction(line),
         Op::Read => Action::Read(answered()?),
         Op::Write => Action::Write(value()?),
         Op::Delete => Action::Write(None),
@@ -163,7 +195,14 @@ fn action(line: &Line, is_answered: bool) -> Result<Action, String> {
             let sum = if is_answered { sum.map_err(|_| "`value` of an add is the new number")? } else { 0 };
             Action::Add { amount, sum }
         }
-    })
+    };
+    if line.result == LineResult::Refused && line.op != Op::Cas {
+        return Err("`result` is refused: only a cas or a transaction can be refused".into());
+    }
+    if !(line.read.is_empty() && line.append.is_empty() && line.add.is_empty()) {
+        return Err("only a transaction has `read`, `append` and `add`".into());
+    }
+    Ok(Request::OnKey(name(line.key.as_ref().ok_or("`key` is missing")?, "key")?, action))
 }
 
 fn condition(expected: Option<&Value>) -> Result<Condition, String> {
@@ -190,10 +229,23 @@ fn by_key(operations: Vec<Parsed>) -> Histories {
     times.sort_unstable_by(f64::total_cmp);
     let rank = |time: f64| times.partition_point(|other| *other < time) as Time;
     let mut histories = Histories::default();
-    for Parsed { line, key, client, action, begin, end } in operations {
-        let history = histories.keys.entry(key).or_default();
-        history.operations.push(Operation { client, action, begin: rank(begin), end: end.map(rank) });
-        history.lines.push(line);
+    for Parsed { line, client, request, begin, end } in operations {
+        let (begin, end) = (rank(begin), end.map(rank));
+        match request {
+            Request::OnKey(key, action) => {
+                let history = histories.keys.entry(key).or_default();
+                history.operations.push(Operation { client, action, begin, end });
+                history.lines.push(line);
+            }
+            Request::Transaction(transaction) => {
+                let outcome = match (transaction.outcome, end) {
+                    (Outcome::Unknown, Some(end)) => Outcome::Done(end),
+                    (outcome, _) => outcome,
+                };
+                histories.transactions.all.push(Transaction { client, begin, outcome, ..*transaction });
+                histories.transactions.lines.push(line);
+            }
+        }
     }
     histories
 }

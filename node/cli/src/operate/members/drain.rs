@@ -2,6 +2,7 @@
 
 use clap::Args;
 use rondo_api::Drained;
+use rondo_text::counted;
 use serde_json::json;
 
 use super::{admin, send};
@@ -27,6 +28,9 @@ pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
     show(&args.target, &answer, || match (drained, if_stopped.below_quorum) {
         (false, _) => format!("{node} takes clients again"),
         (true, 0) => format!("{node} is drained. Every partition keeps its quorum if you stop it"),
-        (true, lost) => format!("{node} is drained. Do not stop it: {lost} partitions would be without a quorum"),
+        (true, lost) => format!(
+            "{node} is drained. Do not stop it: {lost} would be without a quorum",
+            lost = counted(lost, "partition", "partitions")
+        ),
     })
 }

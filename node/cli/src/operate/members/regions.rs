@@ -56,15 +56,17 @@ pub(crate) fn text(regions: &[Region]) -> Option<String> {
     (!rows.is_empty()).then(|| table(&["region", "places", "members up", "lag"], &rows))
 }
 
-/// Refuses a list that leaves out the first region. `rondo regions us=3` reads like an addition, but would move all data.
-pub(super) async fn check_first(target: &Target, wanted: &[RegionPlaces]) -> Result<(), Failure> {
-    match cluster(target).await?.regions.first() {
-        Some(Region { name, places, .. }) if wanted.iter().all(|region| region.name != *name) => {
-            Err(Failure::Failed(format!(
-                "name the first region too: {name}={places} keeps its data there, and {name}=0 moves all of it away"
-            )))
-        }
-        _ => Ok(()),
+/// Refuses a list that leaves out a region with places. `rondo regions us=3` reads like an addition, but would give up all
+/// other regions.
+pub(super) async fn check_all_named(target: &Target, wanted: &[RegionPlaces]) -> Result<(), Failure> {
+    let regions = cluster(target).await?.regions;
+    let omitted = regions.iter().filter(|region| region.places > 0 && wanted.iter().all(|it| it.name != region.name));
+    let choices = Vec::from_iter(omitted.map(|Region { name, places, .. }| {
+        format!("{name}={places} keeps the data in {name}, and {name}=0 moves all of it away")
+    }));
+    match choices.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Failed(format!("name every region that has places: {}", choices.join("; ")))),
     }
 }
 

@@ -4,6 +4,7 @@ from ._async import AsyncClient
 from ._batch import Batch, BatchFailed
 from ._calls import new_key
 from ._errors import ConditionFailed, Conflict, Locked, LockLost, RondoError, SkippedKeys, Unavailable
+from ._indexes import Index
 from ._locks import Lock
 from ._nodes import Reply
 from ._sync import Client
@@ -20,6 +21,7 @@ __all__ = [
     "Entry",
     "Event",
     "Head",
+    "Index",
     "Item",
     "KeyInfo",
     "Lock",

@@ -1,8 +1,8 @@
 """The client for asyncio."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Self, Unpack, cast
@@ -13,10 +13,13 @@ from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
 from ._idempotency import IdempotencyOptions
+from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import AsyncPool, Pools, Use
 from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many, names_in, warn_of_skipped
+from ._routing import Name
+from ._transaction import Decide, transact, transaction
 from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
@@ -39,7 +42,7 @@ class AsyncClient:
         if freeing := [task for task in self._freeing if task.get_loop() is asyncio.get_running_loop()]:
             await asyncio.wait(freeing)
         for pool in self._pools.end():
-            await pool.close()
+            pool.close()
 
     async def get(
         self,
@@ -100,9 +103,37 @@ class AsyncClient:
         """Carries out many calls in few requests. It is no transaction. Raises `BatchFailed` if any call fails."""
         return await self._run(carry_out(self._nodes, batch, options))
 
+    async def transaction(self, calls: Batch, **options: Unpack[IdempotencyOptions]) -> list[Entry]:
+        """Carries out all calls or none, in linearizable buckets. If all are `get`, they read at one instant."""
+        return await self._run(transaction(self._nodes, calls, options))
+
+    async def transact(self, keys: Iterable[Name], decide: Decide) -> list[Entry]:
+        """Passes an `Entry` for each key to `decide`, which may be async. Commits its calls if no key has changed, or begins again."""
+        return await self._run(transact(self._nodes, keys, decide))
+
     async def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
         """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""
         return await self._run(delete_many(self._nodes, bucket, prefix, options))
+
+    async def count(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> int:
+        """Counts the keys and folders of a listing, or the hits in an `index`, without fetching them."""
+        hits, skipped = await self._run(Listing(self._nodes, bucket, prefix, options).count())
+        warn_of_skipped(skipped, bucket, options)
+        return hits
+
+    async def indexes(self, bucket: str) -> list[Index]:
+        """Returns the indexes of a bucket, by name."""
+        return await self._run(indexes(self._nodes, bucket))
+
+    async def add_index(
+        self, bucket: str, name: str, fields: str | Sequence[str], **options: Unpack[IndexOptions]
+    ) -> Index:
+        """Adds an index of one to three JSON Pointers. Another one of this name is refused, unless `replace` is set."""
+        return await self._run(add_index(self._nodes, bucket, name, fields, options))
+
+    async def drop_index(self, bucket: str, name: str) -> Index:
+        """Drops one index, and returns it."""
+        return await self._run(drop_index(self._nodes, bucket, name))
 
     async def request(
         self, method: str, path: str, body: object = None, *, headers: Mapping[str, str] | None = None
@@ -119,14 +150,14 @@ class AsyncClient:
     async def items(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[Item]:
         """Lists keys with their values, in byte order or in that of an `index`."""
         async for page in self.pages(bucket, prefix, values=True, **options):
-            warn_of_skipped(page, bucket, options)
+            warn_of_skipped(page.skipped, bucket, options)
             for item in page.items:
                 yield item
 
     async def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> AsyncIterator[str]:
         """Lists keys in byte order, or in that of an `index`. With a `delimiter`, folders are among them."""
         async for page in self.pages(bucket, prefix, **options):
-            warn_of_skipped(page, bucket, options)
+            warn_of_skipped(page.skipped, bucket, options)
             for key in names_in(page, options):
                 yield key
 
@@ -135,22 +166,20 @@ class AsyncClient:
     ) -> AsyncGenerator[Event, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
         watch = Watch(self._nodes, bucket, prefix, options)
+        attempt = Attempt(self._nodes.timeout, watch.request)
         while True:
             result: Result = None
             try:
-                async with (
-                    self._pools.of(Use.WATCHES).lend(self._nodes.timeout) as http,
-                    aclosing(await http.send(watch.request(), stream=True)) as response,
-                ):
-                    if response.is_success:
+                async with self._pools.of(Use.WATCHES).lend(attempt) as (connection, request):
+                    if (response := await connection.begin(request)).status < 300:
                         watch.begin(response)
-                        async for piece in response.aiter_bytes():
+                        while piece := await connection.piece(watch.silence):
                             for event in watch.read(piece):
                                 yield event
                             if watch.has_ended:
                                 return
                     else:
-                        result = Reply(response.status_code, response.headers, await response.aread())
+                        result = await connection.finish(response, request.seconds)
             except httpx.TransportError as error:
                 result = error
             await asyncio.sleep(watch.attempts.fail(result))
@@ -201,13 +230,7 @@ class AsyncClient:
 
     async def _send(self, attempt: Attempt, use: Use) -> Result:
         try:
-            async with (
-                self._pools.of(use).lend(attempt.wait) as http,
-                aclosing(await http.send(attempt.request(), stream=True)) as response,
-            ):
-                # A value that was stored with a Content-Encoding stays encoded.
-                return Reply(
-                    response.status_code, response.headers, b"".join([piece async for piece in response.aiter_raw()])
-                )
+            async with self._pools.of(use).lend(attempt) as (connection, request):
+                return await connection.exchange(request)
         except httpx.TransportError as error:
             return error

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Self, Unpack
 
 from . import _calls as calls
-from ._calls import AddOptions, Level, PatchOptions, PutOptions, WriteOptions
+from ._calls import AddOptions, CheckOptions, Level, PatchOptions, PutOptions, WriteOptions
 from ._errors import RondoError
 from ._exchange import Line, exchange
 from ._idempotency import KEY, IdempotencyOptions, marks_of
@@ -25,7 +25,7 @@ class BatchFailed(RondoError):
 
 
 class Batch:
-    """Collects calls for the `batch` of a client. They have the arguments of the client's own calls."""
+    """Collects calls for the `batch` or the `transaction` of a client. They have the arguments of the client's own calls."""
 
     def __init__(self) -> None:
         self._lines: list[Line] = []
@@ -55,6 +55,10 @@ class Batch:
     def add(self, bucket: str, key: str, amount: int = 1, **options: Unpack[AddOptions]) -> Self:
         return self._with(calls.addition(bucket, key, amount, options))
 
+    def check(self, bucket: str, key: str, **options: Unpack[CheckOptions]) -> Self:
+        """Only for a transaction: a condition on a key that it does not change."""
+        return self._with(calls.check(bucket, key, options))
+
     def raw(self, line: Mapping[str, object]) -> Self:
         """Takes the fields of any line of `POST /v1/batch`, such as one with `siblings`."""
         if not all(isinstance(line.get(name), str) for name in ("op", "bucket", "key")):
@@ -66,6 +70,8 @@ class Batch:
             raise ValueError("a call in a batch has no idempotency key of its own; give one to the client's `batch`")
         if line.headers:
             raise ValueError("a call in a batch takes neither `quorum` nor `headers`")
+        # The call has its arguments as they are now.
+        line.text()
         self._lines.append(line)
         return self
 
@@ -80,10 +86,10 @@ def requests(lines: Sequence[Line]) -> Iterator[list[Line]]:
     for distinct in rounds.values():
         first, size = 0, 0
         for place, line in enumerate(distinct):
-            size += len(line.text)
+            size += len(line.text())
             if place - first == REQUEST_LINES_MAX or (size > REQUEST_BYTES_MAX and place > first):
                 yield distinct[first:place]
-                first, size = place, len(line.text)
+                first, size = place, len(line.text())
         yield distinct[first:]
 
 
@@ -92,7 +98,8 @@ def carry_out(nodes: Nodes, batch: Batch, options: IdempotencyOptions) -> Plan[l
     lines, marks = [copy.copy(line) for line in batch._lines], marks_of(options)
     # A node knows a line by the key of its request and its place in that, so a batch with a key is not divided.
     for request in [lines] if marks and lines else requests(lines):
-        yield from exchange(Attempts(nodes, "POST", headers=marks), request)
+        name = request[0].name if len(request) == 1 else None
+        yield from exchange(Attempts(nodes, is_write=True, name=name, headers=marks), request)
         # In an outage, each further request would take the whole timeout too.
         if any(line.is_open for line in request):
             break

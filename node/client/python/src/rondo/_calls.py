@@ -1,7 +1,7 @@
 """The calls on keys, as plans."""
 
-import base64
 import inspect
+import json
 import math
 import operator
 import secrets
@@ -13,16 +13,19 @@ from email.utils import parsedate_to_datetime
 from typing import Any, TypedDict
 from urllib.parse import quote
 
+import httpx
+
 from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
 from ._exchange import NO_ETAG, Line, confirms_absence, exchange
+from ._http import Headers, Response
 from ._idempotency import IdempotencyOptions, aged, marks_among, marks_of
 from ._lines import from_json, line_of
 from ._nodes import (
     MIN_VERSION,
+    READS,
     RECEIPTS_VERSION,
     Attempts,
     Failure,
-    Headers,
     Nodes,
     Plan,
     Reply,
@@ -30,6 +33,7 @@ from ._nodes import (
     check_names,
     version_of,
 )
+from ._plain import FIELD_OF_HEADER, is_plain
 from ._values import Entry, Head, Value, Version
 
 Level = int | str | None
@@ -47,9 +51,17 @@ class GetOptions(RequestOptions, total=False):
     conflicts: bool
 
 
-class WriteOptions(RequestOptions, IdempotencyOptions, total=False):
+class Conditions(TypedDict, total=False):
     if_unchanged: Version
     if_exists: bool
+    if_fields: Mapping[str, object]
+
+
+class CheckOptions(Conditions, total=False):
+    if_absent: bool
+
+
+class WriteOptions(RequestOptions, IdempotencyOptions, Conditions, total=False):
     w: Level
     after: Version | None
 
@@ -96,8 +108,15 @@ def query_of(parameters: Mapping[str, object]) -> str:
     return "?" + "&".join(words) if given else ""
 
 
+def query_of_write(line: Mapping[str, Any], names: Sequence[str]) -> str:
+    """The query with these fields of a line, and with its condition on fields."""
+    tests = line.get("if_fields", {})
+    query = query_of({name: line.get(name) for name in names} | {"typed": bool(tests)})
+    return query + "".join(f"&if_field={escaped(at)}&eq={escaped(json.dumps(value))}" for at, value in tests.items())
+
+
 def escaped(name: str) -> str:
-    # httpx would resolve the key `..`.
+    # A proxy would resolve the key `..`.
     return quote(name, safe="").replace(".", "%2E")
 
 
@@ -111,13 +130,11 @@ def kind_of(error: RondoError) -> str:
     return str(error.problem.get("type")).removeprefix("urn:rondo:problem:")
 
 
-def value_of(reply: Reply) -> Value:
+def value_of(reply: Response) -> Value:
     headers = reply.headers
-    # httpx would read all headers as Latin-1 if one of them is not UTF-8.
-    exact = {name.decode().lower(): value.decode(errors="surrogateescape") for name, value in headers.raw}
-    meta = {name.removeprefix(META): value for name, value in exact.items() if name.startswith(META)}
-    expires = datetime.fromisoformat(headers["Rondo-Expires"]) if "Rondo-Expires" in headers else None
-    return Value(reply.body, exact["content-type"], exact.get("content-encoding"), meta, expires)
+    meta = {name.removeprefix(META): value for name, value in headers.items() if name.startswith(META)}
+    expires = datetime.fromisoformat(headers["rondo-expires"]) if "rondo-expires" in headers else None
+    return Value(reply.body, headers["content-type"], headers.get("content-encoding"), meta, expires)
 
 
 def read_headers(r: Level, after: Version | None, options: RequestOptions) -> Headers:
@@ -127,14 +144,14 @@ def read_headers(r: Level, after: Version | None, options: RequestOptions) -> He
 def head(nodes: Nodes, bucket: str, key: str, r: Level, after: Version | None, options: RequestOptions) -> Plan[Head]:
     check_names(options, RequestOptions)
     try:
-        reply = yield from nodes.send("HEAD", path_of(bucket, key), read_headers(r, after, options))
+        reply = yield from nodes.send("HEAD", path_of(bucket, key), read_headers(r, after, options), (bucket, key))
     except RondoError as error:
         if error.problem.get("status") not in (404, 409) or error.problem["context"] is None:
             raise
         return Head(error.problem["etag"], error.problem["context"])
     # A proxy that compresses leaves out the length.
-    version, size = version_of(reply), reply.headers.get("Content-Length")
-    modified = parsedate_to_datetime(reply.headers["Last-Modified"])
+    version, size = version_of(reply), reply.headers.get("content-length")
+    modified = parsedate_to_datetime(reply.headers["last-modified"])
     return Head(version.etag, version.context, int(size) if size else None, modified, value_of(reply))
 
 
@@ -168,7 +185,7 @@ def read(
     unless = {"If-None-Match": f'"{known.etag}"'} if known else {}
     while time.monotonic() < deadline:
         try:
-            reply = yield from nodes.send("GET", path + query, {**headers, **unless})
+            reply = yield from nodes.send("GET", path + query, {**headers, **unless}, (bucket, key))
         except RondoError as error:
             if known and error.problem.get("status") == 304:
                 return known
@@ -180,12 +197,14 @@ def read(
             if kind_of(error) == "no-such-field" and not problem["etag"]:
                 return Version(None, problem["context"])
         else:
-            return Entry(version_of(reply).etag, reply.headers["Rondo-Context"], (value_of(reply),))
+            return Entry(version_of(reply).etag, reply.headers["rondo-context"], (value_of(reply),))
         try:
             # The problem has the values too, but not byte for byte.
             values = []
             for sibling in problem.get("siblings", ()):
-                reply = yield from nodes.send("GET", f"{path}?sibling={escaped(sibling['etag'])}", headers)
+                reply = yield from nodes.send(
+                    "GET", f"{path}?sibling={escaped(sibling['etag'])}", headers, (bucket, key)
+                )
                 values.append(value_of(reply))
             return Entry(problem["etag"], problem["context"], tuple(values))
         except RondoError as error:
@@ -196,16 +215,24 @@ def read(
 
 
 def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Version]:
-    """Sends the line of a batch where it can, because no header can say when exactly a value expires.
+    """Sends a plain request where that is exact, and otherwise the line of a batch.
 
     A node does not take a line for the repetition of a plain request. So a write with the caller's key is a plain
     request if it can be one, as it is in any other client.
     """
+    attempts = attempts or Attempts(nodes, is_write=True, name=line.name, headers=line.headers)
     if line.headers and "expires" not in line.fields:
-        return (yield from write_with_headers(nodes, line.fields, line.headers))
+        return (yield from write_plainly(attempts, line))
     if line.headers.keys() - marks_among(line.headers).keys():
         raise ValueError("a value with `expires` takes neither `quorum` nor `headers`; give it a `ttl`")
-    return (yield from write_line(attempts or Attempts(nodes, "POST", headers=line.headers), line))
+    if not is_plain(line.fields):
+        return (yield from write_line(attempts, line))
+    try:
+        return (yield from write_plainly(attempts, line))
+    except RondoError as error:
+        if (parameter := error.problem.get("parameter")) in FIELD_OF_HEADER:
+            error.problem["parameter"] = FIELD_OF_HEADER[parameter]
+        raise
 
 
 def write_line(attempts: Attempts, line: Line) -> Plan[Version]:
@@ -215,30 +242,47 @@ def write_line(attempts: Attempts, line: Line) -> Plan[Version]:
     return Version(line.result.etag, line.result.context)
 
 
-def write_with_headers(nodes: Nodes, line: Mapping[str, Any], own: Mapping[str, str]) -> Plan[Version]:
-    """Sends the request that a line stands for."""
+def write_plainly(attempts: Attempts, line: Line) -> Plan[Version]:
+    method, path, headers, body = request_for(line.fields)
+    try:
+        while True:
+            result = yield from attempts.make(method, path, {**headers, **line.headers}, body)
+            if isinstance(result, Response) and result.status < 300:
+                if "rondo-context" in result.headers:
+                    attempts.finish()
+                    return version_of(result)
+                # Every node gives a context, so this success is that of some other server.
+                result = replace(result, status=502, body=b"")
+            yield attempts.fail(result)
+    except RondoError as error:
+        if not confirms_absence(line.fields, error.problem):
+            raise
+        return Version(None, error.problem["context"])
+
+
+def request_for(line: Mapping[str, Any]) -> tuple[str, str, Headers, bytes]:
+    """The method, path, headers and body of the request that a line stands for."""
     headers, body = {"Rondo-Context": line.get("context"), **condition_headers(line)}, b""
     if line["op"] == "put":
         stored = {"Content-Type": line["content_type"], "Content-Encoding": line["content_encoding"]}
         stored |= {META + name: text for name, text in line["meta"].items()}
         headers |= {name: from_json(text) for name, text in stored.items() if text is not None}
-        body = base64.b64decode(line["base64"])
+        body = line["base64"]
     elif line["op"] == "patch":
         kind, member = ("json", "json_patch") if "json_patch" in line else ("merge", "value")
         headers["Content-Type"], body = f"application/{kind}-patch+json", Value.of(line[member]).data
-    path = path_of(line["bucket"], line["key"]) + query_of({name: line.get(name) for name in ("w", "ttl", "keep_ttl")})
-    method = "PATCH" if line["op"] == "renew" else line["op"].upper()
-    try:
-        return version_of((yield from nodes.send(method, path, {**headers, **own}, body)))
-    except RondoError as error:
-        if not confirms_absence(line, error.problem):
-            raise
-        return Version(None, error.problem["context"])
+    path = path_of(line["bucket"], line["key"]) + query_of_write(line, ("w", "ttl", "keep_ttl"))
+    return "PATCH" if line["op"] == "renew" else line["op"].upper(), path, headers, body
 
 
-def condition(op: object, options: WriteOptions) -> dict[str, str]:
+def condition(op: object, options: Conditions) -> dict[str, object]:
     """The condition of a write, as fields of a line. The node refuses one that contradicts itself."""
-    fields = {"if_match": "*"} if options.get("if_exists") else {}
+    fields: dict[str, object] = {"if_match": "*"} if options.get("if_exists") else {}
+    if "if_fields" in options:
+        # Without this error, a request would have no condition.
+        if not options["if_fields"]:
+            raise ValueError("`if_fields` needs a JSON Pointer with its value, such as {'/status': 'held'}")
+        fields["if_fields"] = dict(options["if_fields"])
     if options.get("if_absent"):
         fields["if_none_match"] = "*"
     if "if_unchanged" in options:
@@ -275,6 +319,11 @@ def put(bucket: str, key: str, value: object, options: PutOptions) -> Line:
 def delete(bucket: str, key: str, options: WriteOptions) -> Line:
     check_names(options, WriteOptions)
     return with_options({"op": "delete", "bucket": bucket, "key": key}, options)
+
+
+def check(bucket: str, key: str, options: CheckOptions) -> Line:
+    check_names(options, CheckOptions)
+    return Line({"op": "check", "bucket": bucket, "key": key, **condition("check", options)})
 
 
 def patch(bucket: str, key: str, changes: Mapping[str, object], options: PatchOptions) -> Line:
@@ -321,9 +370,9 @@ def update(
             new = replace(old.values[-1], data=new.data, content_encoding=encoding)
             line = with_options(line_of(bucket, key, new), {"if_unchanged": old})
         try:
-            written = yield from write_line(
-                Attempts(nodes, "POST", headers=aged(marks, time.monotonic() - began)), line
-            )
+            attempts = Attempts(nodes, is_write=True, name=line.name, headers=aged(marks, time.monotonic() - began))
+            # With the caller's key, all calls must write in one form, whatever the value is by then.
+            written = yield from (write_line(attempts, line) if marks else write(nodes, line, attempts))
             # Without an ETag, the value has expired meanwhile and nothing was written.
             if written.etag:
                 return Entry(written.etag, written.context, (new,))
@@ -349,13 +398,12 @@ def addition(bucket: str, key: str, amount: int, options: AddOptions) -> Line:
 
 
 def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -> Plan[int]:
-    line, attempts = addition(bucket, key, amount, options), Attempts(nodes, "POST")
-    parameters = {name: line.fields.get(name) for name in ("add", "min", "max", "field", "w", "ttl", "keep_ttl")}
-    path = path_of(bucket, key) + query_of(parameters)
+    line, attempts = addition(bucket, key, amount, options), Attempts(nodes, is_write=True, name=(bucket, key))
+    path = path_of(bucket, key) + query_of_write(line.fields, ("add", "min", "max", "field", "w", "ttl", "keep_ttl"))
     headers = {"Rondo-Context": line.fields.get("context"), **condition_headers(line.fields), **line.headers}
     if nodes.may_keep_receipts():
         try:
-            return int((yield from attempts.send(path, {**headers, MIN_VERSION: RECEIPTS_VERSION})).body)
+            return int((yield from attempts.send("POST", path, {**headers, MIN_VERSION: RECEIPTS_VERSION})).body)
         except RondoError as error:
             if not nodes.refuses_receipts(error.problem):
                 raise
@@ -366,14 +414,16 @@ def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -
         seen = yield from read(nodes, bucket, key, r, None, field, {"quorum": options.get("quorum")})
     except RondoError as error:
         raise type(error)(str(error), error.problem, attempts.maybe_applied) from None
-    return int((yield from attempts.send(path, headers, repeats=f"&repeats={escaped(seen.context or '')}")).body)
+    return int(
+        (yield from attempts.send("POST", path, headers, repeats=f"&repeats={escaped(seen.context or '')}")).body
+    )
 
 
 def renew(nodes: Nodes, bucket: str, key: str, ttl: Lifetime, options: WriteOptions) -> Plan[Version | None]:
     check_names(options, WriteOptions)
     line = with_options({"op": "renew", "bucket": bucket, "key": key, "ttl": in_words(ttl)}, options)
     try:
-        renewed = yield from write_with_headers(nodes, line.fields, line.headers)
+        renewed = yield from write_plainly(Attempts(nodes, is_write=True, name=line.name), line)
     except RondoError as error:
         if kind_of(error) == "siblings":
             raise Conflict("the key has several values", error.problem, error.maybe_applied) from None
@@ -387,14 +437,17 @@ def request(nodes: Nodes, method: str, path: str, body: object, headers: Mapping
     # Anything else would become a part of the endpoint's address.
     if not path.startswith("/"):
         raise ValueError(f"a path begins with a slash: {path!r}")
-    value, attempts = None if body is None else Value.of(body), Attempts(nodes, method.upper())
+    value, method = None if body is None else Value.of(body), method.upper()
+    attempts = Attempts(nodes, is_write=method not in READS)
+    # The path is read as that of a URL, so it may have spaces and characters beyond ASCII.
+    path = httpx.URL(f"http://node{path}").raw_path.decode()
     sent = {"Content-Type": value.content_type} if value else {}
     sent |= {name.title(): text for name, text in (headers or {}).items()}
     while True:
-        result = yield from attempts.make(path, sent, value.data if value else b"")
-        if isinstance(result, Reply) and (result.status < 300 or result.status == 304):
-            return result
-        url, pause = nodes.urls[attempts.node], attempts.fail(result)
+        result = yield from attempts.make(method, path, sent, value.data if value else b"")
+        if isinstance(result, Response) and (result.status < 300 or result.status == 304):
+            return Reply(result.status, httpx.Headers(result.fields), result.body)
+        url, pause = attempts.node.url, attempts.fail(result)
         # Not every route recognises a repetition.
         if attempts.maybe_applied:
             raise Failure.of(result).error(url, maybe_applied=True)

@@ -8,9 +8,10 @@ from itertools import chain, repeat
 from typing import Any
 
 from ._errors import RondoError, Unavailable
-from ._lines import members, values_in
-from ._nodes import MIN_VERSION, RECEIPTS_VERSION, Attempts, Failure, Plan, Reply, Result
-from ._values import Entry, Value
+from ._http import Response
+from ._lines import members, text_of, values_in
+from ._nodes import MIN_VERSION, RECEIPTS_VERSION, Attempts, Failure, Plan, Result
+from ._values import Entry
 
 # Keeps the place of a line that is done: a node knows a repeated write by the Idempotency-Key and the line's number.
 DONE = b'{"end":true}'
@@ -34,11 +35,16 @@ class Line:
     def __init__(self, fields: Mapping[str, Any], headers: Mapping[str, str] | None = None) -> None:
         """With `headers`, it can only be sent as a request of its own."""
         self.fields, self.headers = fields, headers or {}
-        self.op, self.name, self.text = fields["op"], (fields["bucket"], fields["key"]), Value.of(fields).data
+        self.op, self.name, self.encoded = fields["op"], (fields["bucket"], fields["key"]), b""
         self.is_open, self.maybe_applied = True, False
         self.result: Entry | RondoError = Unavailable("the call was not sent, because earlier ones have failed")
 
-    def read(self, reply: Reply) -> Entry | Reply:
+    def text(self) -> bytes:
+        """The line as JSON. After the first call, it no longer follows changes of the caller's objects."""
+        self.encoded = self.encoded or text_of(self.fields)
+        return self.encoded
+
+    def read(self, reply: Response) -> Entry | Response:
         """The entry in a line of the response, or the reply that a single request would have failed with."""
         try:
             answer = members(reply.body.decode())
@@ -62,8 +68,8 @@ class Line:
 
 
 def send(attempts: Attempts, lines: Sequence[Line], min_version: int | None) -> Plan[Result]:
-    body = b"\n".join(line.text if line.is_open else DONE for line in lines)
-    return attempts.make("/v1/batch", {MIN_VERSION: min_version}, body)
+    body = b"\n".join(line.text() if line.is_open else DONE for line in lines)
+    return attempts.make("POST", "/v1/batch", {MIN_VERSION: min_version}, body)
 
 
 def give_up_doubtful_additions(lines: Sequence[Line]) -> None:
@@ -86,17 +92,17 @@ def attempt(attempts: Attempts, lines: Sequence[Line]) -> Plan[dict[Line, Result
     has_receipts = attempts.nodes.may_keep_receipts() and any(line.op == "add" for line in lines)
     if has_receipts:
         whole = yield from send(attempts, lines, RECEIPTS_VERSION)
-        if isinstance(whole, Reply) and whole.status == 400:
+        if isinstance(whole, Response) and whole.status == 400:
             has_receipts = not attempts.nodes.refuses_receipts(whole.json())
     if not has_receipts:
         give_up_doubtful_additions(lines)
         whole = yield from send(attempts, lines, None)
-    reply = whole if isinstance(whole, Reply) and whole.status < 300 else None
+    reply = whole if isinstance(whole, Response) and whole.status < 300 else None
     failures: dict[Line, Result] = {}
     for line, text in zip(lines, chain(reply.body.split(b"\n") if reply else (), repeat(b"")), strict=False):
         if line.is_open:
             result = line.read(replace(reply, body=text)) if reply else whole
-            line.note(result, attempts.nodes.urls[attempts.node])
+            line.note(result, attempts.node.url)
             if isinstance(result, Entry):
                 # A bucket with a limit lets a few lines through each second, which is no reason to give up.
                 attempts.deadline = time.monotonic() + attempts.nodes.timeout

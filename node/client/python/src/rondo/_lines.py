@@ -1,15 +1,19 @@
 """Values as JSON, in the lines of batches and in events."""
 
 import base64
+import contextlib
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import Any
 
 from ._values import Value
 
 BETWEEN_PARTS = re.compile(r"[\s,:]*")
+STRING_OR_BRACKET = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"|([\[{])|([\]}])')
+# Python refuses to build an integer of very many digits.
+DECODER = json.JSONDecoder(parse_int=str)
 
 
 def in_json(text: str | None) -> object:
@@ -24,12 +28,12 @@ def from_json(text: Any) -> str:
 
 
 def line_of(bucket: str, key: str, value: Value) -> dict[str, object]:
-    """The line that stores exactly this value."""
+    """The line that stores exactly this value. Only `text_of` encodes the data, because most lines are never sent."""
     return {
         "op": "put",
         "bucket": bucket,
         "key": key,
-        "base64": base64.b64encode(value.data).decode(),
+        "base64": bytes(memoryview(value.data)),
         "content_type": in_json(value.content_type),
         "content_encoding": in_json(value.content_encoding),
         "meta": {name: in_json(text) for name, text in value.meta.items()},
@@ -37,17 +41,56 @@ def line_of(bucket: str, key: str, value: Value) -> dict[str, object]:
     }
 
 
+def text_of(line: Mapping[str, object]) -> bytes:
+    if isinstance(data := line.get("base64"), bytes):
+        line = {**line, "base64": base64.b64encode(data).decode()}
+    return Value.of(line).data
+
+
+def end_of(text: str, start: int) -> int:
+    """Where the JSON value ends that begins at `start`. A node stores values that are too deep for Python's decoder."""
+    with contextlib.suppress(RecursionError):
+        return DECODER.raw_decode(text, start)[1]
+    depth = 0
+    for token in STRING_OR_BRACKET.finditer(text, start):
+        depth += bool(token[1]) - bool(token[2])
+        if not depth:
+            return token.end()
+    raise ValueError("a JSON value has no end")
+
+
 def parts(text: str) -> Iterator[str]:
     """The elements of an array, or the names and values of an object, as they are written."""
-    decoder, end = json.JSONDecoder(parse_int=str), 1
+    end = 1
     while (between := BETWEEN_PARTS.match(text, end)) and text[between.end()] not in "]}":
-        end = decoder.raw_decode(text, between.end())[1]
+        end = end_of(text, between.end())
         yield text[between.end() : end]
 
 
 def members(text: str) -> dict[str, str]:
     each = parts(text)
     return {json.loads(name): value for name, value in zip(each, each, strict=True)}
+
+
+def built(text: str, levels: int = 3) -> Any:
+    """Builds JSON that may contain stored values, as a problem with siblings does. What Python cannot build is `None`."""
+    try:
+        return json.loads(text)
+    except json.JSONDecodeError:
+        raise
+    except (RecursionError, ValueError):
+        if levels and text.startswith("{"):
+            return {name: built(value, levels - 1) for name, value in members(text).items()}
+        return [built(part, levels - 1) for part in parts(text)] if levels and text.startswith("[") else None
+
+
+def object_in(body: bytes) -> dict[str, Any]:
+    """The body if it is a JSON object. A proxy's error page is none."""
+    try:
+        parsed = built(body.decode("utf-8-sig"))
+    except (ValueError, IndexError):
+        return {}
+    return parsed if isinstance(parsed, dict) else {}
 
 
 def values_in(line: dict[str, str]) -> tuple[Value, ...]:

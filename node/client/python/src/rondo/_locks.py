@@ -79,9 +79,12 @@ class Holder:
         return math.ceil(max(0, self.hold_until - time.monotonic()))
 
     def write(self, timeout: float, hold: int) -> Plan[None]:
-        began, self.unanswered = time.monotonic(), (Attempts(self.nodes, "POST", timeout), max(self.ttl, hold))
+        began, self.unanswered = time.monotonic(), (self.attempts(timeout), max(self.ttl, hold))
         yield from self.send(*self.unanswered)
         self.lock._until = began + self.ttl - CLOCK_SECONDS
+
+    def attempts(self, timeout: float) -> Attempts:
+        return Attempts(self.nodes, is_write=True, name=(self.bucket, self.name), timeout=timeout)
 
     def put(self, ttl: int) -> Line:
         text = f"{socket.gethostname()} {self.lock.fence}"
@@ -124,5 +127,5 @@ class Holder:
             line = self.put(left) if left else calls.delete(self.bucket, self.name, {"if_unchanged": self.version})
             # A lock that cannot be deleted expires.
             with contextlib.suppress(RondoError):
-                yield from calls.write(self.nodes, line, Attempts(self.nodes, "POST", timeout))
+                yield from calls.write(self.nodes, line, self.attempts(timeout))
         yield from self.place.leave()

@@ -1,12 +1,10 @@
 """Failover and retries, without I/O. A plan yields requests and pauses, and each of the two clients carries them out."""
 
-import contextlib
-import json
 import os
 import random
+import secrets
 import ssl
 import time
-import uuid
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -15,7 +13,10 @@ from typing import Any, TypedDict, TypeVar
 import httpx
 
 from ._errors import ConditionFailed, RondoError, Unavailable
+from ._http import Address, Headers, Request, Response
 from ._idempotency import AGE, KEY, SERIES, aged, marks_among
+from ._lines import object_in
+from ._routing import Member, Name, Router
 from ._series import IdleSeries
 from ._values import Version
 
@@ -23,12 +24,13 @@ PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
 READS = ("GET", "HEAD")
 RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
 FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
+NOT_READY = "urn:rondo:problem:not-ready"
 FAILED_CONDITIONS = {f"urn:rondo:problem:{name}" for name in ("out-of-bounds", "patch-failed")}
 # From this cluster version on, nodes refuse a repetition that could count twice. Below it, they refuse the header.
 MIN_VERSION, RECEIPTS_VERSION = "Rondo-Min-Version", 8
 # After such a refusal, the client does without receipts for this long.
 WITHOUT_RECEIPTS_SECONDS = 60
-NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.LocalProtocolError)
 
 
 class Settings(TypedDict, total=False):
@@ -36,6 +38,7 @@ class Settings(TypedDict, total=False):
     ca_file: str
     timeout: float
     attempt_timeout: float
+    routing: bool
 
 
 @dataclass(frozen=True)
@@ -48,21 +51,17 @@ class Reply:
 
     def json(self) -> dict[str, Any]:
         """The body if it is a JSON object. A proxy's error page is none."""
-        try:
-            parsed = json.loads(self.body)
-        except ValueError:
-            return {}
-        return parsed if isinstance(parsed, dict) else {}
+        return object_in(self.body)
 
 
-def version_of(reply: Reply) -> Version:
-    etag = reply.headers.get("ETag", "").removeprefix("W/").strip('"')
-    return Version(etag or None, reply.headers.get("Rondo-Context"))
+def version_of(response: Response) -> Version:
+    etag = response.headers.get("etag", "").removeprefix("W/").strip('"')
+    return Version(etag or None, response.headers.get("rondo-context"))
 
 
-def is_web_page(headers: httpx.Headers) -> bool:
+def is_web_page(response: Response) -> bool:
     """True for a page that is no stored value, such as the login form of a proxy."""
-    return headers.get("Content-Type", "").startswith("text/html") and "Rondo-Context" not in headers
+    return "rondo-context" not in response.headers and response.headers.get("content-type", "").startswith("text/html")
 
 
 @dataclass(frozen=True)
@@ -70,12 +69,11 @@ class Attempt:
     """A request that may `wait` some seconds for a connection. It is built afterwards, so its node and age are fresh."""
 
     wait: float
-    request: Callable[[], httpx.Request]
+    request: Callable[[], Request]
 
 
 T = TypeVar("T")
-Headers = Mapping[str, str | int | None]
-Result = Reply | httpx.TransportError | None
+Result = Response | httpx.TransportError | None
 # An attempt gets its `Result`, a pause nothing, and an awaitable its value.
 Plan = Generator[Attempt | float | Awaitable[object], Any, T]
 
@@ -90,33 +88,23 @@ def check_names(options: Mapping[str, object], allowed: Any) -> None:
         raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
 
 
-def url_of(endpoint: str) -> str:
-    """Reads an address as the command line does, because both take `RONDO_ENDPOINT`."""
-    text = (endpoint if "://" in endpoint else f"http://{endpoint}").rstrip("/")
-    with contextlib.suppress(httpx.InvalidURL):
-        url = httpx.URL(text)
-        if url.scheme in ("http", "https") and url.host and (url.port or 0) < 1 << 16:
-            return text
-    raise ValueError(f"an endpoint is HOST:PORT, or a URL with http:// or https://: {endpoint!r}")
-
-
 def token_of_environment() -> str:
     file = os.environ.get("RONDO_TOKEN_FILE")
     return Path(file).expanduser().read_text("utf-8-sig") if file else os.environ.get("RONDO_TOKEN", "")
 
 
 class Nodes:
-    """The endpoints of a cluster. Requests go to one until it fails."""
+    """The endpoints of a cluster. Requests that have no owner to go to use one until it fails."""
 
     def __init__(self, endpoints: str | Sequence[str] | None, settings: Settings) -> None:
         check_names(settings, Settings)
         if endpoints is None:
             endpoints = os.environ.get("RONDO_ENDPOINT") or "http://127.0.0.1:7700"
         listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-        self.urls = [url_of(endpoint.strip()) for endpoint in listed if endpoint.strip()]
-        if not self.urls:
+        self.endpoints = [Address(endpoint.strip()) for endpoint in listed if endpoint.strip()]
+        if not self.endpoints:
             raise ValueError("there is no endpoint")
-        self.current = 0
+        self.current = self.endpoints[0]
         self.series = IdleSeries()
         self.lacks_receipts_until = 0.0
         self.timeout = settings.get("timeout", 30.0)
@@ -124,14 +112,21 @@ class Nodes:
         self.tls = ssl.create_default_context(cafile=settings.get("ca_file") or os.environ.get("RONDO_CA_FILE") or None)
         # Python 3.13 would refuse certificates without key identifiers, which nodes and curl accept.
         self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        self.token = (settings["token"] if "token" in settings else token_of_environment()).strip()
-        # The error of httpx would show the token.
-        if not (self.token.isascii() and self.token.isprintable()):
+        self.tls.set_alpn_protocols(["http/1.1"])
+        token = (settings["token"] if "token" in settings else token_of_environment()).strip()
+        if not (token.isascii() and token.isprintable()):
             raise ValueError("the access token has characters other than visible ASCII")
+        self.authorization = f"Bearer {token}" if token else None
+        # A login is for a proxy, which requests must not go around.
+        is_routing = settings.get("routing", True) and not any(endpoint.login for endpoint in self.endpoints)
+        self.router = Router(self.endpoints, self.tls, self.authorization) if is_routing else None
 
-    def send(self, method: str, path: str, headers: Headers | None = None, body: bytes = b"") -> Plan[Reply]:
+    def send(self, method: str, path: str, headers: Headers | None = None, name: Name | None = None) -> Plan[Response]:
         """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
-        return Attempts(self, method).send(path, headers or {}, body)
+        return Attempts(self, is_write=method not in READS, name=name).send(method, path, headers or {})
+
+    def owners(self, name: Name | None) -> list[Member]:
+        return self.router.owners(name, self.current) if self.router and name else []
 
     def may_keep_receipts(self) -> bool:
         return time.monotonic() >= self.lacks_receipts_until
@@ -155,16 +150,16 @@ class Failure:
 
     @staticmethod
     def of(result: Result) -> "Failure":
-        if not isinstance(result, Reply):
+        if not isinstance(result, Response):
             is_valid = not isinstance(result, httpx.LocalProtocolError)
             return Failure(repr(result), {}, not isinstance(result, NOT_SENT), is_valid)
-        problem = {"context": result.headers.get("Rondo-Context"), **result.json(), "status": result.status}
+        problem = {"context": result.headers.get("rondo-context"), **result.json(), "status": result.status}
         problem.setdefault("etag", version_of(result).etag)
         cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
         is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
         is_retryable = result.status in RETRYABLE and problem.get("type") != FORGOTTEN
         # The line of a batch has no headers.
-        asked = result.headers.get("Retry-After", "")
+        asked = result.headers.get("retry-after", "")
         retry_after = int(asked) if asked.isdecimal() else 1 if result.status == 429 else 0
         return Failure(cause, problem, is_unknown, is_retryable, retry_after)
 
@@ -175,17 +170,28 @@ class Failure:
 
 
 class Attempts:
-    """The attempts of one request."""
+    """The attempts of one request. They go to the first owner of its key, the endpoints, and the other owners."""
 
-    def __init__(self, nodes: Nodes, method: str, timeout: float | None = None, headers: Headers | None = None) -> None:
-        """Each attempt gets the `headers`."""
-        self.nodes, self.method, self.headers, self.began = nodes, method, headers or {}, time.monotonic()
+    def __init__(
+        self,
+        nodes: Nodes,
+        *,
+        is_write: bool,
+        name: Name | None = None,
+        timeout: float | None = None,
+        headers: Headers | None = None,
+    ) -> None:
+        """`name` is a key whose owners should get the request. Each attempt gets the `headers`."""
+        self.nodes, self.is_write, self.name, self.headers = nodes, is_write, name, headers or {}
+        self.began = time.monotonic()
         self.deadline = self.began + (nodes.timeout if timeout is None else timeout)
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
-        self.not_before = [0.0] * len(nodes.urls)
-        self.is_distrusted = [False] * len(nodes.urls)
-        self.idempotency_key = None if method in READS else uuid.uuid4().hex
-        self.series = None if method in READS else nodes.series.take()
+        self.owners: list[Member] = []
+        self.not_before: dict[Address, float] = {}
+        # For the place of each endpoint, whether its last failure was a bad certificate.
+        self.distrusted: dict[object, bool] = {}
+        self.idempotency_key = secrets.token_hex(16) if self.is_write else None
+        self.series = nodes.series.take() if self.is_write else None
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
         # The last failure that a node has described, with its address. It says more than the silence of another node.
@@ -194,34 +200,44 @@ class Attempts:
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
 
-    def send(self, path: str, headers: Headers, body: bytes = b"", repeats: str = "") -> Plan[Reply]:
+    def send(self, method: str, path: str, headers: Headers, body: bytes = b"", repeats: str = "") -> Plan[Response]:
         """Makes attempts until one succeeds. `repeats` is appended to the path once one may have been carried out."""
         while True:
-            result = yield from self.make(path + repeats if self.maybe_applied else path, headers, body)
-            if isinstance(result, Reply) and result.status < 300:
+            result = yield from self.make(method, path + repeats if self.maybe_applied else path, headers, body)
+            if isinstance(result, Response) and result.status < 300:
                 self.finish()
                 return result
             yield self.fail(result)
 
-    def make(self, path: str, headers: Headers, body: bytes) -> Plan[Result]:
+    def make(self, method: str, path: str, headers: Headers, body: bytes) -> Plan[Result]:
         """Makes the next attempt."""
 
-        def request() -> httpx.Request:
+        def request() -> Request:
             if not self.failures:
-                self.node = self.nodes.current
+                self.owners = self.nodes.owners(self.name)
+                self.node = self.owners[0] if self.owners else self.nodes.current
             if not self.maybe_applied:
                 self.attempted = time.monotonic()
             given = {**self.headers, **headers}
+            given |= self.marks(marks_among(given))
             # A node that hangs must leave time for another one.
-            seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, len(self.nodes.urls)))
-            return self.request(
-                path, {**given, **self.marks(marks_among(given))}, body, max(seconds, PAUSE_SECONDS_MIN)
-            )
+            seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, self.candidates()))
+            return self.request(method, path, given, body, max(seconds, PAUSE_SECONDS_MIN))
 
         result: Result = yield Attempt(max(0.0, self.seconds_left()), request)
-        if isinstance(result, Reply) and result.status < 300 and is_web_page(result.headers):
+        if not isinstance(result, Response):
+            return result
+        # A member can learn of a new access token later than an endpoint.
+        if isinstance(self.node, Member) and (not self.node.is_confirmed_by(result) or result.status == 401):
+            # What only routing can cause is a failure that passes, so that an endpoint decides.
+            kind = httpx.ConnectError if 400 <= result.status < 500 else httpx.RemoteProtocolError
+            return kind(f"{result.status} is no answer of a member")
+        if result.status < 300 and is_web_page(result):
             raise self.not_from_a_node()
         return result
+
+    def candidates(self) -> int:
+        return len(self.nodes.endpoints) + len(self.owners)
 
     def marks(self, own: Mapping[str, str]) -> Headers:
         """The headers by which a node recognises a repetition. The caller's `own` have precedence."""
@@ -231,13 +247,8 @@ class Attempts:
         series = self.series.header() if self.series and KEY not in own else None
         return {KEY: self.idempotency_key, AGE: age, SERIES: series, **aged(own, now - self.began)}
 
-    def request(self, path: str, headers: Headers, body: bytes, seconds: float) -> httpx.Request:
-        headers = {"Authorization": f"Bearer {self.nodes.token}" if self.nodes.token else None, **headers}
-        # A stored header need be neither ASCII nor UTF-8.
-        given = {name: str(value) for name, value in headers.items() if value is not None}
-        sent = {name.encode(): text.encode(errors="surrogateescape") for name, text in given.items()}
-        url, extensions = self.nodes.urls[self.node] + path, {"timeout": httpx.Timeout(seconds).as_dict()}
-        return httpx.Request(self.method, url, headers=sent, content=body, extensions=extensions)
+    def request(self, method: str, path: str, headers: Headers, body: bytes, seconds: float) -> Request:
+        return Request(self.node, method, path, {"Authorization": self.nodes.authorization, **headers}, body, seconds)
 
     def finish(self) -> None:
         """Lets the series go on if the request has had one attempt.
@@ -249,27 +260,49 @@ class Attempts:
             self.nodes.series.give_back(series)
 
     def not_from_a_node(self) -> RondoError:
-        return RondoError(f"{self.nodes.urls[self.node]}: the response is not from Rondo", None, self.maybe_applied)
+        return RondoError(f"{self.node.url}: the response is not from Rondo", None, self.maybe_applied)
 
     def fail(self, result: Result) -> float:
         """Turns to the next node, and returns the seconds to wait. Raises if there is no next attempt."""
         if isinstance(result, httpx.PoolTimeout):
             raise Unavailable(str(result), None, self.maybe_applied)
-        failure, url = Failure.of(result), self.nodes.urls[self.node]
-        self.maybe_applied |= failure.is_unknown and self.method not in READS
-        # One bad certificate is the fault of its node. If all are bad, waiting does not help.
-        self.is_distrusted[self.node] = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in failure.cause
-        if not failure.is_retryable or all(self.is_distrusted):
+        failure, url = Failure.of(result), self.node.url
+        self.maybe_applied |= failure.is_unknown and self.is_write
+        if not failure.is_retryable or self.distrusts_all(result):
             self.finish()
             raise replace(failure, is_retryable=False).error(url, self.maybe_applied)
         if "type" in failure.problem:
             self.described = failure, url
-        pause = backoff(self.failures // len(self.not_before)) + failure.retry_after
+        self.postpone(result, failure)
         self.failures += 1
-        self.not_before[self.node] = time.monotonic() + pause
-        self.node = self.nodes.current = self.not_before.index(min(self.not_before))
-        pause = max(0.0, self.not_before[self.node] - time.monotonic())
+        self.nodes.current = self.readiest([self.nodes.current, *self.nodes.endpoints])
+        self.node = self.readiest([self.nodes.current, *self.owners])
+        pause = max(0.0, self.not_before.get(self.node, 0.0) - time.monotonic())
         if pause >= self.seconds_left():
             failure, url = self.described or (failure, url)
             raise failure.error(url, self.maybe_applied)
         return pause
+
+    def distrusts_all(self, result: Result) -> bool:
+        """One bad certificate is the fault of its node. If all endpoints have one, waiting does not help."""
+        if isinstance(self.node, Member):
+            return False
+        is_bad = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in str(result)
+        self.distrusted[self.node.place] = is_bad
+        return all(self.distrusted.get(endpoint.place) for endpoint in self.nodes.endpoints)
+
+    def postpone(self, result: Result, failure: Failure) -> None:
+        """Puts the present node behind the others. An owner can be an endpoint too."""
+        ready_at = time.monotonic() + backoff(self.failures // self.candidates()) + failure.retry_after
+        kind = failure.problem.get("type")
+        # A member can fail for reasons of routing alone, and then still serve as an endpoint.
+        is_of_node = not isinstance(self.node, Member) or isinstance(result, httpx.TimeoutException) or kind
+        for node in [*self.nodes.endpoints, *self.owners]:
+            if node is self.node or (is_of_node and node.place == self.node.place):
+                self.not_before[node] = ready_at
+                if isinstance(node, Member) and kind in (None, NOT_READY):
+                    node.avoid()
+
+    def readiest(self, nodes: Sequence[Address]) -> Address:
+        """The first one that has not failed, or else the one that may be asked first."""
+        return min(nodes, key=lambda node: self.not_before.get(node, 0.0))

@@ -1,19 +1,21 @@
-"""Connections, each lent to one request at a time.
-
-Each is an httpx client of its own. The pool of a shared one compares all waiting requests with all connections
-whenever one of them changes, which takes more CPU time than the requests do.
-"""
+"""Connections, each lent to one request at a time."""
 
 import asyncio
 import os
 import ssl
 import threading
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from enum import Enum, auto
 from typing import Generic, TypeVar
 
 import httpx
+
+from ._connections import AsyncConnection, BaseConnection, Connection
+from ._http import Address, Request
+from ._nodes import Attempt
+from ._routing import Member
 
 
 class Use(Enum):
@@ -25,76 +27,113 @@ class Use(Enum):
 
 
 CONNECTIONS_MAX = {Use.CALLS: 100, Use.LOCKS: 100, Use.WATCHES: 1000}
-KEEP_ONE = httpx.Limits(max_keepalive_connections=1)
+# For all addresses together. Requests in flight are seldom spread evenly over the members, so it is above their number.
+IDLE_MAX = 200
+
+C = TypeVar("C", bound=BaseConnection)
 
 
 def exhausted(use: Use) -> httpx.PoolTimeout:
     return httpx.PoolTimeout(f"the client's {CONNECTIONS_MAX[use]} connections for {use.name.lower()} are in use")
 
 
-class Pool:
+class BasePool(Generic[C]):
+    """The open connections of one use."""
+
+    def __init__(self, use: Use, connect: Callable[[Address], C]) -> None:
+        self.use, self.connect, self.lock, self.is_closed = use, connect, threading.Lock(), False
+        # The one that was used last is at the end.
+        self.idle: list[C] = []
+        self.lent: set[C] = set()
+
+    @contextmanager
+    def connection(self, address: Address) -> Iterator[C]:
+        connection, is_kept = self.take(address), False
+        try:
+            yield connection
+            is_kept = connection.rest() and self.keep(connection)
+        except BaseException:
+            # A caller with a short time limit of its own cancels each call before the client finds that an owner hangs.
+            if isinstance(address, Member):
+                address.avoid()
+            raise
+        finally:
+            if not is_kept:
+                self.lent.discard(connection)
+                connection.close()
+
+    def take(self, address: Address) -> C:
+        while (connection := self.pop(address)) and connection.is_stale():
+            connection.close()
+        self.lent.add(connection := connection or self.connect(address))
+        return connection
+
+    def pop(self, address: Address) -> C | None:
+        with self.lock:
+            for place in reversed(range(len(self.idle))):
+                if self.idle[place].address is address:
+                    return self.idle.pop(place)
+        return None
+
+    def keep(self, connection: C) -> bool:
+        with self.lock:
+            if self.is_closed:
+                return False
+            while self.idle and (len(self.idle) >= IDLE_MAX or self.idle[0].idle_until <= time.monotonic()):
+                self.idle.pop(0).close()
+            self.lent.discard(connection)
+            self.idle.append(connection)
+        return True
+
+    def close(self) -> None:
+        with self.lock:
+            self.is_closed = True
+            while self.idle:
+                self.idle.pop().close()
+        for connection in list(self.lent):
+            connection.interrupt()
+
+
+class Pool(BasePool[Connection]):
     """Connections for threads."""
 
     def __init__(self, use: Use, tls: ssl.SSLContext) -> None:
-        self.use, self.tls, self.turns = use, tls, threading.Semaphore(CONNECTIONS_MAX[use])
-        self.idle: list[httpx.Client] = []
-        self.open: set[httpx.Client] = set()
+        super().__init__(use, lambda address: Connection(address, tls))
+        self.turns = threading.Semaphore(CONNECTIONS_MAX[use])
 
     @contextmanager
-    def lend(self, wait: float) -> Iterator[httpx.Client]:
-        if not self.turns.acquire(timeout=min(wait, threading.TIMEOUT_MAX)):
+    def lend(self, attempt: Attempt) -> Iterator[tuple[Connection, Request]]:
+        if not self.turns.acquire(timeout=min(attempt.wait, threading.TIMEOUT_MAX)):
             raise exhausted(self.use)
         try:
-            http = self.idle.pop()
-        except IndexError:
-            self.open.add(http := httpx.Client(verify=self.tls, trust_env=False, limits=KEEP_ONE))
-        try:
-            yield http
-        except BaseException:
-            self.open.discard(http)
-            http.close()
-            raise
-        else:
-            self.idle.append(http)
+            request = attempt.request()
+            with self.connection(request.address) as connection:
+                yield connection, request
         finally:
             self.turns.release()
 
-    def close(self) -> None:
-        for http in list(self.open):
-            http.close()
 
-
-class AsyncPool:
+class AsyncPool(BasePool[AsyncConnection]):
     """Connections for the tasks of one event loop."""
 
     def __init__(self, use: Use, tls: ssl.SSLContext) -> None:
-        self.use, self.tls, self.turns = use, tls, asyncio.Semaphore(CONNECTIONS_MAX[use])
-        self.idle: list[httpx.AsyncClient] = []
-        self.open: set[httpx.AsyncClient] = set()
+        super().__init__(use, lambda address: AsyncConnection(address, tls))
+        self.turns = asyncio.Semaphore(CONNECTIONS_MAX[use])
 
     @asynccontextmanager
-    async def lend(self, wait: float) -> AsyncIterator[httpx.AsyncClient]:
+    async def lend(self, attempt: Attempt) -> AsyncIterator[tuple[AsyncConnection, Request]]:
         try:
-            async with asyncio.timeout(wait):
+            # A timer is not cheap, and a free turn needs none.
+            async with asyncio.timeout(attempt.wait if self.turns.locked() else None):
                 await self.turns.acquire()
         except TimeoutError:
             raise exhausted(self.use) from None
-        http = self.idle.pop() if self.idle else httpx.AsyncClient(verify=self.tls, trust_env=False, limits=KEEP_ONE)
-        self.open.add(http)
         try:
-            yield http
-        except BaseException:
-            self.open.discard(http)
-            await http.aclose()
-            raise
-        else:
-            self.idle.append(http)
+            request = attempt.request()
+            with self.connection(request.address) as connection:
+                yield connection, request
         finally:
             self.turns.release()
-
-    async def close(self) -> None:
-        for http in list(self.open):
-            await http.aclose()
 
 
 P = TypeVar("P")

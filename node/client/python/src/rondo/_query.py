@@ -12,6 +12,7 @@ BOUNDS = ("gt", "gte", "lt", "lte")
 
 class QueryOptions(TypedDict, total=False):
     index: str
+    group: str
     eq: FieldValue | tuple[FieldValue, ...]
     gt: FieldValue
     gte: FieldValue
@@ -34,6 +35,9 @@ def comparisons(options: QueryOptions) -> str:
     eq = options.get("eq", ())
     pairs: list[tuple[str, object]] = [("eq", each) for each in (eq if isinstance(eq, tuple) else (eq,))]
     pairs += [(name, options.get(name)) for name in BOUNDS if options.get(name) is not None]
-    if (pairs or "index" in options) and not options.get("index"):
+    # The empty text is a group too: that of the keys that begin with a slash.
+    group = "" if options.get("group") is None else f"&group={escaped(options['group'])}"
+    if (pairs or group or "index" in options) and not options.get("index"):
         raise ValueError("a query needs the name of an `index`")
-    return "".join(f"&{name}={escaped(literal(value))}" for name, value in pairs) + ("&typed=true" if pairs else "")
+    values = "".join(f"&{name}={escaped(literal(value))}" for name, value in pairs)
+    return group + values + ("&typed=true" if pairs else "")

@@ -69,9 +69,10 @@ class Place:
         """Gives up the place. If that fails, its sign expires."""
         if self.is_waiting:
             self.is_waiting = False
-            attempts = Attempts(self.nodes, "POST", min(SIGN_SECONDS, self.nodes.timeout))
+            line, timeout = calls.delete(self.bucket, SIGNS + self.id, {}), min(SIGN_SECONDS, self.nodes.timeout)
+            attempts = Attempts(self.nodes, is_write=True, name=line.name, timeout=timeout)
             with contextlib.suppress(RondoError):
-                yield from calls.write(self.nodes, calls.delete(self.bucket, SIGNS + self.id, {}), attempts)
+                yield from calls.write(self.nodes, line, attempts)
                 yield from self.advance()
 
     def advance(self) -> Plan[int]:

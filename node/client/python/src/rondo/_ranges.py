@@ -10,20 +10,27 @@ from typing import TypedDict
 
 from ._calls import Level, escaped, query_of
 from ._errors import SkippedKeys
+from ._http import Response
 from ._lines import members, values_in
-from ._nodes import Attempts, Nodes, Plan, Reply, check_names
+from ._nodes import Attempts, Nodes, Plan, check_names
 from ._query import BOUNDS, QueryOptions, comparisons
-from ._values import Item, KeyInfo, Page
+from ._routing import Name, group_of_prefix
+from ._values import Item, KeyInfo, Page, Version
 
 PAGE_KEYS = 1000
 # A page is in memory as a whole, and each value can have 4 MiB.
 PAGE_VALUES = 100
+# The keys that one request counts.
+COUNTED_KEYS = 10_000
+# The lines of a dump are exact. Earlier releases ignore `Prefer`.
+STREAM_HEADERS = {"Accept": "application/x-ndjson", "Prefer": "versions"}
 
 
 class RangeOptions(TypedDict, total=False):
     after: str
     end: str
     r: Level
+    quorum: str
 
 
 class ListOptions(RangeOptions, QueryOptions, total=False):
@@ -42,12 +49,12 @@ class DeleteManyOptions(RangeOptions, total=False):
     w: Level
 
 
-def stream(nodes: Nodes, method: str, path: str) -> Plan[tuple[list[bytes], Reply]]:
+def stream(nodes: Nodes, method: str, path: str, group: Name | None) -> Plan[tuple[list[bytes], Response]]:
     """Repeats a request until its stream is complete. Returns the lines before the last, and that one as a reply."""
-    attempts = Attempts(nodes, method)
+    attempts = Attempts(nodes, is_write=method != "GET", name=group)
     while True:
-        result = yield from attempts.make(path, {"Accept": "application/x-ndjson"}, b"")
-        if isinstance(result, Reply) and result.status < 300:
+        result = yield from attempts.make(method, path, STREAM_HEADERS, b"")
+        if isinstance(result, Response) and result.status < 300:
             *lines, last = result.body.rstrip().split(b"\n")
             result = replace(result, body=last)
             if result.json().get("end"):
@@ -61,26 +68,34 @@ def stream(nodes: Nodes, method: str, path: str) -> Plan[tuple[list[bytes], Repl
 class Listing:
     """The position of a listing."""
 
-    def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: PageOptions) -> None:
+    def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: ListOptions) -> None:
         check_names(options, PageOptions)
         self.nodes, self.path = nodes, f"/v1/kv/{escaped(bucket)}"
         self.comparisons = comparisons(options)
-        self.parameters: dict[str, object] = {**options, "prefix": prefix, **dict.fromkeys(["eq", *BOUNDS])}
+        # The prefix of a query is that of a field.
+        self.group = None if options.get("index") else group_of_prefix(bucket, prefix)
+        if options.get("group") is not None:
+            self.group = (bucket, options["group"])
+        compared = dict.fromkeys(["group", "eq", *BOUNDS])
+        self.parameters: dict[str, object] = {**options, "prefix": prefix, **compared}
         self.left = sys.maxsize if (limit := options.get("limit")) is None else operator.index(limit)
         if self.left < 1:
             raise ValueError("a limit is at least 1")
 
     def page(self) -> Plan[Page]:
         page, cursor = yield from (self.values() if self.parameters.get("values") else self.keys())
-        self.left = self.left - len(page.keys) - len(page.folders) if cursor else 0
-        self.parameters |= {"cursor": cursor, "after": None}
+        self.go_on(len(page.keys) + len(page.folders), cursor)
         return page
+
+    def go_on(self, listed: int, cursor: str | None) -> None:
+        self.left = self.left - listed if cursor else 0
+        self.parameters |= {"cursor": cursor, "after": None}
 
     def target(self, size: int) -> str:
         return self.path + query_of(self.parameters | {"limit": min(size, self.left)}) + self.comparisons
 
     def keys(self) -> Plan[tuple[Page, str | None]]:
-        listed = (yield from self.nodes.send("GET", self.target(PAGE_KEYS))).json()
+        listed = (yield from self.nodes.send("GET", self.target(PAGE_KEYS), name=self.group)).json()
         details = [
             KeyInfo(
                 item["key"], item["etag"], item["siblings"], item["bytes"], datetime.fromisoformat(item["modified"])
@@ -91,19 +106,35 @@ class Listing:
         return Page(keys, folders, listed.get("watch_id"), details, skipped=listed.get("skipped", 0)), listed["next"]
 
     def values(self) -> Plan[tuple[Page, str | None]]:
-        lines, end = yield from stream(self.nodes, "GET", self.target(PAGE_VALUES))
-        items = [Item(json.loads(line["key"]), values_in(line)) for line in map(members, map(bytes.decode, lines))]
-        watch_id, skipped = end.headers.get("Rondo-Watch-Id"), int(end.headers.get("Rondo-Skipped", 0))
+        lines, end = yield from stream(self.nodes, "GET", self.target(PAGE_VALUES), self.group)
+        items = [item_of(members(line.decode())) for line in lines]
+        watch_id, skipped = end.headers.get("rondo-watch-id"), int(end.headers.get("rondo-skipped", 0))
         page = Page([item.key for item in items], [], watch_id, items=items, skipped=skipped)
         return page, end.json().get("next")
 
+    def count(self) -> Plan[tuple[int, int]]:
+        """The number of hits, and that of the keys which the index has skipped."""
+        hits = skipped = 0
+        while self.left > 0:
+            part = (
+                yield from self.nodes.send("GET", self.target(COUNTED_KEYS) + "&count=true", name=self.group)
+            ).json()
+            hits, skipped = hits + part["count"], max(skipped, part.get("skipped", 0))
+            self.go_on(part["count"], part["next"])
+        return hits, skipped
 
-def warn_of_skipped(page: Page, bucket: str, options: ListOptions) -> None:
+
+def item_of(line: dict[str, str]) -> Item:
+    key, etag, context = (json.loads(line.get(name, "null")) for name in ("key", "etag", "context"))
+    return Item(key, values_in(line), Version(etag, context))
+
+
+def warn_of_skipped(skipped: int, bucket: str, options: ListOptions) -> None:
     """For the calls that hide their pages. The warning names the line that has made the call."""
-    if page.skipped and not options.get("skipped"):
+    if skipped and not options.get("skipped"):
         index = f"the index {options.get('index')!r} of the bucket {bucket!r}"
-        message = f"keys that exceed a limit of {index} may be missing: {page.skipped}; `skipped=True` lists them"
-        warnings.warn(SkippedKeys(message, page.skipped), stacklevel=3)
+        message = f"keys that exceed a limit of {index} may be missing: {skipped}; `skipped=True` lists them"
+        warnings.warn(SkippedKeys(message, skipped), stacklevel=3)
 
 
 def names_in(page: Page, options: ListOptions) -> list[str]:
@@ -117,5 +148,5 @@ def delete_many(nodes: Nodes, bucket: str, prefix: str, options: DeleteManyOptio
     if not isinstance(prefix, str) or not options.get("after", True) or not options.get("end", True):
         raise ValueError("the prefix is a text, and neither `after` nor `end` may be empty")
     query = f"?prefix={escaped(prefix)}" + query_of(options).replace("?", "&")
-    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped(bucket)}{query}")
+    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped(bucket)}{query}", group_of_prefix(bucket, prefix))
     return int(end.json()["deleted"])

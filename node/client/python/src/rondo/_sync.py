@@ -3,8 +3,8 @@
 import os
 import threading
 import time
-from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Self, Unpack, cast
@@ -15,10 +15,13 @@ from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
 from ._idempotency import IdempotencyOptions
+from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
 from ._pools import Pool, Pools, Use
 from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many, names_in, warn_of_skipped
+from ._routing import Name
+from ._transaction import transact, transaction
 from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
 
@@ -97,9 +100,35 @@ class Client:
         """Carries out many calls in few requests. It is no transaction. Raises `BatchFailed` if any call fails."""
         return self._run(carry_out(self._nodes, batch, options))
 
+    def transaction(self, calls: Batch, **options: Unpack[IdempotencyOptions]) -> list[Entry]:
+        """Carries out all calls or none, in linearizable buckets. If all are `get`, they read at one instant."""
+        return self._run(transaction(self._nodes, calls, options))
+
+    def transact(self, keys: Iterable[Name], decide: Callable[..., Batch | None]) -> list[Entry]:
+        """Passes an `Entry` for each key to `decide`. Commits its calls if no key has changed, or begins again."""
+        return self._run(transact(self._nodes, keys, decide))
+
     def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
         """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""
         return self._run(delete_many(self._nodes, bucket, prefix, options))
+
+    def count(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> int:
+        """Counts the keys and folders of a listing, or the hits in an `index`, without fetching them."""
+        hits, skipped = self._run(Listing(self._nodes, bucket, prefix, options).count())
+        warn_of_skipped(skipped, bucket, options)
+        return hits
+
+    def indexes(self, bucket: str) -> list[Index]:
+        """Returns the indexes of a bucket, by name."""
+        return self._run(indexes(self._nodes, bucket))
+
+    def add_index(self, bucket: str, name: str, fields: str | Sequence[str], **options: Unpack[IndexOptions]) -> Index:
+        """Adds an index of one to three JSON Pointers. Another one of this name is refused, unless `replace` is set."""
+        return self._run(add_index(self._nodes, bucket, name, fields, options))
+
+    def drop_index(self, bucket: str, name: str) -> Index:
+        """Drops one index, and returns it."""
+        return self._run(drop_index(self._nodes, bucket, name))
 
     def request(
         self, method: str, path: str, body: object = None, *, headers: Mapping[str, str] | None = None
@@ -116,37 +145,33 @@ class Client:
     def items(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[Item]:
         """Lists keys with their values, in byte order or in that of an `index`."""
         for page in self.pages(bucket, prefix, values=True, **options):
-            warn_of_skipped(page, bucket, options)
+            warn_of_skipped(page.skipped, bucket, options)
             yield from page.items
 
     def keys(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> Iterator[str]:
         """Lists keys in byte order, or in that of an `index`. With a `delimiter`, folders are among them."""
         for page in self.pages(bucket, prefix, **options):
-            warn_of_skipped(page, bucket, options)
+            warn_of_skipped(page.skipped, bucket, options)
             yield from names_in(page, options)
 
     def watch(self, bucket: str, prefix: str = "", **options: Unpack[WatchOptions]) -> Generator[Event, None, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
         watch = Watch(self._nodes, bucket, prefix, options)
+        attempt = Attempt(self._nodes.timeout, watch.request)
         while True:
             result: Result = None
             process = os.getpid()
             try:
-                with (
-                    self._pools.of(Use.WATCHES).lend(self._nodes.timeout) as http,
-                    closing(http.send(watch.request(), stream=True)) as response,
-                ):
-                    if response.is_success:
+                with self._pools.of(Use.WATCHES).lend(attempt) as (connection, request):
+                    if (response := connection.begin(request)).status < 300:
                         watch.begin(response)
-                        for piece in response.iter_bytes():
+                        # A forked child must not take events from its parent's connection.
+                        while os.getpid() == process and (piece := connection.piece(watch.silence)):
                             yield from watch.read(piece)
                             if watch.has_ended:
                                 return
-                            # A forked child must not take events from its parent's connection.
-                            if os.getpid() != process:
-                                break
                     else:
-                        result = Reply(response.status_code, response.headers, response.read())
+                        result = connection.finish(response, request.seconds)
             except httpx.TransportError as error:
                 result = error
             time.sleep(watch.attempts.fail(result))
@@ -190,11 +215,7 @@ class Client:
 
     def _send(self, attempt: Attempt, use: Use) -> Result:
         try:
-            with (
-                self._pools.of(use).lend(attempt.wait) as http,
-                closing(http.send(attempt.request(), stream=True)) as response,
-            ):
-                # A value that was stored with a Content-Encoding stays encoded.
-                return Reply(response.status_code, response.headers, b"".join(response.iter_raw()))
+            with self._pools.of(use).lend(attempt) as (connection, request):
+                return connection.exchange(request)
         except httpx.TransportError as error:
             return error

@@ -86,10 +86,11 @@ def only(values: tuple[Value, ...]) -> Value:
 
 @dataclass(frozen=True)
 class Item:
-    """A key of a listing, with its values. It is no `Version`, because such a listing has no ETags."""
+    """A key of a listing, with its values. Pass its `version` as `if_unchanged` or `after` to change what was found."""
 
     key: str
     values: tuple[Value, ...]
+    version: Version = field(default=Version(None, None), compare=False, repr=False)
 
     @property
     def value(self) -> Value:

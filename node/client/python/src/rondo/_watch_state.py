@@ -28,23 +28,36 @@ class WatchState:
         words = data.decode("utf-16" if is_wide else "utf-8-sig", "replace").split()
         if not words:
             return None
-        if words[2:] or not re.fullmatch("[0-9]{1,19}", words[0]):
+        if words[2:] or not re.fullmatch("[0-9]{1,19}(-[0-9]{1,20})*", words[0]):
             raise RondoError(f"the state file {self.path} must have one line, which begins with the id of an event")
         if words[1:] and unquote(words[1]) != unquote(self.watched):
             raise RondoError(f"the state file {self.path} is for {words[1]!r}, not for {self.watched!r}")
         return words[0]
 
     def save(self, place: str | None) -> None:
-        """Replaces the file in one step. A power loss may bring back the earlier line, which only repeats events."""
+        """Changes the file in one step. A power loss may bring back the earlier line, which only repeats events."""
         if place is None or place == self.saved:
             return
+        line = f"{place} {self.watched}\n".encode("ascii")
+        if self.saved is None or not self.overwrite(line):
+            self.replace(line)
+        self.saved = place
+
+    def overwrite(self, line: bytes) -> bool:
+        """A sync for each event would be slow. A line of the same length needs none: the id is in the first sector."""
+        try:
+            with self.path.open("r+b", buffering=0) as file:
+                return os.fstat(file.fileno()).st_size == len(line) and file.write(line) == len(line)
+        except OSError:
+            return False
+
+    def replace(self, line: bytes) -> None:
         new = self.path.with_name(f"{self.path.name}.{os.getpid()}.new")
         try:
-            with new.open("w", encoding="ascii") as file:
-                file.write(f"{place} {self.watched}\n")
+            with new.open("wb") as file:
+                file.write(line)
                 file.flush()
                 os.fsync(file.fileno())
             new.replace(self.path)
         finally:
             new.unlink(missing_ok=True)
-        self.saved = place

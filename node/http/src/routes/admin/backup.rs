@@ -3,9 +3,11 @@
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
-use rondo_api::backup::{BackupFinding, FinishedBackup, LastBackup, PAGE_TYPE, PageRequest, decode, encode};
+use rondo_api::backup::{
+    BackupFinding, FinishedBackup, LastBackup, MarksRequest, PAGE_TYPE, PageRequest, SurveyRequest, decode, encode,
+};
 use rondo_ring::PartitionId;
-use rondo_server::BackupError;
+use rondo_server::{BackupError, BackupJob};
 use serde::Deserialize;
 
 use super::command::Command;
@@ -19,6 +21,8 @@ use crate::routes::{Call, HandlerResult};
 
 /// Maximum size of a request for a page. It names rows of an earlier backup, with at most 20 bytes for each.
 const BODY_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a request for marks. It names members, with at most 19 bytes for each.
+const MARKS_BYTES_MAX: usize = 64 << 10;
 /// What the body of a note can be.
 const ALLOWED: &str = r#"{"name":text,"target":text,"started":time,"keys":number,"bytes":number}"#;
 /// Maximum length of a name and a target, in characters.
@@ -60,13 +64,22 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 /// The body of a request for a backup.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct BackupWanted {}
+struct BackupWanted {
+    #[serde(default)]
+    hold_transactions: bool,
+}
 
 /// `POST /v1/admin/backups`: this node begins a backup to its `backup_target`.
 pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let Command { by, .. } = Command::<BackupWanted>::read(state, parts, incoming, "{}").await?;
-    state.service().backups().begin_job(by).map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
+    let allowed = r#"{} or {"hold_transactions":true}"#;
+    let Command { body, by, .. } = Command::<BackupWanted>::read(state, parts, incoming, allowed).await?;
+    let options = BackupJob { by, holds_transactions: body.hold_transactions };
+    state
+        .service()
+        .backups()
+        .begin_job(options)
+        .map_err(|error| Problem::new(Kind::BackupRefused, error.to_string()))?;
     let mut response = json(&state.service().backups().list().await);
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
@@ -90,11 +103,21 @@ pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
-    let partitions = decode(&body::collect_small(incoming, limits).await?);
-    let partitions =
-        partitions.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a range of partitions"))?;
-    let survey = state.service().backups().survey(partitions).await.map_err(|error| refused(&error))?;
+    let wanted = SurveyRequest::decode(&body::collect_small(incoming, limits).await?);
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a range of partitions"))?;
+    let survey = state.service().backups().survey(wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&survey))))
+}
+
+/// `POST /v1/admin/backup/transactions`: the members hold transactions back, and tell their marks.
+pub(crate) async fn marks(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    check_type(&parts.headers)?;
+    let limits = BodyLimits { bytes_max: MARKS_BYTES_MAX, stall: state.limits().body_stall() };
+    let wanted = decode::<MarksRequest>(&body::collect_small(incoming, limits).await?);
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a request for marks"))?;
+    let marks = state.service().backups().marks(wanted).await.map_err(|error| refused(&error))?;
+    Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&marks))))
 }
 
 /// `POST /v1/admin/backup/finding`

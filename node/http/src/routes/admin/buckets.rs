@@ -1,12 +1,17 @@
 //! `/v1/buckets`: the properties of buckets, and what they hold.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::request::Parts;
+use http::{HeaderValue, Response};
+use http_body_util::Full;
 use rondo_api::buckets::{BucketList, ListedBucket};
-use rondo_coordinator::{Bucket, FieldError};
+use rondo_api::indexes::DROPPED_HEADER;
+use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::EditError;
-use rondo_server::{BucketError, BucketUsage};
+use rondo_server::{BucketError, BucketRequest, BucketUsage, ChangedBucket};
 use serde_json::{Map, Value};
 
 use crate::admission::Reason;
@@ -27,11 +32,19 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     let counted = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
     let as_of = rfc3339(service.wall_us().saturating_sub(counted.age.as_micros() as u64));
     let properties: Vec<Arc<Bucket>> = counted.buckets.keys().map(|name| service.bucket(name)).collect();
-    let client = Client::of(&parts.extensions);
+    let (client, view, mut known) = (Client::of(&parts.extensions), state.view()?, BTreeMap::new());
+    let mut regions_of = |name: &str| {
+        let quorums = service.buckets().quorums(&view, name);
+        let regions = known.entry(quorums.n).or_insert_with(|| quorums.regions(&view));
+        regions.iter().map(ToString::to_string).collect()
+    };
     let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| client.sees_bucket(name));
     let buckets = listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings }), properties)| ListedBucket {
         name: name.clone(),
         properties: &**properties,
+        own: own_fields(properties),
+        regions: regions_of(name),
+        lost: service.is_lost(name),
         keys,
         bytes,
         tombstones,
@@ -40,6 +53,13 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     });
     let (buckets, defaults) = (buckets.collect(), service.buckets().defaults());
     Ok(json(&BucketList { buckets, defaults: &*defaults, incomplete: counted.is_incomplete }))
+}
+
+/// The properties of a bucket that do not follow the defaults, of those that can.
+fn own_fields(bucket: &Bucket) -> Vec<String> {
+    let BucketState { has_own_n, has_own_levels, .. } = bucket.state;
+    let fields = [("n", has_own_n), ("r", has_own_levels), ("w", has_own_levels)];
+    fields.into_iter().filter(|(_, is_own)| *is_own).map(|(name, _)| name.into()).collect()
 }
 
 /// `GET /v1/buckets/{bucket}`: the properties of a bucket, or the defaults if they were never set.
@@ -52,17 +72,34 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
 pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
     let name = bucket_name(parts, rest)?;
     let fields = fields(&json_body::read(state, parts, incoming).await?)?;
-    change(state, &name, Some(fields)).await
+    Ok(properties(&change(state, &name, BucketRequest::Set(fields)).await?))
 }
 
 /// `DELETE /v1/buckets/{bucket}`: sets the properties back to the defaults. The data stays.
 pub(crate) async fn reset(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     let name = bucket_name(parts, rest)?;
-    change(state, &name, None).await
+    Ok(properties(&change(state, &name, BucketRequest::Reset).await?))
 }
 
-async fn change(state: &HttpState, name: &str, fields: Option<Map<String, Value>>) -> HandlerResult {
-    Ok(json(&state.service().set_bucket(name, fields).await.map_err(|error| failed(&error))?))
+pub(super) async fn change(state: &HttpState, name: &str, request: BucketRequest) -> Result<ChangedBucket, Problem> {
+    let changed = state.service().change_bucket(name, request).await.map_err(|error| failed(&error))?;
+    for index in changed.dropped_indexes() {
+        tracing::info!(bucket = name, index, definition = %changed.before.indexes[index], "an index was dropped");
+    }
+    Ok(changed)
+}
+
+fn properties(changed: &ChangedBucket) -> Response<Full<Bytes>> {
+    naming_dropped(json(&changed.after), changed)
+}
+
+/// Names the dropped indexes in a header. The body has no room for them, because programs send it back as properties.
+pub(super) fn naming_dropped(mut response: Response<Full<Bytes>>, changed: &ChangedBucket) -> Response<Full<Bytes>> {
+    let names = Vec::from_iter(changed.dropped_indexes()).join(", ");
+    if let Some(names) = HeaderValue::try_from(names).ok().filter(|names| !names.is_empty()) {
+        response.headers_mut().insert(DROPPED_HEADER, names);
+    }
+    response
 }
 
 fn bucket_name(parts: &Parts, rest: &str) -> Result<String, Problem> {
@@ -88,6 +125,9 @@ pub(crate) fn failed(error: &BucketError) -> Problem {
         BucketError::Refused(errors) => return refused(errors),
         BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
         BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
+        BucketError::Upgrading | BucketError::NoGroupsYet => Kind::ChangeRefused,
+        BucketError::IndexExists { .. } => Kind::IndexExists,
+        BucketError::NoSuchIndex(_) => Kind::NoSuchIndex,
         BucketError::Revoked => Kind::TokenExists,
         BucketError::Undecided(EditError::Busy) | BucketError::Contended => Kind::Refused(Reason::Changes),
         BucketError::Undecided(EditError::NotInForce) | BucketError::Slow(_) => Kind::TimedOut,
@@ -103,7 +143,7 @@ mod tests {
 
     #[test]
     fn every_bad_field_is_named() {
-        let sent = fields(br#"{"n":9,"w":"most","colour":1,"r":1}"#).unwrap();
+        let sent = fields(br#"{"n":10,"w":"most","colour":1,"r":1}"#).unwrap();
         let problem = refused(&Bucket::default().changed(&sent).unwrap_err());
         let shown: Value = serde_json::from_slice(&problem.json("-")).unwrap();
         let mut named: Vec<&str> =

@@ -36,7 +36,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
     let nodes = service.overview().nodes(|_| false).await.ok_or_else(|| state.not_ready())?;
     let (name, drained) = (&member.name, !body.undo);
-    let others_ready = others_ready(&nodes, &cluster::summary(service, &view).0, name);
+    let others_ready = others_ready(&nodes, &cluster::shown_members(service, &view), name);
     if drained && others_ready.is_empty() {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that takes clients")));
     }

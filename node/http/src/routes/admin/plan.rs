@@ -47,7 +47,7 @@ mod tests {
     fn the_plan_has_partitions_and_bytes_for_each_member() {
         let view = view(4);
         let topology = view.topology();
-        let nodes = topology.plan(&[Change::Leave(NodeId(2))]).unwrap().nodes;
+        let nodes = topology.plan(&[Change::Leave(NodeId(2))], &[topology.n()].into()).unwrap().nodes;
         let plan = MovePlan { nodes, bytes: 12_000 };
         let planned = planned("leave", topology.member(NodeId(2)).unwrap(), &plan, topology);
         assert_eq!((&*planned.node, planned.partitions, planned.bytes), ("n2", 12, 12_000));

@@ -1,11 +1,12 @@
 //! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the owners of a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_api::admin::RecoveryLosses;
+use rondo_api::admin::{BucketLoss, RecoveryLosses};
 use rondo_api::reports::Findings;
-use rondo_coordinator::Outcome;
+use rondo_coordinator::{Bucket, Outcome};
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
 use rondo_ring::{NodeId, Topology};
@@ -50,7 +51,8 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
         false => service.admin().plan_recovery(&lost),
     };
     let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
-    let losses = losses(&recovery, &lost, view.topology(), &Writes::of(service, &view), &findings);
+    let losses =
+        losses(&recovery, &lost, view.topology(), &Writes::of(service, &view), &findings, |name| service.bucket(name));
     Ok(match is_confirmed {
         true => accepted(&RecoveryLosses { recovered: true, ..losses }),
         false => json(&losses),
@@ -80,11 +82,22 @@ fn losses(
     before: &Topology,
     writes: &Writes,
     findings: &BTreeMap<NodeId, Findings>,
+    properties: impl Fn(&str) -> Arc<Bucket>,
 ) -> RecoveryLosses {
     let survives = |owner| recovery.topology.member(owner).is_some_and(|member| member.role != Role::Lost);
     let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
-    let loses = |level| lost_partitions(&recovery.topology, [level].into_iter(), findings, survives).without_quorum > 0;
-    let buckets = writes.buckets.iter().filter(|(level, _)| loses(**level)).flat_map(|(_, names)| names.clone());
+    let mut bucket_losses = Vec::new();
+    for (level, names) in &writes.buckets {
+        let partitions = lost_partitions(&recovery.topology, [*level].into_iter(), findings, survives);
+        let loss = |name: &String| {
+            let (bucket, without_survivor) = (properties(name), partitions.without_survivor);
+            let (linearizable, closes) = (bucket.is_linearizable(), bucket.is_lost(&recovery.topology));
+            BucketLoss { name: name.clone(), without_survivor, linearizable, closes }
+        };
+        bucket_losses
+            .extend(names.iter().filter(|_| partitions.without_survivor + partitions.without_quorum > 0).map(loss));
+    }
+    bucket_losses.sort_by(|one, other| one.name.cmp(&other.name));
     let levels = writes.majorities().chain(writes.buckets.keys().copied());
     RecoveryLosses {
         change: "recover".into(),
@@ -92,7 +105,8 @@ fn losses(
         lost: lost.iter().map(|id| name_of(*id, before)).collect(),
         survivors: survivors.map(|member| member.name.clone()).collect(),
         partitions: lost_partitions(&recovery.topology, levels, findings, survives),
-        buckets: BTreeSet::from_iter(buckets).into_iter().collect(),
+        buckets: bucket_losses.iter().map(|loss| loss.name.clone()).collect(),
+        bucket_losses,
     }
 }
 
@@ -136,10 +150,11 @@ mod tests {
         let body: Recover = parse(br#"{"lost":["n1","n2","n3"]}"#, "").unwrap();
         let lost = lost_members(&body, &Members(&view)).unwrap();
         let recovery = view.topology().recover(&BTreeSet::from([NodeId(4)]), 7).unwrap();
-        let losses = losses(&recovery, &lost, view.topology(), &writes(&[3]), &BTreeMap::new());
+        let losses = losses(&recovery, &lost, view.topology(), &writes(&[3]), &BTreeMap::new(), |_| Arc::default());
         // n4 owns 12 of the 16 partitions, each with two of the lost members.
         let expected = json!({"change": "recover", "recovered": false, "lost": ["n1", "n2", "n3"], "survivors": ["n4"],
-            "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}, "buckets": ["3"]});
+            "partitions": {"total": 16, "without_survivor": 4, "without_quorum": 16}, "buckets": ["3"],
+            "bucket_losses": [{"name": "3", "without_survivor": 4, "linearizable": false, "closes": false}]});
         assert_eq!(serde_json::to_value(losses).unwrap(), expected);
     }
 
@@ -147,7 +162,9 @@ mod tests {
     fn a_bucket_with_one_owner_loses_its_data_with_one_member() {
         let view = view(4);
         let recovery = view.topology().recover(&[2, 3, 4].map(NodeId).into(), 7).unwrap();
-        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &writes(&[1, 3]), &BTreeMap::new());
+        let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &writes(&[1, 3]), &BTreeMap::new(), |_| {
+            Arc::default()
+        });
         assert_eq!(lost.buckets, ["1"]);
         assert_eq!(lost.partitions, LostPartitions { total: 16, without_survivor: 4, without_quorum: 4 });
     }

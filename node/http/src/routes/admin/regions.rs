@@ -5,6 +5,7 @@ use rondo_ring::Places;
 use rondo_ring::regions::PlacesError;
 use rondo_ring::topology::Change;
 use rondo_server::Service;
+use rondo_text::counted;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -17,7 +18,7 @@ use crate::problem::{Kind, Problem};
 #[schemars(rename = "RegionsWanted")]
 #[schemars(extend("example" = {"regions": [{"name": "eu", "places": 3}, {"name": "us", "places": 3}]}))]
 pub(crate) struct Regions {
-    /// In the order of a key's owners, with 1 to 7 places together. A region that is left out gets none.
+    /// In the order of a key's owners, with 1 to 9 places together. A region that is left out gets none.
     #[schemars(length(min = 1))]
     regions: Vec<Region>,
 }
@@ -28,7 +29,7 @@ pub(crate) struct Regions {
 struct Region {
     #[schemars(pattern("^[A-Za-z0-9._-]{1,64}$"))]
     name: String,
-    #[schemars(range(max = 7))]
+    #[schemars(range(max = 9))]
     places: u8,
 }
 
@@ -44,7 +45,7 @@ impl ChangeBody for Regions {
         let places = Places::try_from(with).map_err(invalid)?;
         match without.into_iter().find(|(name, _)| places.of(name) > 0) {
             Some((name, _)) => Err(invalid(PlacesError::Repeated(name))),
-            None if places.is_empty() => Err(Problem::parameter("places", "0", "1 to 7 for all regions together")),
+            None if places.is_empty() => Err(Problem::parameter("places", "0", "1 to 9 for all regions together")),
             None => Ok((members.this()?, Change::Regions(places))),
         }
     }
@@ -59,6 +60,7 @@ pub(super) fn check_buckets(service: &Service, change: &Change, owners_now: usiz
     let named = own.iter().map(|(name, bucket)| (format!("bucket {name}"), bucket));
     let mut all = named.chain([("the default settings".into(), &defaults)]);
     let Some((name, _)) = all.find(|(_, bucket)| is_lost(bucket.r) || is_lost(bucket.w)) else { return Ok(()) };
-    let detail = format!("the R or W of {name} needs more than {} owners: lower it first", places.total());
+    let detail =
+        format!("the R or W of {name} needs more than {}: lower it first", counted(places.total(), "owner", "owners"));
     Err(Problem::new(Kind::ChangeRefused, detail))
 }

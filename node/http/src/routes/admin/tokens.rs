@@ -50,7 +50,7 @@ pub(crate) struct Wanted {
     #[schemars(with = "Vec<String>", length(min = 1), extend("items" = {"enum": ["read", "write", "admin", "backup"]}))]
     scopes: Vec<Scope>,
     /// Names of buckets. `*` at the end stands for any text. Default: all.
-    #[schemars(length(min = 1, max = 32), inner(pattern(r"^([A-Za-z0-9_-][A-Za-z0-9._-]{0,200}\*?|\*)$")))]
+    #[schemars(length(min = 1, max = 32), inner(pattern(r"^([A-Za-z0-9_-][A-Za-z0-9._-]{0,200}(~grouped)?\*?|\*)$")))]
     buckets: Option<Vec<String>>,
     /// Lifetime, as in `Rondo-Ttl`.
     expires: Option<Value>,

@@ -2,9 +2,11 @@
 //! own.
 
 mod expired;
-mod line;
+pub(super) mod line;
+mod names;
 mod replace;
 mod run;
+mod width;
 
 use std::sync::Arc;
 
@@ -16,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::admission::{Class, Permit};
 use crate::auth::access::Client;
+use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::query::{Query, SupportedParams};
@@ -23,7 +26,9 @@ use crate::request::{json_body, params};
 use crate::router::Body;
 use crate::routes::Call;
 use crate::routes::bulk::stream::{self, NDJSON};
+use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
+use crate::telemetry::request_timing::RequestTiming;
 use expired::ExpiredPuts;
 pub(crate) use line::refusal;
 
@@ -60,27 +65,39 @@ impl BatchRequest {
         refuse_choices(&parts.headers)?;
         check_type(&parts.headers)?;
         let idempotency = IdempotencyKey::read(&parts.headers)?;
-        let bytes_max = BYTES_MAX.min(state.shared.in_flight.upload_bytes_max(&client));
-        let limits = BodyLimits { bytes_max, stall: state.limits().body_stall() };
-        let mut held = state.admit(Class::Upload, &client)?;
-        let began = Instant::now();
-        let body = body::collect(incoming, limits, &mut held).await;
-        timing.body = Some(began.elapsed());
-        let text = json_body::decoded(&body?)?;
-        held.grow_to(text.len().min(bytes_max))?;
-        let lines = lines(&text)?;
+        let (text, held) = read_text(state, &client, incoming, BYTES_MAX, timing).await?;
+        let lines = lines(&text, "batch", LINES_MAX)?;
         let (expired_puts, request_id, trace) = (ExpiredPuts::of(&parts.headers), id.to_owned(), timing.trace.clone());
         Ok(Self { lines, idempotency, expired_puts, request_id, trace, client, _admitted: admitted, _held: held })
     }
 }
 
-/// All lines that are not blank.
-fn lines(body: &Bytes) -> Result<Vec<Bytes>, Problem> {
+/// Reads a body of lines. It counts among the uploads until the permit is dropped.
+pub(super) async fn read_text(
+    state: &HttpState,
+    client: &Client,
+    incoming: &mut RequestBody,
+    bytes_max: usize,
+    timing: &mut RequestTiming,
+) -> Result<(Bytes, Permit), Problem> {
+    let bytes_max = bytes_max.min(state.shared.in_flight.upload_bytes_max(client));
+    let limits = BodyLimits { bytes_max, stall: state.limits().body_stall() };
+    let mut held = state.admit(Class::Upload, client)?;
+    let began = Instant::now();
+    let body = body::collect(incoming, limits, &mut held).await;
+    timing.body = Some(began.elapsed());
+    let text = json_body::decoded(&body?)?;
+    held.grow_to(text.len().min(bytes_max))?;
+    Ok((text, held))
+}
+
+/// All lines that are not blank. `request` names their request in an error.
+pub(super) fn lines(body: &Bytes, request: &str, lines_max: usize) -> Result<Vec<Bytes>, Problem> {
     let lines = body.split(|&byte| byte == b'\n').map(|line| rondo_text::without_mark(line).trim_ascii());
     let lines = lines.filter(|line| !line.is_empty());
-    let lines: Vec<Bytes> = lines.take(LINES_MAX + 1).map(|line| body.slice_ref(line)).collect();
-    if lines.len() > LINES_MAX {
-        let detail = format!("the batch has more than {LINES_MAX} lines, which is the limit; nothing was done");
+    let lines: Vec<Bytes> = lines.take(lines_max + 1).map(|line| body.slice_ref(line)).collect();
+    if lines.len() > lines_max {
+        let detail = format!("the {request} has more than {lines_max} lines, which is the limit; nothing was done");
         return Err(Problem::new(Kind::ValueTooLarge, detail));
     }
     Ok(lines)
@@ -99,7 +116,7 @@ fn refuse_choices(headers: &HeaderMap) -> Result<(), Problem> {
 
 /// Accepts newline-delimited JSON by any of its names, and what curl (`--data-binary`) and generated clients send by
 /// default.
-fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
+pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
     let Some(sent) = headers.get(CONTENT_TYPE) else { return Ok(()) };
     let text = String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase();
     match text.split(';').next().unwrap_or_default().trim() {
@@ -118,7 +135,9 @@ mod tests {
 
     #[test]
     fn blank_lines_are_none_and_there_is_a_limit() {
-        let split = |text: &str| lines(&Bytes::copy_from_slice(text.as_bytes())).map_err(|problem| problem.kind());
+        let split = |text: &str| {
+            lines(&Bytes::copy_from_slice(text.as_bytes()), "batch", LINES_MAX).map_err(|problem| problem.kind())
+        };
         assert_eq!(split("").unwrap(), Vec::<Bytes>::new());
         assert_eq!(split("a\r\n\n  \nb").unwrap(), ["a", "b"]);
         assert_eq!(split(&"x\n".repeat(LINES_MAX)).unwrap().len(), LINES_MAX);

@@ -21,7 +21,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::request::retry::retried;
 use crate::router::Body;
 use crate::routes::Call;
-use crate::routes::bulk::listing::ListingRequest;
+use crate::routes::bulk::listing::{ListingRequest, add_votes};
 use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
@@ -43,14 +43,20 @@ struct Progress {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     end: bool,
     deleted: usize,
+    /// `sloppy`, once a fallback has counted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quorum: Option<&'static str>,
 }
 
 /// A request in progress.
 struct Deletes {
     state: Arc<HttpState>,
     listing: ListingRequest,
+    /// The options of each delete. The listing has narrowed its own.
+    options: RequestOptions,
     pieces: BodySender,
     deleted: usize,
+    is_sloppy: bool,
     /// Number of deleted keys in the last line.
     reported: usize,
     next_line: Instant,
@@ -71,14 +77,18 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     }
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
-    state.admit_to(&bucket)?;
+    state.admit_to(&bucket, &client)?;
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
-    let listing = listing.with_a_majority(state);
+    let mut listing = listing.with_a_majority(state);
+    let options = listing.options;
     let first =
         listing.first_page(state, true, timing).await.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
-    let (pieces, response) = stream::lines();
+    let (pieces, mut response) = stream::lines();
+    add_votes(response.headers_mut(), first.votes);
+    let is_sloppy = first.votes.is_some_and(|votes| votes.sloppy);
     let next_line = Instant::now() + LINE_INTERVAL;
-    let deletes = Deletes { state: state.clone(), listing, pieces, deleted: 0, reported: 0, next_line };
+    let deletes =
+        Deletes { state: state.clone(), listing, options, pieces, deleted: 0, is_sloppy, reported: 0, next_line };
     stream::spawn(deletes.pieces.clone(), id, deletes.run(first, id.to_owned(), admitted));
     Ok(response)
 }
@@ -88,9 +98,9 @@ impl Deletes {
     async fn run(mut self, first: ListAnswer, id: String, _admitted: Permit) {
         let mut line = Vec::new();
         match self.delete_all(first).await {
-            Ok(()) => push_line(&mut line, &Progress { end: true, deleted: self.deleted }),
+            Ok(()) => push_line(&mut line, &Progress { end: true, ..self.progress() }),
             Err(Stopped::Failed(problem)) => {
-                push_line(&mut line, &Progress { end: false, deleted: self.deleted });
+                push_line(&mut line, &self.progress());
                 stream::push_error(&mut line, &problem, &id);
             }
             Err(Stopped::Gone) => return,
@@ -114,17 +124,15 @@ impl Deletes {
             let free = CONCURRENT_MAX - running.len();
             for ListItem { key, .. } in items.by_ref().take(free) {
                 let key = Key::new(&self.listing.bucket, &key).map_err(|e| Stopped::Failed(path::refused(e)))?;
-                let ListingRequest { client, options, trace, .. } = &self.listing;
-                running.spawn(contained(
-                    "a delete",
-                    delete(self.state.clone(), client.clone(), key, *options, trace.clone()),
-                ));
+                let ListingRequest { client, trace, .. } = &self.listing;
+                let delete = delete(self.state.clone(), client.clone(), key, self.options, trace.clone());
+                running.spawn(rondo_host::task(contained("a delete", delete)));
             }
             match timeout_at(self.next_line, running.join_next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(ended)) => {
                     let ended = ended.expect("a delete is contained and not cancelled");
-                    ended.unwrap_or_else(|panicked| Err(panicked.into())).map_err(Stopped::Failed)?;
+                    self.is_sloppy |= ended.unwrap_or_else(|panicked| Err(panicked.into())).map_err(Stopped::Failed)?;
                     self.deleted += 1;
                 }
                 // It is time for a line.
@@ -134,6 +142,10 @@ impl Deletes {
         }
     }
 
+    fn progress(&self) -> Progress {
+        Progress { end: false, deleted: self.deleted, quorum: self.is_sloppy.then_some("sloppy") }
+    }
+
     /// Sends a line if it is time for one. A client that has not taken the last line does not delay the deletes.
     fn report(&mut self) -> Result<(), Stopped> {
         if self.deleted < self.reported + LINE_KEYS && Instant::now() < self.next_line {
@@ -141,7 +153,7 @@ impl Deletes {
         }
         (self.reported, self.next_line) = (self.deleted, Instant::now() + LINE_INTERVAL);
         let mut line = Vec::new();
-        push_line(&mut line, &Progress { end: false, deleted: self.deleted });
+        push_line(&mut line, &self.progress());
         match self.pieces.try_send(line.into()) {
             Err(TrySendError::Closed(_)) => Err(Stopped::Gone),
             Ok(()) | Err(TrySendError::Full(_)) => Ok(()),
@@ -149,19 +161,19 @@ impl Deletes {
     }
 }
 
-/// Deletes everything that was acknowledged for the key. A repeated delete has the same effect.
+/// Deletes everything that was acknowledged for the key. A repeated delete has the same effect. Returns whether it was sloppy.
 async fn delete(
     state: Arc<HttpState>,
     client: Client,
     key: Key,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
-) -> Result<(), Problem> {
+) -> Result<bool, Problem> {
     retried(|| async {
         let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;
         let _admitted = state.admit(Class::Request, &client)?;
         let removal = Write::new(&state, &asked, Operation::Delete, None)?;
-        write::carry_out(&state, removal, &mut RequestTiming::of(trace.clone())).await.map(drop)
+        write::carry_out(&state, removal, &mut RequestTiming::of(trace.clone())).await.map(|it| it.answer.sloppy)
     })
     .await
 }

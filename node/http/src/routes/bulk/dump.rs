@@ -2,30 +2,35 @@
 //! back.
 //!
 //! Several keys are read at a time, and their lines are sent in the order of the keys. The values in memory are bounded
-//! by the sizes in the listing.
+//! by the sizes in the listing. In a group, the listing has brought most values already.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rondo_coordinator::{ListItem, Trace};
-use rondo_lines::dump_line;
+use bytes::Bytes;
+use http::HeaderMap;
+use rondo_api::push;
+use rondo_coordinator::{Failure, ListAnswer, ListItem, ReadAnswer, Trace};
+use rondo_lines::{Spelling, dump_line};
+use rondo_server::aside;
 use rondo_server::panics::contained;
 use rondo_storage::Key;
 use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
-use rondo_storage::versions::Object;
+use rondo_storage::versions::{CausalContext, Object};
 use tokio::task::JoinHandle;
 
 use crate::admission::Class;
 use crate::auth::access::Client;
 use crate::problem::Problem;
+use crate::request::conditions::prefers;
 use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::path;
 use crate::request::retry::retried;
 use crate::routes::bulk::listing::ListingRequest;
 use crate::routes::bulk::stream::{BodySender, Stopped};
-use crate::routes::kv::get;
 use crate::routes::kv::objects::{ObjectRequest, failed};
+use crate::routes::kv::{get, registers};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
@@ -35,6 +40,24 @@ pub(crate) const CONCURRENT_MAX: usize = 16;
 pub(crate) const BYTES_MAX: u64 = 8 << 20;
 /// Lines are sent once they have this many bytes, or when the next one is not ready.
 const PIECE_BYTES: usize = 64 << 10;
+
+/// What the lines have. A client that accepts NDJSON by name gets a dump, as all released ones expect, and any other gets hits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LineForm {
+    spelling: Spelling,
+    /// Whether a line has the ETag and the context of its key.
+    has_version: bool,
+}
+
+impl LineForm {
+    pub(crate) const HITS: Self = Self { spelling: Spelling::Readable, has_version: true };
+
+    /// A dump, with what the client prefers of hits. Earlier releases ignore `Prefer`, so a client can send it to any node.
+    pub(crate) fn of_dump(headers: &HeaderMap) -> Self {
+        let spelling = if prefers(headers, "readable") { Spelling::Readable } else { Spelling::Exact };
+        Self { spelling, has_version: prefers(headers, "versions") }
+    }
+}
 
 /// A key that is being read. Its line is empty if it has no value any more, or none that a query finds.
 struct RunningRead {
@@ -61,19 +84,22 @@ struct Lines<'a> {
 pub(crate) async fn send(
     state: &Arc<HttpState>,
     listing: &ListingRequest,
-    items: &[ListItem],
+    page: &ListAnswer,
+    form: LineForm,
     pieces: &BodySender,
 ) -> Result<(usize, Vec<u8>), Stopped> {
     let mut lines = Lines { pieces, running: VecDeque::new(), bytes: 0, out: Vec::new(), count: 0 };
     let selection = Arc::new(listing.selection().clone());
-    for ListItem { key, bytes, .. } in items {
+    for ListItem { key, bytes, .. } in &page.items {
         while lines.running.len() >= CONCURRENT_MAX || lines.bytes > 0 && lines.bytes + bytes > BYTES_MAX {
             lines.next().await?;
         }
+        // A follower gets only what a read has settled.
+        let envelope = page.envelopes.get(key).filter(|_| !listing.options.is_settled).cloned();
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
         let (client, trace, selection) = (listing.client.clone(), listing.trace.clone(), selection.clone());
-        let reading = line_of(state.clone(), client, key, listing.options, trace, selection);
-        let line = tokio::spawn(async { contained("a dump", reading).await? });
+        let reading = line_of(state.clone(), client, (key, envelope), listing.options, trace, selection, form);
+        let line = rondo_host::spawn(async { contained("a dump", reading).await? });
         lines.bytes += bytes;
         lines.running.push_back(RunningRead { bytes: *bytes, line });
     }
@@ -110,35 +136,109 @@ impl Lines<'_> {
 async fn line_of(
     state: Arc<HttpState>,
     client: Client,
-    key: Key,
+    (key, envelope): (Key, Option<Bytes>),
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
     selection: Arc<Selection>,
+    form: LineForm,
 ) -> Result<Vec<u8>, Problem> {
-    let object = read(&state, &client, &key, options, trace).await?;
+    let (asked, read) = match envelope.and_then(|envelope| Object::decode(&envelope).ok()) {
+        Some(listed) => admitted(&state, &client, &key, options, listed).await?,
+        None => fetch(&state, &client, &key, options, None, trace).await?,
+    };
     let (bucket, now_us) = (state.service().bucket(key.bucket()), state.service().wall_us());
-    // The key may have been written since the query found it.
-    let (order, moment) = (selection.order, (now_us, bucket.conflict));
-    let is_hit = |search: &Search| search.judge(search.reduce(object.clone(), order), None, order, moment).is_some();
-    if !selection.search.as_deref().is_none_or(is_hit) {
-        return Ok(Vec::new());
+    let bytes = read.object.values_bytes();
+    let line = move || {
+        let object: &Object = &read.object;
+        // The key may have been written since the query found it.
+        let (order, moment) = (selection.order, (now_us, bucket.conflict));
+        let is_hit =
+            |search: &Search| search.judge(search.reduce(object.clone(), order), None, order, moment).is_some();
+        if !selection.search.as_deref().is_none_or(is_hit) {
+            return Vec::new();
+        }
+        let mut line = dump_line(&key, object, bucket.conflict, bucket.blind_put, now_us, form.spelling);
+        if let Some(etag) = object.etag(now_us, bucket.conflict).filter(|_| form.has_version) {
+            add_version(&mut line, etag.as_str(), &get::context_of(&state, &asked, &read, now_us));
+        }
+        line
+    };
+    Ok(aside(bytes, line).await)
+}
+
+/// Counts an object from a listing towards the limits of the bucket and the client, like one that was read.
+async fn admitted(
+    state: &HttpState,
+    client: &Client,
+    key: &Key,
+    options: RequestOptions,
+    object: Object,
+) -> Result<(ObjectRequest, ReadAnswer), Problem> {
+    let asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+    // The listing does not tell how many owners have it, so its context is the one that is safe for any number.
+    let (object, n, now_us) = (Box::new(object), asked.bucket.n.get(), state.service().wall_us());
+    let mut read = ReadAnswer { object, acks: 0, n, sloppy: false, is_unanimous: false, store: None };
+    read.withhold_expired(now_us, None);
+    if asked.bucket.is_linearizable() {
+        registers::narrow_context(&mut read.object, now_us);
     }
-    Ok(dump_line(&key, &object, bucket.conflict, bucket.blind_put, now_us))
+    read.object.render();
+    asked.note_bytes(state, || read.object.values_bytes());
+    Ok((asked, read))
+}
+
+/// Puts the two members before the end of a line.
+fn add_version(line: &mut Vec<u8>, etag: &str, context: &str) {
+    let end = line.split_off(line.len() - b"}\n".len());
+    for (name, text) in [("etag", etag), ("context", context)] {
+        line.push(b',');
+        push(line, name, &text);
+    }
+    line.extend(end);
 }
 
 /// Reads one of many keys. Waits for the limits of the bucket and the client, and tries again after a failure.
+/// The answer has the writes of `reported`, unless no owner that answers has them.
 pub(crate) async fn read(
     state: &HttpState,
     client: &Client,
     key: &Key,
     options: RequestOptions,
+    reported: Option<&CausalContext>,
     trace: Option<Arc<Trace>>,
 ) -> Result<Object, Problem> {
-    let read = retried(|| async {
-        let asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
-        let _admitted = state.admit(Class::Request, client)?;
-        let read = get::fetch(state, &asked, &mut RequestTiming::of(trace.clone())).await;
-        read.map_err(|failure| failed(state, failure, &asked, RequestKind::Read))
-    });
-    Ok(*read.await?.object)
+    Ok(*fetch(state, client, key, options, reported, trace).await?.1.object)
+}
+
+async fn fetch(
+    state: &HttpState,
+    client: &Client,
+    key: &Key,
+    options: RequestOptions,
+    reported: Option<&CausalContext>,
+    trace: Option<Arc<Trace>>,
+) -> Result<(ObjectRequest, ReadAnswer), Problem> {
+    let attempt = |options: RequestOptions| {
+        let trace = trace.clone();
+        async move {
+            let mut asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
+            let (_admitted, mut timing) = (state.admit(Class::Request, client)?, RequestTiming::of(trace));
+            asked.context = reported.filter(|_| !asked.bucket.is_linearizable()).cloned();
+            let mut read = get::fetch(state, &asked, &mut timing).await;
+            if matches!(read, Err(Failure::ContextNotReached)) {
+                (asked.context, asked.deadline) = (None, state.service().now() + options.timeout);
+                read = get::fetch(state, &asked, &mut timing).await;
+            }
+            match read {
+                Ok(read) => Ok((asked, read)),
+                Err(failure) => Err(failed(state, failure, &asked, RequestKind::Read)),
+            }
+        }
+    };
+    if let Some(preferred) = options.preferred()
+        && let Ok(read) = attempt(preferred).await
+    {
+        return Ok(read);
+    }
+    retried(|| attempt(options)).await
 }

@@ -1,5 +1,6 @@
 //! `GET /v1/kv/{bucket}`: the keys of a bucket, as a page or as a stream of all.
 
+mod count;
 mod hits;
 mod scope;
 mod search;
@@ -12,9 +13,13 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
 use rondo_api::listing::{Item, Page};
-use rondo_coordinator::{Failure, ListAnswer, ListItem, ListRequest, Now, Trace};
-use rondo_server::Subscription;
+use rondo_coordinator::{
+    ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QuorumKind, Trace,
+};
+use rondo_ring::KeyGroup;
+use rondo_server::{Place, Subscription};
 use rondo_storage::store::Selection;
+use rondo_text::counted;
 use serde::Serialize;
 
 use crate::admission::{Class, Permit, Reason};
@@ -24,11 +29,13 @@ use crate::request::params::{self, RequestOptions, RondoHeaders};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::retry::retried;
 use crate::request::{content_negotiation, path};
-use crate::router::Body;
+use crate::router::{Body, json};
 use crate::routes::Call;
+use crate::routes::bulk::dump::LineForm;
 use crate::routes::bulk::stream::{self, BodySender, NDJSON, Stopped, push_line};
 use crate::routes::bulk::{dump, watch};
 use crate::routes::kv::objects;
+use crate::routes::kv::objects::answered;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -47,16 +54,19 @@ const PARAMS: SupportedParams = SupportedParams {
         "quorum",
         "timeout",
         "index",
+        "group",
         "eq",
         "gt",
         "gte",
         "lt",
         "lte",
     ],
-    flags: &["reverse", "siblings", "values", "watch", "typed", "skipped"],
+    flags: &["reverse", "siblings", "values", "watch", "typed", "skipped", "count"],
 };
 const WATCH_ID: HeaderName = HeaderName::from_static("rondo-watch-id");
 const SKIPPED: HeaderName = HeaderName::from_static("rondo-skipped");
+/// No log reaches back to this id, so a watch after it begins with a gap.
+const ID_OF_A_GAP: u64 = 1;
 const LIMIT_DEFAULT: usize = 100;
 const LIMIT_MAX: usize = 10_000;
 /// Number of keys that a stream reads and holds at a time.
@@ -69,8 +79,8 @@ pub(crate) struct ListingRequest {
     pub(crate) bucket: String,
     scope: Scope,
     limit: Option<usize>,
-    /// Whether a stream has the values too.
-    with_values: bool,
+    /// Set if a stream has the values too.
+    values: Option<LineForm>,
     pub(crate) options: RequestOptions,
     /// The trace that every page's requests carry to the other nodes.
     pub(crate) trace: Option<Arc<Trace>>,
@@ -109,25 +119,37 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_listing()?;
-    state.admit_to(&bucket)?;
-    let asked = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
-    let is_query = query.has("index");
-    let as_lines = accepts_lines(&parts.headers) || is_query && asked.with_values;
-    if asked.with_values && !as_lines {
-        let detail = "values=true returns a stream; send Accept: application/x-ndjson";
-        return Err(Problem::new(Kind::BadParameter, detail).naming("values", "true").allowing(NDJSON));
-    }
+    state.admit_to(&bucket, &client)?;
+    let mut asked = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
+    let (is_count, with_values) = (count::is_wanted(&query)?, query.has("values"));
+    let form = if accepts_lines(&parts.headers) { LineForm::of_dump(&parts.headers) } else { LineForm::HITS };
+    asked.values = with_values.then_some(form);
+    let as_lines = accepts_lines(&parts.headers) || with_values;
     let is_watched = query.has("watch") || asked.scope.watch_id.is_some();
-    let mut asked = if asked.with_values || is_watched { asked.with_a_majority(state) } else { asked };
-    let bytes = if asked.with_values { dump::BYTES_MAX as usize } else { 0 };
+    let mut asked = if with_values || is_watched { asked.with_a_majority(state) } else { asked };
+    let bytes = if with_values { dump::BYTES_MAX as usize } else { 0 };
     let held = state.admit(Class::Response(bytes), &asked.client)?;
     // From now on the owners note the writes, and keep them for a while after each page.
-    let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket).await?) } else { None };
-    let watch_id = asked.scope.watch_id.or(watched.as_ref().map(|watched| watched.id));
-    asked.scope.watch_id = watch_id;
-    let first = asked.first_hits(state, as_lines, timing).await?;
-    let skipped = asked.count_skipped(state, &first).await?;
+    let group = asked.scope.selection.group(&asked.bucket).map(KeyGroup::token);
+    let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket, group).await?) } else { None };
+    // A provisional id leads to a gap. The id in a cursor may not, so its pages must be as safe as the first one was.
+    let has_kept_id = asked.scope.watch_id.is_some_and(|id| Place::of_id(id).is_kept());
+    // A follower may go on from an older id than that of its listing. So only one that asks for it gets less than a majority.
+    let names_its_quorum = headers.r.or(headers.quorum).is_some() || query.has("r") || query.has("quorum");
+    let is_lenient = names_its_quorum && !has_kept_id;
+    if watched.as_ref().is_some_and(|watched| !(is_lenient && watched.is_provisional())) {
+        asked.options = asked.options.for_follower(&state.service().bucket(&asked.bucket));
+    }
+    asked.scope.watch_id = asked.scope.watch_id.or(watched.as_ref().map(|watched| watched.id));
+    let preferred_r = asked.options.preferred_r;
+    let first = asked.first_hits(state, as_lines || is_count, timing).await?;
+    if is_watched && asked.needs_a_gap(state, preferred_r, first.votes) {
+        asked.scope.watch_id = Some(ID_OF_A_GAP);
+    }
+    let watch_id = asked.scope.watch_id;
+    let (skipped, votes) = (asked.count_skipped(state, &first).await?, first.votes);
     let mut response = match as_lines {
+        _ if is_count => json(&asked.count(state, first, skipped).await?).map(Either::Left),
         false => asked.json(&first, skipped),
         true => {
             let (pieces, response) = stream::lines();
@@ -141,10 +163,16 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
             response
         }
     };
-    response.headers_mut().insert(objects::QUORUM, HeaderValue::from_static("strict"));
+    add_votes(response.headers_mut(), votes);
     response.headers_mut().extend(watch_id.map(|id| (WATCH_ID, HeaderValue::from(id))));
     response.headers_mut().extend(skipped.map(|count| (SKIPPED, HeaderValue::from(count))));
     Ok(response)
+}
+
+/// Adds `Rondo-Quorum`, and for a group `Rondo-Acks`.
+pub(crate) fn add_votes(headers: &mut HeaderMap, votes: Option<ListVotes>) {
+    headers.insert(objects::QUORUM, objects::kind(votes.is_some_and(|votes| votes.sloppy)));
+    headers.extend(votes.map(|votes| (objects::ACKS, objects::acks(votes.acks, votes.n))));
 }
 
 /// What a stream holds until it ends.
@@ -169,13 +197,16 @@ impl ListingRequest {
         let scope = Scope::read(&bucket, &properties, query, state.service().wall_us())?;
         let limit = query.get("limit").map(limit).transpose()?;
         check_upgraded(&*state.view()?, query, "reverse")?;
-        Ok(Self { bucket, scope, limit, with_values: query.has("values"), options, trace, client })
+        Ok(Self { bucket, scope, limit, values: None, options, trace, client })
     }
 
-    /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one.
+    /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one. A group only prefers that.
     pub(crate) fn with_a_majority(mut self, state: &HttpState) -> Self {
         let bucket = state.service().bucket(&self.bucket);
-        self.options.r = self.options.r.at_least_quorum(bucket.n, bucket.w);
+        self.options = match self.scope.selection.group_after(&self.bucket, self.scope.after.as_deref()) {
+            Some(_) => self.options.preferring_a_majority(&bucket),
+            None => self.options.with_a_majority(&bucket),
+        };
         self
     }
 
@@ -191,7 +222,7 @@ impl ListingRequest {
     /// Reads the first page, and records how long that took. Only this page is refused if too many wait: a stream that has
     /// begun goes on.
     pub(crate) async fn first_page(
-        &self,
+        &mut self,
         state: &HttpState,
         as_lines: bool,
         timing: &mut RequestTiming,
@@ -200,11 +231,40 @@ impl ListingRequest {
         let deadline = began + self.options.timeout;
         let turn = state.admit(Class::Page(ITEM_BYTES * limit), &self.client)?;
         state.service().wait_for_page(self.options.timeout).await;
-        let request = self.request(state, self.scope.after.clone(), limit, deadline);
-        let first = state.service().list(request, self.trace.clone()).await;
+        let first = self.list_first(state, limit, deadline).await;
         turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
         self.confirmed(state, first.map_err(|failure| failed(&failure, self.options.timeout))?).await
+    }
+
+    /// Lists with the preferred R, or else with that of the request. The headers tell the client what the first page has got, so
+    /// the rest of the response must get no less.
+    async fn list_first(&mut self, state: &HttpState, limit: usize, deadline: Now) -> Result<ListAnswer, Failure> {
+        let (service, request) = (state.service(), self.request(state, self.scope.after.clone(), limit, deadline));
+        if let Some(RequestOptions { r, quorum, timeout, .. }) = self.options.preferred() {
+            let deadline = deadline.min(service.now() + timeout);
+            let preferred = ListRequest { r, quorum, deadline, ..request.clone() };
+            if let Ok(page) = service.list(preferred, self.trace.clone()).await {
+                self.options = RequestOptions { r, preferred_r: None, quorum, ..self.options };
+                return Ok(page);
+            }
+        }
+        let page = service.list(request, self.trace.clone()).await?;
+        self.options.preferred_r = None;
+        if page.votes.is_some_and(|votes| !votes.sloppy) {
+            self.options.quorum = QuorumKind::Strict;
+        }
+        Ok(page)
+    }
+
+    /// Whether the first page may lack an earlier write, which no watch from now on would report. With kept changes, the id of
+    /// such a page is provisional, and leads to a gap anyway.
+    fn needs_a_gap(&self, state: &HttpState, preferred_r: Option<ConsistencyLevel>, votes: Option<ListVotes>) -> bool {
+        let bucket = state.service().bucket(&self.bucket);
+        let Some(votes) = votes.filter(|_| bucket.keep_changes.is_none()) else { return false };
+        let lacks_majority = preferred_r.is_some_and(|r| r != self.options.r);
+        let meets_every_write = bucket.w.count(bucket.n).is_some_and(|w| votes.acks + w > votes.n);
+        votes.sloppy || lacks_majority && !meets_every_write
     }
 
     /// Reads the page after this key, for a stream that has no limit.
@@ -237,6 +297,7 @@ impl ListingRequest {
             limit,
             n: bucket.first_n(),
             r: service.level(&self.bucket, &bucket, self.options.r),
+            quorum: if bucket.is_linearizable() { QuorumKind::Strict } else { self.options.quorum },
             conflict: bucket.conflict,
             now_us: service.wall_us(),
             deadline,
@@ -275,10 +336,10 @@ impl ListingRequest {
     ) -> Result<Vec<u8>, Stopped> {
         let (mut listed, mut count) = (0, 0);
         loop {
-            listed += if self.with_values { page.items.len() } else { page.entries() };
-            let (sent, mut lines) = match self.with_values {
-                true => dump::send(state, self, &page.items, pieces).await?,
-                false => (page.entries(), self.lines_of(&page)),
+            listed += if self.values.is_some() { page.items.len() } else { page.entries() };
+            let (sent, mut lines) = match self.values {
+                Some(form) => dump::send(state, self, &page, form, pieces).await?,
+                None => (page.entries(), self.lines_of(&page)),
             };
             count += sent;
             let full = self.limit.is_some_and(|limit| listed >= limit);
@@ -288,7 +349,12 @@ impl ListingRequest {
                     let next = next.map(|key| self.cursor(&key));
                     push_line(
                         &mut lines,
-                        &StreamEnd { end: true, count, next, watch_id: self.watch_id().filter(|_| !self.with_values) },
+                        &StreamEnd {
+                            end: true,
+                            count,
+                            next,
+                            watch_id: self.watch_id().filter(|_| self.values.is_none()),
+                        },
                     );
                     return Ok(lines);
                 }
@@ -332,13 +398,13 @@ fn limit(text: &str) -> Result<usize, Problem> {
 fn failed(failure: &Failure, timeout: Duration) -> Problem {
     match *failure {
         Failure::Unavailable { required, acked, n, .. } => {
-            let detail = format!("for some keys only {acked} of the {required} owners needed can be reached");
+            let owners = counted(required, "owner", "owners");
+            let detail = format!("for some keys only {acked} of the {owners} needed can be reached");
             Problem::new(Kind::Unavailable, detail).counting(required, acked, n)
         }
         Failure::TimedOut { required, acked, n, .. } => {
             let after = timeout.as_millis();
-            let detail =
-                format!("after {after} ms, only {acked} of the {required} owners needed have answered for some keys");
+            let detail = format!("after {after} ms, only {} for some keys", answered(acked, required));
             Problem::new(Kind::TimedOut, detail).counting(required, acked, n)
         }
         Failure::IndexBuilding(percent) => {

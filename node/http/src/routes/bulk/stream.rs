@@ -49,7 +49,7 @@ pub(crate) fn lines() -> (BodySender, Response<Body>) {
 /// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking complete.
 pub(crate) fn spawn(pieces: BodySender, request_id: &str, task: impl Future<Output = ()> + Send + 'static) {
     let id = request_id.to_owned();
-    tokio::spawn(async move {
+    rondo_host::spawn(async move {
         if let Err(panicked) = contained(&id, task).await {
             let mut line = Vec::new();
             push_error(&mut line, &panicked.into(), &id);

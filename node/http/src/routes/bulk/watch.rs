@@ -1,5 +1,6 @@
 //! `GET /v1/watch/{bucket}`: every write of a bucket, as server-sent events.
 
+mod catch_up;
 mod reads;
 mod text;
 
@@ -9,14 +10,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Response};
+use rondo_lines::Spelling;
+use rondo_ring::{KeyGroup, Token};
 use rondo_server::panics::contained;
-use rondo_server::{KeyStates, Missed, Subscription, WatchEvent, WatchRefused};
+use rondo_server::{Place, Subscription, WatchEvent, WatchRefused};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, interval_at};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
+use crate::request::conditions::prefers;
 use crate::request::params::RondoHeaders;
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
@@ -25,6 +29,7 @@ use crate::routes::Call;
 use crate::routes::bulk::listing::check_upgraded;
 use crate::routes::bulk::stream::{self, BodySender};
 use crate::state::HttpState;
+use catch_up::{Remembered, Running};
 use reads::Reader;
 use text::Extra;
 
@@ -32,8 +37,6 @@ const PARAMS: SupportedParams = SupportedParams { values: &["prefix", "after"], 
 const LAST_EVENT_ID: &str = "Last-Event-ID";
 /// Longest pause in a response.
 const COMMENT_INTERVAL: Duration = Duration::from_secs(15);
-/// How long after an event that a client had missed the same one can still come live.
-const SENT_KEPT: Duration = Duration::from_secs(60);
 /// Maximum number of live events that are taken at once, so that their keys are read together.
 const EVENTS_AT_ONCE: usize = 256;
 
@@ -41,19 +44,27 @@ const EVENTS_AT_ONCE: usize = 256;
 struct Watcher {
     reader: Reader,
     prefix: String,
+    /// The token of the group that has all keys with the prefix, if there is one.
+    group: Option<Token>,
     with_expiries: bool,
     pieces: BodySender,
-    /// Everything up to this id was sent.
-    id: u64,
-    /// What was sent of missed events, and when. Live events may be among them.
-    sent: Option<(Instant, KeyStates)>,
-    /// Set while `id` must stand still, because an owner was away when the client caught up with kept changes. Once the
+    /// Everything up to this place was sent.
+    place: Place,
+    /// Set while it catches up.
+    running: Option<Running>,
+    remembered: Option<Remembered>,
+    /// Set while the id must stand still, because an owner was away when the client caught up with kept changes. Once the
     /// ids of the subscription have passed this one, it catches up again.
     held_until: Option<u64>,
 }
 
-/// The client is gone, its access token is not valid any more, or the kept changes cannot be read at present.
-struct Ended;
+/// Why a watcher stops sending.
+enum Stopped {
+    /// The client is gone, its access token is not valid any more, or the kept changes cannot be read at present.
+    Ended,
+    /// Its turn to catch up is over.
+    TurnIsOver,
+}
 
 /// `GET /v1/watch/{bucket}`
 pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
@@ -63,13 +74,15 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     // A browser repeats the address when it comes back.
     let after = last_event_id(&parts.headers)?.or(first);
     check_upgraded(&*state.view()?, &query, "expiry")?;
-    state.admit_to(&bucket)?;
+    state.admit_to(&bucket, &Client::of(&parts.extensions))?;
     let properties = state.service().bucket(&bucket);
-    let mut options = RondoHeaders::read(&HeaderMap::new())?.request_options(&query, &properties, state.limits())?;
-    options.r = options.r.at_least_quorum(properties.n, properties.w);
-    let events = subscribe(state, &bucket).await?;
+    let options = RondoHeaders::read(&HeaderMap::new())?.request_options(&query, &properties, state.limits())?;
+    let prefix = query.get("prefix").unwrap_or_default().to_owned();
+    let group = KeyGroup::of_prefix(&bucket, &prefix).map(KeyGroup::token);
+    let events = subscribe(state, &bucket, group).await?;
     let (pieces, response) = stream::events();
-    let (client, request_id, with_values) = (Client::of(&parts.extensions), id.to_owned(), query.has("values"));
+    let spelling = spelling(&parts.headers);
+    let (client, request_id) = (Client::of(&parts.extensions), id.to_owned());
     let watcher = Watcher {
         reader: Reader {
             state: state.clone(),
@@ -77,14 +90,18 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
             bucket,
             options,
             request_id,
-            with_values,
+            values: query.has("values").then_some(spelling),
             ahead: HashMap::new(),
+            is_of_group: group.is_some(),
+            is_provisional: events.is_provisional(),
         },
-        prefix: query.get("prefix").unwrap_or_default().to_owned(),
+        prefix,
+        group,
         with_expiries: query.has("expiry"),
         pieces,
-        id: after.unwrap_or(events.id),
-        sent: None,
+        place: after.unwrap_or(Place::of_id(events.id)),
+        running: None,
+        remembered: None,
         held_until: None,
     };
     // It ends with the client.
@@ -92,15 +109,29 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
     rondo_host::spawn(contained("a watch", async move {
         let mut watcher = watcher;
         if watcher.begin(&events, after).await.is_ok() {
-            drop(if is_once { watcher.send(text::end(watcher.id)).await } else { watcher.follow(events).await });
+            drop(if is_once { watcher.send(text::end(watcher.place.id)).await } else { watcher.follow(events).await });
         }
     }));
     Ok(response)
 }
 
-/// Lets the members note the writes of a bucket.
-pub(crate) async fn subscribe(state: &HttpState, bucket: &str) -> Result<Subscription, Problem> {
-    state.service().watches().subscribe(bucket).await.map_err(|refused| match refused {
+/// Released libraries state no preference, and promise their callers the stored bytes.
+fn spelling(headers: &HeaderMap) -> Spelling {
+    match (prefers(headers, "exact"), prefers(headers, "readable")) {
+        (true, _) => Spelling::Exact,
+        (false, true) => Spelling::Readable,
+        (false, false) => Spelling::Both,
+    }
+}
+
+/// Lets the members note the writes of a bucket, or at least those of the group with this token.
+pub(crate) async fn subscribe(state: &HttpState, bucket: &str, group: Option<Token>) -> Result<Subscription, Problem> {
+    let watches = state.service().watches();
+    let subscribed = match group {
+        Some(group) => watches.subscribe_to_group(bucket, group).await,
+        None => watches.subscribe(bucket).await,
+    };
+    subscribed.map_err(|refused| match refused {
         WatchRefused::Full => Problem::new(Kind::Refused(Reason::Watches), "too many buckets are watched at this node"),
         WatchRefused::Unreachable => {
             Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
@@ -109,24 +140,24 @@ pub(crate) async fn subscribe(state: &HttpState, bucket: &str) -> Result<Subscri
 }
 
 /// The id of the last event that the client got. An empty header counts as absent.
-fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+fn last_event_id(headers: &HeaderMap) -> Result<Option<Place>, Problem> {
     let value = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty());
     value.map(|value| event_id(LAST_EVENT_ID, value.to_str().unwrap_or_default())).transpose()
 }
 
-fn event_id(name: &str, text: &str) -> Result<u64, Problem> {
-    let id = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-    id.ok_or_else(|| Problem::parameter(name, text, "the id of an earlier event, or the watch_id of a listing"))
+fn event_id(name: &str, text: &str) -> Result<Place, Problem> {
+    text.parse()
+        .map_err(|()| Problem::parameter(name, text, "the id of an earlier event, or the watch_id of a listing"))
 }
 
 impl Watcher {
-    async fn begin(&mut self, events: &Subscription, after: Option<u64>) -> Result<(), Ended> {
+    async fn begin(&mut self, events: &Subscription, after: Option<Place>) -> Result<(), Stopped> {
         // The first bytes tell the client that every later write will follow.
         self.send_comment("watching").await?;
         if after.is_some() { self.send_missed(events).await } else { Ok(()) }
     }
 
-    async fn follow(mut self, mut events: Subscription) -> Result<(), Ended> {
+    async fn follow(mut self, mut events: Subscription) -> Result<(), Stopped> {
         let state = self.reader.state.clone();
         let mut drained = std::pin::pin!(state.service().drained());
         let mut comments = interval_at(Instant::now() + COMMENT_INTERVAL, COMMENT_INTERVAL);
@@ -139,15 +170,16 @@ impl Watcher {
                     Err(RecvError::Closed) => return Ok(()),
                 },
                 _ = comments.tick() => {
+                    self.change_subscription(&mut events).await?;
                     if events.is_cut_off() {
                         return Ok(());
                     }
-                    self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
+                    self.remembered.take_if(|it| it.is_outdated());
                     self.release(&events).await?;
                     self.advance(events.received_upto());
                     self.send_comment("").await?;
                 }
-                () = self.pieces.closed() => return Err(Ended),
+                () = self.pieces.closed() => return Err(Stopped::Ended),
                 () = &mut drained => {
                     // The client goes on from here at another node.
                     self.advance(events.received_upto());
@@ -157,18 +189,28 @@ impl Watcher {
         }
     }
 
+    /// Lets the watch of a group go on with a better subscription, if members have gone or come back.
+    async fn change_subscription(&mut self, events: &mut Subscription) -> Result<(), Stopped> {
+        let (Some(group), state) = (self.group, self.reader.state.clone()) else { return Ok(()) };
+        let Some(better) = state.service().watches().better_for_group(events, group).await else { return Ok(()) };
+        self.advance(events.received_upto());
+        self.reader.is_provisional = better.is_provisional();
+        *events = better;
+        self.send_missed(events).await
+    }
+
     fn advance(&mut self, id: Option<u64>) {
-        self.id = id.filter(|_| self.held_until.is_none()).unwrap_or(self.id);
+        self.place = id.filter(|_| self.held_until.is_none()).map_or(self.place, |id| self.place.with_id(id));
     }
 
     /// Catches up again if the id stands still, and the owners are back.
-    async fn release(&mut self, events: &Subscription) -> Result<(), Ended> {
+    async fn release(&mut self, events: &Subscription) -> Result<(), Stopped> {
         let is_due = |until| events.kept_id().is_none_or(|id| id > until);
         if self.held_until.is_some_and(is_due) { self.send_missed(events).await } else { Ok(()) }
     }
 
     /// Sends an event, and those that wait behind it.
-    async fn send_live(&mut self, first: Arc<WatchEvent>, later: &mut Subscription) -> Result<(), Ended> {
+    async fn send_live(&mut self, first: Arc<WatchEvent>, later: &mut Subscription) -> Result<(), Stopped> {
         let (mut events, mut has_missed) = (vec![first], false);
         while events.len() < EVENTS_AT_ONCE && !has_missed {
             match later.try_next() {
@@ -177,60 +219,48 @@ impl Watcher {
                 Err(TryRecvError::Empty | TryRecvError::Closed) => break,
             }
         }
-        self.advance(events.last().map(|last| last.id));
+        let last_id = events.last().map(|last| last.id);
         if self.held_until.is_some() {
-            events = events.iter().map(|event| Arc::new(event.with_id(self.id))).collect();
+            events = events.iter().map(|event| Arc::new(event.with_id(self.place.id))).collect();
         }
-        self.sent.take_if(|(at, _)| at.elapsed() > SENT_KEPT);
-        if let Some((_, sent)) = &self.sent {
-            events = events.into_iter().filter_map(|event| sent.after_these(event)).collect();
+        self.remembered.take_if(|it| it.is_outdated());
+        if let Some(remembered) = &self.remembered {
+            events = events.into_iter().filter_map(|event| remembered.news(event)).collect();
         }
+        let events = events.into_iter().map(|event| (event.clone(), self.place.with_id(event.id))).collect();
         self.send_events(events).await?;
+        self.advance(last_id);
         if has_missed { self.send_missed(later).await } else { self.release(later).await }
     }
 
-    async fn send_missed(&mut self, live: &Subscription) -> Result<(), Ended> {
-        let live_id = live.kept_id();
-        let mut missed = self.reader.state.service().watches().missed(&self.reader.bucket, self.id);
-        loop {
-            match missed.recv().await.ok_or(Ended)? {
-                Missed::Gap(oldest) => self.send(text::gap(oldest)).await?,
-                Missed::Events(events) => {
-                    // With a prefix, days of kept changes may have nothing else to send.
-                    if let Some(first) = events.first().filter(|first| first.is_kept && first.id > self.id) {
-                        self.id = first.id;
-                        self.send_comment("").await?;
-                    }
-                    self.send_events(events).await?;
-                }
-                Missed::End(upto, keys) => break (self.id, self.sent) = (upto, Some((Instant::now(), keys))),
-            }
-        }
-        self.held_until = live_id.filter(|live_id| *live_id > self.id);
-        // A client that saves its place need not wait for the next comment.
-        if live_id.is_some() { self.send_comment("").await } else { Ok(()) }
-    }
-
-    async fn send_events(&mut self, mut events: Vec<Arc<WatchEvent>>) -> Result<(), Ended> {
+    /// Sends events, each with the place after it.
+    async fn send_events(&mut self, mut events: Vec<(Arc<WatchEvent>, Place)>) -> Result<(), Stopped> {
         let Reader { state, bucket, .. } = &self.reader;
-        let with_expiries = self.with_expiries || state.service().bucket(bucket).keep_changes.is_some();
+        let keeps_changes = state.service().bucket(bucket).keep_changes.is_some();
+        let with_expiries = self.with_expiries || keeps_changes;
         let is_wanted = |event: &WatchEvent| with_expiries || event.expired_us.is_none();
-        events.retain(|event| event.key.is_empty() || event.key.starts_with(&self.prefix) && is_wanted(event));
-        let mut left = &events[..];
+        events.retain(|(event, _)| event.key.is_empty() || event.key.starts_with(&self.prefix) && is_wanted(event));
+        let (events, places): (Vec<_>, Vec<_>) = events.into_iter().unzip();
+        let (mut left, mut places) = (&events[..], places.into_iter());
         while !left.is_empty() {
             // A read can wait long for the limits of its bucket or token.
             let (count, objects) = tokio::select! {
                 biased;
                 read = self.reader.read(left) => read,
-                () = self.pieces.closed() => return Err(Ended),
+                () = self.pieces.closed() => return Err(Stopped::Ended),
             };
-            for event in &left[..count] {
+            for (event, place) in left[..count].iter().zip(&mut places) {
                 // The client goes on from an earlier id, and gets the key once it can be read.
-                if event.is_kept && objects.get(&event.key).is_some_and(Result::is_err) {
-                    return Err(Ended);
+                if keeps_changes && !self.reader.is_provisional && objects.get(&event.key).is_some_and(Result::is_err) {
+                    return Err(Stopped::Ended);
+                }
+                self.until_room().await?;
+                self.place = place;
+                if event.key.is_empty() {
+                    self.reader.ahead.clear();
                 }
                 let text = match self.reader.needs(event) {
-                    true => self.reader.text(event, &objects),
+                    true => self.reader.text(event, &objects).await,
                     false => (!self.reader.was_sent(event)).then(|| self.text(event)),
                 };
                 if let Some(text) = text {
@@ -253,13 +283,18 @@ impl Watcher {
     }
 
     /// Sends a comment with an id, from which the client can go on although nothing was written.
-    async fn send_comment(&self, comment: &str) -> Result<(), Ended> {
-        self.send(format!("id: {}\n: {comment}\n\n", self.id).into()).await
+    async fn send_comment(&self, comment: &str) -> Result<(), Stopped> {
+        self.send(format!("id: {}\n: {comment}\n\n", self.place.id).into()).await
     }
 
-    async fn send(&self, piece: Bytes) -> Result<(), Ended> {
-        self.reader.client.confirm(&self.reader.state).map_err(|_| Ended)?;
-        self.pieces.send(piece).await.map_err(|_| Ended)
+    /// Sends the text of an event or a comment that has the id of the present place.
+    async fn send(&self, mut piece: Bytes) -> Result<(), Stopped> {
+        if self.place.is_beyond_id() {
+            // The field goes before the blank line.
+            piece = [&piece[..piece.len() - 1], format!("resume: {}\n\n", self.place).as_bytes()].concat().into();
+        }
+        self.reader.client.confirm(&self.reader.state).map_err(|_| Stopped::Ended)?;
+        self.pieces.send(piece).await.map_err(|_| Stopped::Ended)
     }
 }
 
@@ -274,7 +309,7 @@ mod tests {
             let headers = HeaderMap::from_iter([("last-event-id".parse().unwrap(), HeaderValue::from_static(value))]);
             last_event_id(&headers).map_err(|problem| problem.kind())
         };
-        assert_eq!((read("17"), read("")), (Ok(Some(17)), Ok(None)));
+        assert_eq!((read("17"), read("")), (Ok(Some(Place::of_id(17))), Ok(None)));
         for bad in ["x", "-1", "+1", "1.5", "99999999999999999999"] {
             assert_eq!(read(bad), Err(Kind::BadParameter), "{bad}");
         }

@@ -10,7 +10,7 @@ use crate::routes::cluster::way_out::WayOut;
 /// A disk with less than this share of free space needs attention.
 const FREE_MIN: f64 = 0.1;
 
-/// Adds the verdict to what is known about the cluster, and what to do about each problem. `down` names the members
+/// Adds the problems to what is known about the cluster, and what to do about each. `down` names the members
 /// that are down, and `found` has the findings of other checks.
 pub(crate) fn add_advice(
     cluster: &mut Cluster,
@@ -18,17 +18,23 @@ pub(crate) fn add_advice(
     way_out: WayOut,
     found: impl IntoIterator<Item = Advice>,
 ) {
-    let mut told = BTreeSet::new();
-    let all = problems(cluster, down, way_out).into_iter().chain(found);
+    let (mut told, found) = (BTreeSet::new(), Vec::from_iter(found));
+    let all = problems(cluster, down, way_out, &found).into_iter().chain(found);
     cluster.advice = all.filter(|advice| told.insert(advice.problem.clone())).collect();
+}
+
+/// The state of the cluster in a sentence or two. `do_defaults_fail`: whether a bucket without properties would lack its quorum.
+pub(super) fn verdict(cluster: &Cluster, do_defaults_fail: bool) -> &'static str {
     let do_requests_fail = cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical);
-    let verdict = match &*cluster.health {
+    match &*cluster.health {
         _ if do_requests_fail => "Requests for some keys fail.",
         "healthy" if cluster.advice.is_empty() => "Everything is all right.",
         "healthy" => "Every key has all its owners. But:",
+        _ if do_defaults_fail => {
+            "Some keys lack an owner. All buckets work, but a new one with the default N, R and W would not."
+        }
         _ => "Some keys lack an owner. Requests with the default N, R and W work.",
-    };
-    cluster.verdict = verdict.into();
+    }
 }
 
 /// A member's finding, without the names that the client may not know. The finding itself stays, so that the verdict is the
@@ -36,6 +42,7 @@ pub(crate) fn add_advice(
 pub(super) fn shown(advice: &Advice, may_know: impl Fn(Subject<'_>) -> bool) -> Advice {
     let problem = match advice.subject().filter(|subject| !may_know(*subject)) {
         Some(Subject::Key { .. }) => "a key that this access token may not read is very large, or was damaged",
+        Some(Subject::Group { .. }) => "a group that this access token may not read is far larger than its share",
         Some(Subject::Index { .. }) => "an index of another bucket is being built",
         None => &advice.problem,
     };
@@ -48,7 +55,23 @@ fn is_region_away(cluster: &Cluster, name: &str) -> bool {
     cluster.regions.iter().any(|region| Some(&region.name) == own && region.up == 0)
 }
 
-fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut) -> Vec<Advice> {
+/// What helps if the reason is an N for which the cluster is too small.
+fn more_room(cluster: &Cluster, reason: &str) -> Option<String> {
+    let filled = cluster.regions.iter().map(|region| region.members.min(region.places.into())).sum();
+    let (add, room) = match cluster.regions.is_empty() {
+        true => ("Add nodes", cluster.members.len()),
+        false => ("Add nodes and places (rondo regions)", filled),
+    };
+    match Vec::from_iter(reason.split(' '))[..] {
+        ["n", "is", ..] => Some(format!("{add}, or lower the default N: rondo bucket defaults n={room}")),
+        ["bucket", name, "has", ..] => Some(format!("{add}, or lower its N: rondo bucket set {name} n={room}")),
+        ["linearizable", "bucket", ..] => Some(format!("{add}. The N of a linearizable bucket cannot change")),
+        _ => None,
+    }
+}
+
+/// A reason that is `explained` has its own remedy there.
+fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advice]) -> Vec<Advice> {
     let mut found = Vec::from_iter(cluster.regions.iter().filter_map(regions::advice));
     let mut add = |check: Check, problem: String, remedy: String| found.push(check.advice(problem, remedy));
     let lost = down.join(",");
@@ -63,18 +86,10 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut) -> Vec<Advice> {
         add(Check::Member, format!("{name} is down"), format!("Start it again: it gets what it missed. {otherwise}"));
     }
     for reason in cluster.reasons.iter().filter(|reason| !reason.ends_with("is down")) {
-        let (check, remedy) = match reason.contains("n=") || reason.starts_with("n is") {
-            true if !cluster.regions.is_empty() => {
-                (Check::Owners, "Add places with rondo regions, or lower the n of an eventual bucket".into())
-            }
-            true => (
-                Check::Owners,
-                format!(
-                    "Add nodes, or lower the n of an eventual bucket: rondo bucket set BUCKET n={}",
-                    cluster.members.len()
-                ),
-            ),
-            false => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
+        let (check, remedy) = match more_room(cluster, reason) {
+            Some(remedy) => (Check::Owners, remedy),
+            None if explained.iter().any(|advice| advice.problem == *reason) => continue,
+            None => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
         };
         add(check, reason.clone(), remedy);
     }
@@ -146,7 +161,7 @@ mod tests {
         let down = Vec::from_iter((cluster.members[0].state == "down").then_some("n1"));
         add_advice(&mut cluster, &down, way_out, found.to_vec());
         let lines = cluster.advice.iter().map(|advice| format!("\n{}: {}", advice.problem, advice.remedy));
-        lines.fold(cluster.verdict.clone(), |text, line| text + &line)
+        lines.fold(verdict(&cluster, false).to_owned(), |text, line| text + &line)
     }
 
     #[test]
@@ -165,6 +180,26 @@ mod tests {
                 hidden.check == found.check && !["ann", "payroll"].iter().any(|name| hidden.problem.contains(name))
             );
         }
+    }
+
+    #[test]
+    fn an_n_without_room_gets_the_command_that_lowers_it() {
+        for (reason, remedy) in [
+            ("n is 6, but the cluster has only 1 member", "rondo bucket defaults n=1"),
+            ("bucket carts has n=6, but the cluster has only 1 member", "rondo bucket set carts n=1"),
+            ("linearizable bucket locks has n=6, but the cluster has only 1 member", "cannot change"),
+        ] {
+            let small = Cluster { reasons: vec![reason.into()], ..cluster("degraded", "up") };
+            assert!(advised(small, WayOut::Remove, &[]).ends_with(remedy), "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_reason_keeps_the_remedy_of_its_check() {
+        let link = [Check::Regions.advice("eu cannot reach us", "Mend the link")];
+        let cut = Cluster { reasons: vec![link[0].problem.clone()], ..cluster("degraded", "up") };
+        let text = advised(cut, WayOut::Remove, &link);
+        assert!(text.ends_with("eu cannot reach us: Mend the link") && !text.contains("by itself"), "{text}");
     }
 
     #[test]

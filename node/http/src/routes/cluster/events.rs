@@ -100,6 +100,10 @@ mod tests {
             (EventKind::Resizing, "bucket NAME, from n=3 to n=2"),
             (EventKind::Resized, "bucket NAME, n=2"),
             (EventKind::Refused, "7 keys of NAME from before its mode changed are now in rondo.late-writes"),
+            (
+                EventKind::Refused,
+                "writes to keys of NAME from before its mode changed are now in rondo.late-writes (1 key)",
+            ),
             (EventKind::Refused, "2 members would remain, but a bucket has 3 owners"),
         ] {
             for (bucket, shown) in [("shop", "shop"), ("payroll", "(hidden)")] {

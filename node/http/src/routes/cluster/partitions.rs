@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rondo_api::Ring;
+use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, View};
 
 use crate::request::query::{Query, SupportedParams};
@@ -41,7 +42,10 @@ fn partitions(view: &View, n: ReplicationFactor) -> Ring {
     let local_owners = all().filter(|_| !topology.places().is_empty()).map(local).collect();
     let members = topology.members().iter().map(|member| member.name.clone()).collect();
     let (cluster_id, addresses) = Default::default();
-    Ring { cluster_id, addresses, epoch: topology.epoch().0, n: n.get(), members, owners, local_owners, moving }
+    let is_lost = |owner: &NodeId| topology.member(*owner).is_some_and(|member| member.role == Role::Lost);
+    let has_lost = |partition: &PartitionId| view.holders(*partition, topology.n()).iter().any(is_lost);
+    let (epoch, with_lost_owners) = (topology.epoch().0, Some(all().filter(has_lost).count()));
+    Ring { cluster_id, addresses, epoch, n: n.get(), members, owners, local_owners, moving, with_lost_owners }
 }
 
 #[cfg(test)]

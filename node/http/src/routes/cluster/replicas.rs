@@ -16,6 +16,7 @@ use crate::routes::{Call, HandlerResult};
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let key = path::key(rest)?;
+    path::check_upgraded(state, key.bucket())?;
     let (view, service) = (state.view()?, state.service());
     let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node collects the copies of too many keys");
     let mut copies = service.overview().copies(&view, &key).await.ok_or_else(busy)?;

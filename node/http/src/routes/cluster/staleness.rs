@@ -20,7 +20,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 
 fn replicas(text: &str) -> Result<ReplicationFactor, Problem> {
     let n = text.parse().ok().filter(|_| !text.starts_with('+')).and_then(|n| ReplicationFactor::new(n).ok());
-    n.ok_or_else(|| Problem::parameter("n", text, "1 to 7"))
+    n.ok_or_else(|| Problem::parameter("n", text, "1 to 9"))
 }
 
 fn body(report: &Report, members: &[NodeInfo]) -> Staleness {

@@ -2,7 +2,8 @@
 
 use rondo_coordinator::Bucket;
 use rondo_ring::topology::Role;
-use rondo_ring::{Liveness, NodeId, Replication, ReplicationFactor, Token, TopologyMember, View};
+use rondo_ring::{Liveness, NodeId, Replication, ReplicationFactor, Token, Topology, TopologyMember, View};
+use rondo_text::counted;
 
 use crate::request::params::RequestKind;
 
@@ -40,6 +41,14 @@ pub(crate) fn of_owners(
     reasons.join(", ")
 }
 
+/// Whether the cluster is too small for a bucket. The N of a linearizable one cannot be lowered after a region has gone, so a
+/// copy in each place is enough for it.
+pub(crate) fn lacks_room(topology: &Topology, bucket: &Bucket) -> bool {
+    let (n, places) = (usize::from(bucket.n.get()), topology.places());
+    let wanted = if bucket.is_linearizable() && !places.is_empty() { n.min(places.total()) } else { n };
+    wanted > topology.owners_max()
+}
+
 /// Says why a cluster is not healthy: which members are missing, and which N is above the number of members. `n` is
 /// that of the buckets that have no properties of their own.
 pub(crate) fn of_cluster<'a>(
@@ -47,19 +56,23 @@ pub(crate) fn of_cluster<'a>(
     n: ReplicationFactor,
     buckets: impl Iterator<Item = (&'a str, &'a Bucket)>,
     is_failing: impl Fn(NodeId) -> bool,
+    other_causes: impl IntoIterator<Item = String>,
 ) -> Vec<String> {
     let members = view.topology().members();
     let mut reasons: Vec<_> = members.iter().filter_map(|member| absent(view, member, is_failing(member.id))).collect();
     reasons.sort_unstable();
+    reasons.extend(other_causes);
     let there = view.topology().owners_max();
     let too_few = |n: ReplicationFactor| usize::from(n.get()) > there;
     let there = count(there, if view.topology().places().is_empty() { "member" } else { "place" });
     if too_few(n) {
         reasons.push(format!("n is {}, but the cluster has {there}", n.get()));
     }
-    let large = buckets.filter(|(_, bucket)| too_few(bucket.n));
+    let large = buckets.filter(|(_, bucket)| lacks_room(view.topology(), bucket));
+    let large = large.filter(|(_, bucket)| bucket.state.has_own_n || bucket.n != n);
     let why = |(name, bucket): (&str, &Bucket)| {
-        format!("bucket {name} has n={}, but the cluster has {there}", bucket.n.get())
+        let kind = if bucket.is_linearizable() { "linearizable " } else { "" };
+        format!("{kind}bucket {name} has n={}, but the cluster has {there}", bucket.n.get())
     };
     reasons.extend(large.map(why));
     if reasons.is_empty() {
@@ -78,7 +91,7 @@ fn shortened(mut reasons: Vec<String>) -> Vec<String> {
 }
 
 fn count(number: usize, what: &str) -> String {
-    if number == 1 { format!("only 1 {what}") } else { format!("only {number} {what}s") }
+    format!("only {}", counted(number, what, &format!("{what}s")))
 }
 
 #[cfg(test)]
@@ -109,7 +122,7 @@ mod tests {
     fn a_cluster_says_why_it_is_not_healthy() {
         let reasons = |view: &View, buckets: &[(&str, Bucket)]| {
             let buckets = buckets.iter().map(|(name, bucket)| (*name, bucket));
-            of_cluster(view, n(3), buckets, |_| false)
+            of_cluster(view, n(3), buckets, |_| false, [])
         };
         let wide = [("a", bucket(3)), ("zz", bucket(5))];
         assert_eq!(reasons(&view(3, 3, &[]), &wide), ["bucket zz has n=5, but the cluster has only 3 members"]);

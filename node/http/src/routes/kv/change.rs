@@ -7,6 +7,7 @@ use http::request::Parts;
 use rondo_api::json::{JSON_PATCH_TYPE, Json, MERGE_PATCH_TYPE};
 use rondo_coordinator::{ConsistencyLevel, Failure, Outcome};
 use rondo_lines::batch::Addition;
+use rondo_server::aside;
 use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
 
@@ -27,17 +28,20 @@ use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-const PUT_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
-const PATCH_PARAMS: SupportedParams = SupportedParams { flags: &["keep_ttl"], ..PUT_PARAMS };
+const POST_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl"], flags: &[] };
+const PUT_PARAMS: SupportedParams =
+    SupportedParams { values: &["r", "w", "quorum", "timeout", "ttl", "if_field", "eq"], flags: &["typed"] };
+const PATCH_PARAMS: SupportedParams = SupportedParams { flags: &["keep_ttl", "typed"], ..PUT_PARAMS };
 const ADD_PARAMS: SupportedParams = SupportedParams {
-    values: &["add", "min", "max", "field", "r", "w", "quorum", "timeout", "ttl", "repeats"],
-    flags: &["keep_ttl"],
+    values: &["add", "min", "max", "field", "r", "w", "quorum", "timeout", "ttl", "repeats", "if_field", "eq"],
+    flags: &["keep_ttl", "typed"],
 };
-const DELETE_PARAMS: SupportedParams = SupportedParams { values: &["r", "w", "quorum", "timeout"], flags: &[] };
+const DELETE_PARAMS: SupportedParams =
+    SupportedParams { values: &["r", "w", "quorum", "timeout", "if_field", "eq"], flags: &["typed"] };
 
 /// `PUT /v1/kv/{bucket}/{key...}`
 pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
-    let storing = store(path::key(call.rest)?, Preconditions::read(call.rare)?.of_put()?, call)?;
+    let storing = store(path::key(call.rest)?, Preconditions::read(call.rare)?.of_put()?, &PUT_PARAMS, call)?;
     storing.await
 }
 
@@ -46,7 +50,7 @@ pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     let bucket = &path::bucket(call.rest)?;
     let chosen = format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number());
-    let mut response = store(Key::new(bucket, &chosen).map_err(path::refused)?, None, call)?.await?;
+    let mut response = store(Key::new(bucket, &chosen).map_err(path::refused)?, None, &POST_PARAMS, call)?.await?;
     *response.status_mut() = StatusCode::CREATED;
     response.headers_mut().insert(LOCATION, header_text(format!("{OBJECTS}{bucket}/{chosen}")));
     Ok(response)
@@ -56,9 +60,10 @@ pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
 fn store(
     key: Key,
     condition: Option<Condition>,
+    params: &'static SupportedParams,
     call: Call<'_>,
 ) -> Result<impl Future<Output = HandlerResult>, Problem> {
-    let mut asked = ObjectRequest::new(&call, key, &Query::parse(call.parts.uri.query(), &PUT_PARAMS)?)?;
+    let mut asked = ObjectRequest::new(&call, key, &Query::parse(call.parts.uri.query(), params)?)?;
     let Call { state, parts, rare, incoming, timing, .. } = call;
     let (metadata, preferred) = (metadata(&parts.headers, rare)?, PreferredReturn::read(rare));
     let mut held = state.admit(Class::Upload, &asked.client)?;
@@ -69,8 +74,8 @@ fn store(
         asked.client.confirm(state)?;
         asked.restart_timeout(state);
         let condition = unmodified_since::condition(state, &mut asked, rare, condition, timing).await?;
-        let write = Write { preferred, ..Write::new(state, &asked, Operation::Put(value, metadata), condition)? };
-        write::answer(state, write, timing).await
+        let write = Write::of_body(state, &asked, Operation::Put(value, metadata), condition).await?;
+        write::answer(state, Write { preferred, ..write }, timing).await
     })
 }
 
@@ -95,8 +100,8 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     }
     asked.restart_timeout(state);
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    let operation = body.map_or(Ok(Operation::Renew), |body| patch_of(parts, body))?;
-    let write = Write::new(state, &asked, operation, condition)?;
+    let operation = if let Some(body) = body { patch_of(parts, body).await? } else { Operation::Renew };
+    let write = Write::of_body(state, &asked, operation, condition).await?;
     write::answer(state, Write { preferred, ..write }, timing).await
 }
 
@@ -153,14 +158,16 @@ fn check_refresh(
 
 /// Only the type tells the two kinds of patch apart: an array is also a merge patch, which replaces the whole value. So steps
 /// that come with neither type are refused.
-fn patch_of(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
+async fn patch_of(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
     let sent =
         parts.headers.get(CONTENT_TYPE).map(|sent| String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase());
     let sent = sent.unwrap_or_default();
     if sent.starts_with("application/json-patch") {
         return Ok(Operation::JsonPatch(body));
     }
-    if sent.starts_with("application/merge-patch") || !Json::new(&body).looks_like_json_patch() {
+    // A merge patch may begin with a byte order mark, so steps are also looked for behind one.
+    let json = Json::new(&body.slice_ref(rondo_text::without_mark(&body)));
+    if sent.starts_with("application/merge-patch") || !aside(body.len(), move || json.looks_like_json_patch()).await {
         return Ok(Operation::Patch(body));
     }
     let detail = format!(

@@ -5,6 +5,7 @@ use http::header::HeaderName;
 use http::{HeaderValue, Response};
 use http_body_util::Full;
 use rondo_ring::ClusterVersion;
+use rondo_server::aside;
 use rondo_storage::versions::{ETag, Object, Sibling, document};
 
 use crate::problem::{Kind, Problem};
@@ -17,7 +18,7 @@ use crate::telemetry::request_timing::RequestTiming;
 pub(crate) const CONFLICTS: HeaderName = HeaderName::from_static("rondo-conflicts");
 
 /// Replaces the only value of a key by the part that the client has asked for.
-pub(crate) fn narrow(
+pub(crate) async fn narrow(
     state: &HttpState,
     asked: &ObjectRequest,
     version: Sibling,
@@ -25,8 +26,10 @@ pub(crate) fn narrow(
 ) -> Result<(), Problem> {
     let DocumentOptions { field, wants_conflicts, .. } = &asked.document;
     let (dot, name, value) = (version.dot, version.name(), version.value.unwrap_or_default());
-    let Some(part) = document::select(&value, field)? else {
-        let token = header_text(token(state, asked, object));
+    let (bytes, field) = (value.len(), field.clone());
+    let select = move || document::select(&value, &field).map(|part| part.map(|part| value.slice_ref(part)));
+    let Some(part) = aside(bytes, select).await? else {
+        let (_, token) = conflicts_and_token(state, asked, Box::new(object.clone())).await;
         let problem = Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, token);
         // With the ETag, a client can set the field on the condition that the value has not changed.
         return Err(match ETag::of([name]).map(|etag| quoted(etag.as_str())) {
@@ -34,7 +37,7 @@ pub(crate) fn narrow(
             None => problem,
         });
     };
-    let part = if *wants_conflicts { with_conflicts(part, object) } else { value.slice_ref(part) };
+    let part = if *wants_conflicts { with_conflicts(&part, object) } else { part };
     for version in object.siblings.iter_mut().filter(|version| version.dot == dot) {
         (version.value, version.metadata.content_type) = (Some(part.clone()), JSON.into());
     }
@@ -54,8 +57,9 @@ pub(super) async fn explain_not_a_number(
         return problem;
     };
     let Ok(read) = get::fetch(state, asked, timing).await else { return problem };
-    let value = read.object.live(state.service().wall_us()).find_map(|version| version.value.as_deref());
-    if !value.is_some_and(|value| leads_through_array(value, field, place)) {
+    let value = read.object.live(state.service().wall_us()).find_map(|version| version.value.clone());
+    let (value, field) = (value.unwrap_or_default(), field.clone());
+    if !aside(value.len(), move || leads_through_array(&value, &field, place)).await {
         return problem;
     }
     problem.with_detail(
@@ -66,15 +70,9 @@ pub(super) async fn explain_not_a_number(
 
 /// Whether one of the names from `first` on is looked up in an array.
 fn leads_through_array(value: &[u8], names: &[String], first: usize) -> bool {
-    let mut part = document::select(value, &names[..first]);
-    for name in &names[first..] {
-        match part {
-            Ok(Some([b'[', ..])) => return true,
-            Ok(Some(json)) => part = document::select(json, std::slice::from_ref(name)),
-            Ok(None) | Err(_) => break,
-        }
-    }
-    false
+    let above = Vec::from_iter((first..names.len()).map(|count| &names[..count]));
+    document::select_each(value, &above)
+        .is_ok_and(|parts| parts.iter().any(|part| matches!(part, Ok(Some([b'[', ..])))))
 }
 
 fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
@@ -88,10 +86,13 @@ fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
     [b"{\"value\":", value, b",\"conflicts\":{", &members.join(&b','), b"}}"].concat().into()
 }
 
-/// The context for a client that has read the object.
-fn token(state: &HttpState, asked: &ObjectRequest, object: &Object) -> String {
-    let seen = asked.seen(object);
-    asked.tokens.seal_with_sight(&asked.key, &seen, &object.sight_at(sight_version(state), &seen))
+/// The number of the object's conflicts, and the context for a client that has read it.
+async fn conflicts_and_token(state: &HttpState, asked: &ObjectRequest, object: Box<Object>) -> (usize, HeaderValue) {
+    let (version, seen) = (sight_version(state), asked.seen(&object).into_owned());
+    let bytes = object.document_bytes();
+    let (count, sight, seen) =
+        aside(bytes, move || (object.conflicts().count(), object.sight_at(version, &seen), seen)).await;
+    (count, header_text(asked.tokens.seal_with_sight(&asked.key, &seen, &sight)))
 }
 
 /// The cluster version that decides the form of a sight. Any member may get the sight back, and all can read the first form.
@@ -100,15 +101,14 @@ pub(crate) fn sight_version(state: &HttpState) -> ClusterVersion {
 }
 
 /// Adds the headers that only the read of a document has.
-pub(crate) fn describe(
-    response: &mut Response<Full<Bytes>>,
+pub(crate) async fn described(
+    mut response: Response<Full<Bytes>>,
     state: &HttpState,
     asked: &ObjectRequest,
-    object: &Object,
-) {
-    if object.is_document() {
-        let count = Some(object.conflicts().count()).filter(|count| *count > 0);
-        response.headers_mut().extend(count.map(|count| (CONFLICTS, HeaderValue::from(count))));
-        response.headers_mut().insert(CONTEXT, header_text(token(state, asked, object)));
-    }
+    document: Box<Object>,
+) -> Response<Full<Bytes>> {
+    let (count, token) = conflicts_and_token(state, asked, document).await;
+    response.headers_mut().extend((count > 0).then(|| (CONFLICTS, HeaderValue::from(count))));
+    response.headers_mut().insert(CONTEXT, token);
+    response
 }

@@ -6,10 +6,12 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
 use http_body_util::Full;
 use rondo_coordinator::get::ReadRequest;
-use rondo_coordinator::{Failure, ReadAnswer};
-use rondo_server::Answered;
+use rondo_coordinator::{Failure, Now, ReadAnswer};
+use rondo_server::{Answered, aside};
 use rondo_storage::store::Condition;
-use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling};
+use rondo_storage::versions::document::LARGE_JSON_BYTES;
+use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling, Turn};
+use rondo_text::counted;
 use smallvec::SmallVec;
 
 use crate::admission::Class;
@@ -28,6 +30,7 @@ use crate::routes::kv::registers;
 use crate::routes::kv::siblings;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
+use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 
 const PARAMS: SupportedParams =
@@ -45,8 +48,8 @@ pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
         (ObjectRequest::new(&call, key, &query)?, format, conditions)
     };
     let Call { state, parts, rare, timing, .. } = call;
-    let _reading = state.admit(Class::Download, &asked.client)?;
-    let mut response = read(state, &asked, &format, &conditions, timing).await?;
+    let _reading = state.admit(Class::Download(asked.began()), &asked.client)?;
+    let mut response = read(state, &asked, asked.began(), &format, &conditions, timing).await?;
     let value = std::mem::take(response.body_mut()).into_inner().unwrap_or_default();
     *response.body_mut() = Full::new(state.admit(Class::Response(value.len()), &asked.client)?.attach(value));
     if parts.method == Method::GET { range::part(response, rare) } else { Ok(response) }
@@ -56,26 +59,78 @@ pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
 pub(crate) async fn read(
     state: &HttpState,
     asked: &ObjectRequest,
+    now: Now,
     format: &ResponseFormat,
     conditions: &ReadConditions<'_>,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
-    let turn = state.admit(Class::Read, &asked.client)?;
+    let turn = state.admit(Class::Read(now), &asked.client)?;
     let read = fetch(state, asked, timing).await;
     let now = state.service().now();
     turn.complete(&read, now);
     let mut read = read.map_err(|failure| objects::failed(state, failure, asked, params::RequestKind::Read))?;
+    check_turn(asked, &read).map_err(|failure| objects::failed(state, failure, asked, params::RequestKind::Read))?;
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, asked.context.as_ref());
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
     state.shared.in_flight.note_read(bytes, &asked.client, now);
+    let may_list = read.object.siblings.len() > 1 || matches!(format, ResponseFormat::List(_));
+    let lists_much = may_list && bytes > LARGE_JSON_BYTES;
     if !asked.document.field.is_empty() || asked.document.wants_conflicts {
-        let version = only_version(asked, &read, now_us)?.clone();
-        documents::narrow(state, asked, version, &mut read.object).map_err(|problem| add_acks(problem, &read))?;
+        let only = move |asked: &ObjectRequest, read: &ReadAnswer| only_version(asked, read, now_us).cloned();
+        // Boxed, here and below, so that the future of every other read stays small.
+        let version = if lists_much { Box::pin(list_aside(asked, &read, only)).await } else { only(asked, &read) }?;
+        let narrowed = Box::pin(documents::narrow(state, asked, version, &mut read.object)).await;
+        narrowed.map_err(|problem| add_acks(problem, &read))?;
     }
-    let mut response = answer(asked, &read, now_us, format, conditions)?;
-    documents::describe(&mut response, state, asked, &read.object);
+    let response = if lists_much {
+        let (format, conditions) = (format.clone(), conditions.detached());
+        Box::pin(list_aside(asked, &read, move |asked, read| answer(asked, read, now_us, &format, &conditions))).await?
+    } else {
+        answer(asked, &read, now_us, format, conditions)?
+    };
+    if read.object.is_document() {
+        return Ok(Box::pin(documents::described(response, state, asked, read.object)).await);
+    }
     Ok(response)
+}
+
+/// The response for a register that a transaction has read at this time.
+pub(crate) async fn of_line(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    mut read: ReadAnswer,
+    now_us: u64,
+) -> HandlerResult {
+    registers::narrow_context(&mut read.object, now_us);
+    asked.note_bytes(state, || live_values(&read, now_us).map(Bytes::len).sum());
+    read.withhold_expired(now_us, None);
+    if !asked.document.field.is_empty() {
+        let version = only_version(asked, &read, now_us)?.clone();
+        documents::narrow(state, asked, version, &mut read.object).await?;
+    }
+    answer(asked, &read, now_us, &ResponseFormat::Value(None), &ReadConditions::default())
+}
+
+/// Refuses the line of a batch that would show what later lines have written in an earlier attempt (V16). A client that reads a
+/// key and then deletes it would conclude that there was no value.
+fn check_turn(asked: &ObjectRequest, read: &ReadAnswer) -> Result<(), Failure> {
+    let Some(place) = asked.idempotency_key.and_then(IdempotencyKey::place) else { return Ok(()) };
+    match read.object.receipts().turn_of(place) {
+        Turn::First | Turn::After(_) => Ok(()),
+        Turn::Passed(_) => Err(Failure::Overtaken),
+        Turn::Taken => Err(Failure::IdempotencyKeyReused),
+    }
+}
+
+/// Does work that may list large versions on another thread. A list checks whether each value is JSON.
+async fn list_aside<T: Send + 'static>(
+    asked: &ObjectRequest,
+    read: &ReadAnswer,
+    work: impl FnOnce(&ObjectRequest, &ReadAnswer) -> T + Send + 'static,
+) -> T {
+    let (asked, read) = (asked.clone(), read.clone());
+    aside(read.object.values_bytes(), move || work(&asked, &read)).await
 }
 
 /// Passes a read to the coordinator. A document comes with its JSON.
@@ -87,6 +142,8 @@ pub(crate) async fn fetch(
     let mut read = if asked.bucket.is_linearizable() {
         // Boxed, so that the future of every other read stays small.
         Box::pin(registers::read(state, asked, timing)).await
+    } else if asked.options.is_settled {
+        Box::pin(state.service().read_settled(read_request(state, asked))).await
     } else {
         fetch_object(state, asked, timing).await
     };
@@ -101,12 +158,8 @@ fn live_values(read: &ReadAnswer, now_us: u64) -> impl Iterator<Item = &Bytes> {
     read.object.live(now_us).filter_map(|sibling| sibling.value.as_ref())
 }
 
-fn fetch_object(
-    state: &HttpState,
-    asked: &ObjectRequest,
-    timing: &mut RequestTiming,
-) -> impl Future<Output = Result<ReadAnswer, Failure>> {
-    let request = ReadRequest {
+fn read_request(state: &HttpState, asked: &ObjectRequest) -> ReadRequest {
+    ReadRequest {
         key: asked.key.clone(),
         n: asked.bucket.first_n(),
         r: state.service().level(asked.key.bucket(), &asked.bucket, asked.options.r),
@@ -114,7 +167,15 @@ fn fetch_object(
         at_least: asked.context.clone(),
         unsettled: None,
         deadline: asked.deadline,
-    };
+    }
+}
+
+fn fetch_object(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    timing: &mut RequestTiming,
+) -> impl Future<Output = Result<ReadAnswer, Failure>> {
+    let request = read_request(state, asked);
     tracing::trace!(target: "rondo::step", "read {:?}", request.key);
     state.service().read(request, timing.trace.clone()).map(|Answered { result: read, steps }| {
         timing.add_steps(steps);
@@ -186,6 +247,15 @@ fn answer(
     Ok(add_headers(response, &etag, token, live.len(), read))
 }
 
+/// The context that a GET of all versions returns. For a document, it reads all fields.
+pub(crate) fn context_of(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> String {
+    let seen = asked.seen(&read.object);
+    if !read.object.is_document() {
+        return seal(asked, read, &seen, now_us);
+    }
+    asked.tokens.seal_with_sight(&asked.key, &seen, &read.object.sight_at(documents::sight_version(state), &seen))
+}
+
 /// The token for a context from this read.
 fn seal(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
     let notes = read.object.sight_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
@@ -224,7 +294,7 @@ fn covering(version: Dot) -> CausalContext {
 fn no_such_version(wanted: &ETag, live: &[&Sibling], read: &ReadAnswer) -> Problem {
     let names: Vec<String> = live.iter().take(NAMED_MAX).map(|sibling| siblings::etag(sibling)).collect();
     let more = if live.len() > NAMED_MAX { ", …" } else { "" };
-    let detail = format!("{wanted} is not among the {} versions of this key", live.len());
+    let detail = format!("{wanted} is not among the {} of this key", counted(live.len(), "version", "versions"));
     let allowed = format!("{}{more}", names.join(", "));
     add_acks(Problem::new(Kind::NoSuchVersion, detail).naming("sibling", wanted.as_str()).allowing(allowed), read)
 }

@@ -9,16 +9,19 @@ use http::header::{ETAG, HeaderName};
 use http::{HeaderValue, Method, Response};
 use http_body_util::Full;
 use rondo_coordinator::{Bucket, Failure, Now, Outcome};
+use rondo_ring::ClusterVersion;
 use rondo_server::RateLimits;
 use rondo_storage::Key;
-use rondo_storage::versions::document::{DocumentError, Path};
+use rondo_storage::versions::document::{DocumentError, FieldTest, Mismatch, Path};
 use rondo_storage::versions::{CausalContext, Citations, ContextTokens, ETag, Object};
+use rondo_text::{agreeing, counted};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
-use crate::request::params::{RequestKind, RequestOptions, RondoHeaders};
+use crate::request::params::{NO_TTL, RequestKind, RequestOptions, RondoHeaders};
 use crate::request::query::Query;
+use crate::request::{field_conditions, restoring};
 use crate::routes::Call;
 use crate::routes::kv::absence;
 use crate::state::HttpState;
@@ -52,6 +55,8 @@ pub(crate) struct ObjectRequest {
     /// The limits on the traffic of the bucket, if it has some.
     pub(crate) rate: Option<Arc<RateLimits>>,
     pub(crate) client: Client,
+    /// Whether it counts in the [spare room](crate::admission::spare_room), and so not in the backlog.
+    pub(crate) has_spare_room: bool,
     pub(crate) document: DocumentOptions,
 }
 
@@ -70,6 +75,9 @@ impl ObjectRequest {
         let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
         let mut asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
         asked.document.read(query)?;
+        if query.has("if_field") || query.has("eq") {
+            field_conditions::set(state, &mut asked, "if_field", &field_conditions::of_query(query)?)?;
+        }
         asked.idempotency_key = IdempotencyKey::read(rare)?;
         Ok(asked)
     }
@@ -83,15 +91,31 @@ impl ObjectRequest {
         headers: &RondoHeaders<'_>,
         query: &Query<'_>,
     ) -> Result<Box<Self>, Problem> {
-        let bucket = state.service().bucket(key.bucket());
-        let options = headers.request_options(query, &bucket, state.limits())?;
+        let mut asked = Self::uncounted(state, client, key, headers, query)?;
         let write = kind == RequestKind::Write;
         let nothing_begun = |problem: Problem| if write { problem.outcome(Outcome::NotApplied) } else { problem };
+        asked.rate = state.admit_to(asked.key.bucket(), &asked.client).map_err(nothing_begun)?;
+        Ok(asked)
+    }
+
+    /// Like [`with_options`](Self::with_options), but the bucket has yet to admit the request.
+    pub(crate) fn uncounted(
+        state: &HttpState,
+        client: Client,
+        key: Key,
+        headers: &RondoHeaders<'_>,
+        query: &Query<'_>,
+    ) -> Result<Box<Self>, Problem> {
+        let bucket = state.service().bucket(key.bucket());
+        let options = headers.request_options(query, &bucket, state.limits())?;
         let tokens = state.tokens()?;
         let (context, sight) = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?.unzip();
         let (sight, sets_lifetime) = (sight.unwrap_or_default(), headers.ttl.is_some() || query.has("ttl"));
+        if sets_lifetime && options.ttl.is_none() && state.view()?.cluster_version() < ClusterVersion::RICH_UPDATES {
+            let name = if query.has("ttl") { "ttl" } else { "Rondo-Ttl" };
+            return Err(Problem::parameter(name, NO_TTL, "none once the upgrade of the cluster is finished"));
+        }
         let document = DocumentOptions { sight, sets_lifetime, ..DocumentOptions::default() };
-        let rate = state.admit_to(key.bucket()).map_err(nothing_begun)?;
         let deadline = state.service().now() + options.timeout;
         Ok(Box::new(Self {
             key,
@@ -101,8 +125,9 @@ impl ObjectRequest {
             context,
             idempotency_key: None,
             deadline,
-            rate,
+            rate: None,
             client,
+            has_spare_room: false,
             document,
         }))
     }
@@ -138,6 +163,7 @@ impl ObjectRequest {
         key: Key,
         options: RequestOptions,
     ) -> Result<Self, Problem> {
+        restoring::check(state, key.bucket(), client)?;
         let service = state.service();
         let (bucket, rate, tokens) =
             (service.bucket(key.bucket()), service.buckets().rate_limits(key.bucket()), state.tokens()?);
@@ -152,6 +178,7 @@ impl ObjectRequest {
             deadline,
             rate,
             client,
+            has_spare_room: false,
             document: DocumentOptions::default(),
         })
     }
@@ -178,9 +205,14 @@ impl ObjectRequest {
         self.deadline = state.service().now() + self.options.timeout;
     }
 
+    /// When the timeout was started. Until the request first waits, this saves a reading of the clock.
+    pub(crate) fn began(&self) -> Now {
+        self.deadline.saturating_sub(self.options.timeout)
+    }
+
     /// Time since the timeout was started.
     pub(crate) fn elapsed(&self, state: &HttpState) -> Duration {
-        (state.service().now() + self.options.timeout).saturating_sub(self.deadline)
+        state.service().now().saturating_sub(self.began())
     }
 }
 
@@ -196,6 +228,8 @@ pub(crate) struct DocumentOptions {
     /// The names that lead to the field. None for the whole value.
     pub(crate) field: Vec<String>,
     pub(crate) wants_conflicts: bool,
+    /// The tests that the stored value must pass for the write to happen.
+    pub(crate) if_fields: Box<[FieldTest]>,
     /// For an addition that may have been carried out before: what its client had seen before the first attempt.
     pub(crate) repeats: Option<CausalContext>,
 }
@@ -236,15 +270,18 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         Failure::Unavailable { required, acked, n, outcome } => {
             let why = missing_owners(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
             let detail = match acked < required {
-                true => format!("{acked} of the {required} owners needed have answered: {why}"),
-                false => format!("{acked} owners have answered, but further ones are needed, as during a move: {why}"),
+                true => format!("{}: {why}", answered(acked, required)),
+                false => format!(
+                    "{acked} answered, but further ones are needed, as during a move: {why}",
+                    acked = counted(acked, "owner has", "owners have")
+                ),
             };
             telling(Problem::new(Kind::Unavailable, detail).counting(required, acked, n), outcome)
         }
         Failure::TimedOut { required, acked, n, outcome } => {
             let shown = format_duration(asked.options.timeout);
             let why = missing_owners(state, asked, kind).map(|why| format!(": {why}")).unwrap_or_default();
-            let detail = format!("after {shown}, {acked} of the {required} owners needed have answered{why}");
+            let detail = format!("after {shown}, {}{why}", answered(acked, required));
             telling(Problem::new(Kind::TimedOut, detail).counting(required, acked, n), outcome)
         }
         Failure::ContextNotReached => {
@@ -257,13 +294,22 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             condition_failed(etag.as_ref(), &context, &citations, asked)
         }
         Failure::IdempotencyKeyReused => {
-            let detail =
-                "an earlier write of this key has this Idempotency-Key and another value; use a new one per write";
+            let detail = "an earlier write of this key has this Idempotency-Key, and another value or place in its batch; use a new one per write";
             telling(Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", ""), Outcome::NotApplied)
         }
         Failure::OutcomeForgotten => {
             let detail = "the key may have forgotten an earlier attempt, so the write was not repeated; read the key to see whether it was made";
             telling(Problem::new(Kind::OutcomeForgotten, detail), Outcome::Unknown)
+        }
+        Failure::Overtaken => {
+            let detail =
+                "in another attempt of this batch, a later line has changed the key, so it is too late for this one";
+            telling(Problem::new(Kind::Overtaken, detail), Outcome::NotApplied)
+        }
+        Failure::Locked(_) => {
+            let shown = format_duration(asked.options.timeout);
+            let detail = format!("after {shown}, the key is still held by transactions; nothing was written");
+            telling(Problem::new(Kind::TimedOut, detail), Outcome::NotApplied)
         }
         Failure::NotANumber => {
             let detail = "the value is not a whole number, or the sum would be out of range; nothing was written";
@@ -294,6 +340,15 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
     }
 }
 
+/// Such as `1 of the 2 owners needed has answered`.
+pub(crate) fn answered(acked: u8, required: u8) -> String {
+    format!(
+        "{acked} of the {} needed {} answered",
+        counted(required, "owner", "owners"),
+        agreeing(acked, "has", "have")
+    )
+}
+
 impl From<DocumentError> for Problem {
     fn from(error: DocumentError) -> Self {
         let kind = match error {
@@ -303,6 +358,7 @@ impl From<DocumentError> for Problem {
                 Kind::DocumentTooLarge
             }
             DocumentError::BadPatch(_) => Kind::BadRequest,
+            DocumentError::PatchFailed(_, Mismatch::BelowMin | Mismatch::AboveMax) => Kind::OutOfBounds,
             DocumentError::PatchFailed(..) => Kind::PatchFailed,
             DocumentError::NeedsRegister => Kind::MediaType,
             DocumentError::OutOfBounds(_) => Kind::OutOfBounds,
@@ -332,8 +388,15 @@ fn too_many_siblings(
     asked: &ObjectRequest,
 ) -> Problem {
     let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
-    let why = if count > max.into() { format!("{max} are allowed") } else { "which are too large together".into() };
-    let detail = format!("the key would have {count} versions, {why}; write with this context to resolve them");
+    let why = if count > max.into() {
+        counted(max, "is allowed", "are allowed")
+    } else {
+        "which are too large together".into()
+    };
+    let detail = format!(
+        "the key would have {count}, {why}; write with this context to resolve them",
+        count = counted(count, "version", "versions")
+    );
     Problem::new(Kind::TooManySiblings, detail).member("context", &token).header(CONTEXT, header_text(token))
 }
 
@@ -346,6 +409,9 @@ pub(crate) fn condition_failed(
 ) -> Problem {
     let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
     let detail = match etag {
+        Some(_) if !asked.document.if_fields.is_empty() => {
+            "a field is missing or has another value than the condition expects"
+        }
         Some(_) => "the key has the ETag in this response; read it, or write with that ETag or context",
         None => "the key has no value",
     };
@@ -366,9 +432,11 @@ pub(crate) fn header_text(text: String) -> HeaderValue {
     HeaderValue::from_maybe_shared(Bytes::from(text)).expect("text made by this node is visible ASCII")
 }
 
-/// The value of `Rondo-Acks`, such as `2/3`.
+/// The value of `Rondo-Acks`, such as `2/3`. The usual ones take no allocation.
 pub(crate) fn acks(acks: u8, n: u8) -> HeaderValue {
     match (acks, n) {
+        (1, 3) => const { HeaderValue::from_static("1/3") },
+        (2, 3) => const { HeaderValue::from_static("2/3") },
         (0..=9, 0..=9) => HeaderValue::from_bytes(&[b'0' + acks, b'/', b'0' + n]).expect("two digits and a slash"),
         _ => header_text(format!("{acks}/{n}")),
     }
@@ -382,7 +450,7 @@ pub(crate) fn add_acks(response: &mut Response<Full<Bytes>>, acked: u8, n: u8, s
 
 /// The value of `Rondo-Quorum`.
 pub(crate) fn kind(sloppy: bool) -> HeaderValue {
-    HeaderValue::from_static(if sloppy { "sloppy" } else { "strict" })
+    if sloppy { const { HeaderValue::from_static("sloppy") } } else { const { HeaderValue::from_static("strict") } }
 }
 
 /// The `ETag` header, with quotes around the value.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use rondo_coordinator::Outcome;
 use rondo_lines::batch::Addition;
 use rondo_ring::ClusterVersion;
+use rondo_server::aside;
 use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::Metadata;
 use rondo_storage::versions::document::{Action, DocumentError, Edit, Fields, JsonPatch, Path};
@@ -12,6 +13,7 @@ use rondo_storage::versions::register::Bounds;
 
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::PreferredReturn;
+use crate::request::field_conditions;
 use crate::routes::kv::objects::{JSON, ObjectRequest};
 use crate::state::HttpState;
 use crate::telemetry::request_id::WriteName;
@@ -34,9 +36,28 @@ pub(crate) enum Operation {
     Delete,
 }
 
+/// The edit in the JSON of an operation, or why it has none.
+type Reading = Result<Action, DocumentError>;
+
+impl Operation {
+    /// If the operation has an edit as JSON: its size, and the work of reading it.
+    fn json(&self, asked: &ObjectRequest) -> Option<(usize, impl FnOnce() -> Reading + use<>)> {
+        let (json, read): (_, fn(&[u8]) -> Reading) = match self {
+            Self::Put(json, _) if asked.bucket.holds_documents() => {
+                (json, |it| Fields::of_document(it).map(Action::Replace))
+            }
+            Self::Patch(json) => (json, |it| Fields::of_patch(it).map(Action::Patch)),
+            Self::JsonPatch(json) => (json, |it| JsonPatch::parse(it).map(Action::JsonPatch)),
+            _ => return None,
+        };
+        let json = json.clone();
+        Some((json.len(), move || read(&json)))
+    }
+}
+
 /// What decides how a write is carried out and answered. The renewal of a document is a `Patch` that changes no field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WriteKind {
+pub(crate) enum WriteKind {
     Put,
     Patch,
     Add(i64, Bounds),
@@ -48,29 +69,56 @@ pub(super) enum WriteKind {
 pub(crate) struct Write<'a> {
     /// The key, the quorums, the deadline and the `Idempotency-Key`.
     pub(super) asked: &'a ObjectRequest,
-    pub(super) kind: WriteKind,
+    pub(crate) kind: WriteKind,
     /// The value or the edit, with the context, the condition and the lifetime.
-    pub(super) change: Box<Change>,
+    pub(crate) change: Box<Change>,
     pub(super) preferred: PreferredReturn,
 }
 
 impl<'a> Write<'a> {
-    /// Parses the operation, and refuses it if its bucket or the cluster cannot carry it out.
+    /// Parses the operation, and refuses it if its bucket or the cluster cannot carry it out. For one that may have a large body,
+    /// call [`of_body`](Self::of_body).
     pub(crate) fn new(
         state: &HttpState,
         asked: &'a ObjectRequest,
         operation: Operation,
         condition: Option<Condition>,
     ) -> Result<Self, Problem> {
+        let reading = operation.json(asked).map(|(_, read)| read());
+        Self::checked(state, asked, (operation, reading), condition)
+    }
+
+    /// Like [`new`](Self::new), but much JSON is read on another thread.
+    pub(crate) async fn of_body(
+        state: &HttpState,
+        asked: &'a ObjectRequest,
+        operation: Operation,
+        condition: Option<Condition>,
+    ) -> Result<Self, Problem> {
+        let reading = match operation.json(asked) {
+            Some((bytes, read)) => Some(aside(bytes, read).await),
+            None => None,
+        };
+        Self::checked(state, asked, (operation, reading), condition)
+    }
+
+    fn checked(
+        state: &HttpState,
+        asked: &'a ObjectRequest,
+        (operation, reading): (Operation, Option<Reading>),
+        condition: Option<Condition>,
+    ) -> Result<Self, Problem> {
+        let condition = field_conditions::or(asked, condition)?;
+        let action = || reading.expect("invariant: the JSON of an edit has been read");
         let (bucket, is_document) = (&asked.bucket, asked.bucket.holds_documents());
         let (kind, content, edit) = match operation {
-            Operation::Put(json, metadata) if is_document => replacement(json, metadata)?,
+            Operation::Put(json, metadata) if is_document => replacement(json, metadata, action())?,
             Operation::Put(value, metadata) => (WriteKind::Put, Some((value, metadata)), None),
             Operation::Patch(patch) => {
-                let edit = partial_edit(state, asked, || Fields::of_patch(&patch).map(Action::Patch))?;
+                let edit = partial_edit(state, asked, action)?;
                 (WriteKind::Patch, Some((patch, of_type(JSON))), Some(edit))
             }
-            Operation::JsonPatch(patch) => json_patch(state, asked, patch)?,
+            Operation::JsonPatch(patch) => json_patch(state, asked, patch, action())?,
             Operation::Add(sent) => addition(state, asked, &sent)?,
             Operation::Renew if is_document => {
                 let edit = partial_edit(state, asked, || Ok(Action::Refresh))?;
@@ -96,12 +144,14 @@ impl<'a> Write<'a> {
             edit,
             attempt: Attempt::default(),
             findings: Default::default(),
+            beside: None,
             durability: bucket.durability,
         });
         Ok(Self { asked, kind, change, preferred: PreferredReturn::Nothing })
     }
 
-    /// The name that all attempts of the write share, if it has an `Idempotency-Key`.
+    /// The name that all attempts of the write share, if it has an `Idempotency-Key`. The `ttl` is no part of it, because a client may
+    /// compute for each attempt how much time is left.
     pub(crate) fn name(&self) -> Option<WriteName> {
         let key = self.asked.idempotency_key?;
         // Receipts on disk depend on these numbers.
@@ -114,22 +164,37 @@ impl<'a> Write<'a> {
         };
         Some(key.of(self.change.value.as_ref(), &self.change.metadata).of_kind(kind))
     }
+
+    /// Makes this put replace all that the key has, and store these versions [beside](Change::beside) its own.
+    pub(crate) fn with_beside(mut self, versions: Box<[Change]>) -> Self {
+        self.change.beside = Some(versions);
+        self
+    }
+
+    /// Turns this put into a version that another one stores beside its own.
+    pub(crate) fn into_version(self, state: &HttpState) -> Change {
+        let name = self.name();
+        let mut version = *self.change;
+        version.metadata.write_id = name.map_or_else(|| state.ids().write_id(), |name| name.id).get();
+        version.attempt.fingerprint = name.map(|name| name.fingerprint);
+        version
+    }
 }
 
 /// The kind of an operation, its value, and its edit of a JSON value.
 type Parsed = (WriteKind, Option<(Bytes, Metadata)>, Option<Edit>);
 
 /// Parses the PUT of a document.
-fn replacement(json: Bytes, metadata: Metadata) -> Result<Parsed, Problem> {
+fn replacement(json: Bytes, metadata: Metadata, action: Reading) -> Result<Parsed, Problem> {
     if !metadata.content_encoding.is_empty() {
         let encoding = String::from_utf8_lossy(&metadata.content_encoding);
         return Err(Problem::parameter("Content-Encoding", &encoding, "none in a bucket with conflict=merge"));
     }
-    let edit = Edit::new(Action::Replace(Fields::of_document(&json).map_err(not_applied)?));
+    let edit = Edit::new(action.map_err(not_applied)?);
     Ok((WriteKind::Put, Some((json, Metadata { content_type: JSON.into(), ..metadata })), Some(edit)))
 }
 
-fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes) -> Result<Parsed, Problem> {
+fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: Reading) -> Result<Parsed, Problem> {
     if !asked.can_edit() {
         return Err(Problem::new(Kind::BadRequest, "a JSON Patch needs a linearizable bucket"));
     }
@@ -139,7 +204,12 @@ fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes) -> Result<
     if state.view()?.cluster_version() < ClusterVersion::GUARDED_EDITS {
         return Err(Problem::new(Kind::MediaType, "a JSON Patch works once the upgrade of the cluster is finished"));
     }
-    let edit = partial_edit(state, asked, || JsonPatch::parse(&patch).map(Action::JsonPatch))?;
+    let has_extensions = matches!(&action, Ok(Action::JsonPatch(steps)) if steps.has_extensions());
+    if has_extensions && state.view()?.cluster_version() < ClusterVersion::RICH_UPDATES {
+        let detail = "rondo-add and rondo-max work once the upgrade of the cluster is finished";
+        return Err(Problem::new(Kind::BadRequest, detail).outcome(Outcome::NotApplied));
+    }
+    let edit = partial_edit(state, asked, || action)?;
     Ok((WriteKind::Patch, Some((patch, of_type(JSON))), Some(edit)))
 }
 

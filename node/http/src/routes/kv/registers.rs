@@ -5,7 +5,7 @@ use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, RegisterRequest, Wr
 use rondo_server::Answered;
 use rondo_storage::store::{Change, Operation};
 use rondo_storage::versions::register::{Bounds, NO_VALUE};
-use rondo_storage::versions::{ActorId, CausalContext};
+use rondo_storage::versions::{ActorId, CausalContext, Object};
 
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::WriteKind;
@@ -20,18 +20,21 @@ pub(crate) async fn read(
 ) -> Result<ReadAnswer, Failure> {
     match carry_out(state, asked, Operation::Read, timing).await? {
         RegisterAnswer::Read(mut read) => {
-            if let Some(version) = read.object.register() {
-                // Without the lower counters, which other versions may get after a restore.
-                let no_value = (!version.is_live(state.service().wall_us())).then_some(NO_VALUE);
-                read.object.context = [version.name(), version.dot].into_iter().chain(no_value).collect();
-            } else {
-                read.object.context = CausalContext::default();
-            }
+            narrow_context(&mut read.object, state.service().wall_us());
             Ok(read)
         }
         // No node answers a read like this.
-        RegisterAnswer::Written { .. } => Err(Failure::Busy),
+        RegisterAnswer::Written { .. } | RegisterAnswer::Intent(_) => Err(Failure::Busy),
     }
+}
+
+/// Gives a register the context that its reader gets.
+pub(crate) fn narrow_context(register: &mut Object, now_us: u64) {
+    register.context = register.register().map_or_else(CausalContext::default, |version| {
+        // Without the lower counters, which other versions may get after a restore.
+        let no_value = (!version.is_live(now_us)).then_some(NO_VALUE);
+        [version.name(), version.dot].into_iter().chain(no_value).collect()
+    });
 }
 
 /// Writes or deletes a register, or adds to the number that it holds as text.
@@ -43,22 +46,38 @@ pub(super) async fn write(
     timing: &mut RequestTiming,
 ) -> Result<WriteAnswer, Failure> {
     debug_assert_ne!(change.metadata.write_id, 0, "without an id, a second leader would repeat the write");
-    let is_delete = change.value.is_none();
-    let operation = match kind {
+    let RegisterAnswer::Written { write, sum } = carry_out(state, asked, operation(change, kind), timing).await? else {
+        // No node answers a write like this.
+        return Err(Failure::Busy);
+    };
+    Ok(written(WriteAnswer { sum, ..write }, kind))
+}
+
+/// What the leader is to do for a write.
+pub(crate) fn operation(change: Box<Change>, kind: WriteKind) -> Operation {
+    match kind {
         // An edit makes its addition by itself. Without bounds, it travels in the form that earlier releases know.
         WriteKind::Add(summand, bounds) if change.edit.is_none() || bounds != Bounds::NONE => {
             Operation::Add(summand, bounds, change)
         }
         _ => Operation::Write(change),
-    };
-    let RegisterAnswer::Written { mut write, sum } = carry_out(state, asked, operation, timing).await? else {
-        // No node answers a write like this.
-        return Err(Failure::Busy);
-    };
-    if is_delete {
+    }
+}
+
+/// Gives a write the context for its client.
+pub(super) fn written(mut write: WriteAnswer, kind: WriteKind) -> WriteAnswer {
+    if kind == WriteKind::Delete {
         write.context.insert(NO_VALUE);
     }
-    Ok(WriteAnswer { sum, ..write })
+    write
+}
+
+/// Gives a refusal the context for its client.
+pub(crate) fn refusal(mut failure: Failure) -> Failure {
+    if let Failure::ConditionFailed { etag: None, context, .. } = &mut failure {
+        context.insert(NO_VALUE);
+    }
+    failure
 }
 
 async fn carry_out(
@@ -83,11 +102,12 @@ async fn carry_out(
         origin: Origin::Client { write_id: state.ids().write_id() },
     };
     let before = asked.elapsed(state);
-    let Answered { result: mut answer, steps } = state.service().register(request, timing.trace.clone()).await;
+    let (service, trace) = (state.service(), timing.trace.clone());
+    let Answered { result: answer, steps } = match asked.client.restores(asked.key.bucket()) {
+        true => Box::pin(service.restore_register(request, trace)).await,
+        false => service.register(request, trace).await,
+    };
     timing.add_steps(steps);
     timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
-    if let Err(Failure::ConditionFailed { etag: None, context, .. }) = &mut answer {
-        context.insert(NO_VALUE);
-    }
-    answer
+    answer.map_err(refusal)
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rondo_api::ValueForm;
-pub(crate) use rondo_api::{DEFAULT_TYPE, push, rfc3339, timestamp};
+pub(crate) use rondo_api::{DEFAULT_TYPE, push, rfc3339};
 pub(crate) use rondo_lines::content_type;
 use rondo_storage::versions::{ETag, Metadata, Sibling};
 

@@ -9,7 +9,7 @@ use http::{HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, WriteRequest};
 use rondo_ring::ClusterVersion;
-use rondo_server::Answered;
+use rondo_server::{Answered, aside};
 use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::document::{self, Action, Fields};
 use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt, Sibling};
@@ -28,6 +28,7 @@ use crate::routes::kv::registers;
 use crate::routes::kv::siblings::rfc3339;
 use crate::routes::kv::{documents, get};
 use crate::state::HttpState;
+use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 
 /// Pause before a read is repeated because the write that it needs cannot be read yet.
@@ -42,10 +43,10 @@ pub(crate) struct Written {
 
 impl Written {
     /// The sight for the response to the PUT of a document with these fields.
-    fn sight(&self, state: &HttpState, fields: &Fields) -> Vec<u8> {
-        let none = Metadata::default();
-        let shown = self.content.as_deref().map_or(&none, |(_, metadata)| metadata);
-        fields.sight_at(sight_version(state), &self.answer.context, shown)
+    async fn sight(&self, state: &HttpState, fields: Fields) -> Vec<u8> {
+        let shown = self.content.as_deref().map(|(_, metadata)| metadata.clone()).unwrap_or_default();
+        let (version, seen) = (sight_version(state), self.answer.context.clone());
+        aside(fields.bytes(), move || fields.sight_at(version, &seen, &shown)).await
     }
 }
 
@@ -69,7 +70,7 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     {
         return Ok(represented(response));
     }
-    let mut sight = sent.map_or_else(Vec::new, |fields| written.sight(state, &fields));
+    let mut sight = if let Some(fields) = sent { written.sight(state, fields).await } else { Vec::new() };
     if written.answer.has_counters {
         document::note_counters(&mut sight);
     }
@@ -113,15 +114,16 @@ async fn attempt(
     let name = write.name();
     let named = name.map(|name| name.id);
     let Write { asked, kind, mut change, preferred } = write;
-    let bytes = change.value.as_ref().map_or(0, Bytes::len);
-    let turn = state.admit(Class::Write(bytes), &asked.client)?;
+    let bytes = change.value_bytes();
+    let turn = state.admit(if asked.has_spare_room { Class::Free } else { Class::Write(bytes) }, &asked.client)?;
     asked.note_bytes(state, || bytes);
     let content = (preferred == PreferredReturn::Representation)
         .then(|| Box::new((change.value.clone(), change.metadata.clone())));
     if let Some(attempt) = keyed_attempt(state, asked) {
         let has_fingerprints = state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::LONG_HASHES);
         let fingerprint = name.filter(|_| has_fingerprints).map(|name| name.fingerprint);
-        change.attempt = Attempt { fingerprint, ..attempt };
+        let place = asked.idempotency_key.and_then(IdempotencyKey::place);
+        change.attempt = Attempt { fingerprint, place, ..attempt };
     }
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
@@ -144,7 +146,7 @@ async fn attempt(
 }
 
 /// What a request with an `Idempotency-Key` says about its earlier attempts.
-fn keyed_attempt(state: &HttpState, asked: &ObjectRequest) -> Option<Attempt> {
+pub(crate) fn keyed_attempt(state: &HttpState, asked: &ObjectRequest) -> Option<Attempt> {
     let name = asked.idempotency_key?;
     let age = name.age().map(|sent| state.service().age_on_arrival(sent));
     // With `repeats`, the context says since when the first attempt must be remembered.
@@ -301,7 +303,8 @@ async fn read_back(
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     let asked = ObjectRequest { context: Some(written.context.clone()), ..asked.clone() };
-    get::read(state, &asked, &ResponseFormat::Value(None), &ReadConditions::default(), timing).await
+    let now = state.service().now();
+    get::read(state, &asked, now, &ResponseFormat::Value(None), &ReadConditions::default(), timing).await
 }
 
 fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Response<Full<Bytes>> {
@@ -336,6 +339,11 @@ fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u
         headers.insert(EXPIRES, header_text(rfc3339(expires_us)));
     }
     response
+}
+
+/// The response for a write of a register that is a line of a transaction.
+pub(crate) fn of_line(asked: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Response<Full<Bytes>> {
+    response(asked, kind, Written { answer: registers::written(answer, kind), content: None }, &[])
 }
 
 /// A 204 without headers.

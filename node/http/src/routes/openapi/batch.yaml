@@ -6,7 +6,8 @@ operations:
     summary: Carries out many puts, gets and deletes
     description: >-
       Each line of the request is an operation, as a JSON object. Each line of the response is its result, in the same
-      order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction.
+      order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction. If it is repeated with its
+      `Idempotency-Key`, a line that would come after a later one on its key gets the status 409 and the problem `overtaken`.
     parameters: [$IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
     requestBody:
       content:
@@ -71,12 +72,14 @@ schemas:
         minItems: 1
         maxItems: 1000
         items: $BatchVersion
+      etag: {type: string, description: Marks the hit of a listing. A batch ignores it together with `context`.}
       context: $Context
       if_match: {oneOf: [$ETag, {const: '*'}]}
       if_none_match: {const: '*', description: Not together with `if_match`.}
-      ttl: &ttl {oneOf: [{type: integer, minimum: 1, maximum: 315360000}, {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}]}
+      ttl: &ttl {oneOf: [{type: integer, minimum: 1, maximum: 315360000}, {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$|^none$'}]}
       r: $BatchQuorum
       w: $BatchQuorum
+      if_fields: $IfFields
   BatchVersion:
     type: object
     if: {type: object}
@@ -121,6 +124,15 @@ schemas:
       if_match: {oneOf: [$ETag, {const: '*'}]}
       r: $BatchQuorum
       w: $BatchQuorum
+      if_fields: $IfFields
+  IfFields:
+    description: >-
+      In a linearizable bucket: JSON Pointers, each with the value that its field must have. Otherwise the line is a 412.
+      Not together with `if_match` or `if_none_match`.
+    type: object
+    minProperties: 1
+    maxProperties: 16
+    # No `additionalProperties: true`: with it, openapi-generator gives a patch another type in Go.
   BatchEdit:
     description: A `patch` with a JSON Merge Patch as its `value` or with a `json_patch`, or an `add`.
     type: object
@@ -147,9 +159,10 @@ schemas:
         description: >-
           A `value` that looks like the steps of a JSON Patch is refused, unless this is `application/merge-patch+json`.
         type: string
+      if_fields: $IfFields
   BatchQuorum:
     description: Same as the query parameter with this name.
-    oneOf: [{type: integer, minimum: 1, maximum: 7}, {enum: [one, quorum, all, local-quorum]}]
+    oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum]}]
   BatchAnswer:
     description: 'Each element of the array is one line: the result of the operation in the same position.'
     type: array

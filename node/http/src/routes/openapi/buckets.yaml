@@ -18,13 +18,68 @@ operations:
       200:
         description: >-
           The resulting properties. A majority of the voters has them, and they apply on every node that answers.
+        headers: &dropped
+          Rondo-Dropped-Indexes:
+            description: The indexes that the change has dropped or redefined, separated by commas. Absent if there is none.
+            schema: {type: string}
         json: $BucketProperties
     errors: [TooManyBuckets, MediaType, NotStored, TimedOut]
   deleteBucket:
     tags: [Buckets]
     summary: Sets a bucket's properties back to the defaults
-    responses: {200: {description: The default properties. The data of the bucket stays., json: $BucketProperties}}
+    responses:
+      200: {description: The default properties. The data of the bucket stays., headers: *dropped, json: $BucketProperties}
     errors: [TooManyBuckets, NotStored, TimedOut]
+  getIndexes:
+    tags: [Buckets]
+    summary: Lists the indexes of a bucket
+    responses: {200: {description: 'The indexes, sorted by name.', json: $IndexList}}
+  getIndex:
+    tags: [Buckets]
+    summary: Reads one index
+    responses: {200: {description: The index., json: $Index}}
+    errors: [NoSuchIndex]
+  putIndex:
+    tags: [Buckets]
+    summary: Adds an index, and leaves the others as they are
+    parameters:
+      - name: replace
+        in: query
+        description: Replaces an index of this name that has another definition.
+        schema: {enum: ['true', 'false']}
+    requestBody: {required: true, json: $IndexDefinition}
+    responses:
+      200: {description: The bucket had an index of this name., headers: *dropped, json: $Index}
+      201: {description: The new index. The nodes build it in the background., json: $Index}
+    errors: [IndexExists, MediaType, NotStored, TimedOut]
+  deleteIndex:
+    tags: [Buckets]
+    summary: Drops one index
+    responses: {200: {description: The index that was dropped., json: $Index}}
+    errors: [NoSuchIndex, TooManyBuckets, NotStored, TimedOut]
+  setDefaults:
+    tags: [Members]
+    summary: Changes the N, R and W of all buckets that have none of their own
+    description: Another N takes effect by a resize. Needs cluster version 9.
+    parameters: [$Plan, $RondoBy]
+    requestBody: {required: true, json: $DefaultsWanted}
+    responses: &defaults
+      200: {description: 'With `plan`: what the change would do.', json: $DefaultsChange}
+      202:
+        description: The defaults have changed, and the buckets are being resized.
+        headers: {Location: $Progress}
+        json: $DefaultsChange
+    errors: [ChangeRefused, MediaType, NotStored, TimedOut]
+  spread:
+    tags: [Members]
+    summary: Keeps the buckets in every region, with local quorums
+    description: >-
+      Every region gets up to three places. The default N becomes the number of all places, and the default R and W
+      become `local-quorum`. Needs cluster version 9.
+    parameters: [$Plan, $RondoBy]
+    requestBody: {required: false, json: $SpreadWanted}
+    responses: *defaults
+    errors: [ChangeRefused, MediaType, NotStored, TimedOut]
   listTokens:
     tags: [Access]
     summary: All access tokens, without their texts
@@ -66,14 +121,14 @@ schemas:
       n: &n
         type: integer
         minimum: 1
-        maximum: 7
+        maximum: 9
         description: Number of owners of each key. If the cluster has fewer nodes, all of them are owners.
       r:
         description: R of a read that does not set it.
-        oneOf: [{type: integer, minimum: 1, maximum: 7}, {enum: [one, quorum, all, local-quorum]}]
+        oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum]}]
       w:
         description: W of a write that does not set it.
-        oneOf: [{type: integer, minimum: 1, maximum: 7}, {enum: [one, quorum, all, local-quorum, each-quorum]}]
+        oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum, each-quorum]}]
       quorum: {enum: [strict, sloppy]}
       mode: &mode
         description: '`linearizable`: the bucket behaves as if there were a single copy of each key.'
@@ -125,27 +180,51 @@ schemas:
           value_bytes: {description: Size of the largest value., type: [integer, 'null'], minimum: 1}
         additionalProperties: false
       indexes: &indexes
-        description: The indexes by name, each with one to three JSON Pointers. A change replaces all. Absent if there are none.
+        description: The indexes by name. A change replaces all. Absent if there are none.
         type: [object, 'null']
         maxProperties: 8
         propertyNames: {pattern: '^[A-Za-z0-9._-]{1,255}$'}
-        additionalProperties:
-          {type: array, minItems: 1, maxItems: 3, uniqueItems: true, items: {type: string, pattern: '^(/([^~/]|~[01])*)*$'}}
+        additionalProperties: $IndexDefinition
     additionalProperties: false
+  IndexDefinition:
+    description: A list of fields has none of the options. Options and `group` need cluster version 9.
+    oneOf:
+      - &fields
+        description: One to three JSON Pointers. In a grouped bucket, the word `group` may stand before them.
+        type: array
+        minItems: 1
+        maxItems: 4
+        uniqueItems: true
+        items: {type: string, pattern: '^(group|(/([^~/]|~[01])*)*)$'}
+      - type: object
+        required: [fields]
+        additionalProperties: false
+        properties:
+          fields: *fields
+          keep_missing: {type: boolean, default: true, description: A key that lacks a later field stays in the index.}
+          ignore_case: {type: boolean, default: false, description: Texts are compared without regard to case.}
+          through_arrays: {type: boolean, default: true, description: A pointer leads through all items of an array.}
+    example: {fields: [/status, /due]}
   BucketChange:
     type: object
     properties:
-      n: *n
+      n:
+        description: Number of owners of each key. With `null`, it follows the cluster's default.
+        type: [integer, 'null']
+        minimum: 1
+        maximum: 9
       r:
-        description: R of a read that does not set it.
+        description: R of a read that does not set it. With `null`, R and W follow the cluster's defaults.
         oneOf:
-          - {type: integer, minimum: 1, maximum: 7}
-          - {enum: [one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7']}
+          - &count {type: integer, minimum: 1, maximum: 9}
+          - &r_words {enum: [one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+          - {type: 'null'}
       w:
-        description: W of a write that does not set it.
+        description: W of a write that does not set it. With `null`, R and W follow the cluster's defaults.
         oneOf:
-          - {type: integer, minimum: 1, maximum: 7}
-          - {enum: [one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7']}
+          - *count
+          - &w_words {enum: [one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+          - {type: 'null'}
       quorum: {enum: [strict, sloppy]}
       mode: *mode
       conflict: *conflict
@@ -188,3 +267,13 @@ schemas:
           bytes_per_second: {type: [integer, 'null'], minimum: 1}
           value_bytes: {type: [integer, 'null'], minimum: 1}
         additionalProperties: false
+  DefaultsWanted:
+    type: object
+    description: The defaults to change.
+    properties:
+      n: *n
+      r: {description: The default R., oneOf: [*count, *r_words]}
+      w: {description: The default W., oneOf: [*count, *w_words]}
+    additionalProperties: false
+    example: {n: 3, r: quorum, w: quorum}
+  SpreadWanted: {type: object, description: It has no fields., additionalProperties: false, example: {}}

@@ -54,6 +54,16 @@ operations:
         description: An owner of each partition, and the digest of its rows.
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
     errors: [MediaType, TimedOut]
+  askForTransactionMarks:
+    tags: [Backups]
+    summary: Holds transactions back, and tells whether one has run, for `rondo backup`
+    description: Body and response have a binary format that may change with each release.
+    requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
+    responses:
+      200:
+        description: A mark of each member, which changes with each transaction that it stores.
+        content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
+    errors: [MediaType, TimedOut]
   copyPartition:
     tags: [Backups]
     summary: The next rows of a partition, for `rondo backup`
@@ -181,6 +191,17 @@ operations:
         headers: {Location: $Progress}
         json: $RecoveryLosses
     errors: [NoSuchMember, ChangeRefused, MediaType, NotStored, TimedOut]
+  acceptLoss:
+    tags: [Members]
+    summary: Lets a linearizable bucket go on without the keys that a recovery has given up
+    description: >-
+      Until then, the bucket refuses requests with `bucket-lost`. Afterwards its counters can go back, and its lost
+      locks are free.
+    parameters: [$Plan, $RondoBy]
+    requestBody: {required: true, json: $AcceptLossWanted}
+    responses:
+      200: {description: 'The bucket takes requests. With `plan`, nothing has changed.', json: $AcceptedLoss}
+    errors: [MediaType, NotStored, TimedOut]
   getHints:
     tags: [Cluster]
     summary: Hints that this node keeps for other nodes
@@ -282,7 +303,13 @@ operations:
     summary: Begins a backup to the `backup_target` of this node
     description: An incomplete backup is continued. `/v1/nodes` has the progress.
     parameters: [$RondoBy]
-    requestBody: {required: true, json: {type: object, additionalProperties: false}}
+    requestBody:
+      required: true
+      json:
+        type: object
+        additionalProperties: false
+        properties:
+          hold_transactions: {type: boolean, description: Whether transactions that write wait during the copy.}
     responses: {202: {description: The backup has begun., json: $BackupList}}
     errors: [BackupRefused, MediaType]
   getBackupDefinitions:

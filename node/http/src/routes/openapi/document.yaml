@@ -13,6 +13,7 @@ info:
     durations; a node also reads others, such as `ALL` or `1h30m`. Any request can get a 403 (`unknown-host`), a 500
     (`internal`), or a 421 (`other-cluster`) if its header `Rondo-Cluster` has the id of another cluster.
     It gets a 400 if its header `Rondo-Min-Version` is above the cluster version.
+    With `Rondo-Restoring: true` and the scope `admin`, it can use a bucket that refuses others with `bucket-lost`.
     A write obeys or refuses `If-Unmodified-Since`, `Content-Range` and the digests of its body.
   license: {name: Apache License 2.0, identifier: Apache-2.0}
 
@@ -50,6 +51,8 @@ paths:
         description: 'The name of the state, percent-encoded: 1 to 1,017 bytes of UTF-8. A `/` may be left unencoded.'
         schema: {type: string, minLength: 1, maxLength: 1017}
         example: network
+  /v1/buckets/{bucket}/indexes/{name}:
+    parameters: [{name: name, in: path, required: true, schema: {type: string, pattern: '^[A-Za-z0-9._-]{1,255}$'}}]
   /v1/tokens/{name}:
     parameters: [{name: name, in: path, required: true, schema: {type: string, pattern: '^[A-Za-z0-9._-]{1,64}$'}}]
   /v1/admin/backup/{partition}:
@@ -60,7 +63,7 @@ paths:
         schema: {type: integer, minimum: 0, maximum: 65535}
         description: The number of a partition.
   /ui/{file}: {parameters: [{name: file, in: path, required: true, schema: {type: string}, example: app.js}]}
-  /v1/staleness: {parameters: [{name: n, in: query, schema: {type: integer, minimum: 1, maximum: 7}}]}
+  /v1/staleness: {parameters: [{name: n, in: query, schema: {type: integer, minimum: 1, maximum: 9}}]}
 
 securitySchemes:
   bearer: {type: http, scheme: bearer, description: An access token.}
@@ -93,7 +96,7 @@ parameters:
     in: query
     description: >-
       Number of votes that a read waits for: 1 to N of the bucket, or a word. Must not contradict `Rondo-R`.
-    schema: {enum: [one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7']}
+    schema: {enum: [one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
     example: quorum
   W:
     name: w
@@ -101,7 +104,7 @@ parameters:
     description: >-
       Number of durable acknowledgements that a write waits for: 1 to N of the bucket, or a word. Must not contradict
       `Rondo-W`.
-    schema: {enum: [one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7']}
+    schema: {enum: [one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
     example: quorum
   Quorum:
     name: quorum
@@ -133,12 +136,12 @@ parameters:
     name: Rondo-R
     in: header
     description: Same as `r`. Empty counts as absent.
-    schema: {enum: ['', one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7']}
+    schema: {enum: ['', one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
   RondoW:
     name: Rondo-W
     in: header
     description: Same as `w`. Empty counts as absent.
-    schema: {enum: ['', one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7']}
+    schema: {enum: ['', one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
   RondoQuorum:
     name: Rondo-Quorum
     in: header
@@ -219,13 +222,14 @@ parameters:
     in: query
     description: >-
       Lifetime of the value, in seconds or as `90s`, `15m`, `1h`, `7d`; 1 s to 3650 d. Default: the bucket's `ttl`.
-    schema: {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}
+      With `none`, the value does not expire.
+    schema: {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$|^none$'}
     example: 7d
   RondoTtl:
     name: Rondo-Ttl
     in: header
     description: Same as `ttl`. Empty counts as absent.
-    schema: {type: string, pattern: '^$|^0*[1-9][0-9]*[smhd]?$'}
+    schema: {type: string, pattern: '^$|^0*[1-9][0-9]*[smhd]?$|^none$'}
   ContentEncoding:
     name: Content-Encoding
     in: header
@@ -282,6 +286,10 @@ headers:
     required: true
     schema: {type: string, pattern: '^[0-9]/[1-7]$'}
     example: 2/3
+  AcksOfGroup:
+    description: Within a group, the number of votes that each key has, and N.
+    schema: {type: string, pattern: '^[0-9]/[1-7]$'}
+    example: 2/3
   Quorum:
     description: "`strict`: only the key's owners were counted. `sloppy`: at least one fallback was counted, or a sloppy write may have missed a version that the owners hold."
     required: true
@@ -289,7 +297,7 @@ headers:
     example: strict
   Hinted:
     description: Number of unreachable owners for which the write is durably kept as a hint. Absent if there are none.
-    schema: {type: integer, minimum: 1, maximum: 7}
+    schema: {type: integer, minimum: 1, maximum: 9}
   Siblings:
     description: Number of versions. Absent if there is only one, or after a DELETE none.
     schema: {type: integer, minimum: 1}
@@ -314,7 +322,7 @@ headers:
   Location:
     description: The path of the new object.
     required: true
-    schema: {type: string, pattern: '^/v1/kv/[A-Za-z0-9._-]{1,255}/[0-9a-f]{30}$'}
+    schema: {type: string, pattern: '^/v1/kv/[A-Za-z0-9._~-]{1,255}/[0-9a-f]{30}$'}
   Progress: {description: The path that shows the progress., required: true, schema: {const: /v1/transfers}}
   Unreached: {description: The regions in which a node has not confirmed the change., schema: {type: string}}
   RetryAfter:
@@ -371,7 +379,7 @@ links:
       header.Rondo-Context: $response.header.Rondo-Context, header.If-None-Match: $response.header.ETag}
 
 schemas:
-  BucketName: {type: string, pattern: '^[A-Za-z0-9._-]{1,255}$', not: {enum: ['.', '..']}}
+  BucketName: {type: string, pattern: '^[A-Za-z0-9._-]{1,255}(~grouped)?$', maxLength: 255, not: {enum: ['.', '..', .~grouped, ..~grouped]}}
   Key: {type: string, minLength: 1, maxLength: 1024}
   Context: {type: string, pattern: '^[A-Za-z0-9_-]{1,4096}$', description: The value of `Rondo-Context`.}
   ETag:

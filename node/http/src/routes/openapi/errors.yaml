@@ -54,6 +54,10 @@ errors:
   TokenExists:
     problems: [token-exists, too-many-buckets]
     description: There is an access token of this name, or too many buckets and tokens.
+  IndexExists:
+    problems: [index-exists, too-many-buckets]
+    description: The name has another definition, or too many buckets have properties.
+  NoSuchIndex: {problems: [no-such-index], description: The bucket has no index of this name.}
   NoSuchToken: {problems: [no-such-token], description: There is no access token of this name.}
   TooManyBuckets: {problems: [too-many-buckets, bucket-holds-data], description: Too many buckets have properties.}
   NotFound:
@@ -99,15 +103,18 @@ errors:
       The request has more than 100 header fields, a head above 16 KiB, more than 32 `Rondo-Meta-…` headers, or more
       than 4 KiB in them.
   UnavailableRead:
-    problems: [quorum-unavailable, context-not-reached, not-ready]
+    problems: [quorum-unavailable, context-not-reached, not-ready, bucket-lost]
     description: >-
       Not enough of the key's owners can be reached, or no reachable owner has the write in the context, or this node is
       not ready.
   UnavailableListing:
-    problems: [quorum-unavailable, index-building, not-ready]
+    problems: [quorum-unavailable, index-building, not-ready, bucket-lost]
     description: Not enough owners can be reached or have finished the index, or this node is not ready.
+  UnavailableWatch:
+    problems: [not-ready, bucket-lost]
+    description: This node is not ready, or the bucket has lost keys and waits for an operator.
   UnavailableWrite:
-    problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten]
+    problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten, bucket-lost]
     description: >-
       Not enough of the key's owners can be reached, or this node is not ready. `outcome` says whether the write may
       have been applied.
@@ -115,7 +122,7 @@ errors:
       type: urn:rondo:problem:quorum-unavailable
       title: Not enough of the key's owners can be reached
       status: 503
-      detail: 1 of the 2 owners needed have answered, the others cannot be reached
+      detail: 1 of the 2 owners needed has answered, the others cannot be reached
       request_id: 5bd1a3f20c1de7aa
       required: 2
       acked: 1
@@ -133,10 +140,11 @@ errors:
     problems: [low-disk]
     description: This node's disk is nearly full. It coordinates no writes, but reads still work.
   PatchRefused:
-    problems: [siblings, not-json, context-too-old, patch-failed]
+    problems: [siblings, not-json, context-too-old, patch-failed, out-of-bounds]
     description: >-
       The key has several versions, or its value does not fit the patch. With `patch-failed`, a `test` of a JSON Patch
-      has failed, or one of its paths does not exist. Nothing was written.
+      has failed, or one of its paths does not exist or has no number. With `out-of-bounds`, the sum of a `rondo-add` would be
+      below its `min` or above its `max`. Nothing was written.
     headers: {ETag: $ETagSometimes, Rondo-Context: $ContextSometimes, Rondo-Siblings: $Siblings,
       Rondo-Acks: {schema: {type: string}}, Rondo-Quorum: {schema: {enum: [strict, sloppy]}}}
 

@@ -38,6 +38,10 @@ operations:
         in: query
         description: Finds keys in this index of the bucket, in the order of its fields. Not with `after`, `end` or `delimiter`.
         schema: {type: string, minLength: 1, maxLength: 255}
+      - name: group
+        in: query
+        description: The group whose keys are found. Exactly the indexes whose fields begin with `group` need it.
+        schema: {type: string, maxLength: 1024, pattern: '^[^/]*$'}
       - name: eq
         in: query
         description: The value of a leading field of the index. Repeat it for each further one.
@@ -81,8 +85,17 @@ operations:
       - name: values
         in: query
         description: >-
-          With `Accept: application/x-ndjson` or `index`: each line has the values of a key, and `POST /v1/batch` takes it back.
+          A stream in which each line has the values of a key, its ETag and its context. `POST /v1/batch` takes it back. With
+          `Accept: application/x-ndjson` it is a dump: the values are exact, and the lines have no ETag and no context.
         schema: {enum: ['true', 'false']}
+      - name: count
+        in: query
+        description: Returns the number of hits as `count`, and no items. Not with `values` or `watch`.
+        schema: {enum: ['true', 'false']}
+      - name: Prefer
+        in: header
+        description: 'For a dump. `versions` adds ETags and contexts. With `readable`, JSON is never a text.'
+        schema: {type: string}
       - $R
       - $Quorum
       - $Timeout
@@ -94,6 +107,7 @@ operations:
         description: A page of keys, or the stream.
         headers:
           Rondo-Quorum: $Quorum
+          Rondo-Acks: $AcksOfGroup
           Rondo-Watch-Id: {description: With `watch=true`; the id from which a watch goes on., schema: {type: string}}
           Rondo-Skipped:
             description: With `index`; how many keys exceed a limit of it, counted up to 100. Absent if none does.
@@ -136,6 +150,7 @@ operations:
     responses:
       200:
         description: The number of deleted keys, while they are deleted.
+        headers: {Rondo-Quorum: $Quorum, Rondo-Acks: $AcksOfGroup}
         content: {application/x-ndjson: {schema: $DeleteStream}}
     errors: [UnavailableRead, TimedOut]
   watchBucket:
@@ -148,8 +163,8 @@ operations:
         schema: {type: string, maxLength: 1024}
       - name: after
         in: query
-        description: The `watch_id` of a listing, or the id of an event. `Last-Event-ID` takes precedence.
-        schema: {type: string, pattern: '^[0-9]{1,19}$'}
+        description: The `watch_id` of a listing, or the id or `resume` of an event. `Last-Event-ID` takes precedence.
+        schema: {type: string, pattern: '^[0-9]{1,19}(-[0-9]{1,20}-[0-9]{1,5}-[0-9]{1,5}-[0-9]{1,20})?$'}
       - name: values
         in: query
         description: Events have the values of their keys.
@@ -162,19 +177,27 @@ operations:
         in: query
         description: Ends the response with an event `end` once it has caught up.
         schema: {enum: ['true', 'false']}
+      - name: Prefer
+        in: header
+        description: 'JSON with a line end comes as `value` and `base64`. With `readable` it is only a `value`, with `exact` a `text`.'
+        schema: {type: string}
       - name: Last-Event-ID
         in: header
-        description: The id of the last event that the client got.
-        schema: {type: string, pattern: '^[0-9]{1,19}$'}
+        description: The id of the last event that the client has handled, or its field `resume`.
+        schema: {type: string, pattern: '^[0-9]{1,19}(-[0-9]{1,20}-[0-9]{1,5}-[0-9]{1,5}-[0-9]{1,20})?$'}
     responses:
       200:
         description: >-
           Events of the kinds `put`, `delete`, `conflict`, `expire` and `gap`, until the client disconnects, or until an
           event `end`.
         content: {text/event-stream: {schema: {type: string}}}
+    errors: [UnavailableWatch]
     head: {operationId: headWatch}
 
 schemas:
+  Listing:
+    properties:
+      count: {type: integer, minimum: 0, description: 'Only with `count=true`: the number of keys and folders, up to `limit`.'}
   ListingStream:
     description: Each element of the array is one line.
     type: array
@@ -210,7 +233,10 @@ schemas:
           required: [deleted]
           additionalProperties: false
           # For an optional `const: true`, openapi-python-client writes code with a syntax error.
-          properties: {end: {type: boolean}, deleted: {type: integer, minimum: 0}}
+          properties:
+            end: {type: boolean}
+            deleted: {type: integer, minimum: 0}
+            quorum: {type: string, description: '`sloppy`, once a fallback was counted.'}
         - description: The last line of a response that failed before its end.
           type: object
           required: [error]

@@ -68,7 +68,8 @@ operations:
       With a context, the write replaces the versions that the context covers. Without one, the bucket's `blind_put`
       decides what it replaces.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge, $IdempotencySeries]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge, $IdempotencySeries,
+      $IfField, $FieldEq, $FieldTyped]
     requestBody: *value
     responses:
       200:
@@ -129,6 +130,9 @@ operations:
         schema: {type: integer, format: int64}
       - $R
       - $RondoR
+      - $IfField
+      - $FieldEq
+      - $FieldTyped
     responses:
       200:
         description: The new number.
@@ -142,7 +146,8 @@ operations:
     description: >-
       Without a body, the value, its content type and its metadata stay, and `Rondo-Ttl` or `ttl` is required.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
-      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl, $IdempotencyAge, $IdempotencySeries]
+      $RondoContext, $IfMatch, $IfNoneMatchWrite, $IdempotencyKey, $Prefer, $KeepTtl, $IdempotencyAge, $IdempotencySeries,
+      $IfField, $FieldEq, $FieldTyped]
     requestBody:
       description: >-
         A JSON Merge Patch (RFC 7396), in a linearizable bucket or one with `conflict=merge`. A linearizable bucket also
@@ -170,7 +175,7 @@ operations:
       With a context, the delete removes the versions that the context covers, and a concurrent version survives.
       Without one, it removes everything that was acknowledged before.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $RondoContext, $IfMatch,
-      $IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
+      $IdempotencyKey, $IdempotencyAge, $IdempotencySeries, $IfField, $FieldEq, $FieldTyped]
     responses:
       204:
         description: >-
@@ -214,6 +219,23 @@ parameters:
     in: query
     description: Returns a document as `value`, and as `conflicts` the concurrent values that it does not show.
     schema: {type: boolean}
+  IfField:
+    name: if_field
+    in: query
+    description: >-
+      In a linearizable bucket: a JSON Pointer to a field that must have the value in `eq`. Otherwise the response is a 412.
+      Repeat both for up to 16 fields. Not together with another condition.
+    schema: {type: array, items: {type: string}}
+  FieldEq:
+    name: eq
+    in: query
+    description: The value for each `if_field`, in their order.
+    schema: {type: array, items: {type: string}}
+  FieldTyped:
+    name: typed
+    in: query
+    description: The values of `eq` are JSON. Otherwise `42` stands for the number and the text.
+    schema: {enum: ['true', 'false']}
   KeepTtl: {name: keep_ttl, in: query, description: The lifetime counts only if the key is created., schema: {type: boolean}}
 
 schemas:
@@ -226,10 +248,16 @@ schemas:
     type: object
     required: [op, path]
     properties:
-      op: {enum: [add, remove, replace, move, copy, test]}
+      op:
+        description: >-
+          `rondo-add` and `rondo-max` are Rondo's extensions. The first adds `value` to a number. The second sets a number to
+          `value` if that is greater.
+        enum: [add, remove, replace, move, copy, test, rondo-add, rondo-max]
       path: {type: string, description: A JSON Pointer.}
       from: {type: string, description: 'A JSON Pointer, for `move` and `copy`.'}
-      value: {description: 'For `add`, `replace` and `test`.'}
+      value: {description: 'For `add`, `replace` and `test`. A number for the extensions.'}
+      min: {type: number, description: 'For `rondo-add`: the lowest sum that is allowed.'}
+      max: {type: number, description: 'For `rondo-add`: the highest sum that is allowed.'}
 
 headers:
   Conflicts: {description: The number of concurrent values that a document does not show., schema: {type: integer}}

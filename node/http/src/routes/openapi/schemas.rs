@@ -6,7 +6,7 @@ use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value};
 
-use crate::routes::admin::{changes, drain, log, recover, repair, tokens, upgrade};
+use crate::routes::admin::{changes, drain, log, losses, recover, repair, tokens, upgrade};
 
 /// The schemas of these types, and of all that they contain.
 macro_rules! derive {
@@ -23,17 +23,17 @@ pub(super) fn derived() -> Map<String, Value> {
         SchemaSettings::draft2020_12().for_deserialize(),
         changes::Join, changes::Leave, changes::Remove, changes::Replace, changes::Stay, changes::Weight, changes::Zone,
         drain::DrainWanted, log::Level, recover::Recover, repair::RepairRequest, tokens::Wanted, upgrade::UpgradeWanted,
-        crate::routes::admin::Regions,
+        crate::routes::admin::Regions, losses::AcceptLoss,
     };
     schemas.extend(derive! {
         SchemaSettings::draft2020_12().for_serialize().with_transform(RecursiveTransform(as_written)),
         rondo_api::AccessTokens, rondo_api::Cluster, rondo_api::Drained, rondo_api::Hints, rondo_api::KeyPlacement,
         rondo_api::NewAccessToken, rondo_api::Readiness, rondo_api::Repair, rondo_api::Staleness,
         admin::AcceptedChange, admin::Events, admin::Log, admin::PlannedChange, admin::RecoveryLosses,
-        backup::BackupFinding,
+        admin::AcceptedLoss, backup::BackupFinding,
         backup::BackupList, backup::Definitions, backup::LastBackup, buckets::BucketList, listing::Page, nodes::Nodes,
         rondo_api::Problem, rondo_api::Ring, repair::StartedRepair, transfers::Transfers,
-        versions::Replicas, versions::SiblingList,
+        rondo_api::defaults::DefaultsChange, rondo_api::indexes::IndexList, versions::Replicas, versions::SiblingList,
     });
     schemas
 }

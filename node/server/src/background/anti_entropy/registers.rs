@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use rondo_ring::PartitionId;
+use rondo_ring::{PartitionId, ReplicationFactor};
 use rondo_simulation::reached;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
@@ -46,11 +46,15 @@ impl AntiEntropy {
         Some(())
     }
 
-    /// Prepares partitions for trust after a refill. Returns those that are ready: in the others, an owner of a linearizable
-    /// bucket's keys does not answer.
-    pub(in super::super) async fn begin_rounds(&self, partitions: &[PartitionId]) -> Vec<PartitionId> {
+    /// Prepares partitions for trust after a refill, in the buckets with up to this N. Returns those that are ready: in the others,
+    /// an owner of a linearizable bucket's keys does not answer.
+    pub(in super::super) async fn begin_rounds(
+        &self,
+        partitions: &[PartitionId],
+        n_max: ReplicationFactor,
+    ) -> Vec<PartitionId> {
         match self.registers.get() {
-            Some(registers) => registers.elect_after_refill(partitions).await,
+            Some(registers) => registers.elect_after_refill(partitions, n_max).await,
             None => Vec::new(),
         }
     }

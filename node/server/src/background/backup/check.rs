@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rondo_api::backup::Finding;
 use rondo_api::{Advice, Check};
+use rondo_text::counted;
 
 use super::{Backups, JobState};
 use crate::background::workers::Worker;
@@ -58,7 +59,7 @@ impl Backups {
         } else if began.is_zero() {
             is_first_due.then(|| Check::Backup.advice("no backup has ever succeeded", REMEDY))
         } else {
-            let problem = || format!("the last backup is {} hours old", age.as_secs() / 3_600);
+            let problem = || format!("the last backup is {} old", counted(age.as_secs() / 3_600, "hour", "hours"));
             (age > age_max).then(|| Check::BackupAge.advice(problem(), REMEDY))
         }
     }

@@ -2,13 +2,15 @@
 //! write anywhere with the rights of the node.
 
 use std::cell::Cell;
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_api::backup::{BackupList, Definitions, Finding, ListedBackup, LiveCount, PageRequest, Surveyed};
+use rondo_api::backup::{
+    BackupList, Definitions, Finding, ListedBackup, LiveCount, Marks, MarksRequest, PageRequest, SurveyRequest,
+    Surveyed,
+};
 use rondo_backup::{BackupBucket, BackupName, Catalogue, CopyOptions, Source, State, Target, Verifier, copy};
-use rondo_coordinator::Bucket;
+use rondo_coordinator::{Bucket, BucketState};
 use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
 use serde_json::{Map, Value};
@@ -20,6 +22,15 @@ use crate::lifecycle::panics::{Panicked, contained_call};
 
 /// The number of backups that are listed.
 const LISTED_MAX: usize = 100;
+
+/// A backup that a client has asked for.
+#[derive(Debug)]
+pub struct BackupJob {
+    /// Who has asked, for the event history.
+    pub by: String,
+    /// Whether transactions that write wait during the copy.
+    pub holds_transactions: bool,
+}
 
 /// Why a node does not begin a backup, or has not completed it. A later backup continues an incomplete one.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +50,12 @@ pub enum BackupJobError {
     /// The target cannot be read or written.
     #[error(transparent)]
     Target(#[from] rondo_backup::Error),
+    /// The backup is stored, but regions with whole buckets were out of reach.
+    #[error("{0}")]
+    LacksBuckets(String),
+    /// The backup is stored, but its hold has not worked.
+    #[error("the backup {0} is stored, but may have half of a transaction, although they were to be held back")]
+    NotHeld(BackupName),
     /// The system refused a thread.
     #[error("the backup cannot start: {0}")]
     System(#[from] std::io::Error),
@@ -67,8 +84,8 @@ impl JobState {
 }
 
 impl Backups {
-    /// Begins a backup to this node's `backup_target`. `by` names who asked, for the event history.
-    pub fn begin_job(self: &Arc<Self>, by: String) -> Result<(), BackupJobError> {
+    /// Begins a backup to this node's `backup_target`.
+    pub fn begin_job(self: &Arc<Self>, job: BackupJob) -> Result<(), BackupJobError> {
         let target = self.parts.target.clone().ok_or(BackupJobError::NoTarget)?;
         let mut state = self.job.lock();
         if *state == JobState::Running {
@@ -76,15 +93,15 @@ impl Backups {
         }
         let backups = self.clone();
         // Checksums and files take time, which the control thread does not have.
-        std::thread::Builder::new().name("backup".into()).spawn(move || backups.run_job(&target, by))?;
+        std::thread::Builder::new().name("backup".into()).spawn(move || backups.run_job(&target, job))?;
         *state = JobState::Running;
         Ok(())
     }
 
-    fn run_job(self: Arc<Self>, target: &str, by: String) {
+    fn run_job(self: Arc<Self>, target: &str, job: BackupJob) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         // This includes the tasks that the client of S3 starts, because they run on this thread.
-        let ended = contained_call("a backup", || runtime?.block_on(self.write(target, by)));
+        let ended = contained_call("a backup", || runtime?.block_on(self.write(target, job)));
         let ended = ended.unwrap_or_else(|panicked| Err(panicked.into()));
         *self.asked.lock() = AskedPartitions::default();
         *self.job.lock() = match ended {
@@ -96,7 +113,8 @@ impl Backups {
         };
     }
 
-    async fn write(self: &Arc<Self>, target: &str, by: String) -> Result<(), BackupJobError> {
+    async fn write(self: &Arc<Self>, target: &str, job: BackupJob) -> Result<(), BackupJobError> {
+        let BackupJob { by, holds_transactions } = job;
         let cluster = self.parts.membership.now().founding.as_ref().map(|founding| founding.cluster);
         let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
         let options = CopyOptions {
@@ -105,15 +123,25 @@ impl Backups {
             has_surveys: has_surveys(&*self.view()?),
             size: self.size().await,
             encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
+            holds_transactions,
             ..CopyOptions::default()
         };
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
         let source = ThisNode(self, Cell::default());
         let manifest = copy(&source, &mut verifier, options).await?;
+        manifest.of_transactions().iter().for_each(|sentence| tracing::info!("{sentence}"));
+        match manifest.warning() {
+            Some(warning) if manifest.gaps.lacks_buckets() => return Err(BackupJobError::LacksBuckets(warning)),
+            Some(warning) => tracing::warn!("{warning}"),
+            None => {}
+        }
         self.keep(Some(Noted { backup: manifest.note(target.into()), by })).await;
         source.1.get().into_iter().for_each(|finding| self.report(finding));
         // The backup is complete, even if this node stops before the others know it.
         drop(self.control.spawn(rondo_host::task(self.clone().exchange_last())).await);
+        if holds_transactions && manifest.may_split_transactions() {
+            return Err(BackupJobError::NotHeld(manifest.name));
+        }
         Ok(())
     }
 
@@ -129,11 +157,17 @@ impl Backups {
     pub fn definitions(&self) -> Definitions {
         let defaults = properties(&self.parts.buckets.defaults());
         let own = |(name, bucket): (String, Arc<Bucket>)| {
-            let properties = BackupBucket::own_properties(&properties(&bucket), &defaults);
+            let properties = saved_properties(&bucket, &defaults);
             (!properties.is_empty()).then_some((name, properties))
         };
         let tokens = self.parts.access.all().iter().map(|sender| sender.saved()).collect();
-        Definitions { buckets: self.parts.buckets.all().into_iter().filter_map(own).collect(), tokens: Some(tokens) }
+        let gaps = self.view().ok().and_then(|view| self.gaps(&view));
+        Definitions {
+            buckets: self.parts.buckets.all().into_iter().filter_map(own).collect(),
+            tokens: Some(tokens),
+            gaps,
+            recoveries: self.view().map_or(0, |view| view.topology().epoch().recovery()),
+        }
     }
 
     /// The backups in this node's `backup_target`, and the state of the last one that it has begun.
@@ -171,8 +205,12 @@ impl Source for ThisNode<'_> {
         }
     }
 
-    async fn survey(&self, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, BackupJobError> {
-        Ok(self.0.survey(partitions).await?)
+    async fn survey(&self, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupJobError> {
+        Ok(self.0.survey(request).await?)
+    }
+
+    async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, BackupJobError> {
+        Ok(self.0.marks(request).await?)
     }
 
     fn found(&self, finding: Finding) {
@@ -186,6 +224,19 @@ impl Source for ThisNode<'_> {
     fn notice(&self, text: &str) {
         tracing::info!("{text}");
     }
+}
+
+/// What is set for a bucket is saved even if it equals the default, which may be another one at the time of a restore.
+fn saved_properties(bucket: &Bucket, defaults: &Map<String, Value>) -> Map<String, Value> {
+    let (all, BucketState { has_own_n, has_own_levels, .. }) = (properties(bucket), bucket.state);
+    let is_set = |name: &str| match name {
+        "n" => has_own_n,
+        "r" | "w" => has_own_levels,
+        _ => false,
+    };
+    let mut saved = BackupBucket::own_properties(&all, defaults);
+    saved.extend(all.into_iter().filter(|(name, _)| is_set(name)));
+    saved
 }
 
 fn properties(bucket: &Bucket) -> Map<String, Value> {
@@ -214,5 +265,7 @@ fn shown(name: &BackupName, state: &State) -> ListedBackup {
         state: state.into(),
         keys: manifest.map(|manifest| manifest.live().keys),
         stored_bytes: manifest.map(|manifest| manifest.stored_bytes()),
+        lacks: manifest.and_then(|manifest| manifest.gaps.in_words()),
+        transactions: manifest.and_then(|manifest| manifest.transactions),
     }
 }

@@ -15,6 +15,7 @@ use rondo_storage::store::{Merkle, PartitionSyncStatus, Store, StoreError};
 use rondo_storage::versions::Object;
 use serde::{Deserialize, Serialize};
 
+use super::gaps::{common_owners, is_in, owners};
 use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
 use crate::background::merge::{self, Sender};
 use crate::catalogue::buckets::Buckets;
@@ -44,9 +45,11 @@ impl Backups {
         let Ok(_permit) = self.pages.try_acquire() else {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
         };
+        let without = &request.without.clone();
         if request.source.is_none() {
-            self.check_whole(&view, partition)?;
-            self.check_owners(&view, partition, &self.catch_up(&view, &[partition]).await?[&partition])?;
+            self.check_whole(&view, partition, without)?;
+            let complete = self.catch_up(&view, &[partition], without).await?;
+            self.check_owners(&view, partition, &complete[&partition], without)?;
         }
         self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
         let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
@@ -56,25 +59,25 @@ impl Backups {
         });
         let page = reading.await.expect("invariant: the read does not panic and is not cancelled");
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
-        self.check_whole(&view, partition)?;
+        self.check_whole(&view, partition, without)?;
         let unreadable = |error| interrupted(&view, partition, view.this(), &format!("cannot read its rows: {error}"));
         page.map(Bytes::from).map_err(unreadable)
     }
 
-    /// Those of the partitions in which this node owns the rows of every bucket, and its reads count.
-    pub(super) fn whole(&self, partitions: &[PartitionId]) -> Vec<PartitionId> {
+    /// Those of the partitions in which this node owns the rows of every bucket, `without` some regions, and its reads count.
+    pub(super) fn whole(&self, partitions: &[PartitionId], without: &[String]) -> Vec<PartitionId> {
         let Ok(view) = self.view() else { return Vec::new() };
-        let (n_min, untrusted) = (self.parts.buckets.n_min(), self.parts.store.recovery().untrusted());
+        let (factors, untrusted) = (self.parts.buckets.in_force(), self.parts.store.recovery().untrusted());
         let is_whole = |partition: &PartitionId| {
             partition.0 < view.partitions().get()
                 && untrusted.binary_search(partition).is_err()
-                && view.placement_of(*partition, n_min).read_set().contains(&view.this())
+                && common_owners(&view, *partition, &factors, without).contains(&view.this())
         };
         partitions.iter().copied().filter(is_whole).collect()
     }
 
-    fn check_whole(&self, view: &View, partition: PartitionId) -> Result<(), BackupError> {
-        match self.whole(&[partition]).is_empty() {
+    fn check_whole(&self, view: &View, partition: PartitionId, without: &[String]) -> Result<(), BackupError> {
+        match self.whole(&[partition], without).is_empty() {
             true => Err(interrupted(view, partition, view.this(), "does not have all of its rows at the moment")),
             false => Ok(()),
         }
@@ -85,14 +88,16 @@ impl Backups {
         &self,
         view: &View,
         partitions: &[PartitionId],
+        without: &[String],
     ) -> Result<BTreeMap<PartitionId, Vec<NodeId>>, BackupError> {
+        let others = Vec::from_iter(others(view).into_iter().filter(|node| !is_in(view, without, *node)));
         // A hint that is delivered in the meantime is among the rows of an owner, which are fetched later.
-        for node in others(view).into_iter().chain([view.this()]) {
+        for node in others.iter().copied().chain([view.this()]) {
             self.take_hints(view, node, partitions).await?;
         }
         let mut complete = BTreeMap::from_iter(partitions.iter().map(|&partition| (partition, vec![view.this()])));
         let n_max = self.parts.buckets.n_max();
-        for owner in others(view) {
+        for owner in others {
             let is_shared = |partition: &PartitionId| view.placement_of(*partition, n_max).read_set().contains(&owner);
             let shared = Vec::from_iter(partitions.iter().copied().filter(is_shared));
             // An owner that may have lost acknowledged writes says nothing about them.
@@ -106,16 +111,20 @@ impl Backups {
         Ok(complete)
     }
 
-    /// Fails unless these owners have every write that a majority has acknowledged, in buckets of any N.
+    /// Fails unless these owners have every write that a majority has acknowledged, in buckets of any N. `without` some regions,
+    /// it is enough to have those of a majority in each of the others.
     pub(super) fn check_owners(
         &self,
         view: &View,
         partition: PartitionId,
         complete: &[NodeId],
+        without: &[String],
     ) -> Result<(), BackupError> {
+        let suffice = |of: &[NodeId]| of.iter().filter(|owner| complete.contains(owner)).count() >= needed(of.len());
         let lacking = self.parts.buckets.in_force().into_iter().find(|&n| {
-            let owners = view.placement_of(partition, n).read_set();
-            owners.iter().filter(|owner| complete.contains(owner)).count() < needed(owners.len())
+            let (all, left) = (view.placement_of(partition, n).read_set(), owners(view, partition, n, without));
+            let mut regions = left.chunk_by(|one, other| view.region(*one) == view.region(*other));
+            !(suffice(all) || left.len() < all.len() && regions.all(suffice))
         });
         lacking.map_or(Ok(()), |n| Err(self.too_few(view, partition, n, complete)))
     }
@@ -142,12 +151,13 @@ impl Backups {
     async fn take_hints(&self, view: &View, node: NodeId, mut partitions: &[PartitionId]) -> Result<(), BackupError> {
         let mut from = None;
         while let Some(&partition) = partitions.first() {
-            let Some((done, HintedRows { rows, next })) = self.hints_of(view, node, partitions, from).await else {
+            let Some((done, HintedRows { mut rows, next })) = self.hints_of(view, node, partitions, from).await else {
                 if self.view()?.liveness(node) == Liveness::Down {
                     break;
                 }
                 return Err(interrupted(view, partition, node, "does not tell which hints it keeps"));
             };
+            rows.retain(|(row, _)| is_owned(&self.parts.buckets, view, row));
             if !rows.is_empty()
                 && merge::merge_rows(&self.parts.store, rows, Sender::Any, Durability::Fsync).await.is_none()
             {
@@ -188,6 +198,12 @@ impl Backups {
     }
 }
 
+/// False for a row of a bucket that this node does not own. It lives in an absent region, and would miss deletes here.
+pub(super) fn is_owned(buckets: &Buckets, view: &View, row: &Bytes) -> bool {
+    let owns = |key: Key| view.placement(key.token(), buckets.quorums(view, key.bucket()).n).takes_writes(view.this());
+    Key::from_row(row.clone()).map_or(true, owns)
+}
+
 /// How many of a key's owners must answer, so that one of them has every write that a majority has acknowledged.
 fn needed(owners: usize) -> usize {
     owners.div_ceil(2)
@@ -218,8 +234,9 @@ fn read(
         next => next,
     };
     let (mut usage, now_us) = (BTreeMap::<String, BucketUsage>::new(), store.clock().now_us());
-    let (mut rows, mut digest) = (Vec::with_capacity(scan.rows.len()), 0);
-    for (row, envelope) in scan.rows {
+    let (mut rows, mut digest, mut has_commit) = (Vec::with_capacity(scan.rows.len()), 0, false);
+    let is_wanted = |(row, _): &(Bytes, Bytes)| request.without.is_empty() || is_owned(buckets, view, row);
+    for (row, envelope) in scan.rows.into_iter().filter(is_wanted) {
         // The scan has checked the envelope, and the store checks row keys before it writes them.
         let (Ok(key), Ok(object)) = (Key::from_row(row.clone()), Object::decode_verified(&envelope)) else {
             return Err(StoreError::Damaged);
@@ -229,8 +246,11 @@ fn read(
             Some(usage) => usage.add_object(&object, now_us, conflict),
             None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
         }
+        digest ^= Merkle::hash_of_row(&row, Object::digest(&envelope).unwrap_or_default());
+        has_commit |= object.intent().is_some_and(|intent| intent.is_committed());
+        // No restore needs an intent, and earlier releases could not read the row.
+        let envelope = if object.intent().is_some() { object.without_intent().encode() } else { envelope };
         let id = (key.token().0, Object::digest(&envelope).unwrap_or_default());
-        digest ^= Merkle::hash_of_row(&row, id.1);
         rows.push(match request.known.binary_search(&id) {
             Ok(_) => PageRow::Known(id),
             Err(_) => PageRow::New(row, envelope),
@@ -238,7 +258,7 @@ fn read(
     }
     let live = |BucketUsage { keys, bytes, .. }| LiveCount { keys, bytes };
     let buckets = usage.into_iter().map(|(name, usage)| (name, live(usage))).collect();
-    Ok(Page { source: 0, rows, next, buckets, digest: Some(digest) })
+    Ok(Page { source: 0, rows, next, buckets, digest: Some(digest), has_commit })
 }
 
 /// The token at the beginning of a row key.

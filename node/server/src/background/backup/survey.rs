@@ -2,10 +2,9 @@
 //! partition, and it learns which ones are empty or unchanged.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 
-use rondo_api::backup::{SURVEYS_SINCE, Surveyed};
+use rondo_api::backup::{SURVEYS_SINCE, SurveyRequest, Surveyed};
 use rondo_host::spawn_blocking;
 use rondo_ring::{NodeId, PartitionId, View};
 use rondo_storage::store::Store;
@@ -20,28 +19,29 @@ pub(super) fn has_surveys(view: &View) -> bool {
 
 impl Backups {
     /// Returns a result for each partition. Where there is none, a request for a page tries all owners, and says what is wrong.
-    pub async fn survey(self: &Arc<Self>, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, BackupError> {
-        let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(partitions)));
+    pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
+        let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(request)));
         // Without a result, this node is stopping.
         survey.await.map_err(|_| BackupError::NotServing)?
     }
 
-    async fn collect_survey(self: Arc<Self>, partitions: Range<u16>) -> Result<Vec<Option<Surveyed>>, BackupError> {
+    async fn collect_survey(self: Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
+        let SurveyRequest { partitions, without } = request;
         let (view, mut shares) = (self.view()?, BTreeMap::<NodeId, Vec<PartitionId>>::new());
         if partitions.end > view.partitions().get() {
             return Err(BackupError::NoSuchPartition { last: view.partitions().get() - 1 });
         }
         let partitions = partitions.map(PartitionId);
         for partition in partitions.clone().filter(|_| has_surveys(&view)) {
-            if let Some(&source) = self.sources(&view, partition).first() {
+            if let Some(&source) = self.sources(&view, partition, &without).first() {
                 shares.entry(source).or_default().push(partition);
             }
         }
         let mut asked = JoinSet::new();
         for (source, share) in shares {
-            let backups = self.clone();
+            let (backups, without) = (self.clone(), without.clone());
             asked.spawn(rondo_host::task(async move {
-                let found = backups.survey_by(source, share.clone()).await;
+                let found = backups.survey_by(source, share.clone(), without).await;
                 share.into_iter().zip(found.unwrap_or_default())
             }));
         }
@@ -49,23 +49,33 @@ impl Backups {
         Ok(partitions.map(|partition| *found.get(&partition)?).collect())
     }
 
-    async fn survey_by(&self, source: NodeId, partitions: Vec<PartitionId>) -> Option<Vec<Option<Surveyed>>> {
+    async fn survey_by(
+        &self,
+        source: NodeId,
+        partitions: Vec<PartitionId>,
+        without: Vec<String>,
+    ) -> Option<Vec<Option<Surveyed>>> {
         match source == self.view().ok()?.this() {
-            true => self.own_survey(partitions).await,
-            false => self.ask(source, &Question::Survey(partitions), FIRST_PAGE_LIMIT).await,
+            true => self.own_survey(partitions, &without).await,
+            false if without.is_empty() => self.ask(source, &Question::Survey(partitions), FIRST_PAGE_LIMIT).await,
+            false => self.ask(source, &Question::SurveyWithout(partitions, without), FIRST_PAGE_LIMIT).await,
         }
     }
 
     /// Catches up in these partitions, and returns a result for each.
-    pub(super) async fn own_survey(&self, partitions: Vec<PartitionId>) -> Option<Vec<Option<Surveyed>>> {
+    pub(super) async fn own_survey(
+        &self,
+        partitions: Vec<PartitionId>,
+        without: &[String],
+    ) -> Option<Vec<Option<Surveyed>>> {
         let (view, _permit) = (self.view().ok()?, self.pages.try_acquire().ok()?);
-        let whole = self.whole(&partitions);
-        let mut complete = timeout(FIRST_PAGE_LIMIT, self.catch_up(&view, &whole)).await.ok()?.ok()?;
-        complete.retain(|partition, owners| self.check_owners(&view, *partition, owners).is_ok());
+        let whole = self.whole(&partitions, without);
+        let mut complete = timeout(FIRST_PAGE_LIMIT, self.catch_up(&view, &whole, without)).await.ok()?.ok()?;
+        complete.retain(|partition, owners| self.check_owners(&view, *partition, owners, without).is_ok());
         let (store, source) = (self.parts.store.clone(), view.this().0);
         let mut found = spawn_blocking(move || digests(&store, &view, complete.into_keys())).await.ok()?;
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
-        let whole = self.whole(&whole);
+        let whole = self.whole(&whole, without);
         found.retain(|partition, _| whole.binary_search(partition).is_ok());
         Some(
             partitions

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use rondo_coordinator::{FieldError, Outcome};
 use rondo_gossip::catalogue::EditError;
+use rondo_storage::index::IndexFields;
+use rondo_text::counted;
 
 /// Why a change of a bucket or an access token was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum BucketError {
-    #[error("{} fields are unknown or have an invalid value", .0.len())]
+    #[error("{} an invalid value", counted(.0.len(), "field is unknown or has", "fields are unknown or have"))]
     Refused(Vec<FieldError>),
     #[error(
         "{bucket} has keys, such as {key:?}; its mode can change only while it is empty, and so can conflict=merge"
@@ -17,10 +19,18 @@ pub enum BucketError {
     HoldsData { bucket: String, key: String },
     #[error("{bucket} was resized: set n={n} first, wait until `rondo transfers` is done, and repeat this")]
     Resized { bucket: String, n: u8 },
+    #[error("the index {name} is {definition}; drop it first, or replace it")]
+    IndexExists { name: String, definition: IndexFields },
+    #[error("the bucket has no index {0:?}")]
+    NoSuchIndex(String),
     #[error("too few nodes have answered in time to tell whether the bucket is empty; nothing was changed")]
     MayHoldData,
     #[error("other clients keep changing the mode or the N of the bucket; nothing was changed")]
     Contended,
+    #[error("the defaults can change from cluster version 9 on: finish the upgrade first, as `rondo upgrade` shows")]
+    Upgrading,
+    #[error("a grouped bucket needs cluster version 9: finish the upgrade first, as `rondo upgrade` shows")]
+    NoGroupsYet,
     #[error("this node does not serve yet; nothing was changed")]
     NotServing,
     #[error("{0} buckets have properties already, which is the maximum")]

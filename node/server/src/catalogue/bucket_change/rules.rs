@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
-use rondo_ring::{Replication, ReplicationFactor};
+use rondo_ring::{FirstN, KeyGroup, Replication, ReplicationFactor};
 use rondo_simulation::{self as simulation, mutant, reached};
 use rondo_storage::store::kept::KeptSince;
 use rondo_storage::versions::Generation;
 use serde_json::{Map, Value};
 
-use super::BucketError;
+use super::{BucketError, BucketRequest};
 use crate::catalogue::buckets::{entry_fields, read_entry};
+use crate::catalogue::defaults::Defaults;
 use crate::catalogue::late_writes::LATE_WRITES_BUCKET;
 
 /// No further bucket gets an entry in a catalogue with this many.
@@ -24,13 +25,15 @@ const FORMER_N: &str = "register_n";
 /// A client's change of a bucket.
 pub(super) struct Change {
     pub(super) name: String,
-    /// The fields to change. `None` resets the bucket.
-    pub(super) fields: Option<Map<String, Value>>,
-    pub(super) defaults: Arc<Bucket>,
+    pub(super) request: BucketRequest,
+    /// The defaults that this node knew at the time of the request. An edit reads the latest ones.
+    pub(super) defaults: Arc<Defaults>,
     /// The N of the bucket in the topology, if it was ever resized.
     pub(super) resized: Option<Replication>,
     /// The time of the request, in µs since 1970.
     pub(super) now_us: u64,
+    /// The last loss of any N. It does not concern a bucket that becomes linearizable now.
+    pub(super) last_loss: u16,
 }
 
 /// What a change must know of the bucket.
@@ -39,7 +42,7 @@ pub(super) enum Need {
     Nothing,
     /// The mode changes, or whether the values are documents. That is refused if the bucket has a key.
     NoKey,
-    /// The bucket gets this N. That takes a resize if any owner has a value.
+    /// The bucket gets this N, or begins or ceases to follow the default. That takes a resize if any owner has a value.
     NothingToMove(ReplicationFactor),
 }
 
@@ -71,19 +74,23 @@ pub(super) enum Step {
 }
 
 impl Change {
-    fn current(&self, entries: &dyn Entries) -> Bucket {
-        let own = entries.value(&self.name).and_then(|entry| read_entry(entry, &self.defaults));
-        own.unwrap_or_else(|| Bucket::clone(&self.defaults))
+    pub(super) fn current(&self, entries: &dyn Entries) -> Bucket {
+        let defaults = self.defaults.of(entries);
+        let own = entries.value(&self.name).and_then(|entry| read_entry(entry, &defaults));
+        own.unwrap_or_else(|| Bucket::clone(defaults.bucket()))
     }
 
-    fn wanted(&self, current: &Bucket) -> Result<Bucket, BucketError> {
-        let changed = self.fields.as_ref().map(|fields| current.changed(fields).map_err(BucketError::Refused));
-        let state = BucketState { has_properties: changed.is_some(), ..current.state };
-        Ok(Bucket { state, ..changed.unwrap_or_else(|| Ok(Bucket::clone(&self.defaults)))? })
+    pub(super) fn wanted(&self, current: &Bucket, defaults: &Defaults) -> Result<Bucket, BucketError> {
+        let Some(fields) = &self.request.fields(current)? else {
+            let state = BucketState { has_properties: false, has_own_n: false, has_own_levels: false, ..current.state };
+            return Ok(Bucket { state, ..Bucket::clone(defaults.bucket()) });
+        };
+        let changed = defaults.change_bucket(current, fields).map_err(BucketError::Refused)?;
+        Ok(Bucket { state: BucketState { has_properties: true, ..changed.state }, ..changed })
     }
 
-    pub(super) fn need(&self, current: &Bucket) -> Result<Need, BucketError> {
-        let wanted = self.wanted(current)?;
+    pub(super) fn need(&self, current: &Bucket, defaults: &Defaults) -> Result<Need, BucketError> {
+        let wanted = self.wanted(current, defaults)?;
         if self.name == LATE_WRITES_BUCKET && wanted.is_linearizable() {
             let (value, allowed) =
                 (r#""linearizable""#.into(), "eventual, because nodes store late writes here".into());
@@ -92,9 +99,19 @@ impl Change {
         if self.name == LATE_WRITES_BUCKET && wanted.holds_documents() {
             return Err(refused_merge("siblings or lww, because nodes store late writes here"));
         }
+        let misplaced =
+            wanted.indexes.iter().find(|(_, fields)| fields.is_grouped() && !KeyGroup::applies_to(&self.name));
+        if let Some((name, _)) = misplaced {
+            let allowed = format!(r#"for {name}, "group" only in a bucket whose name ends in {}"#, KeyGroup::SUFFIX);
+            return Err(BucketError::Refused(vec![FieldError {
+                field: "indexes".into(),
+                value: r#""group""#.into(),
+                allowed,
+            }]));
+        }
         Ok(if !wanted.stores_like(current) {
             Need::NoKey
-        } else if wanted.n != current.n && current.state.resized_from.is_none() {
+        } else if defaults.first_n_of(&wanted) != current.first_n() && current.state.resized_from.is_none() {
             Need::NothingToMove(wanted.n)
         } else {
             Need::Nothing
@@ -115,7 +132,7 @@ impl Change {
         }
         bucket.state.fence.get_or_insert(id);
         self.check_room(entries)?;
-        self.write(entry_fields(&bucket), writes);
+        self.write(entry_fields(&bucket, entries), writes);
         Ok(bucket.state.fence)
     }
 
@@ -124,7 +141,7 @@ impl Change {
         let mut bucket = self.current(entries);
         let has_held = bucket.state.fence.take_if(|id| Some(*id) == fence).is_some();
         if has_held {
-            self.write(entry_fields(&bucket), writes);
+            self.write(entry_fields(&bucket, entries), writes);
         }
         has_held
     }
@@ -137,7 +154,8 @@ impl Change {
         writes: &mut Writes,
     ) -> Result<Step, BucketError> {
         let (current, was_fenced) = (self.current(entries), self.lift(found.fence, entries, writes));
-        let (mut bucket, need) = (self.wanted(&current)?, self.need(&current)?);
+        let defaults = self.defaults.of(entries);
+        let (mut bucket, need) = (self.wanted(&current, &defaults)?, self.need(&current, &defaults)?);
         if bucket.holds_documents() && !entries.are_decided() {
             return Err(refused_merge("siblings or lww, until the upgrade of the cluster is finished"));
         }
@@ -147,16 +165,23 @@ impl Change {
         }
         match (need, &found.content) {
             (Need::Nothing, _) | (Need::NothingToMove(_), Content::Empty) => {}
-            (Need::NothingToMove(_), _) => bucket.state.resized_from = Some(current.n),
-            (Need::NoKey, content) => self.check_mode_change(&current, &bucket, content)?,
+            (Need::NothingToMove(_), _) => bucket.state.resized_from = Some(current.first_n().n()),
+            (Need::NoKey, content) => self.check_mode_change(&current, &bucket, content, &defaults)?,
+        }
+        if need != Need::Nothing && bucket.state.resized_from.is_none() || bucket.is_linearizable() {
+            let first = defaults.first_n_of(&bucket);
+            bucket.state.first_default = matches!(first, FirstN::Default(_)).then_some(first.n());
         }
         if need == Need::NoKey && entries.are_decided() && !mutant("keeps the generation") {
             reached("changes of the mode");
             bucket.state.generation = next_generation(current.state.generation, &bucket);
         }
+        if bucket.mode != current.mode {
+            bucket.state.accepted_loss = if bucket.is_linearizable() { self.last_loss } else { 0 };
+        }
         bucket.state.kept_since = self.kept_since(&current, &bucket);
         bucket.state.fence.take_if(|_| was_fenced || need != Need::Nothing);
-        let mut fields = entry_fields(&bucket);
+        let mut fields = entry_fields(&bucket, entries);
         if !entries.are_decided() {
             fields.extend(self.former_n(&current, &bucket, entries)?);
         } else if !fields.is_empty() {
@@ -166,10 +191,12 @@ impl Change {
         Ok(if need == Need::NoKey && !entries.are_decided() { Step::Spreading(bucket) } else { Step::Done(bucket) })
     }
 
-    /// A new generation begins a new period, because the deletes of the last one go with its rows.
+    /// A new generation begins a new period, because the deletes of the last one go with its rows. So does another `conflict`,
+    /// because it changes what reads show without any write.
     fn kept_since(&self, current: &Bucket, wanted: &Bucket) -> Option<KeptSince> {
         let keep = wanted.keep_changes?;
-        let goes_on = |_: &_| current.state.generation == wanted.state.generation;
+        let goes_on =
+            |_: &_| (current.state.generation, current.conflict) == (wanted.state.generation, wanted.conflict);
         Some(match current.keep_changes.zip(current.state.kept_since).filter(goes_on) {
             Some((before, since)) if before == keep => since,
             Some((before, since)) => {
@@ -179,10 +206,18 @@ impl Change {
         })
     }
 
-    fn check_mode_change(&self, current: &Bucket, wanted: &Bucket, content: &Content) -> Result<(), BucketError> {
+    fn check_mode_change(
+        &self,
+        current: &Bucket,
+        wanted: &Bucket,
+        content: &Content,
+        defaults: &Defaults,
+    ) -> Result<(), BucketError> {
         // Registers cannot be resized. So a bucket that was resized once must have its N before it becomes linearizable.
         let resized = self.resized.or(current.state.resized_from.map(Replication::from));
-        let moves = resized.is_some_and(|n| n != wanted.n.into() || current.n != wanted.n);
+        // Until the topology names it, a resize of the default N would take it along.
+        let is_parting = defaults.was_resized() && current.state.first_default.is_some() && self.resized.is_none();
+        let moves = resized.is_some_and(|n| n != wanted.n.into() || current.n != wanted.n || is_parting);
         let bucket = self.name.clone();
         match content {
             Content::Key(key) => Err(BucketError::HoldsData { bucket, key: key.clone() }),
@@ -246,6 +281,7 @@ fn refused_merge(allowed: &str) -> BucketError {
 
 /// Whether a listing with either properties reads the same rows.
 fn has_same_rows(one: &Bucket, other: &Bucket) -> bool {
-    let rows = |bucket: &Bucket| (bucket.mode, bucket.n, bucket.state.resized_from, bucket.state.generation);
+    let rows =
+        |bucket: &Bucket| (bucket.mode, bucket.n, bucket.first_n(), bucket.state.resized_from, bucket.state.generation);
     rows(one) == rows(other)
 }

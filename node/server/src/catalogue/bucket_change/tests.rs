@@ -6,6 +6,9 @@ use rondo_storage::versions::Generation;
 use serde_json::json;
 
 use super::*;
+use crate::catalogue::defaults::Defaults;
+
+mod defaults;
 
 #[derive(Default)]
 struct Decided(BTreeMap<String, String>);
@@ -36,17 +39,28 @@ impl Decided {
     }
 
     fn fence(&mut self, id: u64) -> Option<u64> {
-        self.edit(|entries, writes| change(&Value::Null).fence(&Bucket::default(), id, entries, writes)).unwrap()
+        self.edit(|entries, writes| change(&Value::Null).fence(founded().bucket(), id, entries, writes)).unwrap()
     }
 
     fn finish(&mut self, fields: &Value, fence: Option<u64>, content: Content) -> Result<Step, BucketError> {
-        let found = Finding { of: Bucket::default(), fence, content };
+        let found = Finding { of: Bucket::clone(founded().bucket()), fence, content };
         self.edit(|entries, writes| change(fields).finish(&found, entries, writes))
     }
 }
 
+fn founded() -> Arc<Defaults> {
+    Arc::new(Defaults::founded(Bucket::default()))
+}
+
 fn change(fields: &Value) -> Change {
-    Change { name: "b".into(), fields: fields.as_object().cloned(), defaults: Arc::default(), resized: None, now_us: 0 }
+    Change {
+        name: "b".into(),
+        request: fields.as_object().cloned().into(),
+        defaults: founded(),
+        resized: None,
+        now_us: 0,
+        last_loss: 0,
+    }
 }
 
 #[test]
@@ -90,9 +104,48 @@ fn concurrent_changes_of_the_mode_begin_one_generation() {
     }
 }
 
+#[test]
+fn changes_of_single_indexes_that_began_with_the_same_bucket_all_survive() {
+    let mut entries = Decided::default();
+    let mut finish = |request| {
+        let found = Finding { of: Bucket::default(), fence: None, content: Content::Unknown };
+        entries.edit(|entries, writes| Change { request, ..change(&Value::Null) }.finish(&found, entries, writes))
+    };
+    let add = |name: &str, pointer: &str| BucketRequest::AddIndex(name.into(), json!([pointer]).try_into().unwrap());
+    for request in
+        [add("a", "/a"), add("b", "/b"), add("c", "/c"), add("a", "/a"), BucketRequest::DropIndex("b".into())]
+    {
+        finish(request).unwrap();
+    }
+    assert!(matches!(finish(add("a", "/other")), Err(BucketError::IndexExists { .. })));
+    assert!(matches!(finish(BucketRequest::DropIndex("b".into())), Err(BucketError::NoSuchIndex(_))));
+    assert_eq!(json!(change(&Value::Null).current(&entries).indexes), json!({"a": ["/a"], "c": ["/c"]}));
+}
+
+#[test]
+fn an_index_with_options_waits_for_the_upgrade() {
+    let check = |index: Value, version| {
+        let requests = [
+            BucketRequest::AddIndex("a".into(), index.clone().try_into().unwrap()),
+            json!({"indexes": {"a": index}}).as_object().cloned().into(),
+        ];
+        requests.map(|request| {
+            check_known_to_all(&Change { request, ..change(&Value::Null) }, &Bucket::default(), version).is_ok()
+        })
+    };
+    assert_eq!(check(json!(["/a"]), ClusterVersion::PREVIOUS), [true; 2]);
+    assert_eq!(check(json!({"fields": ["/a"]}), ClusterVersion::PREVIOUS), [false; 2]);
+    assert_eq!(check(json!({"fields": ["/a"]}), ClusterVersion::INDEX_OPTIONS), [true; 2]);
+}
+
 #[tokio::test]
 async fn only_the_last_page_shows_that_a_bucket_is_empty() {
-    for (last, content) in [(Some(ListAnswer::default()), Content::Empty), (None, Content::Unknown)] {
+    let with_intent = Some(ListAnswer { locked: Some("pear".into()), ..ListAnswer::default() });
+    for (last, content) in [
+        (Some(ListAnswer::default()), Content::Empty),
+        (None, Content::Unknown),
+        (with_intent, Content::Key("pear".into())),
+    ] {
         let page = |after: Option<String>| {
             let first = Some(ListAnswer { next: Some("expired".into()), ..ListAnswer::default() });
             std::future::ready(if after.is_none() { first } else { last.clone() })

@@ -5,18 +5,21 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::Obstacle;
-use rondo_api::reports::{Findings, Lags, Question};
+use rondo_api::reports::{Findings, Lags, Question, Reach};
 use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
 use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES, StoreStatus};
+use rondo_text::counted;
 
 use super::lag::Outages;
 use super::{Overview, REUSE_FOR, Reporter, others};
 use crate::Server;
 use crate::background::backup::name_of;
 use crate::lifecycle::memory;
+use crate::observe::transactions::stuck_intents;
+use crate::observe::usage::GroupUsage;
 
 /// Hints, and copies that meet an obstacle, are stuck after this time without progress.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -90,11 +93,13 @@ impl Reporter {
         }));
         advice.extend(self.troubled_keys(&this));
         advice.extend(self.unfinished_indexes(&this));
+        advice.extend(self.parts.usage.large_groups().iter().map(|group| large_group(&this, group)));
         advice.extend(kept_documents(&view, &this, &store));
         advice.extend(self.wrong_clock(&this));
         advice.extend(self.stuck_votes(&view, &this));
         advice.extend(self.stuck_move(&view, &this));
         advice.extend(self.stuck_hints(&view, &this, store.hints_delivered_total));
+        advice.extend(stuck_intents(&this, &self.parts.transactions));
         advice.extend(self.parts.backups.advice(&this));
         advice.extend(self.checks.added.lock().iter().filter_map(|check| check()));
         Findings {
@@ -102,15 +107,28 @@ impl Reporter {
             untrusted: self.parts.store.recovery().untrusted().iter().map(|partition| partition.0).collect(),
             is_silent: false,
             lags: self.lags(),
+            reach: Some(self.reach()),
         }
+    }
+
+    pub(super) fn reach(&self) -> Reach {
+        let partly_trusted =
+            self.parts.store.recovery().partly_trusted().into_iter().map(|(it, n)| (it.0, n)).collect();
+        Reach { silent_regions: self.parts.regions.silent(), partly_trusted }
     }
 
     pub(super) fn lags(&self) -> Lags {
         let Some(view) = self.view() else { return Lags::new() };
         let now_us = self.parts.store.clock().now_us();
         let kept = self.parts.store.hints().counts().into_iter().filter(|(_, hints)| hints.count > 0);
-        let waited = kept.map(|(node, hints)| (node, now_us.saturating_sub(hints.oldest_us) / 1_000_000)).collect();
-        self.checks.outages.lock().lags(&view, &waited, self.parts.clock.now())
+        let seconds = |since_us| now_us.saturating_sub(since_us) / 1_000_000;
+        let mut waited = BTreeMap::from_iter(kept.map(|(node, hints)| (node, seconds(hints.oldest_us))));
+        for (node, omission) in self.parts.store.hints().omissions() {
+            // These writes are not on their way, so they count from the first second on.
+            let known = waited.entry(node).or_default();
+            *known = seconds(omission.first_us).max(*known).max(1);
+        }
+        self.checks.outages.lock().lags(&view, &waited, &self.parts.regions.silent(), self.parts.clock.now())
     }
 
     fn troubled_keys(&self, this: &str) -> impl Iterator<Item = Advice> {
@@ -173,7 +191,7 @@ impl Reporter {
     }
 }
 
-/// [`Advice::subject`] reads the bucket from this sentence, and from that of [`unfinished_index`].
+/// [`Advice::subject`] reads the bucket from this sentence, and from those of [`unfinished_index`] and [`large_group`].
 fn troubled_key(this: &str, key: &Key, trouble: KeyTrouble) -> Advice {
     let key = format!("key {:?} in bucket {}", key.key(), key.bucket());
     match trouble {
@@ -193,11 +211,20 @@ fn unfinished_index(this: &str, bucket: &str, fields: &str, percent: u8) -> Advi
     Check::Index.advice(problem, "Wait. Queries use the owners that have finished")
 }
 
+fn large_group(this: &str, GroupUsage { bucket, name, usage }: &GroupUsage) -> Advice {
+    let size = format!("about {} and {:.0} MB", counted(usage.keys, "key", "keys"), usage.bytes as f64 / 1e6);
+    let problem = format!("group {name:?} in bucket {bucket} has {size} on {this}, far more than its share");
+    Check::Group.advice(problem, "A group never splits. Give new keys smaller groups, such as one for each month")
+}
+
 fn kept_documents(view: &View, this: &str, store: &StoreStatus) -> Option<Advice> {
     let (count, bytes) = (store.expired_documents, store.expired_documents_bytes);
     let down = name_of(view, others(view).find(|node| count > 0 && view.liveness(*node) == Liveness::Down)?);
-    let problem =
-        format!("{this} keeps {count} expired documents with {:.1} MB while {down} is away", bytes as f64 / 1e6);
+    let problem = format!(
+        "{this} keeps {count} with {:.1} MB while {down} is away",
+        bytes as f64 / 1e6,
+        count = counted(count, "expired document", "expired documents")
+    );
     Some(Check::Reaping.advice(problem, "They go once that member answers, or is removed"))
 }
 
@@ -234,9 +261,15 @@ impl Overview<'_> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
         let asked = expected.iter().copied().filter(|node| view.liveness(*node) == Liveness::Up);
         let asked = asked.filter(|node| !self.driver.replicas.is_silent(*node));
-        let lags = self.ask(view, asked.clone().filter(|node| view.region(*node).is_some()), &Question::Lags);
-        let (mut found, mut lags) = tokio::join!(self.ask::<Findings>(view, asked, &Question::Checks), lags);
-        found.iter_mut().for_each(|(node, found)| found.lags = lags.remove(node).unwrap_or_default());
+        let in_regions = asked.clone().filter(|node| view.region(*node).is_some());
+        let (mut found, mut lags, mut reaches) = tokio::join!(
+            self.ask::<Findings>(view, asked, &Question::Checks),
+            self.ask(view, in_regions.clone(), &Question::Lags),
+            self.ask(view, in_regions, &Question::Reach),
+        );
+        for (node, found) in &mut found {
+            (found.lags, found.reach) = (lags.remove(node).unwrap_or_default(), reaches.remove(node));
+        }
         for node in expected {
             let problem = format!("{} does not answer", name_of(view, node));
             let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];
@@ -259,6 +292,8 @@ mod tests {
             assert_eq!(advice.subject(), Some(Subject::Key { bucket }));
         }
         assert_eq!(unfinished_index("n1", bucket, misleading, 7).subject(), Some(Subject::Index { bucket }));
+        let group = GroupUsage { bucket: bucket.into(), name: misleading.into(), usage: Default::default() };
+        assert_eq!(large_group("n1", &group).subject(), Some(Subject::Group { bucket }));
         assert_eq!(Check::Disk.advice("a write failed", "Look").subject(), None);
     }
 

@@ -11,17 +11,18 @@ use rondo_ring::{Liveness, NodeId, View};
 pub(super) struct Outages(BTreeMap<String, Now>);
 
 impl Outages {
-    /// The lag of each other region with places. Must be called every second. `waited` has the age of the oldest hint for
-    /// each node, in seconds.
+    /// The lag of each other region with places. Must be called every second. `waited` has the age of the oldest write that
+    /// each node has missed, in seconds. The `silent` regions do not answer this node.
     ///
     /// A region out of reach lags also without hints, because its own writes do not arrive. A single member that is down does
     /// not make its region lag: the others there have the writes.
-    pub(super) fn lags(&mut self, view: &View, waited: &BTreeMap<NodeId, u64>, now: Now) -> Lags {
+    pub(super) fn lags(&mut self, view: &View, waited: &BTreeMap<NodeId, u64>, silent: &[String], now: Now) -> Lags {
         let (topology, before) = (view.topology(), std::mem::take(&mut self.0));
         let mut lags = Lags::new();
         for (region, _) in topology.places().iter().filter(|(region, _)| view.region(view.this()) != Some(region)) {
             let members = || topology.members_in(region).map(|member| member.id);
-            let is_away = members().all(|node| view.liveness(node) != Liveness::Up);
+            let is_away =
+                silent.iter().any(|it| it == region) || members().all(|node| view.liveness(node) != Liveness::Up);
             let since = is_away.then(|| before.get(region).copied().unwrap_or(now));
             self.0.extend(since.map(|since| (region.into(), since)));
             let awaited = members().filter(|&node| is_away || view.liveness(node) != Liveness::Down);
@@ -49,7 +50,7 @@ mod tests {
             let liveness = |node: NodeId| if down.contains(&node.0) { Liveness::Down } else { Liveness::Up };
             let view = View::of_layout(NodeId(1), layout.clone().into(), liveness);
             let waited = hint_for_4.into_iter().map(|age| (NodeId(4), age)).collect();
-            outages.lags(&view, &waited, Now::from_secs(at))["us"]
+            outages.lags(&view, &waited, &[], Now::from_secs(at))["us"]
         };
         assert_eq!(lag(10, &[4], Some(9)), 0, "the other member has the write");
         assert_eq!([lag(20, &[3, 4], None), lag(50, &[3, 4], None), lag(51, &[3, 4], Some(33))], [0, 30, 33]);

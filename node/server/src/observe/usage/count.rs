@@ -2,7 +2,7 @@
 //!
 //! If that is more than one count may read, the rest is estimated: a hash spreads the keys evenly, so the partitions
 //! that were read stand for the others. The keys of small buckets are counted by their names, since a sample could miss
-//! them.
+//! them. Groups do not spread evenly, so the estimates of their buckets come from a [survey](super::survey).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,9 +19,9 @@ use crate::catalogue::buckets::Buckets;
 /// Maximum number of buckets in a count. Further ones, by name, are left out.
 pub(super) const BUCKETS_MAX: usize = 10_000;
 /// Maximum number of rows that are read at once.
-const PAGE_ROWS_MAX: usize = 1_024;
+pub(super) const PAGE_ROWS_MAX: usize = 1_024;
 /// Size in bytes at which such a page ends.
-const PAGE_BYTES_MAX: usize = 4 << 20;
+pub(super) const PAGE_BYTES_MAX: usize = 4 << 20;
 /// A sample with this many keys of a bucket is a good estimate: it is seldom wrong by more than a tenth.
 const SAMPLED_KEYS_MIN: u64 = 400;
 /// Maximum number of keys with a value in a small bucket.
@@ -97,22 +97,22 @@ impl Default for CountLimits {
 }
 
 /// What is left of the limits.
-struct Budget {
+pub(super) struct Budget {
     rows: usize,
     bytes: usize,
     until: Instant,
 }
 
 impl Budget {
-    fn new(limits: CountLimits) -> Self {
+    pub(super) fn new(limits: CountLimits) -> Self {
         Self { rows: limits.rows, bytes: limits.bytes, until: Instant::now() + limits.time }
     }
 
-    fn is_spent(&self) -> bool {
+    pub(super) fn is_spent(&self) -> bool {
         self.rows == 0 || self.bytes == 0 || Instant::now() >= self.until
     }
 
-    fn spend(&mut self, rows: &[(Bytes, Bytes)]) {
+    pub(super) fn spend(&mut self, rows: &[(Bytes, Bytes)]) {
         self.rows = self.rows.saturating_sub(rows.len());
         let bytes = rows.iter().map(|(row, envelope)| row.len() + envelope.len()).sum();
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -127,11 +127,18 @@ pub(super) struct Count<'a> {
     now_us: u64,
     partitions: &'a PartitionSet,
     buckets: BTreeMap<String, BucketUsage>,
+    /// Estimates that are better than those from a sample of partitions.
+    estimates: BTreeMap<String, BucketUsage>,
 }
 
 impl<'a> Count<'a> {
     pub(super) fn new(store: &'a Store, properties: &'a Buckets, now_us: u64, partitions: &'a PartitionSet) -> Self {
-        Self { store, properties, now_us, partitions, buckets: BTreeMap::new() }
+        Self { store, properties, now_us, partitions, buckets: BTreeMap::new(), estimates: BTreeMap::new() }
+    }
+
+    /// Takes these numbers for their buckets, unless all rows can be counted.
+    pub(super) fn with_estimates(self, estimates: BTreeMap<String, BucketUsage>) -> Self {
+        Self { estimates, ..self }
     }
 
     /// Counts the partitions, beginning with `next`, and sets it for the next count. `None` if nothing could be read.
@@ -205,7 +212,7 @@ impl<'a> Count<'a> {
         let mut buckets = std::mem::take(&mut self.buckets);
         for (bucket, usage) in &mut buckets {
             let exact = if usage.keys < SAMPLED_KEYS_MIN { self.small_bucket(bucket, until) } else { None };
-            let estimate = usage.scaled(factor);
+            let estimate = self.estimates.get(bucket).copied().unwrap_or_else(|| usage.scaled(factor));
             // Deleted keys have no names.
             *usage = exact.map_or(estimate, |exact| BucketUsage { tombstones: estimate.tombstones, ..exact });
         }

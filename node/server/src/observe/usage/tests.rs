@@ -38,6 +38,7 @@ fn put(value: &'static str) -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     }
 }
@@ -111,6 +112,24 @@ fn a_sample_stands_for_the_rest_and_small_buckets_are_exact() {
     assert_eq!(began, [6, 1, 4, 7], "each partition gets its turn");
     let nothing = CountLimits { rows: 0, ..UNLIMITED };
     assert_eq!(Count::new(&store, &properties, 1, &partitions).run(&mut next, nothing), None);
+}
+
+#[test]
+fn a_large_group_is_neither_missed_nor_taken_for_typical() {
+    let (store, bucket) = (store(), "chat~grouped");
+    (0..6_000).for_each(|number| write(&store, bucket, &format!("lobby/{number}"), &put("1")));
+    (0..400).for_each(|number| write(&store, bucket, &format!("room{}/{number}", number % 100), &put("1")));
+    let (properties, partitions) = (Buckets::new(Bucket::default()), all());
+    let survey = |rows| {
+        let surveyor = Surveyor { store: &store, properties: &properties, now_us: 1 };
+        surveyor.run(&partitions, CountLimits { rows, ..UNLIMITED }).unwrap().buckets
+    };
+    assert_eq!(survey(usize::MAX)[bucket], usage(6_400, 6_400, 0, 0));
+    for first in partitions.iter() {
+        let count = Count::new(&store, &properties, 1, &partitions).with_estimates(survey(1_500));
+        let keys = count.run(&mut { first }, CountLimits { rows: 100, ..UNLIMITED }).unwrap()[bucket].keys;
+        assert!((5_760..=7_040).contains(&keys), "{keys} keys in a count from {first:?}");
+    }
 }
 
 #[test]

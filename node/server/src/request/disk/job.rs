@@ -18,6 +18,11 @@ pub(crate) trait Job: Send + Sync + 'static {
         None
     }
 
+    /// Whether the job may change that row.
+    fn writes(&self) -> bool {
+        true
+    }
+
     /// Carries out the job and answers it, unless it has been refused.
     fn run(self: Arc<Self>, store: &Store);
 
@@ -112,6 +117,10 @@ impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for Read
         Some(&self.key)
     }
 
+    fn writes(&self) -> bool {
+        false
+    }
+
     fn run(self: Arc<Self>, store: &Store) {
         let result = (self.read)(store, &self.key, self.planned);
         if let Some(reply) = self.reply.take() {
@@ -126,6 +135,7 @@ impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for Read
 
 /// A job that calls the store. The call must ask whether its result is still wanted before it writes.
 pub(crate) struct CallJob<C, F> {
+    key: Option<Key>,
     call: C,
     reply: OnceReply<F>,
 }
@@ -133,7 +143,12 @@ pub(crate) struct CallJob<C, F> {
 impl<C, F> CallJob<C, F> {
     /// `reply` is called once.
     pub(crate) fn new(call: C, reply: F) -> Self {
-        Self { call, reply: OnceReply::new(reply) }
+        Self { key: None, call, reply: OnceReply::new(reply) }
+    }
+
+    /// Names the key that the call works on.
+    pub(crate) fn on(self, key: Key) -> Self {
+        Self { key: Some(key), ..self }
     }
 }
 
@@ -143,6 +158,10 @@ where
     C: Fn(&Store, IoMode, &dyn Fn() -> bool) -> Result<R, StoreError> + Send + Sync + 'static,
     F: FnOnce(Result<R, StoreError>) + Send + 'static,
 {
+    fn key(&self) -> Option<&Key> {
+        self.key.as_ref()
+    }
+
     fn run(self: Arc<Self>, store: &Store) {
         let result = (self.call)(store, IoMode::Blocking, &|| self.reply.claim());
         if let Some(reply) = self.reply.take() {

@@ -10,7 +10,8 @@ use parking_lot::{Condvar, Mutex};
 use rondo_ring::{Epoch, PartitionCount};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Engine, Keyspace, MemoryEngine};
-use rondo_storage::store::{BlindPut, Change, IoMode, Stored, Updated};
+use rondo_storage::store::{BlindPut, BucketRule, BucketRules, Change, IoMode, Stored, Updated, WriteCallback};
+use rondo_storage::versions::document::LARGE_JSON_BYTES;
 use rondo_storage::versions::{ActorId, Conflict, Metadata};
 use smallvec::SmallVec;
 
@@ -76,7 +77,8 @@ impl Bench {
     fn new(threads: usize, patience: Duration) -> Self {
         let (engine, partitions) = (Arc::new(Gated::default()), PartitionCount::new(8).unwrap());
         let store = Arc::new(Store::over(hooked(engine.clone()), Arc::new(SystemClock), ActorId(1), partitions));
-        let disk = Disk::with(threads, patience, store.clone(), Clock::start(), Handle::current()).unwrap();
+        let disk =
+            Disk::with("disk", threads, patience, store.clone(), Clock::start(), Handle::current()).unwrap().into();
         Self { engine, store, disk, answers: channel() }
     }
 
@@ -139,6 +141,7 @@ fn change() -> Change {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     }
 }
@@ -233,4 +236,21 @@ async fn the_callback_of_a_job_can_start_a_task() {
     let later = move |read| drop(rondo_host::spawn(async move { answer.send(JobAnswer::Read(7, read)).unwrap() }));
     bench.disk.submit(ReadJob::new(key(), Epoch::ANY, later));
     assert!(matches!(bench.next(), JobAnswer::Read(7, Ok(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_with_much_json_leave_the_threads_to_other_jobs() {
+    let mut bench = Bench::new(1, SOON);
+    bench.disk = Disk::start(bench.store.clone(), Clock::start(), Handle::current()).unwrap();
+    let large = Change { value: Some(vec![b'1'; LARGE_JSON_BYTES + 1].into()), ..change() };
+    let (store, done) = (&bench.store, || -> Option<WriteCallback> { Some(Box::new(drop)) });
+    let object = store.update(&key(), &large, &[], Epoch::ANY, IoMode::Blocking, done).unwrap().object;
+    let rule = BucketRule { holds_documents: true, ..BucketRule::default() };
+    store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
+    store.merge(&key(), &object, Durability::Fsync, Epoch::ANY, IoMode::Blocking, |_| done()).unwrap();
+
+    bench.merge(object);
+    assert_eq!((bench.next(), bench.disk.jobs_total()), (JobAnswer::Merged(Ok(())), 0));
+    bench.read(0);
+    assert!(matches!((bench.next(), bench.disk.jobs_total()), (JobAnswer::Read(0, _), 1)));
 }

@@ -24,6 +24,14 @@ impl Replicas for NoReplicas {
     fn is_silent(&self, _: NodeId) -> bool {
         false
     }
+
+    fn pace_beside(&self, _: &Key, _: NodeId, _: &[NodeId]) -> Duration {
+        Duration::ZERO
+    }
+
+    fn pace(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The memory engine acknowledges before `update` returns. The disk's writer can do the same.
@@ -51,6 +59,7 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
         commits: Arc::default(),
         buckets: Arc::new(Buckets::new(Bucket { n: one, ..Bucket::default() })),
         elections: Arc::default(),
+        transactions: Arc::default(),
         slow: None,
     });
     let request = WriteRequest {
@@ -67,9 +76,10 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
             edit: None,
             attempt: Default::default(),
             findings: Default::default(),
+            beside: None,
             durability: rondo_storage::engine::Durability::Fsync,
         },
-        n: one,
+        n: one.into(),
         w: ConsistencyLevel::Count(1),
         quorum: QuorumKind::Strict,
         deadline: driver.clock.now() + Duration::from_secs(5),

@@ -9,9 +9,14 @@ use rondo_storage::Key;
 use rondo_storage::store::{Candidacy, StoreError, Stored};
 use rondo_storage::versions::{Object, Round};
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use super::lacks_promise;
 use crate::request::drive::Driver;
+
+/// How long a consultation waits for this owner's promise. It travels with reads, which must not wait for a slow sync. The leader
+/// has the promises of a majority without this one.
+const PROMISE_WAIT_MAX: Now = Now::from_millis(50);
 
 /// Serves a message that was sent at most `age` ago. Calls `reply` once.
 pub(crate) fn serve(
@@ -71,6 +76,21 @@ pub(crate) fn serve(
                 });
             });
         }
+        RegisterMessage::Confirm { key, n, dot, durability } => {
+            let (local, token) = (driver.local.clone(), key.token());
+            local.confirm(key, n, dot, durability, planned, move |confirmed| {
+                let confirmed = match confirmed {
+                    Err(StoreError::Behind(_) | StoreError::NotPromised) => {
+                        Ok(ReplicaReply::Value(ReplicaValue::Missing))
+                    }
+                    confirmed => confirmed.map(|()| ReplicaReply::Merged),
+                };
+                reply(Ok(driver.reply_about_register(confirmed, token, planned)));
+            });
+        }
+        RegisterMessage::Sync => drop(rondo_host::spawn(async move {
+            reply(Ok(ReplicaReply::to_merge(driver.sync().await)));
+        })),
         RegisterMessage::Learn { key, object } => {
             let (local, token) = (driver.local.clone(), key.token());
             local.learn(key, object, planned, move |learnt| {
@@ -91,12 +111,17 @@ pub(crate) fn serve(
 /// Refuses the message of a round's second leader (L7).
 fn note_leader(driver: &Driver, from: NodeId, message: &RegisterMessage) -> Result<(), StoreError> {
     let registers = driver.local.store().registers();
+    let group = |key: &Key, n| registers.group(key.token(), n).ok_or(StoreError::NotBegun);
     match message {
         RegisterMessage::Lease { group, round } => registers.note_leader(*group, *round, from),
         RegisterMessage::Consult { key, n, round, .. } | RegisterMessage::Accept { key, n, round, .. } => {
-            registers.note_leader(registers.group(key.token(), *n).ok_or(StoreError::NotBegun)?, *round, from)
+            registers.note_leader(group(key, *n)?, *round, from)
         }
-        RegisterMessage::Promise { .. } | RegisterMessage::Learn { .. } | RegisterMessage::Propose(_) => Ok(()),
+        RegisterMessage::Confirm { key, n, dot, .. } => registers.note_leader(group(key, *n)?, Round::of(*dot), from),
+        RegisterMessage::Promise { .. }
+        | RegisterMessage::Learn { .. }
+        | RegisterMessage::Propose(_)
+        | RegisterMessage::Sync => Ok(()),
     }
 }
 
@@ -125,6 +150,12 @@ impl Driver {
         }
     }
 
+    async fn sync(&self) -> Result<(), StoreError> {
+        let (sender, synced) = oneshot::channel();
+        self.local.store().sync(Box::new(move |result| drop(sender.send(result))))?;
+        Ok(synced.await.map_err(|_| StoreError::GivenUp)??)
+    }
+
     /// Promises its round to a leader that a majority has elected.
     async fn promise_to_leader(
         &self,
@@ -140,7 +171,7 @@ impl Driver {
     /// What this node holds of a key, for a leader that may rely on it: everything from earlier rounds was on disk before
     /// the copy was read, and no later round was promised after that.
     async fn copy_for_leader(
-        &self,
+        self: &Arc<Self>,
         key: &Key,
         n: ReplicationFactor,
         round: Round,
@@ -150,7 +181,9 @@ impl Driver {
         let group = store.registers().group(key.token(), n).ok_or(StoreError::NotBegun)?;
         let promised = store.registers().has_promised(group, round);
         if lacks_promise(&promised) {
-            self.promise_to_leader(key.token(), n, round, planned).await?;
+            let (driver, token) = (self.clone(), key.token());
+            let promising = rondo_host::spawn(async move { driver.promise_to_leader(token, n, round, planned).await });
+            timeout(PROMISE_WAIT_MAX, promising).await.ok().and_then(Result::ok).ok_or(StoreError::GivenUp)??;
         } else {
             promised?;
         }

@@ -25,7 +25,7 @@ type Elected = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 pub(crate) struct Elections {
     /// The requests that wait for each of them.
     waiting: Mutex<HashMap<Group, Vec<Elected>>>,
-    /// When another node has last asked for a promise. There are at most seven groups for each partition.
+    /// When another node has last asked for a promise. There are at most nine groups for each partition.
     pub(super) rivals: Mutex<HashMap<Group, Now>>,
     /// The groups for which this node asks for a lease.
     pub(super) leases: Mutex<HashSet<Group>>,
@@ -63,12 +63,16 @@ impl Driver {
         });
     }
 
-    /// Begins new rounds of partitions that this node has refilled. Until then its votes must not count. Returns the
-    /// partitions of which all owners have answered.
-    pub(crate) async fn elect_after_refill(self: &Arc<Self>, partitions: &[PartitionId]) -> Vec<PartitionId> {
+    /// Begins new rounds of partitions that this node has refilled, for the buckets with up to this N. Until then its votes
+    /// must not count. Returns the partitions of which all owners have answered.
+    pub(crate) async fn elect_after_refill(
+        self: &Arc<Self>,
+        partitions: &[PartitionId],
+        n_max: ReplicationFactor,
+    ) -> Vec<PartitionId> {
         let electing = partitions.iter().map(|&partition| {
             let driver = self.clone();
-            rondo_host::spawn(async move { driver.begin_rounds(partition).await.is_ok().then_some(partition) })
+            rondo_host::spawn(async move { driver.begin_rounds(partition, n_max).await.is_ok().then_some(partition) })
         });
         let mut begun = Vec::new();
         for electing in electing.collect::<Vec<_>>() {
@@ -77,10 +81,10 @@ impl Driver {
         begun
     }
 
-    async fn begin_rounds(self: Arc<Self>, partition: PartitionId) -> Result<(), Failure> {
+    async fn begin_rounds(self: Arc<Self>, partition: PartitionId, n_max: ReplicationFactor) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
         for n in self.buckets.register_factors() {
-            if view.placement_of(partition, n).takes_writes(view.this()) {
+            if n <= n_max && view.placement_of(partition, n).takes_writes(view.this()) {
                 self.hold_election(Group { partition, n }, Round(0), Election::after_refill).await?;
             }
         }
@@ -96,7 +100,8 @@ impl Driver {
         let (store, view) = (self.local.store(), (self.newest_view)().ok_or(Failure::Busy)?);
         let (mut election, mut actions) = start(group, above.max(store.registers().promised(group)), &view);
         let (events, mut received) = unbounded_channel();
-        let (planned, deadline) = (election.planned(), self.clock.now() + election.patience());
+        let (planned, began) = (election.planned(), self.clock.now());
+        let (mut deadline, latest) = (began + election.patience(Now::ZERO), began + election.patience(Now::MAX));
         let restraint = election.restraint();
         let candidacy = if election.is_after_refill() { Candidacy::Refilled } else { Candidacy::New };
         loop {
@@ -113,7 +118,7 @@ impl Driver {
                     ElectionAction::Send { to, round, request } => {
                         let event = move |result| ElectionEvent::Reply { from: to, round, result };
                         let reply = Box::new(move |result| drop(events.send(event(result))));
-                        self.replicas.send(to, request, planned, None, deadline, reply);
+                        self.replicas.send(to, request, planned, None, latest, reply);
                     }
                     ElectionAction::Finish(result) => {
                         let round = result?;
@@ -127,7 +132,10 @@ impl Driver {
             let until = deadline.min(self.clock.now() + Election::LATE_AFTER);
             let event = match timeout_at(self.clock.instant(until), received.recv()).await {
                 Ok(event) => event.expect("invariant: `events` keeps the channel open"),
-                Err(_) if until < deadline => ElectionEvent::Late((self.newest_view)().ok_or(Failure::Busy)?),
+                Err(_) if until < deadline => {
+                    deadline = deadline.max(began + election.patience(self.replicas.pace()));
+                    ElectionEvent::Late((self.newest_view)().ok_or(Failure::Busy)?)
+                }
                 Err(_) => ElectionEvent::TimedOut,
             };
             actions = election.on_event(event);

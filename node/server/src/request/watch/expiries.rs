@@ -48,6 +48,17 @@ impl Reported {
         Some(WatchEvent { expired_us: Some(expired_us), ..event })
     }
 
+    /// Forgets all but the latest ones.
+    pub(super) fn keep_last(&mut self, count: usize) {
+        while self.0.len() > count {
+            self.0.pop_first();
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     pub(super) fn has(&self, event: &WatchEvent) -> bool {
         event.expired_us.is_some_and(|at_us| self.0.contains(&(at_us, event.key.clone())))
     }

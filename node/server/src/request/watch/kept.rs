@@ -3,6 +3,7 @@
 //! Live events still come from the logs in memory. But the id follows a [`Reading`] of the members' disks, which also brings
 //! whatever the logs have lost. A client that comes back gets a reading of its own.
 
+mod catch_up;
 mod coverage;
 mod reading;
 
@@ -15,12 +16,9 @@ use rondo_storage::store::Store;
 use rondo_storage::store::kept::{KeptPage, KeptQuestion};
 use rondo_storage::versions::Object;
 use tokio::sync::Semaphore;
-use tokio::sync::mpsc::{self, error::SendError};
 use tokio::time::{sleep, timeout};
 
-use super::keys::Arrival;
-use super::missed::CHANGES_MAX;
-use super::{ChangeLog, FAILED_PAUSE, KeyStates, Missed, WatchEvent, WatchRefused, WatchedBucket, Watches};
+use super::{ChangeLog, FAILED_PAUSE, KeyStates, Scope, WatchEvent, WatchRefused, WatchedBucket, Watches};
 use reading::{Reading, Round};
 
 /// Pause between two readings of a watched bucket. In this time the logs report what the first one has found.
@@ -33,8 +31,6 @@ const PAGE_MAX: Duration = Duration::from_millis(2_500);
 const WRITES_PAUSE: Duration = Duration::from_millis(2);
 /// Maximum number of threads that read kept changes.
 const READERS_MAX: usize = 4;
-/// How often in a row too few owners may answer before a client is sent away. A node's view of a move can lag.
-const FAILURES_MAX: usize = 10;
 
 /// How far the kept changes of a watched bucket were reported.
 #[derive(Clone, Copy, Debug)]
@@ -61,8 +57,8 @@ impl PageReaders {
 }
 
 impl ChangeLog {
-    /// Reads kept changes from this node's disk. `None` if that fails or takes too long.
-    pub(crate) async fn kept_page(&self, store: Arc<Store>, question: KeptQuestion) -> Option<KeptPage> {
+    /// Reads the kept changes of the keys with a prefix from this node's disk. `None` if that fails or takes too long.
+    pub(crate) async fn kept_page(&self, store: Arc<Store>, question: KeptQuestion, prefix: &str) -> Option<KeptPage> {
         let read = async {
             let (promising, asked) = (store.clone(), question.clone());
             let promise = self.kept_pages.run(move || promising.kept().promise(&asked).ok()).await?;
@@ -71,22 +67,29 @@ impl ChangeLog {
             }
             self.kept_pages.run(move || store.kept().page(&question, promise).ok()).await
         };
-        timeout(PAGE_MAX, read).await.ok()?
+        let mut page = timeout(PAGE_MAX, read).await.ok()??;
+        page.changes.retain(|change| change.key.starts_with(prefix));
+        // A summary would keep its whole block of the engine in memory.
+        page.changes.iter_mut().for_each(|change| change.summary = change.summary.to_vec().into());
+        Some(page)
     }
 }
 
 impl Watches {
-    /// The period in which a bucket keeps its changes, if it does.
-    fn period_of(&self, name: &str) -> Option<u64> {
-        let bucket = self.buckets.get(name);
-        bucket.keep_changes.map(|_| bucket.state.kept_since.unwrap_or_default().began_us)
+    /// The period in which a bucket keeps its changes, if it does and the scope goes by them.
+    pub(super) fn period_of(&self, scope: &Scope) -> Option<u64> {
+        let bucket = self.buckets.get(&scope.bucket);
+        bucket
+            .keep_changes
+            .filter(|_| !scope.is_provisional)
+            .map(|_| bucket.state.kept_since.unwrap_or_default().began_us)
     }
 
     /// Waits until the ids of a watched bucket are of the kind that its properties demand.
-    pub(super) async fn until_kept_begins(&self, name: &str, watched: &WatchedBucket) -> Result<(), WatchRefused> {
+    pub(super) async fn until_kept_begins(&self, scope: &Scope, watched: &WatchedBucket) -> Result<(), WatchRefused> {
         let mut progress = watched.progress.subscribe();
         let begun = async {
-            while watched.period() != self.period_of(name) {
+            while watched.period() != self.period_of(scope) {
                 // The sender lives as long as the bucket.
                 let _ = progress.changed().await;
             }
@@ -95,12 +98,12 @@ impl Watches {
     }
 
     /// Moves the id of a bucket while it is watched and keeps its changes.
-    pub(super) async fn follow_kept(self: Arc<Self>, name: String, watched: Weak<WatchedBucket>) {
+    pub(super) async fn follow_kept(self: Arc<Self>, scope: Scope, watched: Weak<WatchedBucket>) {
         let mut reading: Option<Reading> = None;
         while let Some(watched) = watched.upgrade() {
-            let period = self.period_of(&name);
+            let period = self.period_of(&scope);
             if period != watched.period() {
-                reading = period.map(|began_us| Reading::new(self.clone(), name.clone(), began_us));
+                reading = period.map(|began_us| Reading::new(self.clone(), scope.clone(), began_us));
                 if let Some(new) = &mut reading
                     && new.begin_now().await.is_none()
                 {
@@ -127,62 +130,6 @@ impl Watches {
                 None => sleep(INTERVAL).await,
             }
         }
-    }
-
-    /// Reads what a client has missed.
-    pub(super) async fn read_kept(
-        self: Arc<Self>,
-        name: String,
-        after: u64,
-        parts: mpsc::Sender<Missed>,
-    ) -> Result<(), SendError<Missed>> {
-        let Some(began_us) = self.period_of(&name) else { return Ok(()) };
-        let (mut reading, mut keys) = (Reading::new(self.clone(), name.clone(), began_us), KeyStates::new(CHANGES_MAX));
-        let (mut has_begun, mut failures) = (false, 0);
-        while failures < FAILURES_MAX && !parts.is_closed() {
-            let id = if has_begun { reading.progress().id } else { after };
-            let round = if has_begun { reading.next().await } else { reading.begin_after(after).await };
-            (has_begun, failures) = if round.is_some() { (true, 0) } else { (has_begun, failures + 1) };
-            match round {
-                None => sleep(FAILED_PAUSE).await,
-                Some(Round::Gap) => {
-                    keys = KeyStates::new(CHANGES_MAX);
-                    parts.send(Missed::Gap(reading.progress().id)).await?;
-                }
-                Some(Round::Changes { changes, has_more }) => {
-                    let events = self.kept_events(&name, &mut keys, &changes, id, has_more);
-                    parts.send(Missed::Events(events)).await?;
-                    if !has_more {
-                        return parts.send(Missed::End(reading.progress().id, keys)).await;
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Turns the changes after `id` into events. One that several owners have gets one event.
-    fn kept_events(
-        &self,
-        name: &str,
-        keys: &mut KeyStates,
-        changes: &reading::Changes,
-        id: u64,
-        has_more: bool,
-    ) -> Vec<Arc<WatchEvent>> {
-        let (sent_upto, judge) = (keys.id(id), self.judge(name));
-        for (node, change) in changes {
-            keys.add(*node, change, Arrival { at_us: change.stamp, id }, &judge);
-        }
-        // At the end all events are due. If reads do not show a write yet, further owners will get entries for it.
-        let now = if has_more { changes.last().map_or(0, |(_, change)| change.stamp) } else { u64::MAX };
-        let mut events = keys.events(now);
-        // The key is read for its event, so its last one is enough.
-        let last = BTreeMap::from_iter(events.iter().enumerate().map(|(at, (key, _))| (key.clone(), at)));
-        let writes = events.drain(..).enumerate().filter(|(at, (key, _))| last[key] == *at);
-        let writes = writes.map(|(_, (key, object))| WatchEvent::new(sent_upto, key, object));
-        let expiries = changes.iter().filter_map(|(_, change)| keys.expiries.event(sent_upto, change));
-        writes.chain(expiries).map(|event| Arc::new(WatchEvent { is_kept: true, ..event })).collect()
     }
 }
 

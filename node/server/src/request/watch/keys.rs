@@ -76,6 +76,26 @@ impl KeyStates {
         self.changes_max = changes_max;
     }
 
+    /// The number of remembered writes or that of expiries, whichever is higher.
+    pub(super) fn remembered(&self) -> usize {
+        self.order.len().max(self.expiries.count())
+    }
+
+    /// Forgets all but the latest events, and gives back their memory. No write may wait.
+    pub(super) fn keep_last(&mut self, count: usize) {
+        self.set_max(count);
+        self.forget_oldest();
+        self.expiries.keep_last(count);
+        self.sent.shrink_to_fit();
+        self.order.shrink_to_fit();
+        self.waiting.shrink_to_fit();
+    }
+
+    /// Whether reads can still miss a write of this key that has had no event.
+    pub(super) fn is_waiting(&self, key: &str) -> bool {
+        self.waiting.contains_key(key)
+    }
+
     /// Adds what a node has of a key after a write.
     pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, judge: Judge<'_>) {
         let (key, None, Ok(object)) = (&change.key, change.expired_us, Object::decode(&change.object)) else { return };
@@ -150,6 +170,11 @@ impl KeyStates {
         Some(Arc::new(WatchEvent { is_kept: event.is_kept, ..WatchEvent::new(event.id, event.key.clone(), object) }))
     }
 
+    /// Whether the last event of a key may have come before reads show its write.
+    pub(super) fn is_early(&self, key: &str) -> bool {
+        self.sent.get(key).is_none_or(|sent| sent.early.is_some())
+    }
+
     /// Whether this state of a key on a node has had its events, or is waiting for them.
     pub(super) fn knows(&self, node: NodeId, key: &str, object: &Object) -> bool {
         let has_node = |sent: &&Sent| sent.early.as_ref().is_none_or(|holders| holders.contains(&node));
@@ -186,6 +211,11 @@ impl KeyStates {
         if sent.early.is_none() && sent.object.dominates(&write.object) {
             return;
         }
+        // A new leader has written again what its predecessor had got only to some owners.
+        let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
+        if sent.early.is_none() && is_restated {
+            return sent.object.merge(write.object.clone());
+        }
         let has_all = write.object.dominates(&sent.object);
         let is_early = visibility < Visibility::Everywhere || sent.early.is_some() && !has_all;
         sent.early = is_early.then(|| if has_all { write.holders.clone() } else { Vec::new() });
@@ -210,7 +240,7 @@ impl KeyStates {
 mod tests {
     use super::*;
     use rondo_ring::Random;
-    use rondo_storage::versions::{ActorId, Dot, Metadata, Sibling};
+    use rondo_storage::versions::{ActorId, Dot, Metadata, PastWrite, Round, Sibling};
 
     fn written(held: &Object, actor: u64, counter: u64) -> Object {
         let mut object = held.clone();
@@ -252,6 +282,16 @@ mod tests {
         assert_eq!(keys.events(PATIENCE_US).len(), 1);
         assert_eq!([1, 2, 3].map(|node| report(keys, node, "k", &write, PATIENCE_US).len()), [0, 1, 0]);
         assert_eq!(keys.news("k", write), None);
+    }
+
+    #[test]
+    fn a_write_that_a_new_leader_completes_has_one_event() {
+        let (keys, mut first) = (&mut KeyStates::new(3), written(&Object::default(), ActorId::REGISTER.0, 1));
+        first.siblings[0].metadata.past_writes = vec![PastWrite { id: 5, counter: 1, sum: None, at_ms: 7 }];
+        let mut again = first.clone();
+        again.update(&first.context, Sibling { dot: Round(2).dot(1), ..first.siblings[0].clone() });
+        let events = [(1, &first), (2, &again), (3, &again)].map(|(node, it)| report(keys, node, "k", it, 0).len());
+        assert_eq!((events, keys.events(PATIENCE_US).len()), ([0, 1, 0], 0));
     }
 
     /// Owners write and exchange their states in any order, with pauses of any length. The client reads the worst two.

@@ -19,12 +19,16 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::kept::PageReaders;
 use super::question::WatchQuestion;
+use super::scope::Scope;
 use crate::time::SystemClock;
 
 /// Maximum number of changes of one bucket.
 const CHANGES_MAX: usize = 100_000;
-/// Maximum size of all logs of a node. Each has an equal share.
-const BYTES_MAX: usize = 256 << 20;
+/// The range for the size of all logs of a node. Each has an equal share.
+const BYTES_MIN: u64 = 32 << 20;
+const BYTES_MAX: u64 = 256 << 20;
+/// About the size of a change that a node with watchers remembers.
+const REMEMBERED_BYTES: usize = 1 << 10;
 /// Size of a change in memory without its key and its object.
 const CHANGE_BYTES: usize = 64;
 /// Maximum number of logs. Each node of the cluster can have watchers of other buckets.
@@ -55,7 +59,7 @@ pub(super) struct Change {
     pub(super) expired_us: Option<u64>,
 }
 
-/// A question for the changes of a bucket: its name, and the stamp after which they begin.
+/// A question for the changes of a bucket: its [`Scope`] as text, and the stamp after which they begin.
 pub(super) type Question = (String, u64);
 
 /// Some changes of one bucket.
@@ -87,8 +91,8 @@ struct BucketLog {
 }
 
 /// The logs of this node.
-#[derive(Default)]
 pub(crate) struct ChangeLog {
+    bytes_max: usize,
     buckets: RwLock<HashMap<String, Arc<Mutex<BucketLog>>>>,
     /// Whether there is any log. Most nodes have none, and each write looks here.
     is_used: AtomicBool,
@@ -98,6 +102,18 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
+    /// The logs get twice the bytes that bodies in flight may have, so they shrink with the memory of the node.
+    pub(crate) fn new(body_bytes_in_flight: u64) -> Self {
+        let bytes_max = body_bytes_in_flight.saturating_mul(2).clamp(BYTES_MIN, BYTES_MAX) as usize;
+        let (buckets, is_used, begun, grown, kept_pages) = Default::default();
+        Self { bytes_max, buckets, is_used, begun, grown, kept_pages }
+    }
+
+    /// How many changes of all watched buckets take about as much memory as the logs.
+    pub(super) fn remembered_max(&self) -> usize {
+        self.bytes_max / REMEMBERED_BYTES
+    }
+
     /// Answers questions. If nothing has changed, waits for up to a second. There is no page for a bucket if the node has too
     /// many logs.
     pub(super) async fn answer(&self, questions: &[Question]) -> Vec<Option<ChangePage>> {
@@ -105,7 +121,7 @@ impl ChangeLog {
         loop {
             let grown = self.grown.notified();
             let pages = self.pages(questions);
-            let has_changes = pages.iter().flatten().any(|page| !page.changes.is_empty());
+            let has_changes = pages.iter().flatten().any(|page| page.has_more || !page.changes.is_empty());
             if has_changes || Instant::now() >= until {
                 return pages;
             }
@@ -140,7 +156,11 @@ impl ChangeLog {
     /// Answers questions at once. The logs begin where there are none.
     pub(super) fn pages(&self, questions: &[Question]) -> Vec<Option<ChangePage>> {
         let mut room = ANSWER_BYTES_MAX;
-        questions.iter().map(|(name, after)| Some(self.log(name)?.lock().page(*after, &mut room))).collect()
+        let page = |(scope, after): &Question| {
+            let scope = Scope::parse(scope)?;
+            Some(self.log(&scope.bucket)?.lock().page(&scope, *after, &mut room))
+        };
+        questions.iter().map(page).collect()
     }
 
     /// The log of a bucket. `None` if there are too many.
@@ -170,7 +190,7 @@ impl ChangeLog {
         };
         // The envelope was written or checked by this process.
         let Ok(object) = Object::decode_verified(envelope) else { return };
-        log.lock().push(key.key(), object.summary().encode(), expired_us, BYTES_MAX / logs);
+        log.lock().push(key.key(), object.summary().encode(), expired_us, self.bytes_max / logs);
         self.grown.notify_waiters();
     }
 
@@ -180,7 +200,7 @@ impl ChangeLog {
         let buckets = self.buckets.read();
         for (name, log) in buckets.iter() {
             let mut log = log.lock();
-            log.shorten(BYTES_MAX / buckets.len());
+            log.shorten(self.bytes_max / buckets.len());
             if log.asked.elapsed() > KEPT {
                 unused.push(name.clone());
             }
@@ -204,23 +224,26 @@ impl BucketLog {
         Arc::new(Mutex::new(Self { since: now, last: now, asked: Instant::now(), changes: VecDeque::new(), bytes: 0 }))
     }
 
-    /// The changes after a stamp, as far as there is room.
-    fn page(&mut self, after: u64, room: &mut usize) -> ChangePage {
+    /// The changes of a scope after a stamp, as far as there is room.
+    fn page(&mut self, scope: &Scope, after: u64, room: &mut usize) -> ChangePage {
         self.asked = Instant::now();
         // Later changes get a higher stamp.
         self.last = self.last.max(SystemClock.now_us());
         // A stamp in the future is from another clock, and says nothing about this log.
         let first = self.changes.partition_point(|change| change.stamp <= after && after <= self.last);
-        let mut changes = Vec::new();
+        let (mut changes, mut end) = (Vec::new(), first);
         for change in self.changes.range(first..).take(PAGE_CHANGES_MAX) {
-            if change.bytes() > *room && !changes.is_empty() {
-                break;
+            if scope.has(&change.key) {
+                if change.bytes() > *room && !changes.is_empty() {
+                    break;
+                }
+                *room = room.saturating_sub(change.bytes());
+                changes.push(change.clone());
             }
-            *room = room.saturating_sub(change.bytes());
-            changes.push(change.clone());
+            end += 1;
         }
-        let has_more = first + changes.len() < self.changes.len();
-        let upto = changes.last().filter(|_| has_more).map_or(self.last, |last| last.stamp);
+        let has_more = end < self.changes.len();
+        let upto = if has_more { self.changes[end - 1].stamp } else { self.last };
         ChangePage { since: self.since, upto, has_more, changes }
     }
 
@@ -284,7 +307,7 @@ mod tests {
 
     #[test]
     fn a_bucket_is_noted_from_the_first_question_on() {
-        let (log, before) = (ChangeLog::default(), SystemClock.now_us());
+        let (log, before) = (ChangeLog::new(BYTES_MAX), SystemClock.now_us());
         write(&log, "b", "early", 1);
         let begun = page(&log, before);
         assert!(begun.changes.is_empty() && begun.upto >= begun.since && begun.since >= before);
@@ -301,9 +324,23 @@ mod tests {
         assert!(!page(&log, begun.upto).changes.is_empty(), "it is still in use");
     }
 
+    #[test]
+    fn a_question_for_a_partition_passes_the_changes_of_others() {
+        let (log, bucket) = (ChangeLog::new(BYTES_MAX), "b~grouped");
+        let of = rondo_ring::PartitionCount::new(256).unwrap();
+        let scope = Scope::around(bucket, Key::new(bucket, "here").unwrap().token(), of);
+        let page = |after| log.pages(&[(scope.to_string(), after)]).remove(0).unwrap();
+        let begun = page(0);
+        (1..=PAGE_CHANGES_MAX as u64).for_each(|counter| write(&log, bucket, "there/1", counter));
+        write(&log, bucket, "here/1", 1);
+        let first = page(begun.upto);
+        assert!(first.changes.is_empty() && first.has_more);
+        assert_eq!(page(first.upto).changes.iter().map(|change| &*change.key).collect::<Vec<_>>(), ["here/1"]);
+    }
+
     #[tokio::test]
     async fn a_question_waits_for_a_change() {
-        let log = Arc::new(ChangeLog::default());
+        let log = Arc::new(ChangeLog::new(BYTES_MAX));
         let begun = page(&log, 0);
         let asking = rondo_host::spawn({
             let log = log.clone();
@@ -316,11 +353,22 @@ mod tests {
 
     #[test]
     fn a_long_log_loses_its_beginning_and_says_so() {
-        let log = ChangeLog::default();
+        let log = ChangeLog::new(BYTES_MAX);
         let begun = page(&log, 0);
         (1..=CHANGES_MAX as u64 + 5).for_each(|counter| write(&log, "b", "k", counter));
         let later = page(&log, begun.upto);
         assert!(later.since > begun.upto && later.has_more && later.changes.len() <= PAGE_CHANGES_MAX);
+    }
+
+    #[test]
+    fn a_node_with_little_memory_has_shorter_logs() {
+        let kept = |body_bytes_in_flight| {
+            let log = ChangeLog::new(body_bytes_in_flight);
+            let (begun, key) = (page(&log, 0), "k".repeat(1_000));
+            (1..=BYTES_MIN / 1_000).for_each(|counter| write(&log, "b", &key, counter));
+            page(&log, begun.upto).since <= begun.upto
+        };
+        assert_eq!([16 << 20, 256 << 20].map(kept), [false, true]);
     }
 
     #[test]

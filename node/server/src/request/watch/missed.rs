@@ -7,21 +7,21 @@ use rondo_ring::NodeId;
 use tokio::sync::mpsc::{self, error::SendError};
 use tokio::task::JoinSet;
 
-use super::keys::Arrival;
+use super::backlog::{Backlog, Reporting, Sent};
 use super::log::{Change, ChangePage};
-use super::{KeyStates, WatchEvent, Watches, Witnesses};
-
-/// Maximum number of changes that are remembered for one client.
-pub(super) const CHANGES_MAX: usize = 10_000;
+use super::place::{Place, Point};
+use super::{Scope, Subscription, WatchEvent, Watches, Witnesses};
 
 /// A part of what a client has missed.
 pub enum Missed {
-    /// Some events.
-    Events(Vec<Arc<WatchEvent>>),
+    /// Some events, each with the place from which the client goes on after it.
+    Events(Vec<(Arc<WatchEvent>, Place)>),
+    /// There are no events up to this place.
+    Passed(Place),
     /// Writes up to this id may be missing.
     Gap(u64),
-    /// That was all. Live events may be among those that were sent. The keys tell them apart.
-    End(u64, KeyStates),
+    /// That was all.
+    End(Place, Box<Sent>),
 }
 
 /// The logs of a bucket while they are read.
@@ -44,16 +44,17 @@ struct Reading {
 }
 
 impl Watches {
-    /// Reads what the logs of all members have after an id, in parts. Kept changes end without [`Missed::End`] if too
-    /// few owners answer.
-    pub fn missed(self: &Arc<Self>, name: &str, after: u64) -> mpsc::Receiver<Missed> {
+    /// Reads what the logs of all members have after a place for the keys with a prefix, in parts. Kept changes end without
+    /// [`Missed::End`] if too few owners answer. The ids are of the same kind as those of the client's `live` subscription.
+    pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: Place) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
-        let (this, name) = (self.clone(), name.to_owned());
+        let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };
+        let (this, prefix) = (self.clone(), prefix.to_owned());
         self.own.spawn(rondo_host::task(async move {
             // An error means that the client is gone.
-            let _ = match this.buckets.get(&name).keep_changes {
-                Some(_) => this.read_kept(name, after, parts).await,
-                None => this.read_missed(name, after, parts).await,
+            let _ = match this.period_of(&scope) {
+                Some(_) => this.read_kept(scope, prefix, after, parts).await,
+                None => this.read_missed(scope, prefix, after.id, parts).await,
             };
         }));
         received
@@ -61,17 +62,21 @@ impl Watches {
 
     async fn read_missed(
         self: Arc<Self>,
-        name: String,
+        scope: Scope,
+        prefix: String,
         after: u64,
         parts: mpsc::Sender<Missed>,
     ) -> Result<(), SendError<Missed>> {
-        let members = self.members();
+        let mut members = self.members();
         let departed = self.roster.lock().departed.values().filter(|at| **at > after).count();
         let view = self.membership.now().view.clone();
-        let witnesses = view.map_or(Witnesses::all(1), |view| Witnesses::of(&view, &name, &self.buckets.get(&name)));
+        let name = &scope.bucket;
+        let witnesses = view.map_or(Witnesses::all(1), |view| Witnesses::of(&view, &scope, &self.buckets.get(name)));
+        // The others are asked too while they are up, because the bucket may have moved away from them.
+        members.retain(|node| witnesses.may_own_keys(*node) || !self.is_down(*node));
         let (writes_min, mut reading) = (witnesses.writes_min, Reading::new(members, witnesses, departed, after));
-        let (mut keys, mut id) = (KeyStates::new(CHANGES_MAX), after);
-        while !reading.unread.is_empty() {
+        let (mut backlog, mut id) = (Backlog::new(Reporting::EachWrite, Point::after(after)), after);
+        while !reading.unread.is_empty() && !parts.is_closed() {
             let mut asked = JoinSet::new();
             for (node, position) in reading.next() {
                 let (this, questions) = (self.clone(), vec![(name.clone(), position)]);
@@ -84,22 +89,22 @@ impl Watches {
                 id = oldest_kept.unwrap_or(id);
                 parts.send(Missed::Gap(id)).await?;
             }
-            let (sent_upto, judge) = (keys.id(id), self.judge(&name));
-            let changes = reading.complete();
-            for (node, change) in &changes {
-                keys.add(*node, change, Arrival { at_us: change.stamp, id }, &judge);
-            }
+            let mut changes = reading.complete();
+            changes.retain(|(_, change)| change.key.starts_with(&prefix));
+            backlog.add(&changes, &self.judge(&scope));
+            let read_upto = reading.positions.values().copied().min().unwrap_or(id);
             // At the end of the logs, all events are due. If one is early, a live one follows.
-            let event = |(key, object)| Arc::new(WatchEvent::new(sent_upto, key, object));
-            let mut events: Vec<_> = keys.events(reading.complete_upto()).into_iter().map(event).collect();
-            events
-                .extend(changes.iter().filter_map(|(_, change)| keys.expiries.event(sent_upto, change)).map(Arc::new));
+            let due = backlog.events(reading.complete_upto(), read_upto).into_iter();
+            let events = Vec::from_iter(due.map(|(event, point)| {
+                let id = point.stamp.max(id);
+                (Arc::new(WatchEvent { id, ..event }), Place::of_id(id))
+            }));
             if !events.is_empty() {
                 parts.send(Missed::Events(events)).await?;
             }
-            id = reading.positions.values().copied().min().map_or(id, |read| read.max(id));
+            id = backlog.point(read_upto).stamp.max(id);
         }
-        parts.send(Missed::End(id, keys)).await
+        parts.send(Missed::End(Place::of_id(id), Box::new(backlog.into_sent()))).await
     }
 }
 

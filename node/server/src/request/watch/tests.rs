@@ -22,17 +22,28 @@ fn page(since: u64, upto: u64) -> ChangePage {
 fn an_id_covers_only_what_every_member_has_reported() {
     let (bucket, _events, begun) = watched();
     let id = || bucket.state.lock().id;
-    assert!(!bucket.state.lock().has_half(Position::notes_writes));
+    assert!(!bucket.state.lock().has_enough(Position::notes_writes));
     bucket.take(NodeId(1), page(begun, begun + 10), 9, &visible);
     bucket.take(NodeId(2), page(begun, begun + 7), 9, &visible);
     assert_eq!((id(), bucket.state.lock().has_begun(|_| false)), (begun, false));
-    assert!(bucket.state.lock().has_half(Position::notes_writes));
+    assert!(bucket.state.lock().has_enough(Position::notes_writes));
     assert!(bucket.state.lock().has_begun(|node| node == NodeId(3)));
     bucket.take(NodeId(3), page(begun, begun + 20), 9, &visible);
     assert_eq!(id(), begun + 7);
     bucket.state.lock().set_members(&[NodeId(1), NodeId(3)]);
     bucket.take(NodeId(1), page(begun, begun + 30), 9, &visible);
     assert_eq!(id(), begun + 20);
+}
+
+#[test]
+fn a_member_that_is_away_holds_no_first_id_before_the_logs_of_the_others() {
+    let (bucket, _events, begun) = watched();
+    let late = begun + 5 * log::BEGIN_US;
+    [1, 2].into_iter().for_each(|node| bucket.take(NodeId(node), page(late, late + node as u64), 9, &visible));
+    let mut state = bucket.state.lock();
+    assert!(page(late, late).lacks_some_after(state.id));
+    state.pass_absent();
+    assert_eq!(state.id, late + 1);
 }
 
 #[tokio::test(start_paused = true)]

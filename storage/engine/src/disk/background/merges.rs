@@ -8,7 +8,7 @@ use super::new_tables::NewTables;
 use crate::disk::core::Core;
 use crate::disk::damaged_files;
 use crate::disk::files::write_error;
-use crate::disk::levels::{Levels, Limits, Merge};
+use crate::disk::levels::{Levels, Limits, Merge, Style};
 use crate::disk::merge_iterator::MergeIterator;
 use crate::disk::row::{IoMode, ReadError, Row, Source};
 use crate::disk::signal::BackgroundWork;
@@ -22,17 +22,21 @@ const MERGE_READ_BYTES: usize = 256 << 10;
 const LEVEL_MEMTABLES: u64 = 4;
 /// A merge replaces the tables of the deeper level in steps of this many full ones, and needs room for only one step.
 const STEP_TABLES: u64 = 2;
-/// Tables are compressed from this level on. Tables above it are soon rewritten, unless their rows came in the order of
-/// their keys. Such tables only move, so they are compressed at once.
-const COMPRESSED_FROM: usize = 2;
+/// A merge through several levels takes at most this many full tables. Level 0 waits for it.
+const MERGE_TABLES: u64 = 24;
+/// Only objects have filters, so only their reads hardly notice further levels.
+const IN_TIERS: Keyspace = Keyspace::Objects;
 
 /// Carries out the next merge of a keyspace. Returns true if there was one, and it has succeeded.
 pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     let (options, room, work) = (&core.options, core.measure_space(), BackgroundWork::Merge(keyspace));
     let step_bytes = STEP_TABLES * options.table_bytes;
+    let upper_bytes = room.ample().saturating_sub(step_bytes);
+    let merge_bytes = upper_bytes.min(MERGE_TABLES * options.table_bytes);
     let limits = Limits {
         level_bytes: LEVEL_MEMTABLES * options.memtable_bytes,
-        fresh_bytes: room.ample().saturating_sub(step_bytes).max(options.memtable_bytes),
+        fresh_bytes: upper_bytes.max(options.memtable_bytes),
+        style: if keyspace == IN_TIERS { Style::Tiers { merge_bytes } } else { Style::Levels },
     };
     let next = core.catalogue.now().tables[keyspace as usize].next_merge(limits, &core.catalogue.shared.damages);
     let Some(merge) = next else {
@@ -52,8 +56,7 @@ pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
 /// Merges tables. The upper ones stay until the last step. Until then they hide the copies of their rows.
 pub(super) fn carry_out(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(), EngineError> {
     keep_damaged(core, merge.tables());
-    let will_only_move = merge.sources.len() > 2 && merge.in_order().is_some();
-    let codec = if merge.to >= COMPRESSED_FROM || will_only_move { Codec::Lz4 } else { Codec::Plain };
+    let codec = codec_of(keyspace, &merge);
     let table_bytes = if merge.to == 0 { u64::MAX } else { core.options.table_bytes };
     let mut from = merge.tables().map(|table| table.info.first.clone()).min().unwrap_or_default();
     loop {
@@ -73,6 +76,14 @@ pub(super) fn carry_out(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Re
         made.commit(|values| core.catalogue.merged(keyspace, lower, tables, values))?;
         from = to;
     }
+}
+
+/// Tables that are soon rewritten are not compressed. Those of level 1 last if they sink in tiers, or if their rows came in
+/// the order of their keys, because then they only move.
+fn codec_of(keyspace: Keyspace, merge: &Merge) -> Codec {
+    let compressed_from = if keyspace == IN_TIERS { 1 } else { 2 };
+    let will_only_move = merge.sources.len() > 2 && merge.in_order().is_some();
+    if merge.to >= compressed_from || will_only_move { Codec::Lz4 } else { Codec::Plain }
 }
 
 /// Leaves out the rows whose keys are in `newer`. No row comes before `from`.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{DocumentError, PARTS_MAX, Result, json};
+use super::{Cursor, DocumentError, Name, PARTS_MAX, Result, json};
 
 /// A value, and how much more work the patch may cause. The leader holds the key's lock meanwhile.
 pub(super) struct Tree {
@@ -75,13 +75,31 @@ impl Tree {
         Ok(true)
     }
 
+    /// Creates the objects on the way to a path, as far as they are missing from objects.
+    pub(super) fn make_objects_above(&mut self, path: &[String]) -> Result<()> {
+        for depth in 0..path.len() {
+            let object = &path[..depth];
+            if self.open(object)?.is_none() && self.is_member(object)? {
+                self.parts_left = self.parts_left.checked_sub(1).ok_or(DocumentError::PatchTooLarge)?;
+                self.insert(object, Node::Object(BTreeMap::new()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the path is that of the whole value, or leads into an object that exists.
+    pub(super) fn is_member(&mut self, path: &[String]) -> Result<bool> {
+        let Some((_, parent)) = path.split_last() else { return Ok(true) };
+        Ok(matches!(self.open(parent)?, Some(Node::Object(_))))
+    }
+
     /// Takes apart the node at a path and those above it, and returns it.
     fn open(&mut self, path: &[String]) -> Result<Option<&mut Node>> {
         let Some(mut node) = self.root.as_mut() else { return Ok(None) };
-        node.open(&mut self.parts_left)?;
-        for name in path {
+        node.open(path, &mut self.parts_left)?;
+        for (depth, name) in (1..).zip(path) {
             let Some(part) = node.part(name) else { return Ok(None) };
-            part.open(&mut self.parts_left)?;
+            part.open(&path[depth..], &mut self.parts_left)?;
             node = part;
         }
         Ok(Some(node))
@@ -89,25 +107,35 @@ impl Tree {
 }
 
 impl Node {
-    /// Takes one level of an object or an array apart.
-    fn open(&mut self, parts_left: &mut usize) -> Result<()> {
-        let Self::Text(text) = &*self else { return Ok(()) };
-        let (mut members, mut items) = (BTreeMap::new(), Vec::new());
-        json::each(json::parse(text)?, |name, part| {
-            *parts_left = parts_left.checked_sub(1).ok_or(DocumentError::PatchTooLarge)?;
-            let part = Self::Text(text.slice_ref(part.get().as_bytes()));
-            match name {
-                Some(name) => drop(members.insert(name, part)),
-                None => items.push(part),
-            }
-            Ok(())
-        })?;
-        match text.first() {
-            Some(b'{') => *self = Self::Object(members),
-            Some(b'[') => *self = Self::Array(items),
-            _ => {}
+    /// Takes a text apart, and its parts along a path.
+    fn open(&mut self, path: &[String], parts_left: &mut usize) -> Result<()> {
+        if let Self::Text(text) = &*self
+            && Cursor::of_valid(text).has_parts()
+        {
+            *self = Self::read(text, &mut Cursor::of_valid(text), path, parts_left)?;
         }
         Ok(())
+    }
+
+    /// Passes the next object or array of a text.
+    fn read(text: &Bytes, json: &mut Cursor<'_>, path: &[String], parts_left: &mut usize) -> Result<Self> {
+        let (is_object, next) = (json.peek() == b'{', path.first().map(String::as_str));
+        let (place, mut members, mut items) = (next.and_then(json::place), BTreeMap::new(), Vec::new());
+        json.each(|json, name| {
+            *parts_left = parts_left.checked_sub(1).ok_or(DocumentError::PatchTooLarge)?;
+            let name = name.map(Name::text).transpose()?;
+            let is_on_path = if is_object { name.as_deref() == next } else { place == Some(items.len()) };
+            let part = match is_on_path && json.has_parts() {
+                true => Self::read(text, json, &path[1..], parts_left)?,
+                false => Self::Text(text.slice_ref(json.value())),
+            };
+            match name {
+                Some(name) => drop(members.insert(name.into_owned(), part)),
+                None => items.push(part),
+            }
+            Ok::<_, DocumentError>(())
+        })?;
+        Ok(if is_object { Self::Object(members) } else { Self::Array(items) })
     }
 
     fn part(&mut self, name: &str) -> Option<&mut Self> {

@@ -140,6 +140,33 @@ fn a_document_that_is_made_anew_inherits_nothing() {
         .check();
 }
 
+/// D4.
+#[test]
+fn a_document_that_has_shrunk_passes_nothing_on() {
+    for bucket in VERSIONS.map(Bucket::keeping_changes) {
+        Scenario::after(bucket, &[add(1), set("/old", "1").until(10)])
+            .client(&[wait(20), AGREE, add(10), set("/new", "2").blind().cut_off()])
+            .promising(|shown, known| {
+                !known.contains(&Op::Add(10)) || shown.json["n"] == 10 && shown.json["old"].is_null()
+            })
+            .check();
+    }
+    Scenario::after(Bucket::DOCUMENTS.keeping_changes(), &[set("/a", "old"), add(1)])
+        .client(&[DELETE, RESTART, AGREE])
+        .client(&[add(10)])
+        .check();
+}
+
+/// D4: the renewal reaches the other owners only after the document has expired there.
+#[test]
+fn a_document_does_not_shrink_while_a_renewal_is_on_its_way() {
+    let renewal = step(Op::Renew).blind().until(1_000).cut_off();
+    Scenario::after(Bucket::DOCUMENTS.keeping_changes(), &[set("/price", "5").until(10)])
+        .client(&[renewal, wait(100), AGREE])
+        .promising(|shown, known| !known.contains(&Op::Renew) || shown.json["price"] == "5")
+        .check_and_catch(&["shrinks before the agreement"]);
+}
+
 #[test]
 fn no_field_comes_back_after_its_row_is_reaped() {
     Scenario::after(Bucket::DOCUMENTS, &[set("/a", "old"), add(1)])

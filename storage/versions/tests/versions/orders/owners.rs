@@ -220,14 +220,19 @@ impl<'a> Owners<'a> {
         !self.tokens.values[token.0 as usize].document.is_null()
     }
 
-    /// The row after its owner has dropped expired values, and has reaped it if it may.
+    /// The row after its owner has dropped expired values, and has reaped or shrunk it if it may.
     pub(super) fn tidy(&mut self, row: RowId, moment: Moment) -> RowId {
         if let Some(known) = self.tidied.get(&(row, moment)) {
             return *known;
         }
         let mut object = self.object(row);
         object.drop_expired(dropped_until_us(moment));
-        let is_reaped = self.stable(moment).can_reap(&object) && !object.awaits_repetition(moment.now_us());
+        let (stable, may_go) = (self.stable(moment), !object.awaits_repetition(moment.now_us()));
+        let is_kept = self.scenario.bucket.keeps_changes;
+        if may_go && is_kept {
+            stable.shrink(&mut object);
+        }
+        let is_reaped = may_go && !is_kept && stable.can_reap(&object);
         let tidied = if is_reaped { RowId::default() } else { self.number(&object) };
         self.tidied.insert((row, moment), tidied);
         tidied

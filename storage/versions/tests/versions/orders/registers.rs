@@ -148,3 +148,41 @@ fn a_register_carries_out_each_write_once_at_version_7() {
     use Request::{Add, Delete, Put};
     check_and_catch(&["recalls no request"], || after_a_first_put(false, &[Put(1), Put(2), Delete, Add(1), Add(2)]));
 }
+
+/// A node asks a leader to add, which it does or not. Then it asks the next one, without knowing a counter of the key.
+fn fail_over(earlier: u32, is_carried_out: bool, later: u32, [first_us, second_us]: [u64; 2]) -> Result<(), String> {
+    let (mut row, mut ids, instance, stable) = (Object::default(), 2.., Instance::new(1, 0), StableContext::default());
+    let mut sequence = 0;
+    let mut add = |id, asked_us, now_us, attempted_after| {
+        let mut change = change(Some(""));
+        (change.metadata.write_id, change.attempt.asked_us, sequence) = (id, asked_us, sequence + 1);
+        let operation = Operation::Add(1, Bounds::NONE, Box::new(change));
+        let facts = Facts { has_exact_writes: true, ..instance.facts(now_us, &stable) };
+        if let Verdict::Write(next) = judge(&row, &operation, attempted_after, &facts).ok()? {
+            next.write(&mut row, Round(1).dot(sequence));
+        }
+        row.number(now_us)
+    };
+    let before_us = first_us.min(NOW_US - SECOND);
+    ids.by_ref().take(earlier as usize).for_each(|id| assert!(add(id, 0, before_us, None).is_some()));
+    assert!(!is_carried_out || add(1, NOW_US, first_us, None).is_some());
+    ids.take(later as usize).for_each(|id| assert!(add(id, 0, second_us, None).is_some()));
+    match add(1, NOW_US, second_us, Some(0)) {
+        Some(sum) if sum == i64::from(earlier + 1 + later) => Ok(()),
+        None if later >= 16 => Ok(()),
+        sum => Err(format!("{sum:?} after {earlier} + {is_carried_out} + {later}, at {first_us} and {second_us}")),
+    }
+}
+
+/// The outcome is unknown only if the key was written often *since*, and no clock makes the addition count twice.
+#[test]
+fn a_second_leader_adds_once_however_often_the_key_was_written_before() {
+    let clocks = [NOW_US - 60 * SECOND, NOW_US, NOW_US + 60 * SECOND];
+    let counts = [0, 20, 140].into_iter().flat_map(|earlier| [0, 15, 20, 140].map(|later| (earlier, later)));
+    let cases = counts.flat_map(|counts| clocks.map(|first| clocks.map(|second| (counts, [first, second])))).flatten();
+    check_and_catch(&["dates receipts by the leader"], || {
+        cases.clone().try_for_each(|((earlier, later), clocks)| {
+            [false, true].into_iter().try_for_each(|is_carried_out| fail_over(earlier, is_carried_out, later, clocks))
+        })
+    });
+}

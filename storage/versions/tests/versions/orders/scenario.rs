@@ -136,17 +136,28 @@ pub(super) struct Bucket {
     pub siblings_max: u16,
     /// False for a cluster that is held at version 7.
     pub has_exact_writes: bool,
+    /// Whether dead rows stay, as they do for kept changes.
+    pub keeps_changes: bool,
 }
 
 impl Bucket {
-    pub(super) const DEFAULT: Self =
-        Self { conflict: Conflict::Siblings, blind: BlindPut::Overwrite, siblings_max: 100, has_exact_writes: true };
+    pub(super) const DEFAULT: Self = Self {
+        conflict: Conflict::Siblings,
+        blind: BlindPut::Overwrite,
+        siblings_max: 100,
+        has_exact_writes: true,
+        keeps_changes: false,
+    };
     pub(super) const SIBLINGS: Self = Self { blind: BlindPut::Sibling, ..Self::DEFAULT };
     pub(super) const LWW: Self = Self { conflict: Conflict::Lww, ..Self::DEFAULT };
     pub(super) const DOCUMENTS: Self = Self { conflict: Conflict::Merge, ..Self::DEFAULT };
 
     pub(super) const fn at_version_7(self) -> Self {
         Self { has_exact_writes: false, ..self }
+    }
+
+    pub(super) const fn keeping_changes(self) -> Self {
+        Self { keeps_changes: true, ..self }
     }
 
     pub(super) fn holds_documents(self) -> bool {

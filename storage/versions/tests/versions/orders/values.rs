@@ -1,6 +1,6 @@
 //! Plain values, in each kind of eventual bucket.
 
-use rondo_storage_versions::BlindPut;
+use rondo_storage_versions::{ActorId, BlindPut, Dot, Object, Sibling};
 
 use super::scenario::{AGREE, Bucket, DELETE, Expects, Op, READ, RESTART, Scenario, Step, step, wait};
 
@@ -125,6 +125,25 @@ fn a_renewal_makes_no_version_and_reaches_every_owner() {
             .client(&[renew(1_000), wait(20)])
             .client(&[put("a").blind()])
             .check_and_catch(&["merges no lifetimes"]);
+    }
+}
+
+/// V9: no lifetime is the longest one.
+#[test]
+fn the_removal_of_a_lifetime_wins_over_a_concurrent_renewal() {
+    let removal = step(Op::Renew).expecting(Expects::WhatWasRead);
+    Scenario::after(Bucket::DEFAULT, &[put("old").until(10)]).client(&[removal, wait(20)]).check();
+    let mut row = Object::default();
+    let (version, value) = (Dot { actor: ActorId(1), counter: 1 }, Some("held".into()));
+    row.update(&Default::default(), Sibling { dot: version, value, metadata: Default::default() });
+    let renewed = |actor: u64, expires_us: u64| {
+        let mut row = row.clone();
+        row.renew(version, (0, Dot { actor: ActorId(actor), counter: 2 }), 0, expires_us);
+        row
+    };
+    for [mut own, other] in [[renewed(2, 0), renewed(3, 30)], [renewed(3, 30), renewed(2, 0)]] {
+        own.merge(other);
+        assert_eq!(own.live(1_000).count(), 1);
     }
 }
 

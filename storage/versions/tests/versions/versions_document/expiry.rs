@@ -189,3 +189,28 @@ fn an_object_that_was_removed_in_a_later_life_does_not_return_in_part() {
     let healed = owners.healed();
     assert!(healed["line"].get("count").is_none(), "{healed}");
 }
+
+/// D4. The other owner has missed the sale, and writes before it or after it, even once the seat has expired there.
+#[test]
+fn a_removed_lifetime_stays_removed_until_a_later_write_sets_one() {
+    let (sale, renewal) = (patch(json!({"status": "sold"})).for_good(), request(Action::Refresh).lasting(30));
+    let noted = json!({"status": "sold", "note": 1});
+    for (rival, seconds_after_sale, expected) in [
+        (renewal.clone(), -1, json!({"status": "sold"})),
+        (renewal, 1, json!(null)),
+        (patch(json!({"note": 1})), -1, noted.clone()),
+        (patch(json!({"note": 1})), 1, noted.clone()),
+        (patch(json!({"note": 1})), 20, noted),
+    ] {
+        let mut owners = Owners::after(&put(json!({"status": "held"})).lasting(10));
+        let mut writes = [(2, 0, &sale), (2 + seconds_after_sale, 1, &rival)];
+        writes.sort_by_key(|(second, ..): &(i64, _, _)| *second);
+        let begin_us = owners.now_us;
+        for (second, owner, write) in writes {
+            owners.now_us = begin_us + second.unsigned_abs() * SECOND;
+            owners.write(owner, write);
+        }
+        owners.now_us += 1_000 * SECOND;
+        assert_eq!(owners.healed(), expected, "{rival:?}, {seconds_after_sale} s after the sale");
+    }
+}

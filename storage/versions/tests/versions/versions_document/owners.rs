@@ -48,6 +48,11 @@ impl Request {
         self
     }
 
+    pub(super) fn for_good(mut self) -> Self {
+        (self.ttl_s, self.edit.keeps_lifetime) = (None, false);
+        self
+    }
+
     pub(super) fn lasting(mut self, seconds: u64) -> Self {
         (self.ttl_s, self.edit.keeps_lifetime) = (Some(seconds), false);
         self

@@ -19,4 +19,5 @@ mod registers;
 mod restarts;
 mod sites;
 mod stage;
+mod transactions;
 mod world;

@@ -48,9 +48,12 @@ impl Demo<'_> {
     }
 
     async fn fill_cart(&mut self) -> Result<(), Failure> {
-        step("A bucket of documents, whose requests stay in their region")?;
+        step("Every region gets copies of all buckets, and requests stay in their region. This is `rondo spread`")?;
         self.settled("healthy").await?;
-        let properties = r#"{"conflict":"merge","r":"local-quorum","w":"local-quorum"}"#;
+        self.curl.show(0, &Request::new(Method::POST, "/v1/admin/spread"), 202).await?;
+        self.settled("healthy").await?;
+        step("A bucket of documents")?;
+        let properties = r#"{"conflict":"merge"}"#;
         self.curl.show(0, &json(Request::new(Method::PUT, "/v1/buckets/carts"), properties), 200).await?;
         step("A write can still wait for every region")?;
         let put = json(cart(Method::PUT), r#"{"items":{"tea":1,"jam":1}}"#).header("Rondo-W", "each-quorum");

@@ -21,8 +21,8 @@ use crate::terminal::output::print;
 pub(super) const DEMO: &str = "demo";
 /// Number of writes, and of reads, while a node is down.
 const REQUESTS_WHILE_DOWN: usize = 100;
-/// Time limit for all nodes to agree on the cluster's health. It takes a few heartbeats, and longer on a busy machine.
-const SETTLE_WITHIN: Duration = Duration::from_secs(30);
+/// Time limit for all nodes to agree on the cluster's health. It takes a few heartbeats or a move, and longer on a busy machine.
+const SETTLE_WITHIN: Duration = Duration::from_secs(120);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// State of the demo.
@@ -146,8 +146,9 @@ impl Demo<'_> {
             loop {
                 let answer = self.curl.quietly(node, &Request::get("/v1/cluster")).await?.answer;
                 let cluster = answer.json::<Cluster>();
-                let whole =
-                    cluster.as_ref().is_ok_and(|c| c.health == health && c.members.iter().all(|m| m.state == "up"));
+                let whole = cluster
+                    .as_ref()
+                    .is_ok_and(|c| c.health == health && !c.moving && c.members.iter().all(|m| m.state == "up"));
                 if whole {
                     break;
                 }

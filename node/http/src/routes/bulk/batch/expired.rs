@@ -5,7 +5,7 @@ use http::HeaderMap;
 use http::header::{ETAG, USER_AGENT};
 use rondo_storage::store::Condition;
 
-use crate::problem::Kind;
+use crate::problem::{Kind, Problem};
 use crate::routes::HandlerResult;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
@@ -40,6 +40,14 @@ impl ExpiredPuts {
         condition: Option<Condition>,
         timing: &mut RequestTiming,
     ) -> HandlerResult {
+        // Nothing is written whatever the fields are, and the answer could not tell whether their condition holds.
+        if let Some(test) = asked.document.if_fields.first() {
+            return Err(Problem::parameter(
+                "if_fields",
+                test.pointer(),
+                "if_fields with an expires that has not passed",
+            ));
+        }
         // In a linearizable bucket, a context is a condition too.
         let names_version = asked.bucket.is_linearizable() && asked.context.is_some();
         if self == Self::Skipped && condition.is_none() && !names_version {
@@ -48,7 +56,7 @@ impl ExpiredPuts {
         let may_create = !names_version && matches!(condition, None | Some(Condition::Absent));
         // This never holds. The owner says whether the key has a value, or recognises a write that has succeeded in time.
         let never = Condition::AnyOf([].into());
-        match write::answer(state, Write::new(state, asked, put, Some(never))?, timing).await {
+        match write::answer(state, Write::of_body(state, asked, put, Some(never)).await?, timing).await {
             Err(problem) if problem.kind() == Kind::ConditionFailed => {
                 let detail = match problem.header_text(&ETAG) {
                     None if may_create => return Ok(write::empty()),

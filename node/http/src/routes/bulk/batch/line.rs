@@ -6,9 +6,10 @@ use http::{HeaderValue, Response};
 use http_body_util::{BodyExt, Full};
 use rondo_api::metadata::{META_BYTES_MAX, META_FIELDS_MAX};
 use rondo_config::HttpLimits;
-use rondo_coordinator::Bucket;
+use rondo_coordinator::{Bucket, Failure};
 use rondo_lines::batch::{Content, Line, LineError, Operation as LineOperation, Options};
 use rondo_server::Scope;
+use rondo_server::aside;
 use rondo_storage::Key;
 use rondo_storage::versions::document::JsonPatch;
 
@@ -18,22 +19,24 @@ use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::Preconditions;
 use crate::request::content_negotiation::ResponseFormat;
+use crate::request::field_conditions;
 use crate::request::params::{RequestKind, RondoHeaders};
 use crate::request::path;
 use crate::request::query::Query;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::HandlerResult;
-use crate::routes::kv::objects::{CONTEXT, EXPIRES, JSON, ObjectRequest};
+use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, JSON, ObjectRequest};
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::siblings::{DEFAULT_TYPE, push, push_metadata, push_value};
 use crate::routes::kv::{documents, get, write};
 use crate::state::HttpState;
 use crate::telemetry::metrics;
-use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 
 use super::BatchRequest;
+use super::names::LineName;
 use super::replace::replace;
+use super::width::{Ending, Weight};
 
 /// Request headers, and the fields of a line that stand for them.
 const FIELDS: [(&str, &str); 6] = [
@@ -46,13 +49,13 @@ const FIELDS: [(&str, &str); 6] = [
 ];
 
 /// Bucket and key, as they were sent.
-pub(super) type ObjectName = (String, String);
+pub(in crate::routes::bulk) type ObjectName = (String, String);
 
 /// The result of [`Line::parse`].
-pub(super) type Parsed = Result<Option<Line>, LineError>;
+pub(in crate::routes::bulk) type Parsed = Result<Option<Line>, LineError>;
 
 /// `None` for a line that could not be parsed, and for the last line of a dump.
-pub(super) fn name(line: &Parsed) -> Option<ObjectName> {
+pub(in crate::routes::bulk) fn name(line: &Parsed) -> Option<ObjectName> {
     line.as_ref().ok()?.as_ref().map(|line| (line.bucket.clone(), line.key.clone()))
 }
 
@@ -80,72 +83,92 @@ impl From<LineError> for Problem {
 }
 
 /// The headers that a plain request would have.
-fn headers(options: &Options) -> (RondoHeaders<'_>, Preconditions<'_>) {
+pub(in crate::routes::bulk) fn headers(options: &Options) -> (RondoHeaders<'_>, Preconditions<'_>) {
     let Options { r, w, ttl, context, if_match, if_none_match, .. } = options;
     let [r, w, ttl, context] = [r, w, ttl, context].map(Option::as_deref);
     let [if_match, if_none_match] = [if_match, if_none_match].map(|etag| etag.as_deref().into_iter().collect());
     (RondoHeaders { r, w, ttl, context, ..RondoHeaders::default() }, Preconditions { if_match, if_none_match })
 }
 
-fn refuse_ttl(operation: &LineOperation, headers: &RondoHeaders<'_>) -> Result<(), Problem> {
+pub(in crate::routes::bulk) fn refuse_ttl(
+    operation: &LineOperation,
+    headers: &RondoHeaders<'_>,
+) -> Result<(), Problem> {
     if matches!(operation, LineOperation::Get | LineOperation::Delete) { headers.refuse_ttl() } else { Ok(()) }
 }
 
-/// Carries out a line. Returns its status, and the line of the response without its line end.
+/// Carries out a line. Returns its status and the line of the response without its line end, and how it has ended.
 pub(super) async fn answer(
     state: &HttpState,
     batch: &BatchRequest,
     line: Parsed,
-    idempotency_key: Option<IdempotencyKey>,
+    line_name: LineName,
+    weight: &Weight,
     timing: &mut RequestTiming,
-) -> (u16, Vec<u8>) {
+) -> ((u16, Vec<u8>), Ending) {
     let name = name(&line);
     let answer = match line {
         Ok(None) => Ok(write::empty()),
-        Ok(Some(line)) => carry_out(state, batch, line, idempotency_key, timing).await,
+        Ok(Some(line)) => carry_out(state, batch, line, line_name, weight, timing).await,
         Err(error) => Err(error.into()),
     };
     match answer {
-        Ok(response) => (response.status().as_u16(), succeeded(name.as_ref(), response).await),
-        Err(problem) => failed(name.as_ref(), problem, &batch.request_id),
+        Ok(response) => ((response.status().as_u16(), succeeded(name.as_ref(), response).await), Ending::Done),
+        Err(problem) => {
+            let ending = if problem.is_turned_away() { Ending::TurnedAway } else { Ending::Failed };
+            (failed(name.as_ref(), problem, &batch.request_id), ending)
+        }
     }
 }
 
 /// A line needs the access of a request of its own, and counts like one.
 fn check_access(state: &HttpState, line: &Line, client: &Client) -> Result<(), Problem> {
-    let Some(sender) = client.sender() else { return Ok(()) };
     client.confirm(state)?;
-    let scope = if line.is_read() { Scope::Read } else { Scope::Write };
+    check_scopes(line, client)?;
+    state.admit(Class::TokenRate, client).map(drop)
+}
+
+pub(in crate::routes::bulk) fn check_scopes(line: &Line, client: &Client) -> Result<(), Problem> {
+    let Some(sender) = client.sender() else { return Ok(()) };
+    let scope = if line.is_read() || line.is_check() { Scope::Read } else { Scope::Write };
     access::require(sender, scope, &line.bucket)?;
     if line.reads_as_it_writes() {
         access::require(sender, Scope::Read, &line.bucket)?;
     }
-    state.admit(Class::TokenRate, client).map(drop)
+    Ok(())
 }
 
 async fn carry_out(
     state: &HttpState,
     BatchRequest { client, expired_puts, .. }: &BatchRequest,
     line: Line,
-    idempotency_key: Option<IdempotencyKey>,
+    line_name: LineName,
+    weight: &Weight,
     timing: &mut RequestTiming,
 ) -> HandlerResult {
     check_access(state, &line, client)?;
     let key = Key::new(&line.bucket, &line.key).map_err(path::refused)?;
     let options = line.options()?;
     let (headers, conditions) = headers(&options);
-    let _admitted = state.admit(Class::Request, client)?;
+    let has_spare_room = matches!(weight, Weight::Extra(_));
+    let _admitted = state.admit(if has_spare_room { Class::Free } else { Class::Request }, client)?;
     // The batch as a whole counts among the uploads. Its lines do not count again.
     let operation = line.operation(state.value_bytes_max(&state.service().bucket(&line.bucket), client))?;
     refuse_ttl(&operation, &headers)?;
     let kind = if line.is_read() { RequestKind::Read } else { RequestKind::Write };
     let mut asked = ObjectRequest::with_options(state, client.clone(), key, kind, &headers, &Query::default())?;
-    asked.idempotency_key = idempotency_key;
+    asked.has_spare_room = has_spare_room;
+    asked.idempotency_key = match line_name {
+        LineName::None => None,
+        LineName::Key(key) => Some(key),
+        LineName::Reused => return Err(objects::failed(state, Failure::IdempotencyKeyReused, &asked, kind)),
+    };
     asked.document.set(options.field.as_deref(), options.keep_ttl)?;
+    field_conditions::set(state, &mut asked, "if_fields", &options.if_fields)?;
     let (operation, condition) = match operation {
         LineOperation::Get => {
             let known = ReadConditions::read(&conditions)?;
-            return get::read(state, &asked, &ResponseFormat::Value(None), &known, timing).await;
+            return get::read(state, &asked, asked.began(), &ResponseFormat::Value(None), &known, timing).await;
         }
         LineOperation::Replace(versions) => {
             return Box::pin(replace(state, *asked, versions, *expired_puts, timing)).await;
@@ -164,12 +187,15 @@ async fn carry_out(
         LineOperation::Add(sent) => (Operation::Add(sent), conditions.of_put()?),
         LineOperation::Delete => (Operation::Delete, conditions.of_change()?),
     };
-    let mut response = write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await?;
-    // Only the total of an addition has a type. In a line it is a number, not text.
+    write::answer(state, Write::of_body(state, &asked, operation, condition).await?, timing).await.map(with_number)
+}
+
+/// Of the responses to writes, only the total of an addition has a type. In a line it is a number, not text.
+pub(in crate::routes::bulk) fn with_number(mut response: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
     if let Some(content_type) = response.headers_mut().get_mut(CONTENT_TYPE) {
         *content_type = HeaderValue::from_static(JSON);
     }
-    Ok(response)
+    response
 }
 
 /// Checks a line as far as that is possible without a node, for the fuzz targets. Returns the line of the response if it
@@ -210,7 +236,7 @@ fn begun(status: u16, name: Option<&ObjectName>) -> Vec<u8> {
     out
 }
 
-async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -> Vec<u8> {
+pub(in crate::routes::bulk) async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -> Vec<u8> {
     let (parts, body) = response.into_parts();
     let Ok(body) = body.collect().await.map(http_body_util::Collected::to_bytes);
     let mut out = begun(parts.status.as_u16(), name);
@@ -234,7 +260,11 @@ async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -
         let shown = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         push_metadata(&mut out, user.map(|(name, value)| (name.to_owned(), shown(value))));
         out.push(b',');
-        push_value(&mut out, &body, &content_type);
+        out = aside(body.len(), move || {
+            push_value(&mut out, &body, &content_type);
+            out
+        })
+        .await;
     }
     out.push(b'}');
     out
@@ -242,8 +272,8 @@ async fn succeeded(name: Option<&ObjectName>, response: Response<Full<Bytes>>) -
 
 /// The status and the line of a failed operation. Members that only some problems have, such as `siblings`, stand
 /// beside the problem.
-pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (u16, Vec<u8>) {
-    let problem = FIELDS.into_iter().fold(problem, |problem, (header, field)| problem.renaming(header, field));
+pub(in crate::routes::bulk) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (u16, Vec<u8>) {
+    let problem = with_field_names(problem);
     let status = problem.kind().parts().0;
     let mut out = begun(status, name);
     let tail = problem.tail();
@@ -258,6 +288,11 @@ pub(super) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (
     out.extend_from_slice(&problem.common_json(id));
     out.push(b'}');
     (status, out)
+}
+
+/// Lets a problem name the field of a line, and not the header that it stands for.
+pub(in crate::routes::bulk) fn with_field_names(problem: Problem) -> Problem {
+    FIELDS.into_iter().fold(problem, |problem, (header, field)| problem.renaming(header, field))
 }
 
 fn unquoted(etag: &str) -> &str {
@@ -303,6 +338,10 @@ mod tests {
             (r#""op":"patch","value":[]"#, "value"),
             (r#""op":"patch","value":[],"content_type":"application/json""#, "content_type"),
             (r#""op":"add","add":1,"json_patch":[]"#, "json_patch"),
+            (r#""op":"get","if_fields":{"/a":1}"#, "if_fields"),
+            (r#""op":"delete","if_fields":{}"#, "if_fields"),
+            (r#""op":"delete","if_fields":{"a":1}"#, "if_fields"),
+            (r#""op":"delete","if_fields":{"/a":1},"if_match":"*""#, "if_match"),
             (r#""op":"get","context":"\n""#, "context"),
         ] {
             let shown = refused(&format!(r#"{{"bucket":"b","key":"k",{fields}}}"#));

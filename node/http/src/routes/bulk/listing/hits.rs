@@ -5,9 +5,8 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use rondo_coordinator::{ListAnswer, ListItem, ListRequest, Now};
+use rondo_server::aside;
 use rondo_storage::Key;
-use rondo_storage::index::Search;
-use rondo_storage::store::Selection;
 
 use super::{ListingRequest, failed};
 use crate::problem::{Kind, Problem};
@@ -27,7 +26,7 @@ const SKIPPED_MAX: usize = 100;
 impl ListingRequest {
     /// Like [`first_page`](Self::first_page), but repeats a query while the index is being built.
     pub(super) async fn first_hits(
-        &self,
+        &mut self,
         state: &HttpState,
         as_lines: bool,
         timing: &mut RequestTiming,
@@ -48,8 +47,7 @@ impl ListingRequest {
     pub(super) async fn count_skipped(&self, state: &HttpState, page: &ListAnswer) -> Result<Option<usize>, Problem> {
         let search = self.scope.selection.search.as_ref().filter(|it| page.has_skipped && !it.is_for_skipped());
         let Some(search) = search else { return Ok(None) };
-        let selection =
-            Selection { search: Some(Search::skipped(search.fields.clone()).into()), ..Selection::default() };
+        let selection = self.scope.selection.skipped_by(search);
         let any = self.request(state, None, SKIPPED_MAX, state.service().now() + self.options.timeout);
         let skipped = state.service().list(ListRequest { selection, only_siblings: false, ..any }, self.trace.clone());
         let skipped = skipped.await.map_err(|failure| failed(&failure, self.options.timeout))?;
@@ -63,8 +61,9 @@ impl ListingRequest {
         let Some(search) = &self.scope.selection.search else { return Ok(page) };
         for (place, position) in std::mem::take(&mut page.unsettled).into_iter().rev() {
             let key = Key::new(&self.bucket, search.key_of(&position)).map_err(path::refused)?;
-            let register = dump::read(state, &self.client, &key, self.options, self.trace.clone()).await?;
-            let row = search.reduce(register, self.scope.selection.order);
+            let register = dump::read(state, &self.client, &key, self.options, None, self.trace.clone()).await?;
+            let (search, order) = (search.clone(), self.scope.selection.order);
+            let row = aside(register.values_bytes(), move || search.reduce(register, order)).await;
             match self.request(state, None, 1, Now::ZERO).item(&position, row) {
                 Some(item) => page.items[place] = item,
                 None => drop(page.items.remove(place)),

@@ -1,9 +1,10 @@
 //! The parameters that say which keys a listing has, and where it begins.
 
 use rondo_coordinator::Bucket;
-use rondo_ring::{ClusterVersion, View};
+use rondo_ring::{ClusterVersion, KeyGroup, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Order;
+use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
 
 use super::search;
@@ -25,9 +26,11 @@ impl Scope {
     /// Checks the parameters. Those that a route does not support are absent.
     pub(super) fn read(bucket: &str, properties: &Bucket, query: &Query<'_>, now_us: u64) -> Result<Self, Problem> {
         let search = search::read(properties, query)?.map(Box::new);
+        let (prefix, group) = (text(query, "prefix")?, group(search.as_deref(), query)?);
         let mut selection = Selection {
-            prefix: text(query, "prefix")?.filter(|_| search.is_none()).unwrap_or_default(),
+            prefix: if search.is_some() { group } else { prefix }.unwrap_or_default(),
             search,
+            with_values: query.has("values"),
             delimiter: text(query, "delimiter")?.unwrap_or_default(),
             order: if query.has("reverse") { Order::Descending } else { Order::Ascending },
             end: text(query, "end")?,
@@ -58,6 +61,22 @@ pub(crate) fn check_upgraded(view: &View, query: &Query<'_>, flag: &str) -> Resu
         return Err(Problem::new(Kind::BadParameter, detail).naming(flag, "true").allowing("false"));
     }
     Ok(())
+}
+
+/// The group that a query is for. Exactly the indexes that begin with the group need one.
+fn group(search: Option<&Search>, query: &Query<'_>) -> Result<Option<String>, Problem> {
+    let name = text(query, "group")?;
+    let allowed = match (search.map(|search| search.fields.is_grouped()), query.has("group")) {
+        (Some(true), true) if name.iter().any(|name| name.contains(KeyGroup::SEPARATOR)) => "a group, without a slash",
+        (Some(true), true) | (Some(false) | None, false) => return Ok(name),
+        (Some(false), true) => r#"only with an index whose fields begin with "group"; this one spans the bucket"#,
+        (None, true) => "only together with index; prefix=GROUP/ lists the keys of a group",
+        (Some(true), false) => {
+            let detail = "group is missing: this index finds the keys of one group, as in group=room42";
+            return Err(Problem::new(Kind::BadParameter, detail).naming("group", "").allowing("a group"));
+        }
+    };
+    Err(Problem::parameter("group", &name.unwrap_or_default(), allowed))
 }
 
 fn text(query: &Query<'_>, name: &str) -> Result<Option<String>, Problem> {

@@ -33,19 +33,22 @@ pub(super) fn read(bucket: &Bucket, query: &Query<'_>) -> Result<Option<Search>,
     if equal.len() == count {
         refuse(query, &RANGE, &format!("only if a field of {} is left without eq", in_words(&fields)))?;
     }
-    let equal: Vec<_> = equal.into_iter().map(|value| meanings(query, "eq", value)).collect::<Result<_, _>>()?;
-    Ok(Some(Search::new(fields, &equal, &range(query)?)))
+    let equal: Vec<_> =
+        equal.into_iter().map(|value| meanings(&fields, query, "eq", value)).collect::<Result<_, _>>()?;
+    let range = range(&fields, query)?;
+    Ok(Some(Search::new(fields, &equal, &range)))
 }
 
-fn range(query: &Query<'_>) -> Result<Range, Problem> {
+fn range(index: &IndexFields, query: &Query<'_>) -> Result<Range, Problem> {
     if let Some(prefix) = query.get("prefix") {
         refuse(query, &RANGE[..4], "a range or a prefix, not both")?;
-        return Literal::of_text(prefix).map(Range::Prefix).ok_or_else(|| too_long("prefix", prefix));
+        let text = Literal::of_text(prefix).and_then(|text| index.compared(text));
+        return text.map(Range::Prefix).ok_or_else(|| too_long("prefix", prefix));
     }
-    Ok(Range::Between(bound(query, "gt", "gte")?, bound(query, "lt", "lte")?))
+    Ok(Range::Between(bound(index, query, "gt", "gte")?, bound(index, query, "lt", "lte")?))
 }
 
-fn bound(query: &Query<'_>, exclusive: &str, inclusive: &str) -> Result<Option<Bound>, Problem> {
+fn bound(index: &IndexFields, query: &Query<'_>, exclusive: &str, inclusive: &str) -> Result<Option<Bound>, Problem> {
     let (name, value) = match (query.get(exclusive), query.get(inclusive)) {
         (None, None) => return Ok(None),
         (Some(value), None) => (exclusive, value),
@@ -54,11 +57,17 @@ fn bound(query: &Query<'_>, exclusive: &str, inclusive: &str) -> Result<Option<B
             return Err(Problem::parameter(inclusive, value, format!("{exclusive} or {inclusive}, not both")));
         }
     };
-    Ok(Some(Bound { meanings: meanings(query, name, value)?, is_inclusive: name == inclusive }))
+    Ok(Some(Bound { meanings: meanings(index, query, name, value)?, is_inclusive: name == inclusive }))
+}
+
+/// What a value may stand for, in the form that the index compares.
+fn meanings(index: &IndexFields, query: &Query<'_>, name: &str, value: &str) -> Result<Vec<Literal>, Problem> {
+    let compared = literals(query, name, value)?.into_iter().map(|literal| index.compared(literal));
+    compared.collect::<Option<_>>().ok_or_else(|| too_long(name, value))
 }
 
 /// A value in a URL has no type. So `42` stands for the number and the text, unless the client says that it sends JSON.
-fn meanings(query: &Query<'_>, name: &str, value: &str) -> Result<Vec<Literal>, Problem> {
+fn literals(query: &Query<'_>, name: &str, value: &str) -> Result<Vec<Literal>, Problem> {
     let literal = Literal::of_json(value);
     if query.has("typed") {
         let allowed = format!(

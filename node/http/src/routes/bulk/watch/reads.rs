@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rondo_server::WatchEvent;
+use rondo_lines::Spelling;
 use rondo_server::panics::contained;
+use rondo_server::{WatchEvent, aside};
 use rondo_storage::Key;
+use rondo_storage::versions::document::LARGE_JSON_BYTES;
 use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
 use tokio::task::JoinSet;
 
@@ -34,15 +36,19 @@ pub(super) struct Reader {
     pub(super) bucket: String,
     pub(super) options: RequestOptions,
     pub(super) request_id: String,
-    pub(super) with_values: bool,
+    /// Set if the events have values.
+    pub(super) values: Option<Spelling>,
     /// The writes that the client has got before their events.
     pub(super) ahead: HashMap<String, CausalContext>,
+    pub(super) is_of_group: bool,
+    /// See [`Subscription::is_provisional`](rondo_server::Subscription::is_provisional).
+    pub(super) is_provisional: bool,
 }
 
 impl Reader {
     /// Whether an event needs its key. A gap has none.
     pub(super) fn needs(&self, event: &WatchEvent) -> bool {
-        !event.key.is_empty() && (self.with_values || event.is_kept || event.expired_us.is_some())
+        !event.key.is_empty() && (self.values.is_some() || event.is_kept || event.expired_us.is_some())
     }
 
     /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.
@@ -59,13 +65,14 @@ impl Reader {
             }
             count += 1;
         }
-        let mut reads = JoinSet::new();
+        let (mut reads, options) = (JoinSet::new(), self.present_options());
         for (name, bytes) in sizes {
+            let reported = (options.is_settled || self.is_of_group).then(|| reported_of(name, &events[..count]));
             let (name, key) = (name.to_owned(), Key::new(&self.bucket, name).map_err(path::refused));
-            let (state, client, options) = (self.state.clone(), self.client.clone(), self.options);
+            let (state, client) = (self.state.clone(), self.client.clone());
             let read = async move {
                 let room = retried(|| async { state.admit(Class::Response(bytes as usize), &client) }).await?;
-                Ok((dump::read(&state, &client, &key?, options, None).await?, room))
+                Ok((dump::read(&state, &client, &key?, options, reported.as_ref(), None).await?, room))
             };
             let read = async { (name, contained("a watch", read).await.unwrap_or_else(|it| Err(it.into()))) };
             reads.spawn(rondo_host::task(read));
@@ -73,13 +80,26 @@ impl Reader {
         (count, reads.join_all().await.into_iter().collect())
     }
 
+    /// The options of the next reads. A watch can outlast any change of the properties.
+    fn present_options(&self) -> RequestOptions {
+        let bucket = self.state.service().bucket(&self.bucket);
+        let options = RequestOptions { r: bucket.r, quorum: bucket.quorum, ..self.options };
+        if bucket.keep_changes.is_some() && !self.is_provisional {
+            RequestOptions { r: bucket.follower_quorum(), ..options }.for_follower(&bucket)
+        } else if self.is_of_group {
+            options.preferring_a_majority(&bucket)
+        } else {
+            options.with_a_majority(&bucket)
+        }
+    }
+
     /// The text of an event whose key was read. `None` if it would tell the client nothing.
-    pub(super) fn text(&mut self, event: &WatchEvent, objects: &Objects) -> Option<Bytes> {
+    pub(super) async fn text(&mut self, event: &Arc<WatchEvent>, objects: &Objects) -> Option<Bytes> {
         if self.was_sent(event) {
             return None;
         }
         let (object, extra) = match objects.get(&event.key)? {
-            Ok((object, _)) => (object, if self.with_values { Extra::Values } else { Extra::Nothing }),
+            Ok((object, _)) => (object, self.values.map_or(Extra::Nothing, Extra::Values)),
             Err(problem) => (&event.object, Extra::Error(problem, &self.request_id)),
         };
         let conflict = self.state.service().bucket(&self.bucket).conflict;
@@ -89,6 +109,16 @@ impl Reader {
         self.ahead.remove(&event.key);
         if event.expired_us.is_none() && !event.object.context.covers(&object.context) && self.ahead.len() < AHEAD_MAX {
             self.ahead.insert(event.key.clone(), object.context.clone());
+        }
+        if let Extra::Values(spelling) = extra
+            && object.values_bytes() > LARGE_JSON_BYTES
+        {
+            let (state, bucket, event, object) =
+                (self.state.clone(), self.bucket.clone(), event.clone(), object.clone());
+            let bytes = object.values_bytes();
+            return Some(
+                aside(bytes, move || text::change(&state, &bucket, &event, &object, &Extra::Values(spelling))).await,
+            );
         }
         Some(text::change(&self.state, &self.bucket, event, object, &extra))
     }
@@ -105,6 +135,14 @@ impl Reader {
     pub(super) fn was_sent(&self, event: &WatchEvent) -> bool {
         event.expired_us.is_none() && self.ahead.get(&event.key).is_some_and(|sent| sent.covers(&event.object.context))
     }
+}
+
+/// The writes of a key that owners have reported. A read must find them, because kept entries do not come again,
+/// and a read within a group may lack a majority.
+fn reported_of(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
+    let mut all = CausalContext::default();
+    events.iter().filter(|event| event.key == key).for_each(|event| all.join(&event.object.context));
+    all
 }
 
 /// Whether readers lose a value at this time, as one owner has `reported`.

@@ -1,7 +1,7 @@
 //! Events as a client gets them.
 
 use bytes::Bytes;
-use rondo_lines::{push_siblings, push_version};
+use rondo_lines::{Spelling, push_siblings, push_version};
 use rondo_server::WatchEvent;
 use rondo_storage::Key;
 use rondo_storage::versions::{Object, Sibling};
@@ -31,7 +31,7 @@ struct Lost {
 /// What an event has besides the names of the versions.
 pub(super) enum Extra<'a> {
     Nothing,
-    Values,
+    Values(Spelling),
     /// Why the key could not be read, and the id of the request.
     Error(&'a Problem, &'a str),
 }
@@ -44,12 +44,13 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
     let conflict = service.bucket(bucket).conflict;
     let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());
     let seen = object.seen();
-    let has_sight = object.is_document() && matches!(extra, Extra::Values);
+    let has_sight = object.is_document() && matches!(extra, Extra::Values(_));
     let sight = if has_sight { object.sight_at(sight_version(state), &seen) } else { object.citations().0.into() };
     let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_sight(&key, &seen, &sight));
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
-        _ if event.expired_us.is_some() => "expire",
+        // A client removes the key after an `expire`. So the end of one sibling is reported by what is left.
+        0 if event.expired_us.is_some() => "expire",
         0 => "delete",
         1 => "put",
         _ => "conflict",
@@ -67,7 +68,7 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
     text.pop();
     match extra {
         Extra::Nothing => {}
-        Extra::Values => push_values(&mut text, &shown),
+        Extra::Values(spelling) => push_values(&mut text, &shown, *spelling),
         Extra::Error(problem, id) => text.extend_from_slice(&[br#","error":"#, &problem.json(id)[..]].concat()),
     }
     text.extend_from_slice(b"}\n\n");
@@ -75,16 +76,16 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
 }
 
 /// Appends the fields of a dump's line. They have no line ends, which would end the data.
-fn push_values(text: &mut Vec<u8>, versions: &[&Sibling]) {
+fn push_values(text: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
     match versions {
         [] => {}
         [one] => {
             text.push(b',');
-            push_version(text, one);
+            push_version(text, one, spelling);
         }
         several => {
             text.push(b',');
-            push_siblings(text, several);
+            push_siblings(text, several, spelling);
         }
     }
 }

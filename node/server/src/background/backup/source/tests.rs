@@ -38,6 +38,7 @@ fn write(store: &Store, key: &Key, value: &'static str) -> Bytes {
         edit: None,
         attempt: Default::default(),
         findings: Default::default(),
+        beside: None,
         durability: Durability::Fsync,
     };
     store.update(key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(|_| ()))).unwrap().object

@@ -1,8 +1,11 @@
 //! Whether the pages of some members have every acknowledged write of a bucket.
 //!
 //! A write is on W owners of its partition, so N − W + 1 of them must vouch for their pages. An owner that has copied rows
-//! of the partition can do so only together with the entries of these copies. They cost as much as the partition holds, so
-//! they are read only if the other owners are too few.
+//! of the partition without their origins can do so only together with the entries of these copies. They cost as much as the
+//! partition holds, so they are read only if the other owners are too few.
+//!
+//! A write that was not acknowledged can be on an absent owner alone. A reader learns of it when one of the owners that it has
+//! read gets it. So an id moves only with a majority, and copies are read once a majority may have got the write as a copy.
 
 use std::collections::BTreeMap;
 
@@ -59,9 +62,11 @@ impl Coverage {
             all.has_gap |= owners.len() - count(&|_, page| has_lost(page)) < of_all;
             all.is_too_small |=
                 count(&|owner, page| quorums.near.has(owner) && vouches(page)) < of_near.min(near / 2 + 1);
-            all.may_lack_writes |= count(&|_, page| vouches(page)) < of_all;
+            let (majority, trusted) = (owners.len() / 2 + 1, count(&|_, page| !has(&page.untrusted)));
+            all.may_lack_writes |= count(&|_, page| vouches(page)) < of_all || trusted < majority;
             all.lacks_owner |= count(&|_, _| true) < owners.len();
-            let needs_copies = count(&|_, page| vouches(page) && !has(&page.copied)) < of_all;
+            let needs_copies =
+                count(&|_, page| vouches(page) && !has(&page.copied)) < of_all.max(needed(owners.len(), majority));
             if needs_copies && pages.values().any(|page| has(&page.copied)) && !mutant("reads no copies") {
                 all.copies.push(partition);
             }

@@ -2,23 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Ttl;
 use rondo_storage::store::kept::{DRIFT_US_MAX, KeptChange, KeptPage, KeptQuestion, write_span_us};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::log::Change;
-use super::super::{Watches, Witnesses};
+use super::super::place::{Cursor, Place, Point};
+use super::super::{Scope, Watches, Witnesses};
 use super::Progress;
 use super::coverage::{Coverage, Quorums};
 
-/// An id is a stamp times this, plus the last digits of the time at which the period began. So no id of the logs in memory
-/// is mistaken for one, and hardly any that another cluster has given out during the period.
-const ID_SCALE: u64 = 1_000;
 /// A question for the changes after this stamp asks only for the present one.
 const NO_CHANGES: u64 = u64::MAX;
+
+/// How long the beginning of a reading waits for members that own no keys of the bucket.
+const OUTSIDERS_PATIENCE: Duration = Duration::from_millis(400);
 
 /// Changes with their members, in the order of their stamps.
 pub(super) type Changes = Vec<(NodeId, Change)>;
@@ -37,12 +41,20 @@ pub(super) enum Round {
 /// All calls that ask the members return `None` if too few owners answer, and can be repeated.
 pub(super) struct Reading {
     watches: Arc<Watches>,
-    name: String,
+    scope: Scope,
+    prefix: String,
     began_us: u64,
+    /// The client's point. Some changes of its next stamp are returned although the client has them.
+    start: Point,
+    /// The stamp of the client's id, or that of the last gap.
+    first_stamp: u64,
     /// Everything up to this stamp was returned.
     stamp: u64,
     /// The same for single members, where it is higher.
     positions: BTreeMap<NodeId, u64>,
+    read_upto: u64,
+    /// The [hash](hash_of) of the members that have answered in the last round.
+    answered: u64,
     /// The highest stamp of the members whose clocks agree. All are asked to go on above it, so that an id can reach it.
     floor: u64,
     /// The same in the last round, if most members have answered. Otherwise 0. After most clocks were set back, the stamps are
@@ -55,16 +67,56 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) fn new(watches: Arc<Watches>, name: String, began_us: u64) -> Self {
-        let (positions, silent, copies) = Default::default();
-        Self { watches, name, began_us, stamp: 0, positions, floor: 0, agreed: 0, silent, copies }
+    pub(super) fn new(watches: Arc<Watches>, scope: Scope, began_us: u64) -> Self {
+        let (prefix, start, positions, silent, copies) = Default::default();
+        let (first_stamp, stamp, read_upto, answered, floor, agreed) = Default::default();
+        Self {
+            watches,
+            scope,
+            prefix,
+            began_us,
+            start,
+            first_stamp,
+            stamp,
+            positions,
+            read_upto,
+            answered,
+            floor,
+            agreed,
+            silent,
+            copies,
+        }
+    }
+
+    /// Leaves out the keys without this prefix.
+    pub(super) fn of_prefix(self, prefix: String) -> Self {
+        Self { prefix, ..self }
     }
 
     pub(super) fn progress(&self) -> Progress {
-        Progress {
-            began_us: self.began_us,
-            id: self.stamp.saturating_mul(ID_SCALE).saturating_add(self.began_us % ID_SCALE),
-        }
+        Progress { began_us: self.began_us, id: Point::after(self.stamp).id(self.began_us) }
+    }
+
+    pub(super) fn start(&self) -> Point {
+        self.start
+    }
+
+    pub(super) fn first_stamp(&self) -> u64 {
+        self.first_stamp
+    }
+
+    pub(super) fn answered(&self) -> u64 {
+        self.answered
+    }
+
+    /// The stamp up to which the members of the last round were read.
+    pub(super) fn read_upto(&self) -> u64 {
+        self.read_upto.max(self.stamp)
+    }
+
+    /// How far the id stays behind that, because an owner is away.
+    pub(super) fn lag(&self) -> u64 {
+        self.read_upto() - self.stamp
     }
 
     /// Asks the silent members again.
@@ -75,6 +127,7 @@ impl Reading {
     /// Goes on from the present.
     pub(super) async fn begin_now(&mut self) -> Option<()> {
         let (view, keep) = self.basis()?;
+        self.floor = self.floor.max(self.stamp_of_outsiders(&view).await);
         self.ask(&view, |_| NO_CHANGES).await;
         let floor = self.floor;
         let pages = self.ask(&view, |_| NO_CHANGES).await;
@@ -88,17 +141,19 @@ impl Reading {
         Some(())
     }
 
-    /// Goes on from a client's id.
-    pub(super) async fn begin_after(&mut self, id: u64) -> Option<Round> {
+    /// Goes on from a client's place.
+    pub(super) async fn begin_after(&mut self, place: Place) -> Option<Round> {
         let (view, keep) = self.basis()?;
         let pages = self.ask(&view, |_| NO_CHANGES).await;
         let oldest = self.watches.store.clock().now_us().saturating_sub(keep.after(0));
         // An id ahead of all members is from another cluster, or from before their disks were put back.
-        let is_known = |stamp: &u64| *stamp >= oldest && pages.values().any(|page| page.upto >= *stamp);
-        match (id % ID_SCALE == self.began_us % ID_SCALE).then_some(id / ID_SCALE).filter(is_known) {
-            Some(stamp) => self.stamp = stamp,
-            None => return self.gap().await,
-        }
+        let is_known = |point: &Point| point.stamp >= oldest && pages.values().any(|page| page.upto >= point.stamp);
+        let Some(point) = Point::of_id(place.id, self.began_us).filter(is_known) else { return self.gap().await };
+        let counts = |cursor: &Cursor| cursor.members == hash_of(&pages);
+        let ahead = place.cursor.filter(counts).map(|cursor| cursor.point).filter(is_known);
+        (self.stamp, self.first_stamp, self.start) =
+            (point.stamp, point.stamp, ahead.map_or(point, |it| it.max(point)));
+        self.positions = pages.keys().map(|node| (*node, self.start.stamp)).collect();
         self.next().await
     }
 
@@ -126,7 +181,9 @@ impl Reading {
     }
 
     async fn gap(&mut self) -> Option<Round> {
-        self.begin_now().await.map(|()| Round::Gap)
+        self.begin_now().await?;
+        (self.start, self.first_stamp) = (Point::after(self.stamp), self.stamp);
+        Some(Round::Gap)
     }
 
     /// Takes the changes up to the end of the shortest page that has more, so that those of one write come together.
@@ -134,16 +191,20 @@ impl Reading {
     fn take(&mut self, pages: Pages) -> (Round, u64) {
         let end = pages.values().filter(|page| page.has_more).map(|page| page.upto).min();
         let (mut changes, mut read_upto, last) = (Changes::new(), self.floor, end.unwrap_or(u64::MAX));
+        self.answered = hash_of(&pages);
         for (node, page) in pages {
             let position = self.positions.entry(node).or_default();
             *position = page.upto.min(last).max(*position);
             read_upto = read_upto.min(*position);
             let taken = page.changes.into_iter().filter(|change| change.stamp <= last);
+            // A member with release 0.3.0 does not know of the prefix.
+            let taken = taken.filter(|change| change.key.starts_with(&self.prefix) && self.scope.has(&change.key));
             changes.extend(taken.map(|KeptChange { stamp, key, summary, expired_us }| {
                 (node, Change { stamp, key, object: summary, expired_us })
             }));
         }
         changes.sort_by_key(|(_, change)| change.stamp);
+        self.read_upto = read_upto;
         (Round::Changes { changes, has_more: end.is_some() }, read_upto)
     }
 
@@ -157,25 +218,53 @@ impl Reading {
     }
 
     fn basis(&self) -> Option<(Arc<View>, Ttl)> {
-        self.watches.membership.now().view.clone().zip(self.watches.buckets.get(&self.name).keep_changes)
+        self.watches.membership.now().view.clone().zip(self.watches.buckets.get(&self.scope.bucket).keep_changes)
     }
 
     fn coverage(&self, view: &View, pages: &Pages, stamp: u64) -> Coverage {
-        let (name, bucket) = (&self.name, self.watches.buckets.get(&self.name));
-        let n = view.replication(name, bucket.first_n());
+        let (scope, bucket) = (&self.scope, self.watches.buckets.get(&self.scope.bucket));
+        let n = view.replication(&scope.bucket, bucket.first_n());
         let owners = |partition| (partition, view.owners(view.partitions().tokens(partition).0, n));
-        let writes_min = Witnesses::writes_min_anywhere(view, name, &bucket);
-        let quorums = Quorums { near: Witnesses::of(view, name, &bucket), writes_min };
-        Coverage::of((0..view.partitions().get()).map(PartitionId).map(owners), &quorums, pages, stamp)
+        let writes_min = Witnesses::writes_min_anywhere(view, scope, &bucket);
+        let quorums = Quorums { near: Witnesses::of(view, scope, &bucket), writes_min };
+        let only = scope.partition(view.partitions());
+        let partitions = view.partitions().all().filter(|partition| only.is_none_or(|only| only == *partition));
+        Coverage::of(partitions.map(owners), &quorums, pages, stamp)
     }
 
-    /// Asks all members that are not down, each for its changes after a stamp.
-    async fn ask(&mut self, view: &View, after: impl Fn(NodeId) -> u64) -> Pages {
-        let (mut asked, mut pages) = (JoinSet::new(), Pages::new());
-        let members = view.topology().members().iter().map(|member| member.id);
-        for node in members.filter(|node| view.liveness(*node) != Liveness::Down && !self.silent.contains(node)) {
+    /// The members that may own keys of the bucket, and the others.
+    fn members(&self, view: &View) -> (Vec<NodeId>, Vec<NodeId>) {
+        let witnesses = Witnesses::of(view, &self.scope, &self.watches.buckets.get(&self.scope.bucket));
+        view.topology().members().iter().map(|member| member.id).partition(|node| witnesses.may_own_keys(*node))
+    }
+
+    /// The highest stamp of the members that own no keys and answer soon. The bucket may move to them, and they vouch for no id
+    /// from before their period has begun. A stamp that is far ahead does not count.
+    async fn stamp_of_outsiders(&self, view: &View) -> u64 {
+        let (mut asked, mut highest) = (self.questions(view, &self.members(view).1, |_| NO_CHANGES), 0_u64);
+        let latest = self.watches.store.clock().now_us() + DRIFT_US_MAX / 2;
+        let answers = async {
+            while let Some(Ok((_, page))) = asked.join_next().await {
+                highest = highest.max(page.map(|page| page.since).filter(|since| *since <= latest).unwrap_or(0));
+            }
+        };
+        let _ = timeout(OUTSIDERS_PATIENCE, answers).await;
+        highest
+    }
+
+    /// Asks those of these members that are not down, each for its changes after a stamp.
+    fn questions(
+        &self,
+        view: &View,
+        members: &[NodeId],
+        after: impl Fn(NodeId) -> u64,
+    ) -> JoinSet<(NodeId, Option<KeptPage>)> {
+        let mut asked = JoinSet::new();
+        for node in
+            members.iter().copied().filter(|node| view.liveness(*node) != Liveness::Down && !self.silent.contains(node))
+        {
             let question = KeptQuestion {
-                bucket: self.name.clone(),
+                bucket: self.scope.bucket.clone(),
                 began_us: self.began_us,
                 after: after(node),
                 floor: self.floor.max(self.stamp),
@@ -183,10 +272,17 @@ impl Reading {
                 planned: view.topology().epoch(),
                 copies: self.copies.clone(),
             };
-            let (watches, is_own) = (self.watches.clone(), node == view.this());
-            asked.spawn(rondo_host::task(async move { (node, watches.ask_kept(node, is_own, question).await) }));
+            let (watches, is_own, prefix) = (self.watches.clone(), node == view.this(), self.prefix.clone());
+            asked
+                .spawn(rondo_host::task(async move { (node, watches.ask_kept(node, is_own, question, prefix).await) }));
         }
-        for (node, page) in asked.join_all().await {
+        asked
+    }
+
+    /// Asks all members that may own keys of the bucket.
+    async fn ask(&mut self, view: &View, after: impl Fn(NodeId) -> u64) -> Pages {
+        let ((owners, _), mut pages) = (self.members(view), Pages::new());
+        for (node, page) in self.questions(view, &owners, after).join_all().await {
             match page {
                 Some(page) => drop(pages.insert(node, page)),
                 None => drop(self.silent.insert(node)),
@@ -197,18 +293,26 @@ impl Reading {
         let median = stamps.get(stamps.len().saturating_sub(1) / 2).copied().unwrap_or_default();
         let highest = stamps.into_iter().filter(|stamp| *stamp <= median + DRIFT_US_MAX / 2).fold(0, u64::max);
         self.floor = self.floor.max(highest);
-        self.agreed = if 2 * pages.len() > view.topology().members().len() { highest } else { 0 };
+        self.agreed = if 2 * pages.len() > owners.len() { highest } else { 0 };
         pages
     }
 }
 
+/// Tells the members that have answered from any other set of members.
+fn hash_of(pages: &Pages) -> u64 {
+    xxh3_64(&Vec::from_iter(pages.keys().flat_map(|node| node.0.to_le_bytes())))
+}
+
 impl Watches {
-    async fn ask_kept(&self, node: NodeId, is_own: bool, question: KeptQuestion) -> Option<KeptPage> {
+    async fn ask_kept(&self, node: NodeId, is_own: bool, question: KeptQuestion, prefix: String) -> Option<KeptPage> {
         if is_own {
-            return self.log.kept_page(self.store.clone(), question).await;
+            return self.log.kept_page(self.store.clone(), question, &prefix).await;
         }
         let peers = self.peers.clone();
         // An error means that the process is ending.
-        self.control.spawn(rondo_host::task(async move { peers.kept_changes(node, &question).await })).await.ok()?
+        self.control
+            .spawn(rondo_host::task(async move { peers.kept_changes(node, &question, &prefix).await }))
+            .await
+            .ok()?
     }
 }

@@ -1,0 +1,56 @@
+//! The read that is the first step of a write. It repairs no owner, because the write takes the merged object to all of them.
+//!
+//! Any quorum tells the write what it needs, so most such reads ask only the fastest owners. But no slow owner may delay a write.
+//! So once one is late, all others are asked, and the budget of C9 does not hold that back.
+
+use rondo_simulation::reached;
+use rondo_storage::Key;
+
+use super::{Read, Replica};
+
+/// Which owners the read before a write asks at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Asks {
+    /// As many as the quorum needs, and those whose speed is not known yet.
+    Fastest,
+    /// All whose votes could count.
+    All,
+}
+
+impl Read {
+    /// Makes this the first step of a write.
+    pub(crate) fn before_write(self, asks: Asks) -> Self {
+        Self { before_write: Some(asks), ..self }
+    }
+
+    /// Returns the key that is read.
+    pub fn key(&self) -> &Key {
+        &self.request.key
+    }
+
+    /// Sorts the owners by their speed. Of equally fast ones, a node prefers the next after its own id, whatever the key is. So
+    /// its reads share batches, and each node gets those of another one.
+    pub(super) fn put_fastest_first(&mut self) {
+        let (this, timers) = (self.plan.this, &self.timers);
+        let order = |r: &Replica| (r.liveness, timers.patience(r.read_p95), r.node.0.wrapping_sub(this.0));
+        self.replicas.sort_by_key(|replica| (replica.node != this, order(replica)));
+    }
+
+    /// Whether the owner is asked even if the quorum can do without it. One that was never asked would never turn out to be fast.
+    pub(super) fn is_spare(&self, replica: &Replica) -> bool {
+        let is_wanted = match self.before_write {
+            None => false,
+            Some(Asks::Fastest) => replica.read_p95.is_none(),
+            Some(Asks::All) => true,
+        };
+        is_wanted && self.plan.quorum.could_use(replica.node)
+    }
+
+    /// Turns to all owners, because one is late.
+    pub(super) fn widen(&mut self) {
+        if self.replicas.iter().any(|replica| self.plan.quorum.could_use(replica.node)) {
+            reached("hedges before a write");
+        }
+        self.before_write = Some(Asks::All);
+    }
+}

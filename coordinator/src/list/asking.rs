@@ -1,0 +1,105 @@
+//! Which nodes a listing asks, and for which pages.
+
+use rondo_ring::{ClusterVersion, View};
+use rondo_storage::store::{ListRange, Selection};
+
+use super::cover::NodeGroups;
+use super::stream::{PendingPage, ReplicaStream};
+use super::{List, ListAction, ListActions, ListRequest};
+use crate::Now;
+use crate::message::{ListQuery, Want};
+use crate::timers::Timers;
+
+/// The maximum number of rows requested from a replica at once.
+const ROWS_MAX: usize = 2_048;
+/// Rows requested beyond the expected number, because keys are spread over the partitions at random.
+const ROWS_SPARE: usize = 16;
+
+impl List {
+    pub(super) fn open(&mut self, asked: NodeGroups) {
+        for (node, groups) in asked {
+            let partitions = self.cover.partitions(&groups);
+            let mut stream = ReplicaStream::new(node, groups, partitions, self.request.selection.order);
+            stream.is_fallback = self.cover.is_fallback(node);
+            self.streams.push(stream);
+        }
+    }
+
+    /// Asks another owner for each one that is late.
+    pub(super) fn hedge(&mut self, now: Now) {
+        self.wait_for_no_page();
+        for index in 0..self.streams.len() {
+            let ReplicaStream { pending: waiting, groups, .. } = &mut self.streams[index];
+            let Some(waiting) = waiting.as_mut().filter(|waiting| waiting.late_at.is_some_and(|at| at <= now)) else {
+                continue;
+            };
+            waiting.late_at = None;
+            let asked = self.cover.ask_one_more(groups);
+            self.open(asked);
+        }
+    }
+
+    /// Asks further nodes if the listing of a group waits only for late ones. Like a read, it tries all that could answer.
+    pub(super) fn pass_over_silent(&mut self) {
+        let is_on_time = |it: &ReplicaStream| it.pending.as_ref().map_or(it.needs_page(), |it| it.late_at.is_some());
+        if self.streams.iter().any(is_on_time) || self.request.group().is_none() {
+            return;
+        }
+        let has_answered = |stream: &&ReplicaStream| stream.is_alive() && stream.pending.is_none();
+        let answered = || self.streams.iter().filter(has_answered);
+        let asked =
+            self.cover.replace_silent(|node, id| answered().any(|it| it.node == node && it.groups.contains(&id)));
+        self.open(asked);
+    }
+
+    /// Requests the next page of every stream that is used up.
+    pub(super) fn ask(&mut self, now: Now, actions: &mut ListActions) {
+        for (index, stream) in self.streams.iter_mut().enumerate() {
+            if !stream.needs_page() || now < stream.ask_from {
+                continue;
+            }
+            let after = stream.reported.clone().max(self.decided.clone());
+            let timers = Timers::new(&self.options, self.view.distance(stream.node));
+            let deadline = match self.cover.is_down(stream.node) {
+                true => self.request.deadline.min(now + timers.down_patience()),
+                false => self.request.deadline,
+            };
+            let missing = self.request.limit + 1 - self.found.entries();
+            // A large folder has keys in every partition, and a group has all in one.
+            let share = match self.asked.delimiter.is_empty() && self.request.group().is_none() {
+                true => missing * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get()),
+                false => missing,
+            };
+            // Few keys have siblings, so the pages grow while none is found.
+            let share = if self.request.only_siblings { share.max(self.keys) } else { share };
+            let rows_max = (share + ROWS_SPARE).min(ROWS_MAX) as u32;
+            let (keys, late_at) = (stream.unclear.clone(), Some(now + timers.page_patience()));
+            let range = ListRange {
+                bucket: self.request.bucket.clone(),
+                selection: self.asked.clone(),
+                after: after.key().map(str::to_owned),
+                partitions: stream.partitions.clone(),
+                keys: keys.clone(),
+            };
+            let want = if stream.is_fallback { Want::Hinted } else { Want::Object };
+            let query = Box::new(ListQuery { range, rows_max, want });
+            actions.push(ListAction::Ask { from: stream.node, stream: index, query, deadline });
+            stream.pending = Some(PendingPage { after, late_at, keys });
+        }
+        let late = self.streams.iter().filter_map(|stream| stream.pending.as_ref()?.late_at);
+        let paused = self.streams.iter().filter(|stream| stream.needs_page()).map(|stream| stream.ask_from);
+        actions.push(ListAction::WakeAt(late.chain(paused).fold(self.request.deadline, Now::min)));
+    }
+}
+
+/// Returns the part of the selection that replicas apply. The listing applies all of it again.
+pub(super) fn asked_of_replicas(request: &ListRequest, view: &View) -> Selection {
+    // The pages of many partitions have far more rows than the answer.
+    let with_values = request.selection.with_values && request.group().is_some();
+    let selection = Selection { with_values, ..request.selection.clone() };
+    if view.cluster_version() < ClusterVersion::SELECTIONS {
+        return Selection { delimiter: String::new(), end: None, ..selection };
+    }
+    // No replica knows which keys have siblings, because others may have further versions.
+    if request.only_siblings { Selection { delimiter: String::new(), ..selection } } else { selection }
+}

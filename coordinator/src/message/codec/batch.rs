@@ -1,0 +1,62 @@
+//! Encoding of what only the line of a batch has: its place, and further versions. From cluster version 9 on.
+
+use bytes::Bytes;
+use rondo_storage::store::Change;
+use rondo_storage::versions::Place;
+
+use super::{OF_BATCH, put_change, take_change};
+use crate::bucket::Bucket;
+use crate::wire::{WireError, put_len, take_len, take_u8, take_u16, take_u64};
+
+const HAS_PLACE: u8 = 1;
+const HAS_BESIDE: u8 = 2;
+const NO_RANK: u16 = u16::MAX;
+
+pub(super) fn has_parts(change: &Change) -> bool {
+    flags(change) != 0
+}
+
+fn flags(change: &Change) -> u8 {
+    change.attempt.place.map_or(0, |_| HAS_PLACE) | change.beside.as_ref().map_or(0, |_| HAS_BESIDE)
+}
+
+/// A change without such parts takes no byte, so earlier releases can read it.
+pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
+    out.extend(has_parts(change).then(|| flags(change)));
+    if let Some(Place { batch, index, rank }) = change.attempt.place {
+        out.extend_from_slice(&batch.to_le_bytes());
+        out.extend_from_slice(&index.to_le_bytes());
+        out.extend_from_slice(&rank.unwrap_or(NO_RANK).to_le_bytes());
+    }
+    if let Some(versions) = &change.beside {
+        put_len(out, versions.len());
+        versions.iter().for_each(|version| put_change(out, version));
+    }
+}
+
+pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change, WireError> {
+    let flags = take_u8(input)?;
+    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE) != 0 {
+        return Err(WireError::Value("parts of a line"));
+    }
+    if flags & HAS_PLACE != 0 {
+        let (batch, index, rank) = (take_u64(input)?, take_u16(input)?, take_u16(input)?);
+        change.attempt.place = Some(Place { batch, index, rank: Some(rank).filter(|rank| *rank != NO_RANK) });
+    }
+    if flags & HAS_BESIDE != 0 {
+        let (len, max) = (take_len(input)?, usize::from(Bucket::SIBLINGS_MAX));
+        if len > max {
+            return Err(WireError::TooLong { what: "versions of a line", len, max });
+        }
+        change.beside = Some((0..len).map(|_| take_version(input)).collect::<Result<_, _>>()?);
+    }
+    Ok(change)
+}
+
+/// A version has no such parts of its own. Otherwise a message could nest them until the stack overflows.
+fn take_version(input: &mut Bytes) -> Result<Change, WireError> {
+    match input.get(1) {
+        Some(second) if second & OF_BATCH != 0 => Err(WireError::Value("version of a line")),
+        _ => take_change(input),
+    }
+}

@@ -1,0 +1,32 @@
+//! `rondo transaction`: carries out all lines of `POST /v1/transaction` or none, and prints the answer to each.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::arguments::Target;
+use crate::connection::client::for_batches;
+use crate::keys::batch;
+use crate::keys::idempotency::Idempotency;
+use crate::terminal::failure::{EXIT_CODES, Failure};
+use crate::terminal::output::print_bytes;
+
+/// `rondo transaction`.
+#[derive(Clone, Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+pub(crate) struct TransactionArgs {
+    /// Up to 100 lines such as {"op":"add","bucket":"accounts","key":"ann","add":-30,"min":0}. "-" stands for stdin
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    #[command(flatten)]
+    idempotency: Idempotency,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) async fn run(args: &TransactionArgs) -> Result<(), Failure> {
+    let lines = batch::lines_in(&args.file)?;
+    let client = for_batches(&args.target.endpoint)?;
+    let answers = client.transaction_raw(args.idempotency.key(), lines).await.map_err(Failure::of_write)?;
+    answers.iter().try_for_each(|answer| print_bytes(&[&answer[..], b"\n"].concat()))
+}

@@ -1,0 +1,156 @@
+"""Finds the owners of a key, so that a request need not be forwarded. `routing.rs` of the Rust client has the same rules.
+
+Any node takes any request, so a stale table costs only a hop. Calls start the work that is due in short-lived threads,
+and never wait for it. An idle client sends nothing.
+"""
+
+import atexit
+import contextlib
+import os
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+import httpx
+from xxhash import xxh3_64_intdigest
+
+from ._connections import CHECK_SECONDS, Connection
+from ._http import Address, Request
+
+# A client that makes no more calls than this would spend more on the table than it saves.
+CALLS_BEFORE_ROUTING = 16
+TABLE_AGE_SECONDS_MAX, TABLE_SILENCE_SECONDS = 10.0, 2.0
+# The time between two checks of a member that cannot be used. It doubles up to the maximum.
+PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 2.0, 60.0
+GROUPED, GROUP_END = "~grouped", "/"
+THREAD_NAME, THREAD_WAIT_SECONDS = "rondo-routing", 3.0
+# A fork or an exit lets the work in the background go on for this long, and then interrupts it.
+GRACE_SECONDS = 0.01
+
+# A bucket and a key.
+Name = tuple[str, str]
+
+background_connections: set[Connection] = set()
+
+
+def partition_of(bucket: str, key: str, partitions: int) -> int:
+    """The leading bits of the key's token. In a grouped bucket, they are those of its group."""
+    placing = key.partition(GROUP_END)[0] if bucket.endswith(GROUPED) else key
+    return xxh3_64_intdigest(f"{bucket}\0{placing}".encode(errors="replace")) * partitions >> 64
+
+
+def group_of_prefix(bucket: str, prefix: str) -> Name | None:
+    """A key of the group that has all keys with this prefix, if there is such a group."""
+    return (bucket, prefix) if bucket.endswith(GROUPED) and GROUP_END in str(prefix) else None
+
+
+def in_background(work: Callable[[], None]) -> None:
+    # A process that can have no further thread does without routing.
+    with contextlib.suppress(RuntimeError):
+        threading.Thread(target=work, name=THREAD_NAME, daemon=True).start()
+
+
+@contextlib.contextmanager
+def background_connection(address: Address, tls: ssl.SSLContext) -> Iterator[Connection]:
+    background_connections.add(connection := Connection(address, tls))
+    try:
+        yield connection
+    finally:
+        background_connections.discard(connection)
+        connection.close()
+
+
+def end_background() -> None:
+    """A thread may hold a lock of the resolver or of OpenSSL. A forked child would inherit it, and an exit would free it."""
+    deadline = time.monotonic() + THREAD_WAIT_SECONDS
+    for thread in threading.enumerate():
+        while thread.name == THREAD_NAME and thread.is_alive() and time.monotonic() < deadline:
+            thread.join(GRACE_SECONDS)
+            for connection in list(background_connections):
+                connection.interrupt()
+
+
+atexit.register(end_background)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=end_background, after_in_child=background_connections.clear)
+
+
+class Member(Address):
+    """An address that the cluster has named. By now, anything can listen there, so each new connection checks it."""
+
+    def __init__(self, url: str, cluster: str, tls: ssl.SSLContext) -> None:
+        super().__init__(url, cluster)
+        self.tls, self.has_passed = tls, False
+        self.check_at, self.next_pause = 0.0, PAUSE_SECONDS_MIN
+
+    def is_usable(self) -> bool:
+        """Whether requests can go there. If not, begins a check when one is due."""
+        if self.has_passed:
+            return True
+        if (now := time.monotonic()) >= self.check_at:
+            self.check_at, self.next_pause = now + self.next_pause, min(2 * self.next_pause, PAUSE_SECONDS_MAX)
+            in_background(self.check)
+        return False
+
+    def check(self) -> None:
+        with contextlib.suppress(httpx.TransportError), background_connection(self, self.tls) as connection:
+            connection.open(CHECK_SECONDS)
+            self.has_passed = True
+
+    def avoid(self) -> None:
+        """Sends no more requests there until it has passed a check."""
+        if self.has_passed:
+            self.check_at, self.next_pause = time.monotonic() + PAUSE_SECONDS_MIN, PAUSE_SECONDS_MIN
+            self.has_passed = False
+
+
+class Router:
+    """The table of owners, and when to read it again. It has no lock: a race only repeats work in the background."""
+
+    def __init__(self, endpoints: Sequence[Address], tls: ssl.SSLContext, authorization: str | None) -> None:
+        self.endpoints, self.tls, self.authorization = endpoints, tls, authorization
+        self.calls, self.read_at = 0, 0.0
+        # For each partition, its owners that are up.
+        self.table: list[list[Member]] = []
+
+    def owners(self, name: Name, endpoint: Address) -> list[Member]:
+        """The owners of a key that are known to answer, the first one first. `endpoint` is the first to ask for the table."""
+        self.calls += 1
+        if self.calls > CALLS_BEFORE_ROUTING and (now := time.monotonic()) >= self.read_at:
+            self.read_at = now + TABLE_AGE_SECONDS_MAX
+            in_background(lambda: self.refresh(endpoint))
+        if not (table := self.table):
+            return []
+        # It is for the node to refuse a name that is no text.
+        owners = table[partition_of(str(name[0]), str(name[1]), len(table))]
+        return [member for member in owners if member.is_usable()]
+
+    def refresh(self, first: Address) -> None:
+        """Without an answer that is a ring, the old table stays."""
+        for endpoint in dict.fromkeys([first, *self.endpoints]):
+            headers = {"Authorization": self.authorization}
+            request = Request(endpoint, "GET", "/v1/partitions", headers, b"", TABLE_SILENCE_SECONDS)
+            with (
+                contextlib.suppress(httpx.TransportError, LookupError, TypeError),
+                background_connection(endpoint, self.tls) as connection,
+            ):
+                if (response := connection.exchange(request)).status == 200:
+                    self.table = self.table_of(response.json())
+                    return
+
+    def table_of(self, ring: Mapping[str, Any]) -> list[list[Member]]:
+        """With regions, only the owners in that of the endpoint count. A node of an earlier release gives no addresses."""
+        partitions = ring.get("local_owners") or ring["owners"]
+        # Members that stay keep their standing and their connections.
+        known = {(member.cluster, member.url): member for owners in self.table for member in owners}
+        # With one endpoint that needs TLS, no member gets a request without it.
+        scheme = "https" if any(endpoint.is_tls for endpoint in self.endpoints) else "http"
+        members, cluster = {}, ring.get("cluster_id")
+        for place, authority in enumerate(ring.get("addresses", ())):
+            if cluster and authority:
+                with contextlib.suppress(ValueError):
+                    url = f"{scheme}://{authority}"
+                    members[place] = known.get((cluster, url)) or Member(url, cluster, self.tls)
+        return [[members[owner] for owner in owners if owner in members] for owners in partitions]

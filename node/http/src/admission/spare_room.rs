@@ -1,0 +1,91 @@
+//! Room for the lines that batches have in progress beyond their usual number (`routes/bulk/batch/width.rs`).
+//!
+//! These lines count here, and neither among the requests nor in the backlog. So they take the place of no other client. A line
+//! that finds no room is not refused: it waits for an earlier line of its batch.
+
+use std::sync::Arc;
+
+use rondo_config::Settings;
+use rondo_server::memory;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::state::HttpState;
+
+/// The memory of a line in progress, besides its text.
+const LINE_BYTES: u64 = 8 << 10;
+/// The size of the room in a large node.
+const BYTES_MAX: u64 = 4 << 20;
+/// The room is this many times smaller than each limit of the node that its lines strain.
+const LIMIT_FACTOR: u64 = 16;
+
+/// What all batches of a node share.
+#[derive(Debug)]
+pub(crate) struct SpareRoom {
+    free: Arc<Semaphore>,
+    bytes: u32,
+}
+
+/// The part of one line, until this is dropped.
+pub(crate) type Room = OwnedSemaphorePermit;
+
+impl SpareRoom {
+    pub(crate) fn new(Settings { limits, engine, .. }: &Settings) -> Self {
+        let strained =
+            [limits.requests_in_flight.saturating_mul(LINE_BYTES), limits.body_bytes_in_flight, engine.queue_bytes];
+        let bytes = strained.into_iter().map(|limit| limit / LIMIT_FACTOR).fold(BYTES_MAX, u64::min) as u32;
+        Self { free: Arc::new(Semaphore::new(bytes as usize)), bytes }
+    }
+
+    fn take(&self, text_bytes: usize) -> Option<Room> {
+        let bytes = u32::try_from(LINE_BYTES + text_bytes as u64).ok()?;
+        self.free.clone().try_acquire_many_owned(bytes).ok()
+    }
+
+    /// Waits until no line has room. No further one gets any meanwhile.
+    pub(crate) async fn emptied(&self) {
+        drop(self.free.acquire_many(self.bytes).await);
+    }
+}
+
+impl HttpState {
+    /// Room for a line of this size. There is none while many writes are in flight, which share their syncs already.
+    pub(crate) fn spare_room(&self, text_bytes: usize) -> Option<Room> {
+        let is_at_ease = self.shared.writes.is_short() && !memory::is_scarce();
+        if is_at_ease { self.shared.spare_room.take(text_bytes) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    fn lines_that_fit(text_bytes: usize, change: impl FnOnce(&mut Settings)) -> usize {
+        let mut settings = Settings::default();
+        change(&mut settings);
+        let room = SpareRoom::new(&settings);
+        Vec::from_iter(std::iter::from_fn(|| room.take(text_bytes))).len()
+    }
+
+    #[test]
+    fn fewer_lines_fit_if_they_are_large_or_any_limit_is_low() {
+        assert_eq!([0, 8 << 10, 1 << 20, 4 << 20].map(|bytes| lines_that_fit(bytes, |_| ())), [512, 256, 3, 0]);
+        assert_eq!(lines_that_fit(0, |settings| settings.limits.requests_in_flight = 100), 6);
+        assert_eq!(lines_that_fit(0, |settings| settings.limits.body_bytes_in_flight = 2 << 20), 16);
+        assert_eq!(lines_that_fit(0, |settings| settings.engine.queue_bytes = 1 << 20), 8);
+    }
+
+    #[test]
+    fn no_line_gets_room_while_another_waits_for_it_to_be_empty() {
+        let (room, mut context) = (SpareRoom::new(&Settings::default()), Context::from_waker(Waker::noop()));
+        let taken = room.take(0).unwrap();
+        let mut emptied = pin!(room.emptied());
+        assert!(emptied.as_mut().poll(&mut context).is_pending());
+        assert!(room.take(0).is_none());
+        drop(taken);
+        assert!(emptied.poll(&mut context).is_ready());
+        assert!(room.take(0).is_some());
+    }
+}

@@ -1,0 +1,146 @@
+//! What a change of the defaults does to the buckets and their clients.
+
+use std::sync::Arc;
+
+use rondo_api::defaults::{AffectedBucket, Copies, DefaultsChange, RegionCopies};
+use rondo_coordinator::{Bucket, ConsistencyLevel};
+use rondo_ring::{Places, Topology};
+use rondo_server::Defaults;
+
+/// The least number of copies in a region with which a local quorum outlives the failure of a node.
+const LOCAL_COPIES_MIN: u8 = 3;
+
+/// A change of the defaults.
+pub(super) struct Effects<'a> {
+    /// The topology before the change.
+    pub(super) topology: &'a Topology,
+    pub(super) before: &'a Bucket,
+    pub(super) after: &'a Defaults,
+    /// The places after the change.
+    pub(super) places: &'a Places,
+}
+
+impl Effects<'_> {
+    /// The plan for these buckets, each with its properties and the size of its values.
+    pub(super) fn of<'b>(&self, buckets: impl Iterator<Item = (&'b str, Arc<Bucket>, u64)>) -> DefaultsChange {
+        let buckets = Vec::from_iter(buckets.map(|(name, bucket, bytes)| self.of_bucket(name, &bucket, bytes)));
+        let (before, after) = (copies(self.before, self.topology.places()), copies(self.after.bucket(), self.places));
+        let mut warnings = self.of_clients(&after);
+        warnings.extend(self.of_fewer_copies(&before, &after));
+        warnings.extend(buckets.iter().filter(|bucket| bucket.after.n == bucket.before.n).filter_map(of_fewer_regions));
+        let places = if self.places == self.topology.places() { Vec::new() } else { by_region(self.places) };
+        DefaultsChange { changed: false, before, after, places, buckets, warnings }
+    }
+
+    fn of_bucket(&self, name: &str, bucket: &Bucket, bytes: u64) -> AffectedBucket {
+        let changed = self.after.applied_to(bucket.clone());
+        let (before, after) = (copies(bucket, self.topology.places()), copies(&changed, self.places));
+        let gained = match self.places.is_empty() {
+            true => self.owners(&after).saturating_sub(self.owners(&before)),
+            false => after.regions.iter().map(|it| it.copies.saturating_sub(copies_in(&before, &it.name))).sum(),
+        };
+        let note = note(name, &changed, &after);
+        AffectedBucket { name: name.into(), before, after, bytes_copied: bytes * u64::from(gained), note }
+    }
+
+    /// The number of owners that a key really gets.
+    fn owners(&self, copies: &Copies) -> u8 {
+        match self.places.is_empty() {
+            true => self.topology.owners_max().min(copies.n.into()) as u8,
+            false => copies.regions.iter().map(|region| region.copies).sum(),
+        }
+    }
+
+    /// What clients can notice in a bucket with the new defaults.
+    fn of_clients(&self, after: &Copies) -> Vec<String> {
+        let Bucket { n, r, w, .. } = **self.after.bucket();
+        let (is_spread, is_local) = (after.regions.len() > 1, w == ConsistencyLevel::LocalQuorum);
+        let mut warnings = Vec::new();
+        let mut warn = |applies: bool, text: &str| warnings.extend(applies.then(|| text.to_owned()));
+        let reads_miss = is_local && r != ConsistencyLevel::All
+            || r == ConsistencyLevel::LocalQuorum
+                && ![ConsistencyLevel::All, ConsistencyLevel::EachQuorum].contains(&w);
+        warn(
+            reads_miss && (is_spread || self.places.is_empty()),
+            "A read can miss writes of another region or zone until they have crossed the link. Writes of one key on both \
+             sides can become siblings. Give each client the endpoints of one side only.",
+        );
+        warn(is_local && is_spread, "If a region is lost, so are its writes that have not crossed the link.");
+        warn(
+            is_local && is_spread,
+            "A conditional write still needs most copies of all regions, unless its bucket has conditions=regional.",
+        );
+        for RegionCopies { name, copies } in after.regions.iter().filter(|it| is_spread && it.copies < LOCAL_COPIES_MIN)
+        {
+            let text = format!(
+                "Region {name} has only {copies} of {LOCAL_COPIES_MIN} copies, so local quorums fail there while a node is away."
+            );
+            warn([r, w].contains(&ConsistencyLevel::LocalQuorum), &text);
+        }
+        warn(
+            is_spread && !is_local,
+            "Writes wait for other regions, and can fail while one is cut off. With w=local-quorum they do not.",
+        );
+        let votes = r.count(n).zip(w.count(n)).map(|(r, w)| r + w);
+        warn(
+            votes.is_some_and(|votes| votes <= n.get()),
+            "R + W is not above N, so a read can miss an acknowledged write.",
+        );
+        let text = format!(
+            "A client that sends R and W as numbers reads its writes only if they add up to more than {}.",
+            n.get()
+        );
+        warn(n > self.before.n, &text);
+        let text = format!(
+            "A new linearizable bucket gets n={}, and needs most of these copies for every request. With two equal regions, it stops \
+             during a cut. Give it a smaller n to keep it in the first region.",
+            n.get()
+        );
+        warn(is_spread && n != self.before.n, &text);
+        let text = format!("The cluster has room for only {} of the {} copies.", self.owners(after), n.get());
+        warn(self.owners(after) < n.get(), &text);
+        warnings
+    }
+
+    fn of_fewer_copies(&self, before: &Copies, after: &Copies) -> Option<String> {
+        let (now, then) = (self.owners(before), self.owners(after));
+        (then < now)
+            .then(|| format!("Buckets with the default N keep {then} of their {now} copies. The others are removed."))
+    }
+}
+
+/// Other places can take a bucket that keeps its N out of a region.
+fn of_fewer_regions(AffectedBucket { name, before, after, .. }: &AffectedBucket) -> Option<String> {
+    let left = before.regions.iter().map(|region| region.name.as_str()).filter(|region| copies_in(after, region) == 0);
+    let left = Vec::from_iter(left).join(", ");
+    (!left.is_empty()).then(|| format!("Bucket {name} keeps n={}, so it loses its copies in {left}.", after.n))
+}
+
+fn note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
+    let place = match &after.regions[..] {
+        [only] => format!(", so it is in {} only", only.name),
+        _ => String::new(),
+    };
+    Some(match (bucket.state.has_own_n, bucket.state.has_own_levels) {
+        _ if bucket.is_linearizable() => format!("is linearizable: its N cannot change{place}"),
+        (true, true) => {
+            format!("has its own N, R and W{place}. To follow: rondo bucket set {name} n=null r=null w=null")
+        }
+        (true, false) => format!("has its own N{place}. To follow: rondo bucket set {name} n=null"),
+        (false, true) => format!("has its own R and W. To follow: rondo bucket set {name} r=null w=null"),
+        (false, false) => return None,
+    })
+}
+
+fn copies(bucket: &Bucket, places: &Places) -> Copies {
+    let regions = by_region(&places.of_bucket(bucket.n));
+    Copies { n: bucket.n.get(), r: bucket.r.to_string(), w: bucket.w.to_string(), regions }
+}
+
+fn by_region(places: &Places) -> Vec<RegionCopies> {
+    places.iter().map(|(name, copies)| RegionCopies { name: name.into(), copies }).collect()
+}
+
+fn copies_in(copies: &Copies, region: &str) -> u8 {
+    copies.regions.iter().find(|it| it.name == region).map_or(0, |it| it.copies)
+}

@@ -1,0 +1,91 @@
+//! Tests of what the status finds in buckets with different owners.
+
+use std::sync::Arc;
+
+use rondo_api::reports::Reach;
+use rondo_ring::{Layout, Liveness, Member, PartitionCount, ReplicationFactor};
+
+use super::*;
+use crate::routes::cluster::tests::view;
+
+const LOCAL: ConsistencyLevel = ConsistencyLevel::LocalQuorum;
+const QUORUM: ConsistencyLevel = ConsistencyLevel::Quorum;
+
+fn own(name: &str, n: u8, level: ConsistencyLevel) -> Group {
+    let n = ReplicationFactor::new(n).unwrap().into();
+    let quorums = Quorums { n, r: level, w: level, is_sloppy: false, is_linearizable: false };
+    Group { quorums, has_defaults: false, is_used: true, names: vec![name.into()] }
+}
+
+pub(in crate::routes::cluster) fn defaults(n: u8) -> Group {
+    Group { has_defaults: true, ..own("", n, QUORUM) }
+}
+
+/// The members 1 to 3 are in `eu`, 4 to 6 in `us`, and 7 is in `za`.
+fn regions(this: u128, members: u8, down: &[u128]) -> View {
+    let zone = |id| ["eu/a", "us/a", "za/a"][(id as usize - 1) / 3].into();
+    let all = (1..=members.into()).map(|id| Member { id: NodeId(id), zone: zone(id), weight: 1 }).collect();
+    let layout = Layout::found(all, PartitionCount::new(4).unwrap(), ReplicationFactor::new(members).unwrap());
+    let liveness = |node: NodeId| if down.contains(&node.0) { Liveness::Down } else { Liveness::Up };
+    View::of_layout(NodeId(this), Arc::new(layout.unwrap()), liveness)
+}
+
+/// The problems, whether the cluster is unavailable, and the partitions that are whole and below their quorum.
+fn judged(view: &View, findings: &BTreeMap<NodeId, Findings>, groups: &[Group]) -> (Vec<String>, bool, [u32; 2]) {
+    let links = Links::of(view, findings);
+    let presence = Presence::new(view, Some(findings), &links, |_| false);
+    let (judgement, Partitions { all_owners, below_quorum, .. }) =
+        (presence.judge(groups), presence.partitions(groups));
+    let problems = judgement.advice.iter().cloned().chain(links.advice()).map(|advice| advice.problem).collect();
+    (problems, judgement.is_unavailable(), [all_owners, below_quorum])
+}
+
+#[test]
+fn an_owner_that_waits_for_its_refill_is_no_reader() {
+    let with = |untrusted: &[u16], partly: &[(u16, u8)]| {
+        let reach = Some(Reach { partly_trusted: partly.iter().copied().collect(), ..Reach::default() });
+        let findings = [(NodeId(2), Findings { untrusted: untrusted.into(), reach, ..Findings::default() })];
+        judged(&view(3, 3, &[3]), &findings.into(), &[defaults(3)]).0
+    };
+    assert_eq!(with(&[3, 9], &[(9, 2)]), ["2 of 16 partitions of buckets with the default N, R and W cannot be read"]);
+    assert!(with(&[], &[]).is_empty() && with(&[3], &[(3, 3)]).is_empty());
+}
+
+#[test]
+fn owners_beyond_the_default_n_are_missed_by_their_buckets() {
+    let (view, none) = (regions(1, 6, &[4, 5, 6]), BTreeMap::new());
+    assert_eq!(judged(&view, &none, &[defaults(3)]), (vec![], false, [4, 0]));
+    assert_eq!(judged(&view, &none, &[defaults(3), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
+}
+
+#[test]
+fn unused_defaults_do_not_fail() {
+    let (none, unused) = (BTreeMap::new(), |n| Group { is_used: false, ..defaults(n) });
+    for (view, n) in [(regions(1, 6, &[4, 5, 6]), 6), (regions(4, 6, &[1, 2, 3]), 3)] {
+        assert_eq!(judged(&view, &none, &[unused(n), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
+        for groups in [[defaults(n), own("carts", 6, LOCAL)], [unused(n), own("carts", 6, QUORUM)]] {
+            let (problems, is_unavailable, partitions) = judged(&view, &none, &groups);
+            assert_eq!((problems.len(), is_unavailable, partitions), (1, true, [0, 4]));
+        }
+    }
+}
+
+#[test]
+fn every_region_finds_the_broken_link_between_two() {
+    for this in [1, 4, 7] {
+        let view = regions(this, 7, &[]);
+        let found = |id: u128| {
+            let silent_regions =
+                Vec::from_iter([Some("za"), None, Some("eu")][(id as usize - 1) / 3].map(String::from));
+            let is_silent = silent_regions.iter().any(|region| view.region(view.this()) == Some(region));
+            let reach = (!is_silent).then(|| Reach { silent_regions, ..Reach::default() });
+            (NodeId(id), Findings { is_silent, reach, ..Findings::default() })
+        };
+        let groups = [defaults(7), own("home", 3, QUORUM)];
+        let problems = ["4 of 4 partitions of bucket home cannot be read in za", "the link between eu and za is down"];
+        assert_eq!(
+            judged(&view, &(1..=7).map(found).collect(), &groups),
+            (problems.map(String::from).into(), false, [0, 0])
+        );
+    }
+}

@@ -1,0 +1,192 @@
+//! The default N, R and W, and the buckets that follow them (docs/decisions/0051-changing-the-defaults.md).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rondo_coordinator::{Bucket, BucketState, ConsistencyLevel, FieldError, LevelUse};
+use rondo_gossip::catalogue::Entries;
+use rondo_ring::{ClusterVersion, FirstN, Places, ReplicationFactor};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::{BucketError, Service};
+
+/// The name of their entry in the catalogue. No bucket has it.
+pub(crate) const ENTRY: &str = "buckets:defaults";
+
+/// What an operator has chosen. The entry is never removed.
+#[derive(Serialize, Deserialize)]
+struct Entry {
+    n: ReplicationFactor,
+    r: ConsistencyLevel,
+    w: ConsistencyLevel,
+    #[serde(flatten)]
+    history: History,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct History {
+    /// Whether N was ever another one than that of the founders.
+    was_resized: bool,
+    /// The regions that had places when N was last chosen.
+    regions: BTreeSet<String>,
+}
+
+/// The properties of the buckets that have none of their own.
+#[derive(Clone, Debug)]
+pub struct Defaults {
+    bucket: Arc<Bucket>,
+    history: History,
+}
+
+impl Defaults {
+    /// The properties whose defaults can change.
+    pub const FIELDS: [&str; 3] = ["n", "r", "w"];
+
+    /// Those of a cluster that was founded with these properties.
+    pub(crate) fn founded(mut bucket: Bucket) -> Self {
+        bucket.state.first_default = Some(bucket.n);
+        Self { bucket: Arc::new(bucket), history: History::default() }
+    }
+
+    /// Those of the same cluster in these entries.
+    pub(crate) fn of(&self, entries: &dyn Entries) -> Self {
+        match entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok()) {
+            Some(Entry { n, r, w, history }) => {
+                Self { bucket: Arc::new(Bucket { n, r, w, ..self.founding() }), history }
+            }
+            None => Self::founded(self.founding()),
+        }
+    }
+
+    /// The properties of a bucket without an entry.
+    pub fn bucket(&self) -> &Arc<Bucket> {
+        &self.bucket
+    }
+
+    /// The defaults with which the cluster was founded.
+    pub(super) fn founding(&self) -> Bucket {
+        let quorum = ConsistencyLevel::Quorum;
+        Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, ..Bucket::clone(&self.bucket) }
+    }
+
+    /// Whether N was ever another one than that of the founders.
+    pub(super) fn was_resized(&self) -> bool {
+        self.history.was_resized
+    }
+
+    /// Whether an operator has decided where buckets are kept: N reaches a second region, or was set while these regions had places.
+    pub fn are_chosen_for(&self, places: &Places) -> bool {
+        places.of_bucket(self.bucket.n).iter().len() > 1
+            || places.iter().all(|(region, _)| self.history.regions.contains(region))
+    }
+
+    /// Gives a bucket the defaults of what it has not set.
+    pub fn applied_to(&self, mut bucket: Bucket) -> Bucket {
+        if !bucket.state.has_own_n {
+            bucket.n = self.bucket.n;
+        }
+        if !bucket.state.has_own_levels && !bucket.is_linearizable() {
+            [bucket.r, bucket.w] = [self.bucket.r, self.bucket.w].map(|level| self.level_for(bucket.n, level));
+        }
+        bucket
+    }
+
+    /// A default level in a bucket with this N. A number is meant for the default N, so for another one it becomes a word.
+    fn level_for(&self, n: ReplicationFactor, level: ConsistencyLevel) -> ConsistencyLevel {
+        let level = if n == self.bucket.n { level } else { level.for_any_n(self.bucket.n) };
+        level.check(n, LevelUse::Write).unwrap_or(ConsistencyLevel::All)
+    }
+
+    /// Returns a bucket with these fields changed. `null` lets N, or R and W, follow the defaults again.
+    pub(super) fn change_bucket(
+        &self,
+        current: &Bucket,
+        fields: &Map<String, Value>,
+    ) -> Result<Bucket, Vec<FieldError>> {
+        let follows = |name: &str| fields.get(name) == Some(&Value::Null) && !current.is_linearizable();
+        let mut given = fields.clone();
+        given.retain(|name, _| !(Self::FIELDS.contains(&name.as_str()) && follows(name)));
+        let is_own = |names: &[&str], was_own: bool| {
+            names.iter().any(|name| given.contains_key(*name)) || was_own && !names.iter().any(|name| follows(name))
+        };
+        let has_own_n = is_own(&["n"], current.state.has_own_n);
+        let has_own_levels = is_own(&["r", "w"], current.state.has_own_levels);
+        // The defaults of R and W are set at the end, when N is known.
+        let level = |name, own| if has_own_levels && !follows(name) { own } else { ConsistencyLevel::Quorum };
+        let n = if has_own_n { current.n } else { self.bucket.n };
+        let mut bucket =
+            Bucket { n, r: level("r", current.r), w: level("w", current.w), ..current.clone() }.changed(&given)?;
+        for (name, own, default) in [("r", &mut bucket.r, self.bucket.r), ("w", &mut bucket.w, self.bucket.w)] {
+            if follows(name) && bucket.mode == current.mode {
+                *own = self.level_for(bucket.n, default);
+            }
+        }
+        let has_own_levels = has_own_levels && !bucket.is_linearizable();
+        let needs_its_n = bucket.is_linearizable() || has_own_levels && has_a_number(&bucket);
+        if needs_its_n && follows("n") {
+            let allowed = "a number, if the bucket is linearizable, or if its r or w is a number";
+            return Err(vec![FieldError::new("n", &Value::Null, allowed)]);
+        }
+        bucket.state = BucketState { has_own_n: has_own_n || needs_its_n, has_own_levels, ..bucket.state };
+        Ok(self.applied_to(bucket))
+    }
+
+    /// The first N that a bucket gets while it is empty. As long as the default N has never changed, that number stands for
+    /// the default, as it does for release 0.3.0.
+    pub(super) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
+        let has_default = !bucket.state.has_own_n || !self.was_resized() && bucket.n == self.bucket.n;
+        if has_default && !bucket.is_linearizable() { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
+    }
+
+    /// Returns the defaults with these fields changed, in a cluster with these places.
+    pub fn changed(&self, fields: &Map<String, Value>, places: &Places) -> Result<Self, Vec<FieldError>> {
+        let others = fields.iter().filter(|(name, _)| !Self::FIELDS.contains(&name.as_str()));
+        let errors = Vec::from_iter(others.map(|(name, value)| FieldError::new(name, value, "the fields n, r and w")));
+        if !errors.is_empty() {
+            return Err(errors);
+        }
+        let (bucket, mut history) = (self.bucket.changed(fields)?, self.history.clone());
+        history.was_resized |= bucket.n != self.bucket.n;
+        if fields.contains_key("n") {
+            history.regions = places.iter().map(|(region, _)| region.into()).collect();
+        }
+        Ok(Self { bucket: Arc::new(bucket), history })
+    }
+
+    pub(super) fn entry(&self) -> (String, Option<String>) {
+        let Bucket { n, r, w, .. } = *self.bucket;
+        let text = serde_json::to_string(&Entry { n, r, w, history: self.history.clone() });
+        (ENTRY.into(), Some(text.expect("invariant: names and numbers have a JSON form")))
+    }
+}
+
+/// Whether R or W is a number. With another N, R + W > N might not hold any more.
+pub(super) fn has_a_number(bucket: &Bucket) -> bool {
+    [bucket.r, bucket.w].iter().any(|level| matches!(level, ConsistencyLevel::Count(_)))
+}
+
+impl Service {
+    /// Returns what [`set_defaults`](Self::set_defaults) would make of the defaults. Changes nothing.
+    pub fn plan_defaults(&self, fields: &Map<String, Value>) -> Result<Defaults, BucketError> {
+        let view = self.view().ok_or(BucketError::NotServing)?;
+        if view.cluster_version() < ClusterVersion::CHANGING_DEFAULTS {
+            return Err(BucketError::Upgrading);
+        }
+        self.buckets().chosen().changed(fields, view.topology().places()).map_err(BucketError::Refused)
+    }
+
+    /// Changes the default N, R or W. Another N takes effect by a resize, which begins within seconds.
+    pub async fn set_defaults(&self, fields: Map<String, Value>) -> Result<Defaults, BucketError> {
+        let (known, view) = (self.plan_defaults(&fields)?, self.view().ok_or(BucketError::NotServing)?);
+        let edit = self.shared.membership.edit(move |entries, writes| {
+            if !entries.are_decided() {
+                return Err(BucketError::Upgrading);
+            }
+            let changed = known.of(entries).changed(&fields, view.topology().places()).map_err(BucketError::Refused)?;
+            writes.push(changed.entry());
+            Ok(changed)
+        });
+        Ok(edit.await?.0)
+    }
+}

@@ -1,0 +1,170 @@
+//! Intents: what a transaction leaves beside the value of a register until it is decided (docs/decisions/0099-transactions.md).
+//!
+//! An intent is a part of its register's version. So it is accepted, repaired and moved with that version, and no other code has to
+//! know about it. The rules that lay and remove one are in `row/register/intents.rs`.
+
+pub(crate) mod encoding;
+
+pub use encoding::Encoded;
+
+use crate::row::register::Operation;
+use crate::{Generation, Key, Object, Receipt, Sibling};
+
+/// The maximum number of keys in a transaction.
+pub const KEYS_MAX: usize = 100;
+
+/// What tells an intent from all others of its key. Counters never repeat, so an intent that is gone never returns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Serial {
+    /// The generation of the key's bucket.
+    pub generation: Generation,
+    /// The counter of the version that laid the intent. Never 0.
+    pub counter: u64,
+}
+
+/// The name of an intent in the whole cluster.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct IntentId {
+    /// The key on which it lies.
+    pub key: Key,
+    /// Which intent of that key it is.
+    pub serial: Serial,
+}
+
+/// The part that an intent has in its transaction. The *home* is the intent on the lowest key, and records the decision.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It is the home, and the transaction may still commit or be aborted.
+    Undecided,
+    /// It is the home, and the transaction has happened. These other intents belong to it.
+    Committed(Vec<IntentId>),
+    /// It follows this home.
+    Member(IntentId),
+}
+
+/// What a request that meets an intent needs to resolve it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lock {
+    /// Which intent of the key it is.
+    pub serial: Serial,
+    /// Where its fate is decided.
+    pub role: Role,
+}
+
+/// What becomes of the register if the intent is applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// It stays as it is: the line is a check, or the home has been applied.
+    Nothing,
+    /// It gets this version, which is named then.
+    Write(Sibling),
+    /// It gets this version, which is the present one with another lifetime.
+    Renewal(Sibling),
+}
+
+/// One line of a transaction that has been judged. No other request can write the key while it is there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Intent {
+    /// Its id and its role.
+    pub lock: Lock,
+    /// The [attempt](Prepare::attempt) that laid it.
+    pub attempt: u64,
+    /// The receipt that it leaves when it is applied, without its dot and its sum.
+    pub receipt: Receipt,
+    /// What it does then.
+    pub effect: Effect,
+}
+
+impl Intent {
+    /// Whether it has a version that the register may yet get.
+    pub fn writes(&self) -> bool {
+        !matches!(self.effect, Effect::Nothing)
+    }
+
+    /// Whether it is the home of a transaction that has happened.
+    pub fn is_committed(&self) -> bool {
+        matches!(self.lock.role, Role::Committed(_))
+    }
+
+    /// Whether its transaction may yet change this key or others. That of a read or a check does not.
+    pub fn changes_keys(&self) -> bool {
+        self.writes() || self.is_committed()
+    }
+
+    /// The intent in a [summary](Object::summary), which only tells that there is one. It has no value and no keys.
+    pub(crate) fn summary(&self) -> Self {
+        let lock = Lock { serial: self.lock.serial, role: Role::Undecided };
+        Self { lock, attempt: self.attempt, receipt: self.receipt, effect: Effect::Nothing }
+    }
+}
+
+impl Object {
+    /// The intent of a register.
+    #[inline]
+    pub fn intent(&self) -> Option<&Intent> {
+        self.register()?.metadata.intent.as_deref()
+    }
+
+    /// The register with the value that it has now, whatever becomes of its intent.
+    #[must_use]
+    pub fn without_intent(mut self) -> Self {
+        self.siblings.iter_mut().for_each(|version| version.metadata.intent = None);
+        self
+    }
+
+    /// Whether the key has a value or an intent. Then it is in the index of names, and its row is not reaped.
+    #[inline]
+    pub fn is_in_use(&self) -> bool {
+        self.has_value() || self.intent().is_some() && !rondo_simulation::mutant("reaps intents")
+    }
+}
+
+/// The request to judge one line of a transaction, and to lay its intent.
+#[derive(Clone, Debug)]
+pub struct Prepare {
+    /// A write, an addition or a check. All lines of a transaction have the same write id.
+    pub line: Operation,
+    /// A random number that the lines of one attempt share. A prepare that arrives twice finds its own intent by it.
+    pub attempt: u64,
+    /// The home. `None` if this line is to be the home.
+    pub home: Option<IntentId>,
+}
+
+/// A request about one intent. It does nothing to any other intent, so it may be repeated, and may arrive late.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    /// Which intent of the key is meant.
+    pub serial: Serial,
+    /// The write id of the transaction, if the sender wants its result even after another node has applied it. Otherwise 0.
+    pub request: u64,
+    /// What to do with it.
+    pub action: Action,
+}
+
+/// What a [`Step`] does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Applies an undecided home, and lists these members in it.
+    Commit(Vec<IntentId>),
+    /// Removes an undecided home.
+    Abort,
+    /// Applies a member, and removes it.
+    Apply,
+    /// Removes a member that does not count, or a committed home whose members are applied.
+    Remove,
+    /// Only looks for the receipt.
+    Recall,
+}
+
+/// The answer to a [`Prepare`] or a [`Step`] that has neither written a value nor been refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum IntentAnswer {
+    /// The key has this intent of the attempt.
+    Laid(Serial),
+    /// The step has found its intent, and has removed it.
+    Removed,
+    /// The key has no intent to which the step applies. After a commit: the attempt has not committed, and never will.
+    Gone,
+    /// The key has the receipt of the transaction, so this attempt or another one has committed.
+    Repeated,
+}

@@ -1,0 +1,212 @@
+//! The bytes of intents, in envelopes and between nodes. Byte table: `docs/internals/formats.md`.
+
+use std::num::NonZeroU64;
+
+use bytes::Bytes;
+
+use super::{Action, Effect, Intent, IntentId, KEYS_MAX, Lock, Role, Serial, Step};
+use crate::envelope::{Place, put_sibling, read_sibling};
+use crate::wire::{Reader, Sink};
+use crate::{ActorId, Dot, EnvelopeError, Generation, Key, Receipt, Round, Series};
+
+type Result<T> = std::result::Result<T, EnvelopeError>;
+
+const REPEATED: u8 = 1;
+const RESENT: u8 = 2;
+/// The smallest id: the length of its key, the token, a bucket, a zero, a key, the generation, the counter.
+const ID_BYTES_MIN: usize = 1 + 8 + 1 + 1 + 1 + 1 + 8;
+
+/// Something about an intent that nodes send each other.
+pub trait Encoded: Sized {
+    /// Its only encoding.
+    fn encode(&self) -> Vec<u8>;
+
+    /// Decodes and checks exactly what [`encode`](Self::encode) returns.
+    fn decode(bytes: &[u8]) -> Result<Self>;
+}
+
+fn encoded<T>(value: &T, put: fn(&mut Vec<u8>, &T)) -> Vec<u8> {
+    let mut out = Vec::new();
+    put(&mut out, value);
+    out
+}
+
+fn decoded<T>(bytes: &[u8], read: fn(&mut Reader<'_>) -> Result<T>) -> Result<T> {
+    let mut reader = Reader::new(bytes);
+    let value = read(&mut reader)?;
+    reader.end().map(|()| value)
+}
+
+impl Encoded for IntentId {
+    fn encode(&self) -> Vec<u8> {
+        encoded(self, put_id)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self> {
+        decoded(bytes, read_id)
+    }
+}
+
+impl Encoded for Lock {
+    fn encode(&self) -> Vec<u8> {
+        encoded(self, put_lock)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self> {
+        decoded(bytes, read_lock)
+    }
+}
+
+impl Encoded for Step {
+    fn encode(&self) -> Vec<u8> {
+        encoded(self, put_step)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self> {
+        decoded(bytes, read_step)
+    }
+}
+
+pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
+    put_lock(sink, &intent.lock);
+    sink.put_u64(intent.attempt);
+    put_receipt(sink, &intent.receipt);
+    let (kind, version) = match &intent.effect {
+        Effect::Nothing => (0, None),
+        Effect::Write(version) => (1, Some(version)),
+        Effect::Renewal(version) => (2, Some(version)),
+    };
+    sink.put_u8(kind);
+    if let Some(version) = version {
+        put_sibling(sink, version);
+    }
+}
+
+pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Intent> {
+    let (lock, attempt, receipt) = (read_lock(reader)?, reader.u64()?, read_receipt(reader)?);
+    let (kind, dot) = (reader.u8()?, Dot { actor: ActorId::REGISTER, counter: lock.serial.counter });
+    let mut version = || read_sibling(reader, dot, whole, Place::Intent);
+    let effect = match kind {
+        0 => Effect::Nothing,
+        1 => Effect::Write(version()?),
+        2 => Effect::Renewal(version()?),
+        _ => return Err(EnvelopeError::Content("an unknown effect of an intent")),
+    };
+    if matches!(&effect, Effect::Write(version) if version.metadata.past_writes.is_empty()) {
+        return Err(EnvelopeError::Content("an intent whose version names no write"));
+    }
+    Ok(Intent { lock, attempt, receipt, effect })
+}
+
+fn put_receipt(sink: &mut impl Sink, receipt: &Receipt) {
+    sink.put_u8(if receipt.is_repeated { REPEATED } else { 0 } | if receipt.is_resent { RESENT } else { 0 });
+    sink.put_u64(receipt.id);
+    sink.put_varint(receipt.at_us);
+    sink.put_varint(receipt.series.map_or(0, Series::to_bits));
+    sink.put_varint(receipt.fingerprint.map_or(0, NonZeroU64::get));
+}
+
+fn read_receipt(reader: &mut Reader<'_>) -> Result<Receipt> {
+    let (flags, id, at_us) = (reader.u8()?, reader.u64()?, reader.varint()?);
+    let (series, fingerprint) = (reader.varint()?, reader.varint()?);
+    if flags & !(REPEATED | RESENT) != 0 || id == 0 || series != 0 && Series::from_bits(series).is_none() {
+        return Err(EnvelopeError::Content("an invalid receipt in an intent"));
+    }
+    Ok(Receipt {
+        is_repeated: flags & REPEATED != 0,
+        is_resent: flags & RESENT != 0,
+        series: Series::from_bits(series),
+        fingerprint: NonZeroU64::new(fingerprint),
+        ..Receipt::new(id, Round(0).dot(0), at_us)
+    })
+}
+
+fn put_lock(sink: &mut impl Sink, lock: &Lock) {
+    put_serial(sink, lock.serial);
+    match &lock.role {
+        Role::Undecided => sink.put_u8(0),
+        Role::Committed(members) => {
+            sink.put_u8(1);
+            put_members(sink, members);
+        }
+        Role::Member(home) => {
+            sink.put_u8(2);
+            put_id(sink, home);
+        }
+    }
+}
+
+fn read_lock(reader: &mut Reader<'_>) -> Result<Lock> {
+    let serial = read_serial(reader)?;
+    let role = match reader.u8()? {
+        0 => Role::Undecided,
+        1 => Role::Committed(read_members(reader)?),
+        2 => Role::Member(read_id(reader)?),
+        _ => return Err(EnvelopeError::Content("an unknown role of an intent")),
+    };
+    Ok(Lock { serial, role })
+}
+
+fn put_step(sink: &mut impl Sink, step: &Step) {
+    put_serial(sink, step.serial);
+    sink.put_u64(step.request);
+    match &step.action {
+        Action::Commit(members) => {
+            sink.put_u8(0);
+            put_members(sink, members);
+        }
+        Action::Abort => sink.put_u8(1),
+        Action::Apply => sink.put_u8(2),
+        Action::Remove => sink.put_u8(3),
+        Action::Recall => sink.put_u8(4),
+    }
+}
+
+fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
+    let (serial, request) = (read_serial(reader)?, reader.u64()?);
+    let action = match reader.u8()? {
+        0 => Action::Commit(read_members(reader)?),
+        1 => Action::Abort,
+        2 => Action::Apply,
+        3 => Action::Remove,
+        4 => Action::Recall,
+        _ => return Err(EnvelopeError::Content("an unknown step of a transaction")),
+    };
+    Ok(Step { serial, request, action })
+}
+
+fn put_members(sink: &mut impl Sink, members: &[IntentId]) {
+    sink.put_varint(members.len() as u64);
+    members.iter().for_each(|member| put_id(sink, member));
+}
+
+fn read_members(reader: &mut Reader<'_>) -> Result<Vec<IntentId>> {
+    let count = reader.count(ID_BYTES_MIN)?;
+    if count >= KEYS_MAX {
+        return Err(EnvelopeError::Content("too many members of a transaction"));
+    }
+    (0..count).map(|_| read_id(reader)).collect()
+}
+
+fn put_id(sink: &mut impl Sink, id: &IntentId) {
+    sink.put_sized(id.key.row());
+    put_serial(sink, id.serial);
+}
+
+fn read_id(reader: &mut Reader<'_>) -> Result<IntentId> {
+    // A copy, so that a request that waits for the intent does not keep a large envelope in memory.
+    let key = Key::from_row(Bytes::copy_from_slice(reader.sized()?));
+    let key = key.map_err(|_| EnvelopeError::Content("an invalid key in an intent"))?;
+    Ok(IntentId { key, serial: read_serial(reader)? })
+}
+
+fn put_serial(sink: &mut impl Sink, serial: Serial) {
+    sink.put_varint(serial.generation.0.into());
+    sink.put_u64(serial.counter);
+}
+
+fn read_serial(reader: &mut Reader<'_>) -> Result<Serial> {
+    let generation =
+        u32::try_from(reader.varint()?).map_err(|_| EnvelopeError::Content("a generation out of range"))?;
+    Ok(Serial { generation: Generation(generation), counter: reader.u64()? })
+}

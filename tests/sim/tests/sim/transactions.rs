@@ -1,0 +1,70 @@
+//! Transactions: the first seeds of their kinds of run, and short scenes in which their conflicts and failures are frequent.
+
+use rondo_model::transactions::{Data, Mix};
+use rondo_sim::plan::faults::{Fault, Rates};
+use rondo_sim::plan::transactions::TransactionPlan;
+use rondo_sim::{Setup, kinds};
+
+use crate::scenes::{ms, quiet, slow_requests, with_faults};
+use crate::seeds::{first, run_these};
+
+const BOTH: &[Data] = &[Data::Lists, Data::Accounts];
+
+/// Clients contend for four keys, and nothing fails. The deadline passes before a waiter would abort anybody.
+fn contended(seed: u64, data: &'static [Data], seconds: u64) -> Setup {
+    let mix = Mix { data, clients: 5, keys: 4, think: ms(100), timeout: ms(950) };
+    let transactions = Some(TransactionPlan { mix, followed_every: None, are_abandoned: false });
+    Setup { transactions, clients: 1, think: ms(300), ..quiet(seed, 4, (3, 2), seconds) }
+}
+
+/// Some steps take so long that others abort their transactions, and arrive after that.
+fn delayed(seed: u64, data: &'static [Data]) -> Setup {
+    let mut setup = contended(seed, data, 20);
+    setup.transactions.iter_mut().for_each(|plan| plan.mix.timeout = ms(5_000));
+    with_faults(setup, &[Fault::Pause], Rates { slow_max: ms(600), ..slow_requests(30) })
+}
+
+pub(crate) fn contended_lists(seed: u64) -> Setup {
+    contended(seed, &[Data::Lists], 3)
+}
+
+pub(crate) fn contended_accounts(seed: u64) -> Setup {
+    contended(seed, &[Data::Accounts], 3)
+}
+
+pub(crate) fn delayed_lists(seed: u64) -> Setup {
+    delayed(seed, &[Data::Lists])
+}
+
+#[test]
+fn transactions_are_strictly_serializable_under_any_faults() {
+    run_these([first(kinds::transactions, 3)]).check(&[
+        "transactions that appended",
+        "reads of several lists",
+        "transfers",
+        "reads of several accounts",
+        "transactions not applied",
+        "repeated transactions",
+        "waits for intents",
+    ]);
+}
+
+#[test]
+fn transactions_that_conflict_wait_and_do_not_fail() {
+    run_these([first(contended_lists, 1), first(contended_accounts, 1)]).check(&["waits for intents"]);
+}
+
+#[test]
+fn others_end_the_transactions_that_are_slow_or_abandoned() {
+    let abandoned = |seed| {
+        let mut setup = delayed(seed, BOTH);
+        setup.transactions.iter_mut().for_each(|plan| plan.are_abandoned = true);
+        setup
+    };
+    run_these([first(abandoned, 2), first(delayed_lists, 1)]).check(&["homes aborted", "intents resolved"]);
+}
+
+#[test]
+fn the_keys_of_a_coordinator_that_dies_at_any_step_take_writes_within_two_seconds() {
+    run_these([first(kinds::deaths, 3)]).check(&["dead coordinators", "intents of dead coordinators"]);
+}
