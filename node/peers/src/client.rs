@@ -23,11 +23,11 @@ use super::flights::Flights;
 use super::further_connections::{self, Allowance, CHECK_INTERVAL, PER_QUEUE_MAX};
 use super::identity::Identity;
 use super::options::PeerOptions;
-use super::pace::{self, OwnPace, Work};
 use super::refusal::{Cause, RefusalLog};
 use super::reply::Reply;
 use super::resolver::Resolver;
 use super::stats::{Evidence, Health, PeerStats};
+use super::times::pace::{self, OwnPace, Work};
 use super::traffic_class::{ClassQueue, TrafficClass};
 
 /// A write that is unanswered for this long is a reason to measure this node's own disk. Its peer is not suspect yet by then.

@@ -18,8 +18,8 @@ use super::error::PeerError;
 use super::flights::{Flight, Flights};
 use super::handshake::Purpose;
 use super::options::{BATCH_OPS_MAX, OP_BYTES_MAX};
-use super::round_trips::DELAY_MIN;
 use super::stats::{InFlightBatch, OVERDUE_TRIPS, PeerStats};
+use super::times::round_trips::DELAY_MIN;
 use super::traffic_class::{ClassQueue, TrafficClass};
 use super::{ROUTE_OPS, backoff};
 

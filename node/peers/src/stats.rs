@@ -10,11 +10,11 @@ use rondo_coordinator::{Now, ReplicaError};
 use rondo_ring::NodeId;
 
 use super::TrafficClass;
-use super::latency::Latency;
-use super::latency_window::{Latencies, LatencyWindow};
 use super::options::PeerOptions;
-use super::pace::{Pace, Work};
-use super::round_trips::RoundTrips;
+use super::times::latency::Latency;
+use super::times::latency_window::{Latencies, LatencyWindow};
+use super::times::pace::{Pace, Work};
+use super::times::round_trips::RoundTrips;
 
 /// The round trips that a batch to a far peer may take beyond `suspect_after`. A new connection with TLS takes four.
 pub(super) const OVERDUE_TRIPS: u32 = 4;

@@ -15,7 +15,7 @@ const SAMPLES_MIN: u32 = 20;
 
 /// Lock-free histogram in which old samples fade. A quantile is at most a quarter too high.
 #[derive(Debug)]
-pub(super) struct Latency {
+pub(crate) struct Latency {
     buckets: [AtomicU32; BUCKETS],
     total: AtomicU32,
     /// µs; 0: not known yet.
@@ -29,7 +29,7 @@ impl Default for Latency {
 }
 
 impl Latency {
-    pub(super) fn record(&self, round_trip: Duration) {
+    pub(crate) fn record(&self, round_trip: Duration) {
         self.buckets[bucket_of(round_trip)].fetch_add(1, Ordering::Relaxed);
         let total = self.total.fetch_add(1, Ordering::Relaxed);
         if total >= HALVE_AT {
@@ -42,7 +42,7 @@ impl Latency {
     }
 
     /// The 95th percentile, at most `UPDATE_EVERY` samples old. `None` while there are too few samples.
-    pub(super) fn p95(&self) -> Option<Duration> {
+    pub(crate) fn p95(&self) -> Option<Duration> {
         let micros = self.p95_us.load(Ordering::Relaxed);
         (micros > 0).then(|| Duration::from_micros(micros.into()))
     }

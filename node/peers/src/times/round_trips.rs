@@ -16,7 +16,7 @@ const FAR_MIN: Duration = Duration::from_millis(20);
 /// A longer round trip is a fault. It must not stretch the timers without a limit.
 const DISTANCE_MAX: Duration = Duration::from_millis(400);
 /// An answer that takes this much longer than the distance has waited in a queue.
-pub(super) const DELAY_MIN: Duration = Duration::from_millis(200);
+pub(crate) const DELAY_MIN: Duration = Duration::from_millis(200);
 /// A longer delay counts as this one.
 const DELAY_MAX: Duration = Duration::from_secs(4);
 /// How long a delay counts without a further answer. The peer may have died since.
@@ -49,13 +49,13 @@ impl RoundTrips {
     }
 
     /// How much longer than the distance the last answer took. Zero unless the link is crowded, or the peer very busy.
-    pub(super) fn delay(&self) -> Duration {
+    pub(crate) fn delay(&self) -> Duration {
         let recent = self.delay.lock().filter(|(_, at)| at.elapsed() < DELAY_LASTS);
         recent.map_or(Duration::ZERO, |(delay, _)| delay)
     }
 
     /// What a request gets beyond its usual time limit, before its connection is given up.
-    pub(super) fn allowance(&self) -> Duration {
+    pub(crate) fn allowance(&self) -> Duration {
         self.distance() * SLOW_START_TRIPS + 2 * self.delay()
     }
 

@@ -11,7 +11,7 @@ use rondo_coordinator::Now;
 use rondo_storage::store::Store;
 use tokio::time::Instant;
 
-use super::TrafficClass;
+use crate::TrafficClass;
 
 /// The slowest sample of each period is kept.
 const PERIOD: Duration = Duration::from_millis(200);
@@ -24,16 +24,16 @@ const RUNNING_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What takes its time. A slow disk delays only the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
+pub(crate) enum Work {
     Answer,
     Sync,
 }
 
 impl Work {
-    pub(super) const ALL: [Self; 2] = [Self::Answer, Self::Sync];
+    pub(crate) const ALL: [Self; 2] = [Self::Answer, Self::Sync];
 
     /// The class whose batches measure it.
-    pub(super) fn class(self) -> TrafficClass {
+    pub(crate) fn class(self) -> TrafficClass {
         match self {
             Self::Answer => TrafficClass::Read,
             Self::Sync => TrafficClass::Write,
@@ -43,7 +43,7 @@ impl Work {
 
 /// The last times that one node took for one kind of work.
 #[derive(Debug, Default)]
-pub(super) struct Pace(Mutex<Samples>);
+pub(crate) struct Pace(Mutex<Samples>);
 
 #[derive(Debug, Default)]
 struct Samples {
@@ -56,7 +56,7 @@ struct Samples {
 
 impl Pace {
     /// Notes work that has ended now. Never waits: a sample may be lost.
-    pub(super) fn note(&self, took: Duration, now: Now) {
+    pub(crate) fn note(&self, took: Duration, now: Now) {
         let Some(mut samples) = self.0.try_lock() else { return };
         samples.latest = Some((now, took));
         let slowest = &mut samples.slowest[period(now) as usize % PERIODS];
@@ -65,7 +65,7 @@ impl Pace {
 
     /// The latest sample, the slowest one of this period and the last, or a time that has occurred in two periods. So a single stall
     /// is soon forgotten, but a node that is short of CPU stays slow between its stalls. `None` without a recent sample.
-    pub(super) fn at(&self, now: Now) -> Option<Duration> {
+    pub(crate) fn at(&self, now: Now) -> Option<Duration> {
         let (samples, is_recent) = (self.0.lock(), |number: u64| number + PERIODS as u64 > period(now));
         let (_, latest) = samples.latest.filter(|(at, _)| is_recent(period(*at)))?;
         let mut times = samples.slowest.map(|(number, took)| if is_recent(number) { took } else { Duration::ZERO });
@@ -75,7 +75,7 @@ impl Pace {
     }
 
     /// Whether the caller is to send a probe.
-    pub(super) fn claim_probe(&self, now: Now) -> bool {
+    pub(crate) fn claim_probe(&self, now: Now) -> bool {
         let mut samples = self.0.lock();
         let last = samples.probed_at.max(samples.latest.map(|(at, _)| at));
         let is_due = last.is_none_or(|last| now >= last + PROBE_INTERVAL);
@@ -92,7 +92,7 @@ fn period(now: Now) -> u64 {
 
 /// The pace of this node. If it is slow itself, it cannot blame another one for being as slow.
 #[derive(Debug)]
-pub(super) struct OwnPace {
+pub(crate) struct OwnPace {
     origin: Instant,
     paces: [Pace; 2],
     /// When the process was last known to run.
@@ -102,12 +102,12 @@ pub(super) struct OwnPace {
 }
 
 impl OwnPace {
-    pub(super) fn new(origin: Instant) -> Arc<Self> {
+    pub(crate) fn new(origin: Instant) -> Arc<Self> {
         Arc::new(Self { origin, paces: Default::default(), ran_at: Mutex::default(), syncing_since: Mutex::default() })
     }
 
     /// Work that is under way counts with the time that it has taken so far.
-    pub(super) fn of(&self, work: Work) -> Duration {
+    pub(crate) fn of(&self, work: Work) -> Duration {
         let now = self.origin.elapsed();
         let since = match work {
             Work::Answer => self.ran_at.lock().map(|at| at + RUNNING_INTERVAL),
@@ -118,7 +118,7 @@ impl OwnPace {
     }
 
     /// Notes how long the process has had to wait for the CPU since the last call.
-    pub(super) fn note_running(&self) {
+    pub(crate) fn note_running(&self) {
         let now = self.origin.elapsed();
         let mut ran_at = self.ran_at.lock();
         if let Some(before) = ran_at.replace(now) {
@@ -127,7 +127,7 @@ impl OwnPace {
     }
 
     /// Measures a sync, unless that was done lately.
-    pub(super) fn probe(self: &Arc<Self>, store: &Store) {
+    pub(crate) fn probe(self: &Arc<Self>, store: &Store) {
         let began = self.origin.elapsed();
         {
             let mut since = self.syncing_since.lock();
@@ -149,7 +149,7 @@ impl OwnPace {
 }
 
 /// The pace that most of these nodes have or exceed. With an even number, the quicker half decides.
-pub(super) fn of_most(paces: impl Iterator<Item = Duration>) -> Duration {
+pub(crate) fn of_most(paces: impl Iterator<Item = Duration>) -> Duration {
     let mut paces = Vec::from_iter(paces);
     paces.sort_unstable();
     paces.get(paces.len().saturating_sub(1) / 2).copied().unwrap_or_default()
