@@ -83,6 +83,8 @@ pub struct Read {
     answered: bool,
     /// Set if the read is the first step of a write.
     before_write: Option<Asks>,
+    /// Whether the read fails rather than hold a large object (`before_write.rs`).
+    is_frugal: bool,
 }
 
 /// Whether to wait for an object that is on its way.
@@ -132,6 +134,7 @@ impl Read {
             store_took: None,
             answered: false,
             before_write: None,
+            is_frugal: false,
             request,
         }
     }
@@ -258,6 +261,9 @@ impl Read {
     /// Takes the next step. Answers once R votes (C4) cover what the client has seen, fails as soon as that is
     /// impossible, and otherwise asks more owners.
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
+        if self.holds_too_much() {
+            return self.turn_away(actions);
+        }
         self.count_votes();
         if !self.answered {
             let reached = self.request.at_least.as_ref().is_none_or(|context| self.has_reached(context));
@@ -338,7 +344,7 @@ impl Read {
     /// Asks one more owner, because those that were asked are slow.
     fn ask_one_more(&mut self, now: Now, actions: &mut Actions) {
         if let Some(index) = self.replicas.iter().position(|r| self.plan.quorum.could_use(r.node)) {
-            let want = if self.merged.is_empty() { Want::Object } else { Want::Digest };
+            let want = if self.merged.is_empty() && !self.is_frugal { Want::Object } else { Want::Digest };
             self.ask(index, want, now, actions);
         }
     }
@@ -372,7 +378,7 @@ impl Read {
 
     fn next_want(&self) -> Want {
         let is_fetching = self.replicas.iter().any(|r| r.pending == Pending::Object);
-        if is_fetching || !self.merged.is_empty() { Want::Digest } else { Want::Object }
+        if is_fetching || !self.merged.is_empty() || self.is_frugal { Want::Digest } else { Want::Object }
     }
 
     /// Fetches the object behind each digest whose state is not merged yet. While the first object is on its way it
@@ -387,6 +393,9 @@ impl Read {
             let fetching = |r: &Replica| r.pending == Pending::Object && r.holds == holds;
             let coming = mode == FetchMode::Wait && self.replicas.iter().any(fetching);
             if self.is_unexplained(holds) && waiting == Pending::Nothing && !coming {
+                if self.is_frugal {
+                    return self.turn_away(actions);
+                }
                 self.ask(index, Want::Object, now, actions);
             }
         }

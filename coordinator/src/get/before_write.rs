@@ -2,11 +2,19 @@
 //!
 //! Any quorum tells the write what it needs, so most such reads ask only the fastest owners. But no slow owner may delay a write.
 //! So once one is late, all others are asked, and the budget of C9 does not hold that back.
+//!
+//! A batch has hundreds of extra lines in progress, which must not each hold a large old value. Their reads are *frugal*: they take
+//! only digests from other owners, and fail as busy if this node's object is large or is not the one that those stand for.
 
 use rondo_simulation::reached;
 use rondo_storage::Key;
 
-use super::{Read, Replica};
+use super::{MergedReplies, Read, Replica};
+use crate::Actions;
+use crate::answer::Failure;
+
+/// The size of the largest object that a frugal read holds.
+const FRUGAL_BYTES_MAX: usize = 16 << 10;
 
 /// Which owners the read before a write asks at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +29,20 @@ impl Read {
     /// Makes this the first step of a write.
     pub(crate) fn before_write(self, asks: Asks) -> Self {
         Self { before_write: Some(asks), ..self }
+    }
+
+    pub(crate) fn frugal_if(self, is_frugal: bool) -> Self {
+        Self { is_frugal, ..self }
+    }
+
+    pub(super) fn holds_too_much(&self) -> bool {
+        self.is_frugal && self.merged.bytes() > FRUGAL_BYTES_MAX
+    }
+
+    /// Ends a frugal read. It lets go of its objects now, because replies may be outstanding for long.
+    pub(super) fn turn_away(&mut self, actions: &mut Actions) {
+        self.merged = MergedReplies::default();
+        self.answer(Err(Failure::Busy), actions);
     }
 
     /// Returns the key that is read.

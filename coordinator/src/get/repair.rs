@@ -94,6 +94,12 @@ impl MergedReplies {
         self.envelope.is_none()
     }
 
+    /// The size of the merge and of the objects that were set aside.
+    pub(crate) fn bytes(&self) -> usize {
+        let aside = self.untrusted.iter().map(|(_, envelope)| envelope);
+        self.envelope.iter().map(|(envelope, _)| envelope).chain(aside).map(Bytes::len).sum()
+    }
+
     /// Returns the merge. The answer takes it without a copy, and a late reply, which is rare, has it decoded again.
     pub(crate) fn take_object(&mut self) -> Box<Object> {
         let decoded =

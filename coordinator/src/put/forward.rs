@@ -119,6 +119,7 @@ impl Write {
             fallbacks: self.fallbacks.available(),
             is_repeatable: self.kind.is_repeatable,
             is_first_unmarked,
+            is_extra: self.request.change.attempt.is_extra,
             deadline: self.request.deadline,
             exclusive_until: self.exclusive_until,
             now,
@@ -151,6 +152,7 @@ impl Write {
             Box::new(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local });
         self.identity.give_to(&mut write.change);
         write.change.attempt.is_repeated |= !is_first && self.marks_repetitions();
+        write.change.attempt.is_extra &= is_first;
         let step = self.steps.open(to, Task::Forward);
         actions.push(Action::Send { step, to, request: ReplicaRequest::Forward(write), deadline });
     }

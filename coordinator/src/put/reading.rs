@@ -19,7 +19,7 @@ use rondo_storage::versions::{CausalContext, Object};
 
 use super::kind::FirstRead;
 use super::{Origin, Phase, Task, Write};
-use crate::answer::{Failure, ReadAnswer};
+use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::get::{Asks, Read, ReadRequest};
@@ -39,8 +39,16 @@ impl Write {
         self.instructions.findings.is_final = missing.is_some();
         let deadline = self.request.deadline;
         let until = if self.needs_read() { deadline } else { deadline.min(now + self.brief_patience(now)) };
-        let asks = self.owners_to_ask();
-        self.begin_read(Box::new(self.quorum_read(missing, until, now).before_write(asks)), actions);
+        let (asks, is_frugal) = (self.owners_to_ask(), missing.is_none() && self.may_be_turned_away());
+        self.begin_read(
+            Box::new(self.quorum_read(missing, until, now).before_write(asks).frugal_if(is_frugal)),
+            actions,
+        );
+    }
+
+    /// Whether the write is an extra line of a batch, which gets an ordinary attempt if this one has certainly written nothing.
+    fn may_be_turned_away(&self) -> bool {
+        self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
 
     fn owners_to_ask(&self) -> Asks {
@@ -98,6 +106,10 @@ impl Write {
             (Ok(answer), false) => {
                 self.note_learnt(*answer.object);
                 self.update(actions);
+            }
+            (Err(Failure::Busy), _) if self.may_be_turned_away() => {
+                self.fail_here(actions);
+                self.answer(Err(Failure::Busy), actions);
             }
             // No owner within reach has all that the client has seen. The store decides whether the write can do without.
             (Err(Failure::ContextNotReached), false) => self.update(actions),

@@ -66,20 +66,24 @@ fn metadata() -> impl Strategy<Value = Metadata> {
 fn attempt() -> impl Strategy<Value = Attempt> {
     let parts = any::<(Option<u64>, bool, Option<u64>, Option<[u8; 24]>, Option<u64>)>();
     let place = proptest::option::of((any::<u64>(), any::<u16>(), proptest::option::of(0..10_000_u16)));
-    (parts, place).prop_map(|((since_us, is_resent, series, cited, fingerprint), place)| Attempt {
-        place: place.map(|(batch, index, rank)| rondo_storage::versions::Place { batch, index, rank }),
-        is_repeated: since_us.is_some(),
-        is_resent,
-        since_us: since_us.unwrap_or(0),
-        series: series.and_then(Series::from_bits),
-        citations: cited.into_iter().flatten().collect(),
-        fingerprint: fingerprint.and_then(std::num::NonZeroU64::new),
-        asked_us: 0,
+    (parts, place, any::<bool>()).prop_map(|((since_us, is_resent, series, cited, fingerprint), place, is_extra)| {
+        Attempt {
+            is_extra,
+            place: place.map(|(batch, index, rank)| rondo_storage::versions::Place { batch, index, rank }),
+            is_repeated: since_us.is_some(),
+            is_resent,
+            since_us: since_us.unwrap_or(0),
+            series: series.and_then(Series::from_bits),
+            citations: cited.into_iter().flatten().collect(),
+            fingerprint: fingerprint.and_then(std::num::NonZeroU64::new),
+            asked_us: 0,
+        }
     })
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let version = one_version().prop_map(|it| Change { attempt: Attempt { place: None, ..it.attempt }, ..it });
+    let version =
+        one_version().prop_map(|it| Change { attempt: Attempt { place: None, is_extra: false, ..it.attempt }, ..it });
     (one_version(), proptest::option::of(vec(version, 0..3)))
         .prop_map(|(change, beside)| Change { beside: beside.map(Into::into), ..change })
 }

@@ -214,6 +214,27 @@ fn a_long_batch_of_small_writes_keeps_the_order_of_each_key() {
     }
 }
 
+/// The new keys make the batch wide. The lines after them are turned away for their old values, and get a second turn.
+#[test]
+fn a_long_batch_with_a_key_replaces_large_values_once() {
+    let cluster = Cluster::start(4);
+    let key = |number: usize| number.to_string();
+    let old = json!("x".repeat(20_000));
+    assert_eq!(statuses(&lines(&cluster[0], &Vec::from_iter((100..200).map(|n| put(&key(n), &old))))), [204; 100]);
+    let body: String = (0..200).map(|number| format!("{}\n", put(&key(number), &json!(number)))).collect();
+    let send = |node: &Node| {
+        let sent = request("POST", &node.url("/v1/batch")).header("Idempotency-Key", "wide").body(body.clone());
+        Vec::from_iter(sent.send().expect(200).text().lines().map(|line| serde_json::from_str::<Value>(line).unwrap()))
+    };
+    let (first, again) = (send(&cluster[0]), send(&cluster[1]));
+    assert_eq!([statuses(&first), statuses(&again)], [[204; 200]; 2]);
+    let reads = lines(&cluster[2], &Vec::from_iter((0..200).map(|number| get(&key(number)))));
+    for (number, read) in reads.iter().enumerate() {
+        assert_eq!(read["value"], number);
+        assert_eq!([&first[number]["etag"], &again[number]["etag"]], [&read["etag"]; 2]);
+    }
+}
+
 #[test]
 fn a_long_batch_needs_no_more_of_the_limit_on_requests_than_a_short_one() {
     let cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_LIMITS__REQUESTS_IN_FLIGHT", 33).start();

@@ -1,4 +1,4 @@
-//! Encoding of what only the line of a batch has: its place, and further versions. From cluster version 9 on.
+//! Encoding of what only the line of a batch has: its place, further versions, and whether it is an extra one. From cluster version 9 on.
 
 use bytes::Bytes;
 use rondo_storage::store::Change;
@@ -10,6 +10,7 @@ use crate::wire::{WireError, put_len, take_len, take_u8, take_u16, take_u64};
 
 const HAS_PLACE: u8 = 1;
 const HAS_BESIDE: u8 = 2;
+const IS_EXTRA: u8 = 4;
 const NO_RANK: u16 = u16::MAX;
 
 pub(super) fn has_parts(change: &Change) -> bool {
@@ -17,7 +18,8 @@ pub(super) fn has_parts(change: &Change) -> bool {
 }
 
 fn flags(change: &Change) -> u8 {
-    change.attempt.place.map_or(0, |_| HAS_PLACE) | change.beside.as_ref().map_or(0, |_| HAS_BESIDE)
+    let extra = if change.attempt.is_extra { IS_EXTRA } else { 0 };
+    change.attempt.place.map_or(0, |_| HAS_PLACE) | change.beside.as_ref().map_or(0, |_| HAS_BESIDE) | extra
 }
 
 /// A change without such parts takes no byte, so earlier releases can read it.
@@ -36,9 +38,10 @@ pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
 
 pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change, WireError> {
     let flags = take_u8(input)?;
-    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE) != 0 {
+    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE | IS_EXTRA) != 0 {
         return Err(WireError::Value("parts of a line"));
     }
+    change.attempt.is_extra = flags & IS_EXTRA != 0;
     if flags & HAS_PLACE != 0 {
         let (batch, index, rank) = (take_u64(input)?, take_u16(input)?, take_u16(input)?);
         change.attempt.place = Some(Place { batch, index, rank: Some(rank).filter(|rank| *rank != NO_RANK) });

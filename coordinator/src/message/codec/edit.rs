@@ -192,7 +192,7 @@ pub(super) fn take_attempt(input: &mut Bytes, flags: u8) -> Result<Attempt, Wire
         has_series.then(|| Series::from_bits(take_u64(input)?).ok_or(WireError::Value("series"))).transpose()?;
     let take_fingerprint = || NonZeroU64::new(take_u64(input)?).ok_or(WireError::Value("fingerprint"));
     let fingerprint = (flags & FINGERPRINTED != 0).then(take_fingerprint).transpose()?;
-    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, fingerprint, place: None, asked_us: 0 })
+    Ok(Attempt { is_repeated, is_resent, since_us, series, citations, fingerprint, ..Attempt::default() })
 }
 
 /// Without citations this takes no byte, so earlier releases can read the message. A flag says whether there are any.

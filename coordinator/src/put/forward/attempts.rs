@@ -25,6 +25,8 @@ pub(super) struct Context<'a> {
     pub(super) is_repeatable: bool,
     /// Whether later attempts are marked as repetitions, and the first one is not.
     pub(super) is_first_unmarked: bool,
+    /// Whether the write is an extra line of a batch.
+    pub(super) is_extra: bool,
     pub(super) deadline: Now,
     pub(super) exclusive_until: Now,
     pub(super) now: Now,
@@ -185,6 +187,12 @@ impl Forwarding {
     }
 
     fn note_declined(&mut self, from: NodeId, reason: Reason, context: &Context<'_>) {
+        // Every owner would load the same large value only to refuse, and a fallback would then write without it.
+        let is_turned_away = context.is_extra && matches!(reason, Reason::Told(Failure::Busy));
+        if is_turned_away && self.outcome() == Outcome::NotApplied {
+            self.final_failure = Some(Failure::Busy);
+            return;
+        }
         self.last_refusal = Some(context.plan.quorum.unavailable(Outcome::NotApplied));
         let is_asked_again = reason.setback().is_some_and(|setback| self.nodes.ask_again(from, setback, context.now));
         match reason {

@@ -4,6 +4,7 @@
 
 mod distance;
 mod earlier_versions;
+mod extra_lines;
 mod forwards;
 mod latency;
 mod moves;

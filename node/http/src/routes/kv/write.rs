@@ -125,6 +125,7 @@ async fn attempt(
         let place = asked.idempotency_key.and_then(IdempotencyKey::place);
         change.attempt = Attempt { fingerprint, place, ..attempt };
     }
+    change.attempt.is_extra = asked.has_spare_room && has_frugal_reads(state);
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
@@ -143,6 +144,11 @@ async fn attempt(
     };
     turn.complete(&result, state.service().now());
     Ok(result.map(|answer| Written { answer, content }))
+}
+
+/// Whether all owners keep the extra lines of a batch from holding large values.
+pub(crate) fn has_frugal_reads(state: &HttpState) -> bool {
+    state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::EXACT_BATCHES)
 }
 
 /// What a request with an `Idempotency-Key` says about its earlier attempts.

@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::BatchRequest;
 use super::line::Parsed;
 use crate::admission::spare_room::{Room, SpareRoom};
+use crate::routes::kv::write::has_frugal_reads;
 use crate::state::HttpState;
 
 /// This many lines of any kind may be in progress.
@@ -39,7 +40,7 @@ pub(super) enum Weight {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     Done,
-    /// It has written nothing, perhaps because a queue was full.
+    /// It has written nothing, perhaps because a queue was full, or because the old value is large.
     TurnedAway,
     Failed,
 }
@@ -52,13 +53,13 @@ pub(super) enum Rows {
 }
 
 /// Whether the size of a line tells what it costs. Reads, deletes, conditions, documents, registers and writes that leave siblings
-/// all load values of unknown size. So does a write with an `Idempotency-Key`, which reads a quorum first. A limit on the rate would
-/// refuse lines that pass at the usual pace.
+/// all load values of unknown size. A write with an `Idempotency-Key` reads a quorum first, but as an extra line it is turned away if
+/// that takes much memory. A limit on the rate would refuse lines that pass at the usual pace.
 pub(super) fn is_light(state: &HttpState, batch: &BatchRequest, line: &Parsed) -> bool {
     let Ok(Some(line)) = line else { return false };
-    let only_writes = line.is_blind_put() && batch.idempotency.is_none();
+    let holds_little = line.is_blind_put() && (batch.idempotency.is_none() || has_frugal_reads(state));
     let is_paced = batch.client.sender().is_some_and(|sender| has_rate(&sender.grant.limits));
-    only_writes && !is_paced && takes_light_lines(&state.service().bucket(&line.bucket))
+    holds_little && !is_paced && takes_light_lines(&state.service().bucket(&line.bucket))
 }
 
 fn takes_light_lines(bucket: &Bucket) -> bool {
@@ -132,8 +133,8 @@ impl Width {
         Begun { weight, place: state.light }
     }
 
-    /// Learns from an answer. Returns whether the line gets a [second turn](Self::second_turn), because extra lines may have
-    /// filled the queue that has refused it.
+    /// Learns from an answer. Returns whether the line gets a [second turn](Self::second_turn), because it may have been
+    /// refused for being an extra line, or by a queue that those have filled.
     pub(super) fn end(&self, Begun { weight, place }: Begun, ending: Ending, rows: Rows, took: Duration) -> bool {
         let mut state = self.state.lock();
         if matches!(weight, Weight::Heavy) {
