@@ -23,8 +23,10 @@ def stored(db: Client, bucket: str) -> dict[str, object]:
 
 def test_a_batch_answers_as_single_calls_do(db: Client, name: str) -> None:
     nothing, value = db.get(name, "two"), Value(b"\xff\n", "image/x", "br", {"by": "Zoë"})
-    batch = Batch().put(name, "one", value, ttl="1h").put(name, "gone", "").delete(name, "gone")
-    batch.put(name, "two", [1], after=nothing).put(name, "two", "2", after=nothing)
+    # With an owner that lags, two reads of the same value can have different contexts: one cites the latest receipts.
+    batch = Batch().put(name, "one", value, ttl="1h", w="all")
+    batch.put(name, "gone", "", w="all").delete(name, "gone", w="all")
+    batch.put(name, "two", [1], after=nothing, w="all").put(name, "two", "2", after=nothing, w="all")
     batch.patch("documents", name, {"n": 5}).add("documents", name, 2, field="/n", if_exists=True)
     keys = ["one", "two", "gone", "never"]
     for key in keys:
