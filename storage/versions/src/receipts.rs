@@ -247,8 +247,10 @@ impl Receipts {
 
     /// Adds what another replica remembers, and forgets what it has forgotten.
     pub(crate) fn join(&mut self, other: &Self) {
-        for receipt in &other.kept {
-            if self.kept.binary_search(receipt).is_err() {
+        for (place, receipt) in other.kept.iter().enumerate() {
+            // One replica mostly has the receipts of the other, and one more at the end.
+            let is_known = self.kept.get(place) == Some(receipt) || self.kept.binary_search(receipt).is_ok();
+            if !is_known {
                 self.insert(*receipt);
             }
         }
@@ -268,6 +270,10 @@ impl Receipts {
     }
 
     fn insert(&mut self, receipt: Receipt) {
+        if self.iter().all(|kept| kept.id != receipt.id) {
+            let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (receipt.at_us, receipt.id));
+            return self.kept.insert(place, receipt);
+        }
         let mut attempts: Vec<Receipt> =
             self.kept.extract_if(.., |kept| kept.id == receipt.id).chain([receipt]).collect();
         // The receipts of a request are forgotten together. One that stayed alone could be taken for a replaced attempt.

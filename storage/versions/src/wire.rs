@@ -98,24 +98,21 @@ impl<'a> Reader<'a> {
     }
 
     fn long_varint(&mut self) -> Result<u64> {
+        const BYTES_MAX: usize = 10;
         let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            if bits << shift >> shift != bits {
-                return Err(EnvelopeError::Content("a number of more than 64 bits"));
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                // A last byte of zero would be a second encoding of a shorter number.
-                let longer_than_needed = byte == 0 && shift > 0;
-                return if longer_than_needed {
-                    Err(EnvelopeError::Content("an over-long number"))
-                } else {
-                    Ok(number)
+        for (index, &byte) in self.rest.iter().take(BYTES_MAX).enumerate() {
+            number |= u64::from(byte & 0x7f) << (7 * index);
+            if byte < 0x80 {
+                self.rest = &self.rest[index + 1..];
+                return match byte {
+                    // A last byte of zero would be a second encoding of a shorter number.
+                    0 if index > 0 => Err(EnvelopeError::Content("an over-long number")),
+                    2.. if index + 1 == BYTES_MAX => Err(EnvelopeError::Content("a number of more than 64 bits")),
+                    _ => Ok(number),
                 };
             }
         }
+        self.take(BYTES_MAX)?;
         Err(EnvelopeError::Content("a number of more than 64 bits"))
     }
 

@@ -3,7 +3,6 @@
 //! - **V13** A later request of a series shows that the client has the answers to the earlier ones. Their receipts can go
 //!   without shortening the row's memory of any other request, and a late attempt of them is refused.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use super::{Receipt, Receipts};
@@ -61,12 +60,17 @@ impl Receipts {
         self.drop_forgotten(is_answered);
     }
 
-    /// Tells whether the client of a request has its answer, and no other attempt is known.
+    /// Tells for each of the present receipts whether its client has the answer, and no other attempt is known.
     pub(super) fn answered(&self) -> impl Fn(&Receipt) -> bool + use<> {
-        let mut latest = BTreeMap::new();
-        for Series { name, number } in self.iter().filter_map(|receipt| receipt.series) {
-            latest.entry(name).and_modify(|highest| *highest = number.max(*highest)).or_insert(number);
-        }
-        move |receipt| !receipt.is_repeated && receipt.series.is_some_and(|it| latest.get(&it.name) > Some(&it.number))
+        let mut all = Vec::with_capacity(self.kept.len());
+        all.extend(self.iter().filter_map(|receipt| receipt.series));
+        all.sort_unstable();
+        // Most rows have only one request of each series, and then no receipt needs a search.
+        let has_later = all.windows(2).any(|pair| pair[1].follows(pair[0]));
+        let is_passed = move |series: Series| {
+            let next = all.partition_point(|it| *it <= series);
+            all.get(next).is_some_and(|next| next.follows(series))
+        };
+        move |receipt| has_later && !receipt.is_repeated && receipt.series.is_some_and(&is_passed)
     }
 }
