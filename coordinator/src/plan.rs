@@ -130,14 +130,20 @@ impl Plan {
         }
         let owner =
             |(place, &node): (usize, &NodeId)| Owner { node, liveness: liveness(view, node), rank: place as u8 };
-        let mut read_set: SmallVec<[Owner; 3]> = read.iter().enumerate().map(owner).collect();
-        // The sort is stable: equal owners stay in the table's order, so nodes of one zone forward to the same owner.
-        read_set.sort_by_key(|owner| {
+        let own_site = if scope.entry == this { site } else { site_of_zone(own_zone) };
+        let order = |owner: &Owner| {
             let zone = zone_of(owner.node);
-            let is_far = zone != own_zone && site_of_zone(zone) != site_of_zone(own_zone);
+            let is_far = zone != own_zone && site_of_zone(zone) != own_site;
             let remoteness = (is_far, view.distance(owner.node), zone != own_zone);
-            (owner.node != this, is_local && !quorum.counts(owner.node), owner.liveness, remoteness)
-        });
+            (is_local && !quorum.counts(owner.node), owner.liveness, remoteness)
+        };
+        let (mut read_set, mut others) = (SmallVec::<[Owner; 3]>::new(), SmallVec::<[_; 3]>::new());
+        for owner in read.iter().enumerate().map(owner) {
+            if owner.node == this { read_set.push(owner) } else { others.push((order(&owner), owner)) }
+        }
+        // The sort is stable: equal owners stay in the table's order, so nodes of one zone forward to the same owner.
+        others.sort_by_key(|(order, _)| *order);
+        others.into_iter().for_each(|(_, owner)| read_set.push(owner));
         let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(owner).collect();
         Self { this, epoch, read_set, write_only, quorum, scope, reported: None, moves: 0 }
     }

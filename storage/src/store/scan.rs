@@ -81,11 +81,12 @@ impl Inner {
     }
 
     fn counted(&self, key: &Key, found: Stored) -> Stored {
-        let has_ended = |envelope: &Bytes| Generation::of(envelope) < self.gate(key.bucket()).generation();
+        let bucket = key.bucket();
+        let has_ended = |envelope: &Bytes| Generation::of(envelope) < self.gate(bucket).generation();
         let found =
             if matches!(&found, Stored::Found(envelope) if has_ended(envelope)) { Stored::Missing } else { found };
         match found {
-            counted if self.serving.get().is_some() && self.is_trusted(key.token(), key.bucket()) => counted,
+            counted if self.serving.get().is_some() && self.is_trusted(key.token(), bucket) => counted,
             Stored::Found(envelope) => Stored::Unknown(Some(envelope)),
             _ => Stored::Unknown(None),
         }

@@ -195,7 +195,8 @@ impl Inner {
             IoMode::Blocking => self.stripes.lock(key),
         };
         let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
-        let (gate, indexing) = (self.gate(key.bucket()), self.indexes.begin_write(key.bucket()));
+        let bucket = key.bucket();
+        let (gate, indexing) = (self.gate(bucket), self.indexes.begin_write(bucket));
         Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing })
     }
 

@@ -25,8 +25,8 @@ pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
 /// The row in [`Keyspace::Meta`] with the [mark](crate::store::Registers::mark) of transactions.
 pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 
-/// The highest counter of each storage instance in an object's context.
-pub(in crate::store) type Counters = SmallVec<[(ActorId, u64); 2]>;
+/// The highest counter of each storage instance in an object's context. Most objects were written by three owners at most.
+pub(in crate::store) type Counters = SmallVec<[(ActorId, u64); 3]>;
 
 /// The counters of an object that the owners are to agree on. That of a register counts only once it has no value: an agreement
 /// on it can cost an election.
@@ -64,18 +64,22 @@ pub(in crate::store) struct IndexEntries {
 
 impl IndexEntries {
     pub(in crate::store) fn of(object: &Object) -> Self {
-        Self {
+        let intent = object.intent();
+        let mut entries = Self {
             kind: match object.is_in_use() {
                 true => RowKind::Valued,
                 false if object.context.is_empty() => RowKind::Absent,
                 false => RowKind::Dead,
             },
             is_document: object.is_document(),
-            has_intent: object.intent().is_some(),
-            marked: object.intent().filter(|it| it.changes_keys()).and_then(|_| Some(object.register()?.dot.counter)),
-            expiries_us: object.expiries_us().collect(),
-            counters: counters_of(object).collect(),
-        }
+            has_intent: intent.is_some(),
+            marked: intent.filter(|it| it.changes_keys()).and_then(|_| Some(object.register()?.dot.counter)),
+            ..Self::default()
+        };
+        // Every write runs this twice on each owner, and `collect` takes several times as long for such short lists.
+        object.expiries_us().for_each(|expires_us| entries.expiries_us.push(expires_us));
+        counters_of(object).for_each(|counter| entries.counters.push(counter));
+        entries
     }
 }
 
