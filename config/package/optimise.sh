@@ -18,7 +18,9 @@ build() {
         cargo build --profile "$profile" --locked --package rondo-node --bin rondo --target-dir "$1"
 }
 
+# The reason comes first too, so that a user who can remove it need not wait for the whole build.
 end_with_plain_build() {
+    echo "$0: $1, so the plain build follows" >&2
     build "$target"
     echo "$0: this is the plain build, which is slower, because $1" >&2
     exit 0
