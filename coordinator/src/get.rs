@@ -19,7 +19,6 @@ mod slow;
 use replica::{Pending, Replica};
 use rondo_ring::{FirstN, Liveness, NodeId, View};
 use rondo_storage::Key;
-use rondo_storage::engine::Durability;
 use rondo_storage::versions::CausalContext;
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -435,32 +434,6 @@ impl Read {
         let spare = self.replicas.iter().filter(|r| self.plan.quorum.could_use(r.node));
         let patience = |r: &Replica| self.timers.patience(r.read_p95);
         spare.map(patience).fold(patience(&self.replicas[index]), Duration::min)
-    }
-
-    /// Sends every replica that is behind what it lacks (C7), once every state that was seen has been merged.
-    fn repair(&mut self, now: Now, actions: &mut Actions) {
-        if self.replicas.iter().any(|r| r.pending == Pending::Object && r.holds != Held::NoReply) {
-            return;
-        }
-        for replica in &mut self.replicas {
-            let Some((object, digest)) = self.merged.repair_for(replica.holds) else { continue };
-            if replica.pending != Pending::Nothing || replica.is_fallback {
-                continue;
-            }
-            (replica.holds, replica.pending) = (Held::Digest(digest), Pending::Repair);
-            let (key, durability, to) = (self.request.key.clone(), Durability::Fsync, replica.node);
-            if to == self.plan.this {
-                actions.push(Action::MergeHere { step: StepNumber::default(), key, object, durability });
-            } else {
-                let request = ReplicaRequest::Merge { key, object, durability };
-                actions.push(Action::Send {
-                    step: StepNumber::default(),
-                    to,
-                    request,
-                    deadline: now + self.timers.background(),
-                });
-            }
-        }
     }
 
     fn read_answer(&mut self) -> ReadAnswer {

@@ -1,9 +1,14 @@
 //! The merge of all replies to a read, and what each replica lacks.
 
 use bytes::Bytes;
+use rondo_storage::engine::Durability;
 use rondo_storage::store::LARGE_ROW_BYTES;
 use rondo_storage::versions::{CausalContext, Object};
 use smallvec::SmallVec;
+
+use super::{Pending, Read};
+use crate::message::ReplicaRequest;
+use crate::{Action, Actions, Now, StepNumber};
 
 /// What one replica is known to hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +137,34 @@ impl MergedReplies {
             Held::NoReply | Held::Failed => false,
         };
         behind.then(|| (envelope.clone(), *digest))
+    }
+}
+
+impl Read {
+    /// Sends every replica that is behind what it lacks (C7), once every state that was seen has been merged.
+    pub(super) fn repair(&mut self, now: Now, actions: &mut Actions) {
+        if self.replicas.iter().any(|r| r.pending == Pending::Object && r.holds != Held::NoReply) {
+            return;
+        }
+        for replica in &mut self.replicas {
+            let Some((object, digest)) = self.merged.repair_for(replica.holds) else { continue };
+            if replica.pending != Pending::Nothing || replica.is_fallback {
+                continue;
+            }
+            (replica.holds, replica.pending) = (Held::Digest(digest), Pending::Repair);
+            let (key, durability, to) = (self.request.key.clone(), Durability::Fsync, replica.node);
+            if to == self.plan.this {
+                actions.push(Action::MergeHere { step: StepNumber::default(), key, object, durability });
+            } else {
+                let request = ReplicaRequest::Merge { key, object, durability };
+                actions.push(Action::Send {
+                    step: StepNumber::default(),
+                    to,
+                    request,
+                    deadline: now + self.timers.background(),
+                });
+            }
+        }
     }
 }
 
