@@ -333,11 +333,16 @@ fn check_format(path: &Path) -> Result<bool, DirectoryError> {
     if !names_in(path)?.iter().all(|name| name == "FORMAT.new" || is_unrelated(name)) {
         return Err(DirectoryError::NotOurs(path.into()));
     }
-    write_format(path, 1).map(|()| true)
+    // On a full disk, `replace` would leave a reserve behind, and every later start would take that for a file of someone else.
+    files::replace_with_room(&path.join(FORMAT_FILE), format_line(1).as_bytes()).map(|()| true)
+}
+
+fn format_line(format: u32) -> String {
+    format!("{FORMAT_WORD} {format}\n")
 }
 
 fn write_format(path: &Path, format: u32) -> Result<(), DirectoryError> {
-    files::replace(&path.join(FORMAT_FILE), format!("{FORMAT_WORD} {format}\n").as_bytes())
+    files::replace(&path.join(FORMAT_FILE), format_line(format).as_bytes())
 }
 
 fn read_format(path: &Path) -> Result<Option<u32>, DirectoryError> {
