@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rondo_lines::batch::Line;
 use rondo_server::aside;
 use rondo_server::panics::{Panicked, contained};
+use rondo_simulation::reached;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ use super::line::{self, ObjectName, Parsed};
 use super::names::{LineName, Names};
 use super::width::{self, Ending, Rows, USUAL_LINES, Weight, Width};
 use crate::admission::Class;
+use crate::admission::spare_room::Room;
 use crate::problem::Kind;
 use crate::routes::bulk::stream::{BodySender, Stopped};
 use crate::state::HttpState;
@@ -104,6 +106,9 @@ impl Run {
         while name.is_some_and(|name| self.running_names.contains(name)) {
             self.send_next_result().await?;
         }
+        if let Some(room) = self.room_by_chance(index, line) {
+            return Ok(Weight::Extra(room));
+        }
         let is_light = self.batch.lines.len() > USUAL_LINES && width::is_light(&self.state, &self.batch, line);
         while self.running.len() >= self.concurrent {
             if is_light
@@ -115,6 +120,16 @@ impl Run {
             self.send_next_result().await?;
         }
         Ok(if is_light { Weight::Light } else { Weight::Heavy })
+    }
+
+    /// The batches of simulated clients are too short to have extra lines. So in a simulation, half of the light lines count as such.
+    fn room_by_chance(&self, index: usize, line: &Parsed) -> Option<Room> {
+        let is_candidate = rondo_simulation::is_running() && width::is_light(&self.state, &self.batch, line);
+        if !is_candidate || rondo_simulation::random()?.is_multiple_of(2) {
+            return None;
+        }
+        reached("extra lines");
+        self.state.spare_room(self.batch.lines[index].len())
     }
 
     /// The result of a read is dropped if the waiting results would have more than `waiting_max` bytes with it.
@@ -139,6 +154,7 @@ impl Run {
             let ((mut status, mut text), ending) = contained(request_id, first).await.unwrap_or_else(failed);
             let rows = if state.service().disk_jobs_total() == disk_jobs { Rows::InMemory } else { Rows::OnDisk };
             if width.end(begun, ending, rows, began.elapsed()) {
+                reached("second turns of lines");
                 let _turn = width.second_turn(&state.shared.spare_room).await;
                 let line = parse(&batch, index).await;
                 // Boxed, so that the future of every other line stays small.
