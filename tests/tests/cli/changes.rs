@@ -129,6 +129,16 @@ fn a_listing_has_folders_and_a_watch_goes_on_from_it() {
 }
 
 #[test]
+fn a_watch_goes_on_from_a_listing_with_values() {
+    let shell = Shell::shared();
+    shell.run("rondo bucket set copied keep_changes=7d; rondo put copied/a old");
+    assert!(shell.run("rondo ls copied --values --watch-id 2>id").contains(r#""text":"old""#));
+    shell.run("rondo put copied/b new");
+    let events = shell.run("rondo watch copied --after $(cut -d' ' -f2 id) --once --exec 'echo $RONDO_KEY $(cat)'");
+    assert!(events.lines().any(|event| event == "b new"), "{events}");
+}
+
+#[test]
 fn a_watch_with_a_state_saves_its_place_only_after_the_work() {
     let shell = Shell::shared();
     shell.run("rondo bucket set kept keep_changes=7d >/dev/null");

@@ -79,6 +79,23 @@ fn a_batch_has_a_result_for_each_line() {
 }
 
 #[test]
+fn the_end_of_a_watch_has_the_id_to_go_on_from() {
+    let (cluster, db) = shared();
+    cluster[0].set_bucket("ended", &json!({"keep_changes": "7d"})).expect(200);
+    let catch_up = |id: &str| {
+        let mut events = ok(db.watch("ended", "").after(id).once().report_end());
+        Vec::from_iter(std::iter::from_fn(|| ok(events.next())))
+    };
+    let listed = ok(db.list("ended", "").watched().pages().next()).unwrap().watch_id.unwrap();
+    let end = catch_up(&listed).pop().unwrap();
+    assert_eq!((end.kind, end.key), (EventKind::End, None));
+    ok(db.put("ended", "later", "1"));
+    let events = catch_up(&end.id.unwrap());
+    assert!(events.iter().any(|event| event.key.as_deref() == Some("later")), "{events:?}");
+    assert_eq!(events.last().unwrap().kind, EventKind::End);
+}
+
+#[test]
 fn a_watch_goes_on_from_a_listing_with_values_and_expiry() {
     let (_cluster, db) = shared();
     let id = ok(db.list("seen", "").watched().pages().next()).unwrap().watch_id.unwrap();

@@ -49,7 +49,7 @@ pub(crate) struct LsArgs {
     #[arg(long)]
     siblings: bool,
     /// Print each key with its values, its ETag and its context, as a line of JSON that `rondo load` takes
-    #[arg(long, conflicts_with = "watch_id")]
+    #[arg(long)]
     values: bool,
     /// With --values, print JSON that has line ends as JSON without them, and not byte for byte as a text
     #[arg(long, requires = "values")]
@@ -93,7 +93,6 @@ enum Format {
 struct Line {
     key: String,
     folder: Option<String>,
-    watch_id: Option<String>,
     /// Their number, or with `--values` a list of them.
     siblings: Option<Box<RawValue>>,
     bytes: u64,
@@ -183,7 +182,7 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
             return Err(Failure::of_status(problem.status, why));
         }
         if line.end {
-            line.watch_id.inspect(|id| say(&format!("watch-id: {id}")));
+            lines.watch_id().inspect(|id| say(&format!("watch-id: {id}")));
             return Ok(());
         }
         match format {

@@ -29,6 +29,7 @@ pub struct Watching {
     silence: Duration,
     has_values: bool,
     is_once: bool,
+    reports_end: bool,
     /// What a state file must be good for.
     watched: String,
     state: Option<WatchState>,
@@ -49,6 +50,8 @@ pub enum EventKind {
     Expire,
     /// Earlier writes may be missing. List the bucket to find out what has changed.
     Gap,
+    /// The watch has caught up. Only one with [`report_end`](Watching::report_end) has this event.
+    End,
     /// An event of a later release.
     Other(String),
 }
@@ -62,12 +65,13 @@ impl EventKind {
             Self::Conflict => "conflict",
             Self::Expire => "expire",
             Self::Gap => "gap",
+            Self::End => "end",
             Self::Other(name) => name,
         }
     }
 
     fn named(name: &str) -> Self {
-        let known = [Self::Put, Self::Delete, Self::Conflict, Self::Expire, Self::Gap];
+        let known = [Self::Put, Self::Delete, Self::Conflict, Self::Expire, Self::Gap, Self::End];
         known.into_iter().find(|kind| kind.name() == name).unwrap_or_else(|| Self::Other(name.into()))
     }
 }
@@ -78,7 +82,7 @@ impl EventKind {
 pub struct Event {
     /// What has happened.
     pub kind: EventKind,
-    /// The key. A gap has none.
+    /// The key. A gap and the end have none.
     pub key: Option<String>,
     /// The id after which another watch can go on.
     pub id: Option<String>,
@@ -97,10 +101,18 @@ impl Client {
     pub fn watch(&self, bucket: &str, prefix: &str) -> Watching {
         let request = Request::get(format!("/v1/watch/{}", encoded(bucket)));
         let request = request.query("prefix", Some(prefix).filter(|prefix| !prefix.is_empty()));
-        let on_failover = Box::new(|_: &Error| ());
-        let (client, watched) = (self.clone(), format!("{}/{}", encoded(bucket), encoded(prefix)));
-        let (has_values, is_once) = (false, false);
-        Watching { client, request, id: None, silence: SILENCE, has_values, is_once, watched, state: None, on_failover }
+        Watching {
+            client: self.clone(),
+            request,
+            id: None,
+            silence: SILENCE,
+            has_values: false,
+            is_once: false,
+            reports_end: false,
+            watched: format!("{}/{}", encoded(bucket), encoded(prefix)),
+            state: None,
+            on_failover: Box::new(|_| ()),
+        }
     }
 }
 
@@ -132,6 +144,12 @@ impl Watching {
     /// Ends the watch once it has caught up. It then fails like any other call if the cluster stays unavailable.
     pub fn once(self) -> Self {
         Self { request: self.request.flag("once", true), is_once: true, ..self }
+    }
+
+    /// With [`once`](Self::once), adds a last event of the kind [`EventKind::End`]. Its id advances even if no key has changed, so a
+    /// position that the caller saves does not grow too old.
+    pub fn report_end(self) -> Self {
+        Self { reports_end: true, ..self }
     }
 
     /// Gives the events their values, byte for byte.
@@ -239,7 +257,8 @@ impl Watch {
         }
         self.options.id = place.or(self.options.id.take());
         self.has_ended = kind == "end";
-        let Some(json) = data.filter(|_| !self.has_ended) else { return Ok(None) };
+        let is_reported = !self.has_ended || self.options.reports_end;
+        let Some(json) = data.filter(|_| is_reported) else { return Ok(None) };
         let mut stored: Stored = serde_json::from_str(&json).map_err(Error::not_rondo)?;
         let key = stored.key.take();
         let has_values = self.options.has_values && key.is_some() && stored.error.is_none();

@@ -88,12 +88,20 @@ pub struct Lines {
     /// Longest wait for more bytes.
     pub(crate) silence: Duration,
     skipped: usize,
+    watch_id: Option<String>,
 }
 
 impl Lines {
     pub(crate) fn new(response: reqwest::Response, headers: &HeaderMap, silence: Duration) -> Self {
-        let skipped = headers.get("Rondo-Skipped").and_then(|count| count.to_str().ok()?.parse().ok()).unwrap_or(0);
-        Self { response, rest: BytesMut::new(), searched: 0, silence, skipped }
+        let header = |name: &str| headers.get(name)?.to_str().ok();
+        let skipped = header("Rondo-Skipped").and_then(|count| count.parse().ok()).unwrap_or(0);
+        let watch_id = header("Rondo-Watch-Id").map(str::to_owned);
+        Self { response, rest: BytesMut::new(), searched: 0, silence, skipped, watch_id }
+    }
+
+    /// For a listing with `watch=true`, the id after which a watch has every write that the listing may lack.
+    pub fn watch_id(&self) -> Option<&str> {
+        self.watch_id.as_deref()
     }
 
     /// The number of keys that a query can miss because they exceed a limit of its index.
