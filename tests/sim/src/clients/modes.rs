@@ -105,8 +105,16 @@ async fn examine(service: &Service, race: usize, written: Option<Written>) -> Re
     is_there.then_some(()).ok_or_else(|| format!("{place:?} lacks what was written {written:?}"))
 }
 
+/// Leaves an empty bucket with a tombstone. An owner that is away gets a hint of it, whose generation the race then ends.
+async fn leave_a_tombstone(service: &Service, race: usize) -> Option<()> {
+    for value in [Some("value"), None] {
+        write(service, key_of(race, "deleted"), value, ConsistencyLevel::Quorum).await.ok()?;
+    }
+    Some(())
+}
+
 /// Leaves an empty, eventual bucket whose first key was a register.
-async fn give_a_past(service: &Service, race: usize) -> Option<()> {
+async fn leave_a_register(service: &Service, race: usize) -> Option<()> {
     let key = key_of(race, "first");
     set_bucket(service, key.bucket(), json!({ "mode": "linearizable" })).await.then_some(())?;
     for value in [Some("value"), None] {
@@ -143,10 +151,15 @@ impl World {
         if self.random.chance(500) {
             return self.begin_race(race);
         }
-        let pause = self.random.around(Duration::from_secs(2));
+        let (pause, was_linearizable) = (self.random.around(Duration::from_secs(2)), self.random.chance(600));
         self.ask(
             node,
-            move |service| async move { give_a_past(&service, race).await },
+            move |service| async move {
+                match was_linearizable {
+                    true => leave_a_register(&service, race).await,
+                    false => leave_a_tombstone(&service, race).await,
+                }
+            },
             move |world, done| {
                 if done.is_some() {
                     world.after(pause, move |world| world.begin_race(race));
