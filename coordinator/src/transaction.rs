@@ -25,10 +25,12 @@
 //! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the home. Otherwise another attempt of
 //!   the request may have caused a refusal, and keys may have changed between two checks.
 //! - **N10** A read of several keys reads all twice, and compares how they appear. If they differ, it reads them under checks (`reading.rs`).
+//! - **N11** A refusal names the first line that does not hold. Earlier lines without an intent are judged after the abort (`refusing.rs`).
 
 mod ending;
 mod preparing;
 mod reading;
+mod refusing;
 mod request;
 mod resolution;
 
@@ -158,6 +160,8 @@ enum Phase {
     Aborting(Ending),
     /// The intents of an attempt that has not committed are removed.
     Removing(Sequel),
+    /// The lines before this refused one are judged.
+    Trying(TransactionFailure),
     /// The results of an earlier attempt are collected.
     Recalling,
     Releasing,
@@ -168,6 +172,8 @@ enum Phase {
 enum Ending {
     /// This is the answer, if the home is still there (N9).
     Answer(TransactionResult),
+    /// This line does not hold, if the home is still there (N9).
+    Refused(TransactionFailure),
     /// A key has the receipt of the request.
     Repeated,
     /// The client has been told of a failure.
@@ -175,9 +181,11 @@ enum Ending {
 }
 
 /// What follows when the intents of an attempt are removed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Sequel {
     End,
+    /// These entries come before the refused line, and are not judged yet.
+    Try(Vec<usize>, TransactionFailure),
     BeginAgain,
     Recall,
 }
@@ -206,6 +214,7 @@ impl Transaction {
             Phase::GivingWay(entry) => self.on_given_way(replies, entry),
             Phase::Applying => self.on_applied(replies, now),
             Phase::Removing(sequel) => self.go_on(sequel, now),
+            Phase::Trying(refusal) => self.on_tried(replies, refusal),
             Phase::Recalling => self.on_recalled(replies),
             Phase::Releasing => Turn::default(),
         }
@@ -226,6 +235,7 @@ impl Transaction {
             Phase::Committing { .. } => "commit",
             Phase::Applying => "finish",
             Phase::Aborting(_) => "abort",
+            Phase::Trying(_) => "judge earlier lines",
             Phase::Recalling => "recall",
             Phase::Releasing => "release",
         }

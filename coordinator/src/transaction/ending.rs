@@ -129,13 +129,14 @@ impl Transaction {
     fn conclude(&mut self, ending: Ending, now: Now) -> Turn {
         match ending {
             Ending::Answer(answer) => self.remove_members(Sequel::End, now).after(answer),
+            Ending::Refused(refusal) => self.refuse(refusal, now),
             Ending::Repeated => self.remove_members(Sequel::Recall, now),
             Ending::Failed => self.remove_members(Sequel::End, now),
         }
     }
 
     /// Removes the members of a home that is gone, or will never commit. If that fails, a request or the sweeper does it (N4).
-    fn remove_members(&mut self, sequel: Sequel, now: Now) -> Turn {
+    pub(super) fn remove_members(&mut self, sequel: Sequel, now: Now) -> Turn {
         let members = self.held_after(0);
         if members.is_empty() {
             return self.go_on(sequel, now);
@@ -147,6 +148,7 @@ impl Transaction {
         self.entries.iter_mut().for_each(|entry| entry.held = None);
         match sequel {
             Sequel::End => Turn::default(),
+            Sequel::Try(entries, refusal) => self.try_lines(entries, refusal),
             Sequel::BeginAgain => {
                 reached("transactions begun again");
                 (self.attempt, self.restarts) = (self.attempt.wrapping_add(1), self.restarts + 1);

@@ -9,7 +9,7 @@ use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
 
-/// What the replies to some prepares show, besides intents. Each is about the lowest such entry.
+/// What the replies to some prepares show, besides intents. `refused` is about the first such line, and the others about the lowest such key.
 #[derive(Default)]
 struct Findings {
     is_repeated: bool,
@@ -37,7 +37,8 @@ impl Transaction {
 
     fn prepare(&self, entry: usize) -> Call {
         let (line, home) = (self.entries[entry].operation.clone(), (entry > 0).then(|| self.id_of(0)));
-        Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(Prepare { line, attempt: self.attempt, home })))
+        let prepare = Prepare { line, attempt: self.attempt, home, is_trial: false };
+        Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)))
     }
 
     pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: Moment) -> Turn {
@@ -47,7 +48,7 @@ impl Transaction {
             return self.abort(Ending::Repeated, moment.now);
         }
         if let Some(refusal) = refused {
-            return self.abort(Ending::Answer(Err(refusal)), moment.now);
+            return self.abort(Ending::Refused(refusal), moment.now);
         }
         if let Some(failure) = failed {
             return self.fail(failure);
@@ -76,7 +77,8 @@ impl Transaction {
                 Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => found.is_repeated = true,
                 Err(Failure::Locked(_)) => found.locked = Some(entry),
                 Err(Failure::ConditionFailed { .. } | Failure::NotANumber | Failure::Document(_)) => {
-                    found.refused = Some(self.failure(entry, reply, Outcome::NotApplied));
+                    let refusal = self.failure(entry, reply, Outcome::NotApplied);
+                    found.refused = found.refused.into_iter().chain([refusal]).min_by_key(|refusal| refusal.line);
                 }
                 // The key may have an intent all the same. No home will ever list it.
                 _ => found.failed = Some(self.failure(entry, reply, Outcome::NotApplied)),

@@ -1,4 +1,4 @@
-//! N1 to N10: the real machines of transactions over the real rules of a row, in every order with a few faults.
+//! N1 to N11: the real machines of transactions over the real rules of a row, in every order with a few faults.
 //!
 //! A register is one row here, which takes each request in one step. A run follows a default order, and the search tries every way
 //! to depart from that a few times: another task goes first, a reply is lost, a request arrives late, a sweeper aborts, a
@@ -52,6 +52,21 @@ fn cases() -> Vec<Case> {
             "write skew",
             [None; 3],
             vec![request(1, &[(A, Op::Add(1)), (B, Op::Add(1)), (C, Op::Absent)]), takes(2, B, C)],
+            2,
+        ),
+        Case(
+            "two refused lines",
+            [Some(1), None, None],
+            vec![request(1, &[(B, Op::Add(1)), (A, Op::Add(-1))]), request(2, &[(B, Op::Absent), (A, Op::Add(-1))])],
+            2,
+        ),
+        Case(
+            "two refused members",
+            [Some(1), Some(1), None],
+            vec![
+                request(1, &[(C, Op::Add(1)), (B, Op::Add(-1))]),
+                request(2, &[(C, Op::Absent), (B, Op::Add(-1)), (A, Op::Add(1))]),
+            ],
             2,
         ),
         Case("crossing", ones, vec![all, transfer(2, B, C)], 2),
@@ -128,6 +143,7 @@ fn a_broken_rule_is_noticed() {
         "does not read again",
         "prepares in spite of a receipt",
         "refuses without its home",
+        "names any refused line",
         "reads several keys once",
         "reaps intents",
         "trusts a missing receipt",

@@ -126,8 +126,10 @@ pub struct Prepare {
     pub line: Operation,
     /// A random number that the lines of one attempt share. A prepare that arrives twice finds its own intent by it.
     pub attempt: u64,
-    /// The home. `None` if this line is to be the home.
+    /// The home. `None` if this line is to be the home, or lays no intent.
     pub home: Option<IntentId>,
+    /// Whether the line is only judged.
+    pub is_trial: bool,
 }
 
 /// A request about one intent. It does nothing to any other intent, so it may be repeated, and may arrive late.
@@ -161,6 +163,8 @@ pub enum Action {
 pub enum IntentAnswer {
     /// The key has this intent of the attempt.
     Laid(Serial),
+    /// The line of a [trial](Prepare::is_trial) holds.
+    Holds,
     /// The step has found its intent, and has removed it.
     Removed,
     /// The key has no intent to which the step applies. After a commit: the attempt has not committed, and never will.

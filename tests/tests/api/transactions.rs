@@ -113,6 +113,44 @@ fn a_refusal_names_its_line_and_changes_nothing() {
 }
 
 #[test]
+fn a_refusal_names_the_first_line_that_fails_whatever_the_order_of_the_keys() {
+    let cluster = cluster();
+    for key in ["a", "b", "c"] {
+        at(&cluster[0], "PUT", &format!("exact/first-{key}")).body("0").send().expect(204);
+    }
+    for keys in [["a", "b", "c"], ["a", "c", "b"], ["b", "a", "c"], ["b", "c", "a"], ["c", "a", "b"], ["c", "b", "a"]] {
+        let [free, job, account] = keys.map(|key| format!("exact/first-{key}"));
+        let passes = line("add", &free, json!({"add": 1}));
+        let is_done = line("put", &job, json!({"value": 1, "if_none_match": "*"}));
+        let is_short = line("add", &account, json!({"add": -1, "min": 0}));
+        let lines = [passes.clone(), is_done.clone(), is_short.clone()];
+        refused(transaction(&cluster[1], &lines), 412, "condition-failed", Some(2));
+        refused(transaction(&cluster[2], &[is_short, passes, is_done]), 409, "out-of-bounds", Some(1));
+        assert_eq!(get(&cluster[3], &free).text(), "0");
+    }
+}
+
+#[test]
+fn a_number_that_was_json_stays_json_after_an_addition() {
+    let cluster = cluster();
+    for (key, sent, kept) in [
+        ("json", "application/json", "application/json"),
+        ("suffix", "application/count+json; v=2", "application/count+json; v=2"),
+        ("bytes", "application/octet-stream", "text/plain"),
+    ] {
+        let path = format!("exact/typed-{key}");
+        at(&cluster[0], "PUT", &path).header("Content-Type", sent).body("10").send().expect(204);
+        for query in ["add=1", "add=1&ttl=1h&keep_ttl"] {
+            at(&cluster[1], "POST", &format!("{path}?{query}")).send().expect(200);
+            assert_eq!(get(&cluster[2], &path).header("Content-Type"), Some(kept), "{query}");
+        }
+        results(transaction(&cluster[2], &[line("add", &path, json!({"add": 1}))]));
+        let read = get(&cluster[3], &path);
+        assert_eq!((read.header("Content-Type"), &*read.text()), (Some(kept), "13"));
+    }
+}
+
+#[test]
 fn what_no_transaction_can_do_is_refused_before_it_begins() {
     let cluster = cluster();
     let (node, put) =

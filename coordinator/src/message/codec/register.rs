@@ -179,7 +179,11 @@ fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
             put_change(out, change);
         }
         Operation::Prepare(prepare) => {
-            out.push(if prepare.home.is_none() { 6 } else { 7 });
+            out.push(match (&prepare.home, prepare.is_trial) {
+                (Some(_), _) => 7,
+                (None, false) => 6,
+                (None, true) => 9,
+            });
             out.extend_from_slice(&prepare.attempt.to_le_bytes());
             prepare.home.iter().for_each(|home| put_encoded(out, home));
             put_operation(out, &prepare.line);
@@ -208,10 +212,10 @@ fn take_operation(input: &mut Bytes) -> Result<Operation, WireError> {
     Ok(match take_u8(input)? {
         0 => Operation::Read,
         3 => Operation::Settle,
-        kind @ (6 | 7) => {
+        kind @ (6 | 7 | 9) => {
             let (attempt, home) = (take_u64(input)?, (kind == 7).then(|| take_encoded(input)).transpose()?);
-            let kind = take_u8(input)?;
-            Operation::Prepare(Box::new(Prepare { line: take_line(input, kind)?, attempt, home }))
+            let (is_trial, kind) = (kind == 9, take_u8(input)?);
+            Operation::Prepare(Box::new(Prepare { line: take_line(input, kind)?, attempt, home, is_trial }))
         }
         8 => Operation::Resolve(Box::new(take_encoded(input)?)),
         kind => take_line(input, kind)?,
@@ -250,6 +254,7 @@ fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
         IntentAnswer::Removed => out.push(1),
         IntentAnswer::Gone => out.push(2),
         IntentAnswer::Repeated => out.push(3),
+        IntentAnswer::Holds => out.push(4),
     }
 }
 
@@ -259,6 +264,7 @@ fn take_intent_answer(input: &mut Bytes) -> Result<IntentAnswer, WireError> {
         1 => IntentAnswer::Removed,
         2 => IntentAnswer::Gone,
         3 => IntentAnswer::Repeated,
+        4 => IntentAnswer::Holds,
         _ => return Err(WireError::Value("answer about an intent")),
     })
 }

@@ -20,8 +20,12 @@ fn operation() -> impl Strategy<Value = Operation> {
         Just(Operation::Read),
         Just(Operation::Settle),
         line(),
-        (line(), any::<u64>(), proptest::option::of(intent_id()))
-            .prop_map(|(line, attempt, home)| Operation::Prepare(Box::new(Prepare { line, attempt, home }))),
+        (line(), any::<u64>(), proptest::option::of(intent_id()), any::<bool>()).prop_map(
+            |(line, attempt, home, is_trial)| {
+                let is_trial = is_trial && home.is_none();
+                Operation::Prepare(Box::new(Prepare { line, attempt, home, is_trial }))
+            }
+        ),
         (serial(), any::<u64>(), action).prop_map(|(serial, request, action)| Operation::Resolve(Box::new(Step {
             serial,
             request,
@@ -84,7 +88,12 @@ pub(super) fn register_reply() -> impl Strategy<Value = RegisterReply> {
     let read = |object| {
         RegisterAnswer::Read(ReadAnswer { object, acks: 2, n: 3, sloppy: false, is_unanimous: true, store: None })
     };
-    let others = proptest::sample::select(vec![IntentAnswer::Removed, IntentAnswer::Gone, IntentAnswer::Repeated]);
+    let others = proptest::sample::select(vec![
+        IntentAnswer::Holds,
+        IntentAnswer::Removed,
+        IntentAnswer::Gone,
+        IntentAnswer::Repeated,
+    ]);
     let role = prop_oneof![
         Just(Role::Undecided),
         vec(intent_id(), 0..3).prop_map(Role::Committed),

@@ -26,7 +26,7 @@ pub(super) enum Told {
     /// With the sum of each line, as far as it is known.
     Done(Vec<Option<i64>>),
     Read(Vec<Option<i64>>),
-    /// This line does not hold.
+    /// This is the first line that does not hold.
     Refused(usize),
     NotApplied,
     Unknown,
@@ -70,7 +70,8 @@ pub(super) fn is_explained(
             }
             (_, Some(sums)) => fits(sums) && is_explained(&rest, values, done, last),
             (Told::Refused(line), None) => {
-                !holds(request.lines[*line], values) && is_explained(&rest, values, done, last)
+                let first = request.lines.iter().position(|line| !holds(*line, values));
+                first == Some(*line) && is_explained(&rest, values, done, last)
             }
             (_, None) => {
                 let (after, sums) = carry_out(request, values);

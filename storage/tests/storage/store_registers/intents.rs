@@ -24,7 +24,12 @@ fn home() -> IntentId {
 }
 
 fn prepare(change: Change, home: Option<IntentId>) -> Operation {
-    Operation::Prepare(Box::new(Prepare { line: Operation::Write(named(REQUEST, change)), attempt: 1, home }))
+    Operation::Prepare(Box::new(Prepare {
+        line: Operation::Write(named(REQUEST, change)),
+        attempt: 1,
+        home,
+        is_trial: false,
+    }))
 }
 
 fn laid(proposed: &Proposed) -> Serial {
@@ -75,7 +80,7 @@ fn an_envelope_has_one_encoding_with_any_intent_and_a_summary_has_no_value_of_it
     let pending = judged(&store, &pear, prepare(put(&"x".repeat(1_000)), None));
     let committed = judged(&store, &pear, step(laid(&pending), Action::Commit(vec![home()])));
     judged(&store, &pear, step(laid(&pending), Action::Remove));
-    let check = Prepare { line: Operation::Check(named(8, delete())), attempt: 2, home: Some(home()) };
+    let check = Prepare { line: Operation::Check(named(8, delete())), attempt: 2, home: Some(home()), is_trial: false };
     let checked = judged(&store, &pear, Operation::Prepare(Box::new(check)));
     for envelope in [pending, committed, checked].map(|proposed| proposed.object.unwrap()) {
         let object = Object::decode(&envelope).unwrap();
@@ -162,7 +167,7 @@ fn a_nearly_full_owner_lays_no_intent_but_ends_those_that_it_has() {
         learn(&store, &judged(&leading, &pear, step(laid(&pending), action))).unwrap();
     }
     assert_eq!((values(&store, &pear), locked_keys(&store)), (vec!["new".into()], vec![]));
-    let next = Prepare { line: Operation::Write(named(8, delete())), attempt: 2, home: None };
+    let next = Prepare { line: Operation::Write(named(8, delete())), attempt: 2, home: None, is_trial: false };
     let next = proposal(&pear, Operation::Prepare(Box::new(next)));
     assert_eq!(learn(&store, &decide(&leading, &next, 1, None)), Err(StoreError::LowDisk));
     assert_eq!(propose(&store, &next, None).unwrap_err(), StoreError::LowDisk);

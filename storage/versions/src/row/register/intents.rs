@@ -94,6 +94,9 @@ pub(super) fn prepare<'a>(current: &Object, prepare: &'a Prepare, facts: &Facts<
         Verdict::Keep(Kept { judgement: Judgement::Read, .. }) => Effect::Nothing,
         refused @ Verdict::Keep(_) => return Ok(refused),
     };
+    if prepare.is_trial {
+        return Ok(answer(IntentAnswer::Holds));
+    }
     if effect == Effect::Nothing && prepare.home.is_some() && mutant("checks lay no intent") {
         return Ok(answer(IntentAnswer::Laid(Serial { generation: current.generation, counter: 0 })));
     }
@@ -104,12 +107,12 @@ pub(super) fn prepare<'a>(current: &Object, prepare: &'a Prepare, facts: &Facts<
 
 /// The receipt that shows that the transaction has committed before. Only the home must be sure that there was none (N8).
 fn recall(memory: &Memory, prepare: &Prepare, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
-    let id = change.metadata.write_id;
-    let earlier = if prepare.home.is_none() { memory.recall(change, facts)? } else { memory.receipts.of(id) };
+    let (id, is_home) = (change.metadata.write_id, prepare.home.is_none() && !prepare.is_trial);
+    let earlier = if is_home { memory.recall(change, facts)? } else { memory.receipts.of(id) };
     match earlier {
         Some(earlier) if earlier.fingerprint != change.attempt.fingerprint => Err(Refusal::IdempotencyKeyReused),
         None if memory.receipts.has_other_content(id) => Err(Refusal::IdempotencyKeyReused),
-        None if prepare.home.is_none() && memory.may_lack_repetition(change, facts) => Err(Refusal::OutcomeForgotten),
+        None if is_home && memory.may_lack_repetition(change, facts) => Err(Refusal::OutcomeForgotten),
         earlier => Ok(earlier),
     }
 }
