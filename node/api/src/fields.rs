@@ -13,12 +13,6 @@ pub fn push(out: &mut Vec<u8>, name: &str, value: &impl Serialize) {
     serde_json::to_writer(out, value).expect("texts and numbers are always JSON");
 }
 
-/// Whether a value of this type is JSON.
-pub fn is_json(content_type: &str) -> bool {
-    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    essence == "application/json" || essence.ends_with("+json")
-}
-
 /// Formats µs since 1970 as RFC 3339.
 pub fn rfc3339(us: u64) -> String {
     timestamp(us).to_string()

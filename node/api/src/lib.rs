@@ -33,7 +33,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check, Subject};
-pub use fields::{DEFAULT_TYPE, is_json, push, rfc3339, timestamp};
+pub use fields::{DEFAULT_TYPE, push, rfc3339, timestamp};
 pub use problem::Problem;
 pub use regions::Region;
 pub use ring::Ring;

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use crate::{is_json, push};
+use crate::push;
 
 /// A value as the member `value`, `text` or `base64` of an object. It serializes as the content of that member.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -25,7 +25,9 @@ impl<'a> ValueForm<'a> {
     /// The form that is easiest to read. JSON loses the white space around it.
     pub fn readable(value: &'a [u8], content_type: &str) -> Self {
         match str::from_utf8(value) {
-            Ok(text) if is_json(content_type) => serde_json::from_str(text).map_or(Self::Text(text), Self::Json),
+            Ok(text) if rondo_text::is_json(content_type) => {
+                serde_json::from_str(text).map_or(Self::Text(text), Self::Json)
+            }
             Ok(text) => Self::Text(text),
             Err(_) => Self::Base64(value),
         }

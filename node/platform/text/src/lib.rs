@@ -7,6 +7,7 @@
 
 mod encoding;
 mod hex;
+mod media_type;
 mod parts;
 mod plural;
 mod quantities;
@@ -16,6 +17,7 @@ mod words;
 
 pub use encoding::{Decoder, TextError, decode, without_mark};
 pub use hex::push_hex;
+pub use media_type::is_json;
 pub use parts::Container;
 pub use plural::{agreeing, counted};
 pub use quantities::{duration, duration_in, size, whole};

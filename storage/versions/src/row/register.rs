@@ -378,6 +378,11 @@ fn new_version(NewValue { value, sum }: NewValue, change: &Change, current: &Obj
         metadata.user.clone_from(&before.metadata.user);
         metadata.expires_us = if edit.keeps_lifetime { before.metadata.expires_us } else { expires_us };
     }
+    // A sum is text. But a number that was JSON stays so, or listings and watches would suddenly show it as a string.
+    let is_json = |before: &&Sibling| std::str::from_utf8(&before.metadata.content_type).is_ok_and(rondo_text::is_json);
+    if let Some(before) = sum.and_then(|_| current.live(now_us).find(is_json)) {
+        metadata.content_type = before.metadata.content_type.clone();
+    }
     without_dot(value, metadata)
 }
 
