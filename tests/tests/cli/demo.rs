@@ -1,4 +1,4 @@
-//! The commands in the README: `rondo dev --demo`, `rondo dev add` and `rondo dev remove`.
+//! The commands in the README: `rondo dev --demo`, and `rondo dev add`, `remove` and `start`.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use rondo_tests::{Child, Cluster, Output, binary, command, eventually, holds, request, rondo, workspace};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Returns base ports at which all ports of three nodes are free. They are below the range for outgoing connections.
 /// Each test has its own range, because they may run at the same time.
@@ -132,6 +132,15 @@ fn nodes_come_and_go_while_it_runs() {
     }
     let plan = rondo(["plan", "leave", "n2", "--endpoint", &endpoint]).run().expect(6);
     assert!(plan.stderr.contains("2 members would remain"), "{}", plan.stderr);
+
+    let start = |name| rondo(["dev", "start", name, "--base-port", &port]).run();
+    start("n9").expect(1).says(&["no node", "n9"]);
+    let shown = std::fs::read_to_string(&log).unwrap();
+    let n3 = shown.lines().find_map(|line| line.strip_prefix("n3 ")?.split_whitespace().next()).unwrap();
+    start("n3").expect(1).says(&["n3 still runs", n3]);
+    kill_process(Pid::from_raw(n3.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+    assert_eq!(start("n3").expect(0).text(), "n3 is ready\n");
+    request("GET", &format!("http://127.0.0.1:{}/readyz", base + 20)).send().expect(200);
 
     let added = rondo(["dev", "add", "--base-port", &port]).run().expect(0).text();
     assert!(added.contains("n4 has its share of the data"), "{added}");

@@ -34,6 +34,7 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
         None => run_cluster(args).await,
         Some(DevCommand::Add(base)) => change::add(base.port).await,
         Some(DevCommand::Remove { name, base }) => change::remove(base.port, name).await,
+        Some(DevCommand::Start { name, base }) => change::start(base.port, name).await,
         Some(DevCommand::Cut { region, base }) => change::cut(base.port, region).await,
         Some(DevCommand::Heal(base)) => change::heal(base.port).await,
     }
@@ -139,6 +140,13 @@ async fn answer(cluster: &mut LocalCluster, question: &Question) -> Result<Reply
         Question::Nodes => Ok(cluster.nodes.iter().map(address).collect()),
         Question::Cut(region) => regions.and_then(|regions| regions.cut(region)).map(|()| Vec::new()),
         Question::Heal => regions.inspect(|regions| regions.relay.heal()).map(|_| Vec::new()),
+        Question::Start(name) => match cluster.start_again(name).await {
+            Ok(()) => {
+                print(&format!("{name} runs again\n{}", cluster.table()))?;
+                Ok(Vec::new())
+            }
+            Err(failure) => Err(failure.message().into()),
+        },
         Question::Add => match cluster.add().await {
             Ok(node) => {
                 print(&format!("{} has joined the cluster: {}", node.name, node.endpoint))?;

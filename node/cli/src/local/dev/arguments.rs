@@ -57,6 +57,13 @@ pub(crate) enum DevCommand {
         #[command(flatten)]
         base: BasePort,
     },
+    /// Start a node again that has exited, for example because you have killed it
+    Start {
+        /// Name of the node, such as n2
+        name: String,
+        #[command(flatten)]
+        base: BasePort,
+    },
     /// Cut a region of the running cluster off from the others
     Cut {
         /// Name of the region

@@ -1,4 +1,4 @@
-//! `rondo dev add`, `remove`, `cut` and `heal`: changes of a local cluster that another `rondo dev` runs.
+//! `rondo dev add`, `remove`, `start`, `cut` and `heal`: changes of a local cluster that another `rondo dev` runs.
 
 use rondo_api::Member;
 use rondo_client::Endpoint;
@@ -33,6 +33,12 @@ pub(super) async fn remove(base_port: u16, name: &str) -> Result<(), Failure> {
         wait: true,
     };
     members::change(&ChangeCommand::Leave { member: Some(name.into()), options }).await
+}
+
+/// Starts a node that has exited, and waits until it is ready.
+pub(super) async fn start(base_port: u16, name: &str) -> Result<(), Failure> {
+    ask(&socket_path(base_port), Question::Start(name.into())).await?;
+    print(&format!("{name} is ready"))
 }
 
 pub(super) async fn cut(base_port: u16, region: &str) -> Result<(), Failure> {

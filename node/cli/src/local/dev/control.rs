@@ -24,6 +24,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(super) enum Question {
     /// Add a node. The reply has this node only.
     Add,
+    /// Start this node again. The reply is empty.
+    Start(String),
     /// Which nodes are there?
     Nodes,
     /// Cut this region off. The reply is empty.

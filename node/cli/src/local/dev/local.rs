@@ -23,6 +23,8 @@ use crate::terminal::output::table;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the other nodes may still take a node for a member after it has left. They know within milliseconds.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+/// How long a node may take to end after a signal.
+const ENDED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The default N, as in any other cluster.
 const N: usize = 3;
@@ -96,6 +98,22 @@ impl LocalCluster {
         self.nodes[index].ready().await
     }
 
+    /// Restarts the node with this name, if its process has ended.
+    pub(super) async fn start_again(&mut self, name: &str) -> Result<(), Failure> {
+        let index = self.nodes.iter().position(|node| node.name == name);
+        let index = index.ok_or_else(|| Failure::Failed(format!("this cluster has no node {name:?}")))?;
+        // A script may ask right after its `kill`, when the process still ends.
+        let deadline = Instant::now() + ENDED_WITHIN;
+        while self.nodes[index].ended().is_none() {
+            let Some(pid) = self.nodes[index].pid() else { break };
+            if Instant::now() > deadline {
+                return Err(Failure::Failed(format!("{name} still runs, as process {pid}")));
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        self.restart(index).await
+    }
+
     /// Starts one more node, and waits until it has joined and is ready. A node that cannot join is removed again.
     pub(super) async fn add(&mut self) -> Result<&LocalNode, Failure> {
         let taken = existing_nodes(&self.directory);
@@ -141,7 +159,7 @@ impl LocalCluster {
         let (name, end) = (node.name.clone(), format!("{} has exited: {status}\n{}", node.name, node.last_lines()));
         // A node that was stopped by a signal also exits with 0, and its data is still needed.
         if !status.success() || !self.is_out(index).await {
-            return Ok(end);
+            return Ok(format!("{end}\n`rondo dev start {name} --base-port {}` starts it again.", self.base_port));
         }
         self.remove(index)?;
         Ok(format!("{name} has left the cluster, which now has {}", counted(self.nodes.len(), "node", "nodes")))
