@@ -412,7 +412,9 @@ pub(crate) fn condition_failed(
         Some(_) if !asked.document.if_fields.is_empty() => {
             "a field is missing or has another value than the condition expects"
         }
-        Some(_) => "the key has the ETag in this response; read it, or write with that ETag or context",
+        Some(_) => {
+            "the key already exists, or has changed since it was read; this response has its present ETag and context"
+        }
         None => "the key has no value",
     };
     let problem = Problem::new(Kind::ConditionFailed, detail).member("etag", &etag.map(ETag::as_str));
