@@ -256,7 +256,7 @@ impl Registers<'_> {
         let rounds = &mut serving.rounds.of(group.partition)[place(group)];
         let has_rival = rounds.leading.is_some_and(|own| own.round == round)
             || rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
-        if has_rival && !mutant("follows two leaders") {
+        if has_rival {
             reached("second leaders of a round");
             return Err(StoreError::Outvoted(rounds.promised.max(Round(round.0.saturating_add(1)))));
         }

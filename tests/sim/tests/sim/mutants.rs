@@ -5,6 +5,7 @@
 //! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
 //! `antientropy/src/stability.rs`. The mutants of the rules of a row need no seed: `storage/versions/tests/versions/orders.rs` finds them.
 //! Those of transactions that need a rare order are in `coordinator/tests/coordinator/transactions.rs`.
+//! An owner that follows two leaders loses a write in fewer than one run of a hundred, so `storage/tests/storage/store_registers.rs` tests L7.
 
 #![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
 
@@ -117,7 +118,7 @@ mutants! {
     drops_late_writes: "drops late writes", new_modes 2, modes::NAME;
     keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
     takes_writes_of_other_modes: "takes writes of other modes", new_modes 0, modes::NAME;
-    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 173, hints::NAME;
+    keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 0, hints::NAME;
     keeps_reset_buckets: "keeps the entries of reset buckets", resets 0, catalogue::HAS_ROOM;
     takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
     takes_over_the_latest_mode: "takes over the latest mode", split_registries 0, catalogue::NAME;
@@ -130,7 +131,6 @@ mutants! {
     trusts_half_a_copy: "trusts half a copy", replaced_in_a_cut 0, long_cuts::FINDS;
     counts_generations: "counts generations", forks 2, ledger::NAME;
     gives_up_forgotten_members: "gives up forgotten members", forks 2, ledger::NAME;
-    follows_two_leaders: "follows two leaders", forks 380_394_221, ledger::NAME;
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 1, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 1, moves::NAME;
