@@ -21,7 +21,7 @@ fn the_model_allows_every_answer_to_racing_clients() {
 #[test]
 fn a_repeated_batch_has_the_effect_of_one() {
     // The first four seeds have each kind of bucket. The others have the two kinds that take extra lines.
-    let summary = run_all([0, 1, 2, 3, 4, 7, 8].map(kinds::batches), |_| {});
+    let summary = run_all([0, 1, 2, 3, 4, 7, 8].into_iter().map(kinds::batches), |_| {});
     summary.check(&["overtaken lines", "calls that wrote when repeated", "extra lines", "second turns of lines"]);
 }
 
