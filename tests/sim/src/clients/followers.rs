@@ -49,7 +49,7 @@ pub(crate) struct Follower {
     caught_up: Option<At>,
     /// Whether its bucket may have got another `conflict`.
     has_other_conflict: bool,
-    /// Whether its bucket has groups, and may have got reads that need no majority.
+    /// Whether its bucket has groups, and its reads may need no majority, from the beginning or after a change.
     has_weak_reads: bool,
 }
 
@@ -166,7 +166,9 @@ impl World {
             followed.extend(rondo_model::transactions::BUCKETS.map(|name| (name.to_owned(), Some(pause))));
         }
         for (bucket, pause) in followed {
-            self.followers.push(Follower { bucket: bucket.clone(), pause, ..Follower::default() });
+            let is_sloppy = self.contract_buckets().any(|it| it.is_sloppy && it.name() == bucket);
+            let has_weak_reads = is_sloppy && !watched_prefix(&bucket).is_empty();
+            self.followers.push(Follower { bucket: bucket.clone(), pause, has_weak_reads, ..Follower::default() });
             assert!(self.catch_up(self.followers.len() - 1).await, "{bucket} gives no id");
         }
     }
