@@ -148,6 +148,7 @@ fn nodes_come_and_go_while_it_runs() {
     assert!(plan.contains("would move") && plan.contains("n4"), "{plan}");
     let removed = rondo(["dev", "remove", "n2", "--base-port", &port]).run().expect(0).text();
     assert!(removed.contains("leave n2: complete"), "{removed}");
+    start("n2").expect(1).says(&["n2"]);
 
     let status = rondo(["status", "--endpoint", &endpoint]).run().expect(0).text();
     assert!(status.contains("healthy") && status.contains("n4") && !status.contains("n2 "), "{status}");

@@ -102,12 +102,17 @@ impl LocalCluster {
     pub(super) async fn start_again(&mut self, name: &str) -> Result<(), Failure> {
         let index = self.nodes.iter().position(|node| node.name == name);
         let index = index.ok_or_else(|| Failure::Failed(format!("this cluster has no node {name:?}")))?;
+        if self.is_out(index, Duration::ZERO).await {
+            return Err(Failure::Failed(format!("{name} is no member any more; `rondo dev add` starts a new node")));
+        }
         // A script may ask right after its `kill`, when the process still ends.
         let deadline = Instant::now() + ENDED_WITHIN;
         while self.nodes[index].ended().is_none() {
             let Some(pid) = self.nodes[index].pid() else { break };
             if Instant::now() > deadline {
-                return Err(Failure::Failed(format!("{name} still runs, as process {pid}")));
+                return Err(Failure::Failed(format!(
+                    "{name} still runs, as process {pid}; if it is stopped, `kill -CONT` wakes it"
+                )));
             }
             sleep(CHECK_INTERVAL).await;
         }
@@ -124,7 +129,7 @@ impl LocalCluster {
         self.extend(&[ports])?;
         let index = self.nodes.len() - 1;
         if let Err(failure) = self.nodes[index].begin().await {
-            if self.is_out(index).await {
+            if self.is_out(index, KNOWN_WITHIN).await {
                 // Either may have happened already: the first failure is the one to report.
                 let _ = self.nodes[index].kill().await;
                 let _ = self.remove(index);
@@ -158,16 +163,16 @@ impl LocalCluster {
         let node = &self.nodes[index];
         let (name, end) = (node.name.clone(), format!("{} has exited: {status}\n{}", node.name, node.last_lines()));
         // A node that was stopped by a signal also exits with 0, and its data is still needed.
-        if !status.success() || !self.is_out(index).await {
+        if !status.success() || !self.is_out(index, KNOWN_WITHIN).await {
             return Ok(format!("{end}\n`rondo dev start {name} --base-port {}` starts it again.", self.base_port));
         }
         self.remove(index)?;
         Ok(format!("{name} has left the cluster, which now has {}", counted(self.nodes.len(), "node", "nodes")))
     }
 
-    /// Whether the other nodes say that this one is not a member.
-    async fn is_out(&self, index: usize) -> bool {
-        let (name, deadline) = (&self.nodes[index].name, Instant::now() + KNOWN_WITHIN);
+    /// Whether the other nodes say within this time that this one is not a member.
+    async fn is_out(&self, index: usize, within: Duration) -> bool {
+        let (name, deadline) = (&self.nodes[index].name, Instant::now() + within);
         let others: Vec<Endpoint> =
             self.nodes.iter().filter(|node| node.name != *name).map(|node| node.endpoint.clone()).collect();
         loop {
