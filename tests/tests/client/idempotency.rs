@@ -48,6 +48,18 @@ fn each_write_counts_once_after_other_writes() {
 }
 
 #[test]
+fn a_repeated_update_returns_the_present_value_even_if_it_computes_the_first_one() {
+    let (_cluster, db) = shared();
+    let pay = |old: &Entry| Ok(Json(old.json::<i64>()?.unwrap_or(0) - 10));
+    let update = || ok(db.update_with_key("own", "counters", "own/again", pay)).json::<i64>().unwrap();
+    assert_eq!(update(), Some(-10));
+    for present in [0, 10] {
+        ok(db.put("counters", "own/again", Json(present)));
+        assert_eq!(update(), Some(present));
+    }
+}
+
+#[test]
 fn each_command_counts_once_after_other_writes() {
     let (cluster, db) = shared();
     let lines = ["add @ --field /n", "put @ {}", r#"patch @ {"n":0}"#, "del @", "update @ -- sed s/1/2/"];

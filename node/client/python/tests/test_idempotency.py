@@ -70,9 +70,11 @@ def test_an_update_counts_once_or_is_refused(db, name):
         return (balance.value.json() if balance else 0) - 10
 
     assert db.update("counters", name, pay, idempotency_key="own").value.json() == -10
-    for _ in range(BETWEEN):
-        db.add("counters", name)
-    assert db.update("counters", name, pay, idempotency_key="own").value.json() == -10 + BETWEEN
+    # After the first round, the function computes the value of the first call again.
+    for present in (-10 + BETWEEN, -10 + 2 * BETWEEN):
+        for _ in range(BETWEEN):
+            db.add("counters", name)
+        assert db.update("counters", name, pay, idempotency_key="own").value.json() == present
     with pytest.raises(RondoError, match="linearizable"):
         db.update(name, "k", pay, idempotency_key="own")
 

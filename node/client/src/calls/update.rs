@@ -46,6 +46,12 @@ impl Client {
         self.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?.successful()?.json()
     }
 
+    /// A repetition that computes the same value as the first call gets the answer of that call. Only the key shows that it stored
+    /// nothing. The write has succeeded, so a failure of this read is not passed on.
+    async fn is_unchanged(&self, bucket: &str, key: &str, old: &Entry) -> bool {
+        self.get(bucket, key).await.is_ok_and(|present| present.version.etag == old.version.etag)
+    }
+
     async fn update_as<V: IntoValue>(
         &self,
         name: Option<IdempotencyKey>,
@@ -67,7 +73,10 @@ impl Client {
                 None => put.await,
             };
             match written {
-                Ok(version) if version.etag.is_some() => return Ok(Entry { version, values: vec![new] }),
+                Ok(version) if version.etag.is_some() => {
+                    let is_repetition = name.is_some() && self.is_unchanged(bucket, key, &old).await;
+                    return Ok(if is_repetition { old } else { Entry { version, values: vec![new] } });
+                }
                 // The value has expired meanwhile, and nothing was written.
                 Ok(_) => {}
                 Err(error) if name.is_some() && error.name() == Some("idempotency-key-reused") => {

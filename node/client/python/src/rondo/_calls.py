@@ -375,7 +375,8 @@ def update(
             written = yield from (write_line(attempts, line) if marks else write(nodes, line, attempts))
             # Without an ETag, the value has expired meanwhile and nothing was written.
             if written.etag:
-                return Entry(written.etag, written.context, (new,))
+                stored = Entry(written.etag, written.context, (new,))
+                return old if marks and (yield from is_unchanged(nodes, bucket, key, old)) else stored
         except ConditionFailed as error:
             # If an earlier attempt was carried out, the change would be made twice.
             if error.maybe_applied:
@@ -388,6 +389,15 @@ def update(
             raise Unavailable("the key has changed or expired before each attempt to update it")
         yield backoff(failures)
         failures += 1
+
+
+def is_unchanged(nodes: Nodes, bucket: str, key: str, old: Entry) -> Plan[bool]:
+    """A repetition that computes the same value as the first call gets the answer of that call. Only the key shows that it stored nothing."""
+    try:
+        return (yield from get(nodes, bucket, key)).etag == old.etag
+    except RondoError:
+        # The write has succeeded, so the call must not fail.
+        return False
 
 
 def addition(bucket: str, key: str, amount: int, options: AddOptions) -> Line:
