@@ -37,6 +37,7 @@ pub use fields::{DEFAULT_TYPE, push, rfc3339, timestamp};
 pub use problem::Problem;
 pub use regions::Region;
 pub use ring::Ring;
+pub use rondo_text::is_json;
 pub use value::{HeaderText, ValueForm};
 
 /// `GET /v1/cluster`.
