@@ -15,4 +15,4 @@ labels:
 images:
   - name: rondo
     newName: rondo
-    newTag: 0.4.0
+    newTag: 0.5.0

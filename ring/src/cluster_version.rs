@@ -8,7 +8,7 @@ use crate::ReplicationFactor;
 
 /// The formats and features that every member of a cluster knows. The voters raise it.
 ///
-/// Code that sends or stores something that the previous release cannot read adds a constant here, makes it the
+/// Code that sends or stores something that the previous release cannot read adds a constant here with the number of
 /// [`HIGHEST`](Self::HIGHEST), and writes the new form only if `view.cluster_version() >= ClusterVersion::THAT`. It always
 /// reads both forms, because the members learn of the decision at different times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,9 +78,9 @@ impl ClusterVersion {
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;
     /// The highest version that the previous release knows.
-    pub const PREVIOUS: Self = Self::EXACT_WRITES;
-    /// The highest version that this release knows.
-    pub const HIGHEST: Self = Self::LONG_HASHES;
+    pub const PREVIOUS: Self = Self::TRANSACTIONS;
+    /// The highest version that this release knows. All new formats and messages of release 0.5.0 share it.
+    pub const HIGHEST: Self = Self(10);
 
     /// Whether messages and files leave this version out.
     pub fn is_first(&self) -> bool {

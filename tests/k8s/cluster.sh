@@ -190,11 +190,11 @@ images() {
     chown 65532:65532 "$root/var/lib/rondo"
     tar -C "$root" -c . | docker import --change 'ENTRYPOINT ["/usr/local/bin/rondo"]' --change 'CMD ["server"]' \
         --change 'USER 65532:65532' --change 'ENV PATH=/usr/local/bin RONDO_DATA_DIR=/var/lib/rondo' \
-        --change 'ENV RONDO_CLIENT_ADDR=0.0.0.0:7700 RONDO_PEER_ADDR=0.0.0.0:7701' - registry.example/rondo:0.4.0
-    docker tag registry.example/rondo:0.4.0 registry.example/rondo:0.4.1
+        --change 'ENV RONDO_CLIENT_ADDR=0.0.0.0:7700 RONDO_PEER_ADDR=0.0.0.0:7701' - registry.example/rondo:0.5.0
+    docker tag registry.example/rondo:0.5.0 registry.example/rondo:0.5.1
     echo 'int pause(void); int main(void) { for (;;) pause(); }' | cc -static -x c -o "$dir/pause/pause" -
     tar -C "$dir/pause" -c . | docker import --change 'ENTRYPOINT ["/pause"]' - localhost/rondo-pause:1
-    local all="registry.example/rondo:0.4.0 registry.example/rondo:0.4.1 localhost/rondo-pause:1"
+    local all="registry.example/rondo:0.5.0 registry.example/rondo:0.5.1 localhost/rondo-pause:1"
     docker save $all >"$dir/images.tar"
     docker rmi $all
     rm -r "$root" "$dir/pause"

@@ -221,7 +221,7 @@ fn counting_at(version: ClusterVersion) -> (Arc<Counting>, Store) {
 
 #[test]
 fn a_page_reads_each_row_once_even_if_its_entries_name_no_neighbours() {
-    let (engine, store) = counting_at(ClusterVersion::PREVIOUS);
+    let (engine, store) = counting_at(ClusterVersion::EXACT_WRITES);
     // Equal values are one entry.
     let value = json!({ "status": Vec::from_iter((0..2 * ENTRIES_MAX).map(|number| number / 2)) });
     for name in ["a", "b", "c"] {
@@ -287,7 +287,7 @@ fn open_for(seconds: u64) -> Change {
 /// X1. The previous release would not bring the entries back, so they stay until there is no way back to it.
 #[test]
 fn an_expired_document_loses_its_entries_with_its_name_and_a_late_renewal_brings_both_back() {
-    for (version, left) in [(ClusterVersion::HIGHEST, 0), (ClusterVersion::PREVIOUS, 2)] {
+    for (version, left) in [(ClusterVersion::HIGHEST, 0), (ClusterVersion::EXACT_WRITES, 2)] {
         for is_built_later in [false, true] {
             let (engine, clock) = (Arc::default(), TestClock::at(NOW_US));
             let (store, absent) =

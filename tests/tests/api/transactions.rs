@@ -226,7 +226,8 @@ fn conflicts_are_no_errors_and_each_read_has_the_same_sum() {
 
 #[test]
 fn transactions_begin_with_cluster_version_9_and_are_counted() {
-    let cluster = Cluster::builder(1).env("RONDO_UPGRADE__HOLD", true).start();
+    let held = Cluster::builder(1).env("RONDO_UPGRADE__HOLD", true);
+    let cluster = held.env("RONDO_UPGRADE__FOUNDING_VERSION", 8).start();
     let node = &cluster[0];
     cluster.make_linearizable("exact");
     let add = || transaction(node, &[line("add", "exact/k", json!({"add": 1, "max": 1}))]);

@@ -182,7 +182,7 @@ fn a_replacement_waits_for_a_later_region_only_in_its_buckets() {
 
     assert_eq!(phases(&without_hearing(start.clone(), &change, &[0, 1]), 3), [Phase::Old].into(), "a near source");
     let mut earlier = start;
-    earlier.set_cluster_version(ClusterVersion::PREVIOUS);
+    earlier.set_cluster_version(ClusterVersion::EXACT_WRITES);
     assert_eq!(phases(&without_hearing(earlier, &change, &[0, 3, 4, 5]), 3), [Phase::Old].into());
 }
 

@@ -37,15 +37,15 @@ fn check_version(node: &Node, version: u8, format: u8) {
 #[test]
 fn a_new_cluster_begins_with_the_highest_version() {
     let cluster = Cluster::start(2);
-    cluster.nodes().iter().for_each(|node| check_version(node, 9, 4));
-    assert_eq!(run(&cluster[0], "upgrade finish").expect(0).text(), "cluster version 9\n");
+    cluster.nodes().iter().for_each(|node| check_version(node, 10, 5));
+    assert_eq!(run(&cluster[0], "upgrade finish").expect(0).text(), "cluster version 10\n");
     assert!(run(&cluster[0], "upgrade hold").expect(0).text().contains("the next upgrade is held"));
     eventually(PATIENCE, "the hold to spread", || holds(cluster[1].metric("rondo_upgrade_held") == 1.0, String::new));
 }
 
 #[test]
 fn grouped_buckets_wait_for_the_upgrade() {
-    let cluster = Cluster::builder(1).env(HOLD, true).env(SETTLE, 0).start();
+    let cluster = Cluster::builder(1).env(HOLD, true).env("RONDO_UPGRADE__FOUNDING_VERSION", 8).env(SETTLE, 0).start();
     let node = &cluster[0];
     wait_for(node, "held");
     let send = |method, path: &str, body: &str| request(method, &node.url(path)).body(body).send();
@@ -74,22 +74,23 @@ fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
     cluster.settled(&[0], "degraded");
     run(&cluster[0], "upgrade finish").expect(6).says(&["n3 is down"]);
     let status = run(&cluster[0], "status").text();
-    assert!(status.contains("cluster version 8; the upgrade to 9 waits: n3 is down. The way back is held"), "{status}");
+    let waits = "cluster version 9; the upgrade to 10 waits: n3 is down. The way back is held";
+    assert!(status.contains(waits), "{status}");
     cluster[2].restart();
     cluster.settled(&[0, 1, 2], "healthy");
-    cluster.nodes().iter().for_each(|node| check_version(node, 8, 3));
+    cluster.nodes().iter().for_each(|node| check_version(node, 9, 4));
 
     let load = Load::start(&[cluster[0].client_addr()], "upgrade", 1);
     run(&cluster[1], "upgrade finish").expect(0);
     for node in cluster.nodes() {
         wait_for(node, "finished");
-        check_version(node, 9, 4);
+        check_version(node, 10, 5);
     }
     load.wait_for(20);
     assert_eq!(load.stop().failures, Vec::<String>::new());
     assert!(run(&cluster[0], "events").expect(0).text().contains("upgraded"));
     cluster.add(&[]).wait_ready();
-    check_version(&cluster[3], 9, 4);
+    check_version(&cluster[3], 10, 5);
 }
 
 #[test]
@@ -118,7 +119,7 @@ fn the_features_of_a_skipped_version_wait_for_the_upgrade() {
         holds(statuses == [200, 204, 200], || format!("{statuses:?}"))
     });
     assert!(keeps_its_etag());
-    check_version(node, 9, 4);
+    check_version(node, 10, 5);
 }
 
 #[test]
@@ -130,7 +131,7 @@ fn an_upgrade_finishes_by_itself_when_no_member_holds_it() {
         wait_for(node, state);
     }
     cluster[1].restart();
-    check_version(&cluster[1], 9, 4);
+    check_version(&cluster[1], 10, 5);
 }
 
 #[test]
@@ -145,8 +146,8 @@ fn a_hold_outlasts_a_restart_and_ends_with_its_upgrade() {
     node.restart();
     for_a_while(Duration::from_secs(2), "the upgrade would finish");
     wait_for(node, "held");
-    check_version(node, 8, 3);
+    check_version(node, 9, 4);
     run(node, "upgrade finish").expect(0);
     let status: Value = serde_json::from_slice(&run(node, "status --output json").stdout).unwrap();
-    assert_eq!((&status["upgrade"]["cluster_version"], &status["upgrade"]["held"]), (&9.into(), &false.into()));
+    assert_eq!((&status["upgrade"]["cluster_version"], &status["upgrade"]["held"]), (&10.into(), &false.into()));
 }

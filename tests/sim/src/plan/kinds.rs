@@ -233,7 +233,9 @@ pub fn earlier_releases(seed: u64) -> &'static [ClusterVersion] {
         0 | 4 => &[ClusterVersion::LOWEST],
         1 => &[ClusterVersion::UPGRADES],
         2 => &[ClusterVersion::UPGRADES, ClusterVersion::LOWEST],
-        6 => &[ClusterVersion::PREVIOUS, ClusterVersion::UPGRADES],
+        3 | 5 => &[ClusterVersion::EXACT_WRITES],
+        6 if seed % 16 == 6 => &[ClusterVersion::EXACT_WRITES, ClusterVersion::UPGRADES],
+        6 => &[ClusterVersion::PREVIOUS, ClusterVersion::EXACT_WRITES],
         _ => &[ClusterVersion::PREVIOUS],
     }
 }

@@ -133,8 +133,8 @@ fn an_index_with_options_waits_for_the_upgrade() {
             check_known_to_all(&Change { request, ..change(&Value::Null) }, &Bucket::default(), version).is_ok()
         })
     };
-    assert_eq!(check(json!(["/a"]), ClusterVersion::PREVIOUS), [true; 2]);
-    assert_eq!(check(json!({"fields": ["/a"]}), ClusterVersion::PREVIOUS), [false; 2]);
+    assert_eq!(check(json!(["/a"]), ClusterVersion::EXACT_WRITES), [true; 2]);
+    assert_eq!(check(json!({"fields": ["/a"]}), ClusterVersion::EXACT_WRITES), [false; 2]);
     assert_eq!(check(json!({"fields": ["/a"]}), ClusterVersion::INDEX_OPTIONS), [true; 2]);
 }
 
