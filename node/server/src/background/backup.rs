@@ -5,7 +5,7 @@ mod check;
 mod gaps;
 mod hold;
 mod job;
-mod marks;
+pub(crate) mod marks;
 mod progress;
 pub(crate) mod source;
 mod survey;

@@ -14,11 +14,14 @@ use crate::background::backup::{self, BackupError, Noted};
 
 const FIRST: &str = include_str!("../../fixtures/wire/167efcc.txt");
 /// The releases from which an upgrade rolls, each with its highest cluster version.
-const ROLLING: [(&str, ClusterVersion); 3] = [
+const ROLLING: [(&str, ClusterVersion); 4] = [
     (include_str!("../../fixtures/wire/f0c303f.txt"), ClusterVersion::FIRST),
     (include_str!("../../fixtures/wire/cd124273.txt"), ClusterVersion::UPGRADES),
     (include_str!("../../fixtures/wire/1e644291.txt"), ClusterVersion::EXACT_WRITES),
+    (include_str!("../../fixtures/wire/a39f4eae.txt"), ClusterVersion::TRANSACTIONS),
 ];
+/// The prefix of a recorded follower. It follows the question for kept changes since release 0.4.0.
+const WATCHED_PREFIX: &[u8] = b"room/";
 
 /// The requests on a route, with their answers.
 fn exchanges(recorded: &str, route: &str) -> Vec<(Bytes, Bytes)> {
@@ -88,6 +91,7 @@ fn control_messages_keep_their_bytes() {
         let mut known =
             BTreeSet::from([MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS]);
         known.extend((version >= ClusterVersion::EXACT_WRITES).then_some(KEPT_CHANGES));
+        known.extend((version >= ClusterVersion::ORIGINS).then_some(ORIGINS));
         assert_eq!(kinds, known);
     }
 }
@@ -118,7 +122,13 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             assert_eq!(asked.encode(), question);
             assert_eq!(asked.encode_answer(asked.decode_answer(answer).unwrap()), answer);
         }
-        KEPT_CHANGES => _ = (recode::<KeptQuestion>(question), recode::<Option<KeptPage>>(answer)),
+        KEPT_CHANGES => {
+            let (asked, prefix) = postcard::take_from_bytes::<KeptQuestion>(question).unwrap();
+            assert!(prefix.is_empty() || prefix == WATCHED_PREFIX, "{prefix:?}");
+            assert_eq!([&encode(&asked), prefix].concat(), question);
+            recode::<Option<KeptPage>>(answer);
+        }
+        ORIGINS => _ = (recode::<Vec<Bytes>>(question), recode::<Vec<Option<Origin>>>(answer)),
         EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),
         BACKUP => match recode(question) {
             backup::Question::Page(..) | backup::Question::PageWithout(..) => {
@@ -130,7 +140,8 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
                 _ = recode::<Vec<Option<Surveyed>>>(answer)
             }
             backup::Question::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
-            backup::Question::Mark(_) | backup::Question::Holds => panic!("no release asks this"),
+            backup::Question::Mark(_) => _ = recode::<Option<backup::marks::OwnMark>>(answer),
+            backup::Question::Holds => _ = recode::<Vec<(u64, Duration)>>(answer),
         },
         OVERVIEW => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),

@@ -19,7 +19,7 @@ const INTENTS_MAX: usize = 1_000;
 
 /// The part of one member in the [`Marks`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct OwnMark {
+pub(crate) struct OwnMark {
     mark: Option<u64>,
     is_quiet: bool,
 }
