@@ -68,7 +68,7 @@ fn grouped_buckets_wait_for_the_upgrade() {
 
 #[test]
 fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
-    let mut cluster = Cluster::builder(3).env(HOLD, true).env(SETTLE, 0).start();
+    let mut cluster = Cluster::for_faults(3).env(HOLD, true).env(SETTLE, 0).start();
     wait_for(&cluster[0], "held");
     cluster[2].kill();
     cluster.settled(&[0], "degraded");

@@ -41,7 +41,7 @@ fn replace_binary(cluster: &mut Cluster, index: usize, binary: Option<&Path>) ->
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
 fn manual_a_rolling_upgrade_and_the_way_back_fail_no_request() {
-    let mut cluster = Cluster::builder(3).binary(&previous()).start();
+    let mut cluster = Cluster::for_faults(3).binary(&previous()).start();
     for binary in [None, Some(previous())] {
         let written: Vec<_> = (0..3).flat_map(|index| replace_binary(&mut cluster, index, binary.as_deref())).collect();
         cluster.settled(&[0, 1, 2], "healthy");
@@ -55,7 +55,7 @@ fn manual_a_rolling_upgrade_and_the_way_back_fail_no_request() {
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
 fn manual_partitions_move_between_the_releases() {
-    let mut cluster = Cluster::builder(3)
+    let mut cluster = Cluster::for_faults(3)
         .binary(&previous())
         .env("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10)
         .env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000)
@@ -84,7 +84,7 @@ fn wait_for_log(node: &Node, text: &str) {
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
 fn manual_the_way_back_is_held_open_and_then_closed() {
-    let mut cluster = Cluster::builder(3).binary(&previous()).start();
+    let mut cluster = Cluster::for_faults(3).binary(&previous()).start();
     if cluster[0].get("/v1/cluster").json()["upgrade"].is_null() {
         run(&cluster[0], "upgrade hold").expect(1).says(&["earlier release"]);
     }
@@ -135,7 +135,7 @@ fn manual_the_way_back_is_held_open_and_then_closed() {
 #[test]
 #[ignore = "needs the binary of the previous release: make upgrade"]
 fn manual_two_releases_found_a_cluster_let_a_member_leave_and_recover() {
-    let mut cluster = Cluster::builder(2).expect(5).binary(&previous()).env("RONDO_PARTITIONS", 16).bind();
+    let mut cluster = Cluster::for_faults(2).expect(5).binary(&previous()).env("RONDO_PARTITIONS", 16).bind();
     (0..3).for_each(|_| _ = cluster.add(&["--bootstrap-expect", "5"]));
     cluster.start_missing();
     cluster.still();
@@ -157,7 +157,7 @@ fn manual_two_releases_found_a_cluster_let_a_member_leave_and_recover() {
 #[ignore = "needs the binary of the first release: make upgrade"]
 fn manual_the_first_release_is_upgraded_with_all_nodes_stopped() {
     let first = PathBuf::from(std::env::var_os("RONDO_FIRST_BINARY").unwrap());
-    let mut cluster = Cluster::builder(3).binary(&first).start();
+    let mut cluster = Cluster::for_faults(3).binary(&first).start();
     let load = Load::start(&[cluster[0].client_addr()], "upgrade", 4);
     load.wait_for(REQUESTS);
     let written = load.stop().written;

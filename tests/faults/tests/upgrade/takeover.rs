@@ -19,7 +19,9 @@ fn revoked_and_linearizable_win_where_registries_differ() {
 #[test]
 #[ignore = "needs the binary of f0c303f in RONDO_PREVIOUS_BINARY: make upgrade"]
 fn manual_the_registries_of_f0c303f_are_taken_over() {
-    take_over(Cluster::builder(3).binary(&PathBuf::from(std::env::var_os("RONDO_PREVIOUS_BINARY").unwrap())).start());
+    take_over(
+        Cluster::for_faults(3).binary(&PathBuf::from(std::env::var_os("RONDO_PREVIOUS_BINARY").unwrap())).start(),
+    );
 }
 
 fn take_over(mut cluster: Cluster) {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use rondo_tests::{Cluster, Node, binary, eventually, holds, request, workspace};
+use rondo_tests::{Builder, Cluster, Node, binary, eventually, holds, request, workspace};
 use serde_json::Value;
 
 use super::chart::{self, CHART};
@@ -30,13 +30,14 @@ const COMMANDS: &str = "status, status --ready, members, ring, ring k, hints, ls
     bucket set docs conflict=merge, patch docs/k {}, add docs/n, get docs/n, ls b --reverse, token create t --scope read, \
     token ls, token revoke t, upgrade finish, upgrade hold, renew b/k --ttl 1h, batch operations, ls b --values, \
     bucket set docs keep_changes=1d indexes={\"all\":[\"\"]}, ls docs --index all --gte 0, watch docs --once --state place, \
-    regions eu=2 --wait, regions";
+    regions eu=2 --wait, regions, ls b --count, index add b n /n, index ls b, index drop b n, bucket defaults, \
+    bucket set exact mode=linearizable, transaction transfer";
 
 pub(super) type Facts = BTreeSet<String>;
 
 #[test]
 fn nothing_that_a_release_has_offered_is_gone() {
-    let cluster = cluster_of(binary());
+    let cluster = start(Cluster::builder(2));
     let mut now = facts(binary(), &cluster);
     now.extend(chart::facts(|name| fs::read_to_string(workspace().join(CHART).join(name)).unwrap()));
     for release in releases() {
@@ -57,13 +58,13 @@ fn nothing_that_a_release_has_offered_is_gone() {
     }
 }
 
-/// The facts of a release's binary.
+/// The facts of a release's binary. It may not know all settings of [`Cluster::builder`].
 pub(super) fn record(binary: &Path) -> Facts {
-    facts(binary, &cluster_of(binary))
+    facts(binary, &start(Cluster::for_faults(2).binary(binary)))
 }
 
-fn cluster_of(binary: &Path) -> Cluster {
-    let cluster = Cluster::builder(2).binary(binary).env("RONDO_N", 2).env("RONDO_PARTITIONS", 8).start();
+fn start(builder: Builder) -> Cluster {
+    let cluster = builder.env("RONDO_N", 2).env("RONDO_PARTITIONS", 8).start();
     cluster.settled(&[0, 1], "healthy");
     cluster
 }
@@ -159,6 +160,7 @@ fn answers(node: &Node, facts: &mut Facts) {
 fn outputs(binary: &Path, cluster: &Cluster, facts: &mut Facts) {
     fs::write(cluster.directory().join("records"), "{\"key\":\"a\",\"value\":1}\n").unwrap();
     fs::write(cluster.directory().join("operations"), r#"{"op":"get","bucket":"b","key":"k"}"#).unwrap();
+    fs::write(cluster.directory().join("transfer"), r#"{"op":"add","bucket":"exact","key":"k","add":1}"#).unwrap();
     for line in COMMANDS.split(", ") {
         let output = try_run(binary, cluster.directory(), &cluster[0].url(""), &format!("{line} --output json"));
         if let Some(code) = output.status.code().filter(|&code| code != 2) {

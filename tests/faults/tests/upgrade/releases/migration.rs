@@ -16,7 +16,7 @@ use super::fixture::{FIRST, Fixture, files_in, replace_sealed};
 use super::sample::{self, PATIENCE, PLAIN_KEYS};
 use super::stored;
 
-type Rows = BTreeMap<(Keyspace, Bytes), Bytes>;
+pub(super) type Rows = BTreeMap<(Keyspace, Bytes), Bytes>;
 
 const KEPT: &str = "quarantine-format-1";
 /// The sample takes several batches and tables.

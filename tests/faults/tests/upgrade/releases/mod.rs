@@ -4,6 +4,7 @@ mod chart;
 mod dialogue;
 mod fixture;
 mod interface;
+mod interrupted;
 mod migration;
 mod record;
 mod rust_client;
@@ -12,5 +13,6 @@ mod scripts;
 mod stored;
 mod version_7;
 mod version_8;
+mod version_9;
 
 pub(super) use stored::cluster_of_version_6;

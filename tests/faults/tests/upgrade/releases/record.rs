@@ -12,7 +12,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::fixture::{files_in, folder, now_s, replace_in_records};
-use super::{chart, interface, sample, version_7, version_8};
+use super::{chart, interface, interrupted, sample, version_7, version_8, version_9};
 
 #[test]
 #[ignore = "writes the fixtures of the commit RONDO_RELEASE, whose binary is RONDO_RELEASE_BINARY"]
@@ -44,6 +44,9 @@ fn manual_record_a_release() {
             sample::write(&cluster, &binary)
         };
         sample::end(&mut cluster, &seen, ending);
+        if ending == "killed" && version_9::is_in(&seen) {
+            interrupted::write(&mut cluster, &mut seen);
+        }
         seen["ended_s"] = now_s().into();
         fs::write(dir.path().join("seen.json"), seen.to_string()).unwrap();
         cluster.nodes().iter().for_each(|node| copy_directory(node.data_dir(), &dir.path().join(node.name())));

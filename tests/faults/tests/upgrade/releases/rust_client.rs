@@ -1,4 +1,4 @@
-//! A program that uses every public item of the Rust clients of cd124273 and 1e644291. It never runs: the test is that it
+//! A program that uses every public item of the Rust clients from cd124273 on. It never runs: the test is that it
 //! compiles.
 //!
 //! No line may change or go. Each release adds its new items. Generic arguments have only the bounds that the release
@@ -328,5 +328,95 @@ mod of_1e644291 {
         is::<fn(&Lines) -> usize>(Lines::skipped);
         is::<Option<usize>>(page.skipped);
         is::<fn(&DumpLine) -> Result<Vec<Value>>>(DumpLine::values);
+    }
+}
+
+/// The items that a39f4eae has added, or given to further kinds of calls.
+mod of_a39f4eae {
+    use rondo_client::kinds::{Check, MayNeedAbsence, Renew};
+    use rondo_client::{AddIndex, Counted, DeleteMany, FailedLine, IdempotencyKey, Index};
+
+    use super::*;
+
+    type Refusal = Box<dyn std::error::Error + Send + Sync>;
+
+    fn traits<S: Stores, T: Into<String>>() {
+        implement!(AddIndex, Counted, FailedLine, IdempotencyKey, Index: Clone + Debug + Send + Sync + 'static);
+        implement!(FailedLine, Index: Eq + Serialize + DeserializeOwned);
+        implement!(Counted: Copy + Default + Eq);
+        implement!(Check: Replaces + Debug + Send + Sync);
+        implement!(Check, S: MayNeedAbsence);
+        implement!(AddIndex: IntoFuture<Output = Result<Index>, IntoFuture: Send + 'static>);
+        is::<[fn(T) -> IdempotencyKey; 2]>([IdempotencyKey::new, IdempotencyKey::from]);
+    }
+
+    fn options<A: MayNeedAbsence, R: Replaces, S: Stores, V: Serialize>() {
+        is::<fn(&Client) -> Client>(Client::restoring);
+        is::<fn(&Client, &str, &str) -> Call<Renew>>(Client::persist);
+        is::<fn(Call<A>) -> Call<A>>(Call::if_absent);
+        is::<fn(Call<R>, &str, V) -> Call<R>>(Call::if_field);
+        is::<fn(Call<S>) -> Call<S>>(Call::no_ttl);
+        is::<fn(DeleteMany, &str) -> DeleteMany>(DeleteMany::quorum);
+    }
+
+    fn idempotency_keys<W: Writes, K: Into<IdempotencyKey>>(client: &Client) {
+        is::<fn(IdempotencyKey, Duration) -> IdempotencyKey>(IdempotencyKey::age);
+        is::<fn(Call<W>, K) -> Call<W>>(Call::idempotency_key);
+        is::<fn(Request, K) -> Result<Request>>(Request::idempotency_key);
+        gives::<Vec<Result<Entry>>>(client.batch_with_key("i", [client.get("b", "k")]));
+        gives::<Vec<Bytes>>(client.batch_raw_with_key("i", Vec::<BatchLine>::new()));
+        gives::<Entry>(client.update_with_key("i", "b", "k", |_| Ok("v")));
+    }
+
+    fn transactions(client: &Client, failed: FailedLine) {
+        is::<fn(&Client, &str, &str) -> Call<Check>>(Client::check);
+        gives::<Vec<Entry>>(client.transaction([client.check("b", "k")]));
+        gives::<Vec<Entry>>(client.transaction_with_key("i", [client.check("b", "k")]));
+        gives::<Vec<Bytes>>(client.transaction_raw(None::<IdempotencyKey>, Vec::<BatchLine>::new()));
+        gives::<Vec<Entry>>(client.transact(&[("b", "k")], |_| Ok([client.delete("b", "k")])));
+        is::<fn(&Error) -> Option<FailedLine>>(Error::failed_line);
+        is::<fn(&Problem) -> bool>(Problem::is_expired_put);
+        is::<(usize, Option<String>, Option<String>)>((failed.line, failed.bucket, failed.key));
+    }
+
+    async fn generic_calls<K: Into<IdempotencyKey>, L: IntoIterator<Item = C>, C: Into<BatchLine>, V: IntoValue>(
+        client: &Client,
+        key: fn() -> K,
+        lines: fn() -> L,
+        read: &[(&str, &str)],
+        decide: impl FnMut(&[Entry]) -> Result<L, Refusal>,
+        change: impl FnMut(&Entry) -> Result<V, Refusal>,
+    ) {
+        is::<Result<Vec<Result<Entry>>>>(client.batch_with_key(key(), lines()).await);
+        is::<Result<Vec<Bytes>>>(client.batch_raw_with_key(key(), Vec::new()).await);
+        is::<Result<Entry>>(client.update_with_key::<V>(key(), read[0].0, read[0].1, change).await);
+        is::<Result<Vec<Entry>>>(client.transaction(lines()).await);
+        is::<Result<Vec<Entry>>>(client.transaction_with_key(key(), lines()).await);
+        is::<Result<Vec<Entry>>>(client.transact::<L, C>(read, decide).await);
+    }
+
+    fn indexes(client: &Client, index: Index) {
+        is::<fn(&Client, &str, &str, &[&str]) -> AddIndex>(Client::add_index);
+        is::<[fn(AddIndex) -> AddIndex; 3]>([AddIndex::ignore_case, AddIndex::skip_missing, AddIndex::no_arrays]);
+        is::<fn(AddIndex) -> AddIndex>(AddIndex::replace);
+        gives::<Vec<Index>>(client.indexes("b"));
+        gives::<Index>(client.drop_index("b", "i"));
+        is::<(String, Vec<String>)>((index.name, index.fields));
+        is::<[bool; 3]>([index.keep_missing, index.ignore_case, index.through_arrays]);
+    }
+
+    fn listings(listing: Listing, counted: Counted) {
+        is::<[fn(Listing, &str) -> Listing; 2]>([Listing::group, Listing::quorum]);
+        is::<fn(Listing) -> Dump>(Listing::hits);
+        is::<fn(&DumpLine) -> Result<Entry>>(DumpLine::entry);
+        is::<fn(&Lines) -> Option<&str>>(Lines::watch_id);
+        gives::<Counted>(listing.count());
+        is::<(u64, usize)>((counted.hits, counted.skipped));
+    }
+
+    fn watches(watching: &Watching, event: Event) {
+        is::<[fn(Watching) -> Watching; 2]>([Watching::report_end, Watching::readable_values]);
+        is::<Result<Option<i64>>>(watching.place_time().map(|time| Some(time?.as_second())));
+        is::<(EventKind, Option<String>)>((EventKind::End, event.resume));
     }
 }

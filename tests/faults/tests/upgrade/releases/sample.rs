@@ -9,7 +9,7 @@ use rondo_tests::{Answer, Cluster, Node, Request, encode, eventually, holds, req
 use serde_json::{Map, Value, json};
 
 use super::fixture::NODES;
-use super::{version_7, version_8};
+use super::{interrupted, version_7, version_8, version_9};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const PLAIN_KEYS: usize = 300;
@@ -27,7 +27,7 @@ pub(super) fn cluster_of(binary: &Path, dir: &Path, regions: Option<[&str; 3]>) 
         let region = regions.map(|regions| format!("region = {:?}\n", regions[node]));
         fs::write(file, region.unwrap_or_default() + SETTINGS).unwrap();
     }
-    let builder = Cluster::builder(3).default_settings().binary(binary).configurations(&settings);
+    let builder = Cluster::with_default_settings(3).binary(binary).configurations(&settings);
     let cluster = builder.arguments(&["--cluster-secret-file", secret.to_str().unwrap()]).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster
@@ -80,6 +80,9 @@ pub(super) fn write(cluster: &Cluster, release: &Path) -> Value {
     }
     if version >= Some(8) {
         version_8::write(cluster, release, &mut seen);
+    }
+    if version >= Some(9) {
+        version_9::write(cluster, &mut seen);
     }
     seen
 }
@@ -175,6 +178,9 @@ pub(super) fn check_content(node: &Node, seen: &Value) {
     if version_8::is_in(seen) {
         version_8::check_content(node);
     }
+    if version_9::is_in(seen) {
+        version_9::check_content(node);
+    }
 }
 
 /// Checks the upgraded cluster itself, also with what clients have kept. This changes the sample.
@@ -204,6 +210,10 @@ pub(super) fn check_cluster(cluster: &mut Cluster, seen: &Value) {
     }
     if version_8::is_in(seen) {
         version_8::check_cluster(cluster, seen);
+    }
+    if version_9::is_in(seen) {
+        version_9::check_cluster(cluster, seen);
+        interrupted::check_cluster(cluster, seen);
     }
 
     cluster[0].variable("RONDO_REQUIRE_TOKENS", &seen["token"].is_string().to_string());

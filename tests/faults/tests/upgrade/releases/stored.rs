@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::fixture::{FIRST, Fixture, NODES, files_in, now_s, releases};
 use super::record::run;
-use super::{migration, sample, version_7, version_8};
+use super::{interrupted, migration, sample, version_7, version_8, version_9};
 use crate::upgrade::cluster_version::wait_for;
 use crate::upgrade::rolling::previous;
 
@@ -113,6 +113,12 @@ fn requests_lifetimes_and_changes_of_a_release_are_remembered_before_and_after_t
                 version_8::check_soon(&cluster, binary(), &fixture.seen);
                 version_8::check_cluster(&cluster, &fixture.seen);
                 version_8::check_equal_hashes(&cluster, &fixture.seen);
+            }
+            if version_9::is_in(&fixture.seen) {
+                version_9::check_soon(&cluster);
+                version_9::check_cluster(&cluster, &fixture.seen);
+                interrupted::check_cluster(&cluster, &fixture.seen);
+                interrupted::check_soon(&cluster, &fixture.seen);
             }
         }
     }
@@ -234,8 +240,11 @@ fn manual_the_previous_release_opens_what_this_one_writes_until_the_version_rise
         cluster[index].restart();
     }
     cluster.settled(&[0, 1, 2], "healthy");
-    let seen = sample::write(&cluster, binary());
+    let mut seen = sample::write(&cluster, binary());
     sample::end(&mut cluster, &seen, "clean");
+    if version_9::is_in(&seen) {
+        interrupted::write(&mut cluster, &mut seen);
+    }
     cluster.nodes_mut().iter_mut().for_each(|node| node.binary(Some(&previous())));
     cluster.start_missing();
     sample::check_cluster(&mut cluster, &seen);
@@ -245,5 +254,9 @@ fn manual_the_previous_release_opens_what_this_one_writes_until_the_version_rise
     version_7::check_soon(&cluster, &seen);
     if version_8::is_in(&seen) {
         version_8::check_soon(&cluster, &previous(), &seen);
+    }
+    if version_9::is_in(&seen) {
+        version_9::check_soon(&cluster);
+        interrupted::check_soon(&cluster, &seen);
     }
 }
