@@ -7,6 +7,7 @@ pub(crate) mod http2;
 pub(crate) mod simulated;
 pub(crate) mod starting;
 pub(crate) mod target;
+pub(crate) mod timer;
 pub(crate) mod unread_body;
 
 use std::convert::Infallible;
@@ -28,13 +29,14 @@ use rondo_tls::{HTTP2, TlsIdentity, is_handshake};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::admission::connection_limit::ConnectionPermit;
 use crate::admission::refusal_pace::LastRefusal;
 use crate::connection::guard::{ActivityFlag, Guard};
+use crate::connection::timer::client_timeout;
 use crate::problem::{Kind, Problem};
 use crate::router::Http;
 
@@ -73,17 +75,18 @@ async fn serve_tls(
     http: Arc<PerWorker<Arc<Http>>>,
     drain: watch::Receiver<bool>,
 ) {
+    let limit = http.here().state().limits().head_timeout();
     let accepted = tokio::select! {
-        accepted = timeout(http.here().state().limits().head_timeout(), accept_tls(stream, &identity, http.here())) => accepted,
+        accepted = client_timeout(limit, accept_tls(stream, &identity, http.here())) => accepted,
         () = permit.close_requested() => return,
     };
     match accepted {
-        Ok(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(HTTP2) => {
+        Some(Ok(stream)) if stream.get_ref().1.alpn_protocol() == Some(HTTP2) => {
             http2::serve(stream, client, permit, http, drain).await;
         }
-        Ok(Ok(stream)) => serve(stream, client, permit, http, drain).await,
-        Ok(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
-        Err(_) => tracing::debug!("TLS handshake took too long"),
+        Some(Ok(stream)) => serve(stream, client, permit, http, drain).await,
+        Some(Err(error)) => tracing::debug!(%error, "TLS handshake failed"),
+        None => tracing::debug!("TLS handshake took too long"),
     }
 }
 
@@ -163,9 +166,9 @@ async fn serve(
                 return;
             }
             draining.store(true, Ordering::Relaxed);
-            match timeout(GRACE, connection.as_mut()).await {
-                Ok(ended) => ended,
-                Err(_) => {
+            match client_timeout(GRACE, connection.as_mut()).await {
+                Some(ended) => ended,
+                None => {
                     connection.as_mut().graceful_shutdown();
                     connection.await
                 }

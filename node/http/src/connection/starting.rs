@@ -14,10 +14,10 @@ use rondo_tls::TlsIdentity;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::connection::BUFFER_BYTES_MAX;
+use crate::connection::timer::client_timeout;
 use crate::problem::{Kind, Problem};
 use crate::router::{json, with_type};
 use crate::state::SharedHttpState;
@@ -34,7 +34,7 @@ pub async fn serve_starting(
     let ((_open, closed), ids) = (watch::channel(false), RequestIds::new(std::process::id().into()));
     let dispatch = |stream, permit: crate::ConnectionPermit| {
         let answers = Answers { waiting_for: waiting_for(), request_id: ids.request_id() };
-        let serving = timeout(http.limits.head_timeout(), answers.accept(stream, tls.map(only_http1)));
+        let serving = client_timeout(http.limits.head_timeout(), answers.accept(stream, tls.map(only_http1)));
         tokio::spawn(async move {
             tokio::select! {
                 _ = serving => {}

@@ -18,6 +18,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tower::BoxError;
 
+use crate::connection::timer::client_timeout;
 use crate::problem::{Kind, Problem};
 use crate::request::digests::{Digests, is_digest};
 use crate::request::rare_headers::RareHeaders;
@@ -164,5 +165,5 @@ async fn read_to_end(body: &mut Incoming, bytes_max: u64, within: Duration) -> b
         }
         Some(())
     };
-    tokio::time::timeout(within, reading).await.ok().flatten().is_some()
+    client_timeout(within, reading).await.flatten().is_some()
 }

@@ -11,6 +11,7 @@ use hyper::body::{Body, Frame};
 use tokio::time::Instant;
 
 use crate::admission::Permit;
+use crate::connection::timer::client_timeout;
 use crate::problem::{Kind, Problem};
 
 /// Limits of a request body.
@@ -78,7 +79,8 @@ async fn next<B: Upload>(body: &mut B, over_at: Instant, stall: Duration) -> Res
             Poll::Ready(frame) => frame,
             Poll::Pending => {
                 let until = *until.get_or_insert_with(|| over_at.min(Instant::now() + stall));
-                Box::pin(tokio::time::timeout_at(until, body.frame())).await.map_err(|_| stalled())?
+                let left = until.saturating_duration_since(Instant::now());
+                Box::pin(client_timeout(left, body.frame())).await.ok_or_else(stalled)?
             }
         };
         match frame.transpose().map_err(|error| cut(&error))?.map(Frame::into_data) {

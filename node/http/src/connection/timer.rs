@@ -1,0 +1,81 @@
+//! Timeouts for clients, which allow for a pause of the node itself.
+//!
+//! When a frozen or starved process continues, its timers can fire before the runtime has polled its sockets. A request that
+//! arrived in time would be dropped unread. So a timer that fires late is extended once, by as much as it was late.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep};
+
+/// The longest extension. It is enough to poll all sockets, and to finish a TLS handshake.
+const EXTENSION_MAX: Duration = Duration::from_secs(2);
+
+/// A timer for a deadline that usually moves before it is reached. It is set again only when it fires or when the
+/// deadline becomes earlier.
+#[derive(Default)]
+pub(super) struct Timer {
+    sleep: Option<Pin<Box<Sleep>>>,
+    extension: Option<Extension>,
+}
+
+#[derive(Clone, Copy)]
+struct Extension {
+    deadline: Instant,
+    until: Instant,
+}
+
+impl Timer {
+    pub(super) fn poll_until(&mut self, cx: &mut Context<'_>, deadline: Instant) -> Poll<()> {
+        if let Some(extension) = self.extension.filter(|extension| extension.deadline == deadline) {
+            return self.poll_sleep(cx, extension.until);
+        }
+        ready!(self.poll_sleep(cx, deadline));
+        let until = Instant::now() + deadline.elapsed().min(EXTENSION_MAX);
+        self.extension = Some(Extension { deadline, until });
+        self.poll_sleep(cx, until)
+    }
+
+    fn poll_sleep(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
+        let sleep = self.sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(until)));
+        if sleep.deadline() > until {
+            sleep.as_mut().reset(until);
+        }
+        while sleep.as_mut().poll(cx).is_ready() {
+            if sleep.deadline() >= until {
+                return Poll::Ready(());
+            }
+            sleep.as_mut().reset(until);
+        }
+        Poll::Pending
+    }
+}
+
+/// Waits for something that depends on a client. Returns `None` if the client takes longer than `limit`.
+pub(crate) async fn client_timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+    let deadline = Instant::now() + limit;
+    let mut timer = Timer::default();
+    tokio::select! {
+        biased;
+        output = future => Some(output),
+        () = poll_fn(|cx| timer.poll_until(cx, deadline)) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timeout_is_extended_once_by_as_much_as_it_is_late() {
+        for (pause_s, ends_after_s) in [(0, 10), (9, 10), (11, 12), (100, 102)] {
+            let began = Instant::now();
+            let waiting = client_timeout(Duration::from_secs(10), std::future::pending::<()>());
+            let (output, ()) = tokio::join!(waiting, tokio::time::advance(Duration::from_secs(pause_s)));
+            assert_eq!(output, None);
+            assert_eq!(began.elapsed().as_secs(), ends_after_s, "after a pause of {pause_s} s");
+        }
+    }
+}
