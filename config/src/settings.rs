@@ -162,6 +162,8 @@ pub struct Settings {
     pub n: ReplicationFactor,
     /// Threads that serve requests, 1 to 256. Default: one per core.
     pub worker_threads: u16,
+    /// The shortest timeout for a connection or a message to another node, 0 to 60,000 ms. Longer ones stay as they are.
+    pub peer_timeout_min_ms: u32,
     /// Level and format of the log.
     pub log: LogOptions,
     /// Where traces go: section `traces`.
@@ -220,6 +222,7 @@ impl Default for Settings {
             partitions: PartitionCount::new(1_024).expect("1,024 is a power of two in range"),
             n: ReplicationFactor::new(3).expect("3 is from 1 to 9"),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().min(256) as u16),
+            peer_timeout_min_ms: 0,
             log: LogOptions::default(),
             traces: TraceOptions::default(),
             limits: HttpLimits::default(),
@@ -257,6 +260,11 @@ impl Settings {
     /// Returns the `host:port` for clients, given the address that the client listener is bound to.
     pub fn advertised_client(&self, bound: SocketAddr) -> String {
         self.advertise_client.clone().unwrap_or_else(|| bound.to_string())
+    }
+
+    /// The shortest timeout for a connection or a message to another node.
+    pub fn peer_timeout_min(&self) -> Duration {
+        Duration::from_millis(self.peer_timeout_min_ms.into())
     }
 
     /// Returns true if only this machine can reach the node.
@@ -323,6 +331,9 @@ impl Settings {
         }
         if !(1..=256).contains(&self.worker_threads) {
             add_invalid(invalid, "worker_threads", "1 to 256 is allowed");
+        }
+        if self.peer_timeout_min_ms > 60_000 {
+            add_invalid(invalid, "peer_timeout_min_ms", "0 to 60,000 is allowed");
         }
         if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
             add_invalid(invalid, "bootstrap_expect", "1 to 64 is allowed");

@@ -77,7 +77,9 @@ impl Control {
     pub async fn probe(&self, node: NodeId, body: Bytes, limit: Duration) -> Result<Bytes, PeerError> {
         let address = self.network.addresses().get(node).ok_or(PeerError::NoAddress(node))?;
         let peer = self.network.health().entry(node);
-        let mut calling = pin!(self.call(&address, Some(node), body, PROBE_LIMITS));
+        let limit = self.limits(limit).silence;
+        let limits = Limits { step: PROBE_LIMITS.step.max(limit), silence: PROBE_LIMITS.silence.max(limit) };
+        let mut calling = pin!(self.call(&address, Some(node), body, limits));
         let answer = match timeout(limit + peer.round_trips.allowance(), &mut calling).await {
             Ok(answer) => answer.inspect_err(|_| peer.failed())?,
             Err(_) => {
@@ -91,7 +93,9 @@ impl Control {
     }
 
     fn limits(&self, silence: Duration) -> Limits {
-        Limits { step: silence.min(self.network.options().connect_timeout), silence }
+        let options = self.network.options();
+        let silence = silence.max(options.control_timeout_min);
+        Limits { step: silence.min(options.connect_timeout), silence }
     }
 
     /// Drops the idle connections to a node, and those that are closed.

@@ -61,6 +61,8 @@ pub struct PeerOptions {
     pub hint: ClassOptions,
     /// Time limit for each step of a new connection: name lookup with TCP, TLS, hello and proof.
     pub connect_timeout: Duration,
+    /// A control message may take this long, even if its sender names a shorter limit.
+    pub control_timeout_min: Duration,
     /// How long operations wait for a connection after a failed attempt. Then they fail with `NotSent`.
     pub reconnect_patience: Duration,
     /// Shortest pause after a failed connection attempt. Each further failure doubles it, with jitter.
@@ -75,13 +77,30 @@ impl PeerOptions {
     /// Limits the queue of each traffic class to this number of bytes, and its batches in proportion.
     #[must_use]
     pub fn with_queues_of(mut self, bytes: usize) -> Self {
-        let classes =
-            [&mut self.read, &mut self.write, &mut self.forward, &mut self.background, &mut self.list, &mut self.hint];
-        for class in classes {
+        for class in self.classes_mut() {
             class.queue_bytes_max = class.queue_bytes_max.min(bytes);
             class.batch_bytes_max = class.batch_bytes_max.min(bytes / 16);
         }
         self
+    }
+
+    /// Raises each timeout that is shorter than `least`. A slow peer becomes suspect as early as before, so that requests
+    /// still prefer other replicas.
+    #[must_use]
+    pub fn with_timeouts_of_at_least(mut self, least: Duration) -> Self {
+        let raise = |timeout: &mut Duration| *timeout = least.max(*timeout);
+        for class in self.classes_mut() {
+            raise(&mut class.batch_timeout);
+        }
+        raise(&mut self.connect_timeout);
+        raise(&mut self.control_timeout_min);
+        raise(&mut self.server.handshake_timeout);
+        raise(&mut self.server.body_timeout);
+        self
+    }
+
+    fn classes_mut(&mut self) -> [&mut ClassOptions; 6] {
+        [&mut self.read, &mut self.write, &mut self.forward, &mut self.background, &mut self.list, &mut self.hint]
     }
 
     /// The options of a traffic class.
@@ -136,6 +155,7 @@ impl Default for PeerOptions {
             list,
             hint,
             connect_timeout: Duration::from_secs(1),
+            control_timeout_min: Duration::ZERO,
             reconnect_patience: Duration::from_millis(100),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),

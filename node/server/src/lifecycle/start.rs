@@ -140,7 +140,9 @@ impl Server {
         let directory = store.directory().expect("invariant: a server's store has a directory").clone();
         let access = Arc::new(AccessTokens::new(&credentials.access_tokens()));
         let identity = Arc::new(credentials.identity(directory.node()));
-        let options = PeerOptions::default().with_queues_of(settings.engine.queue_bytes as usize);
+        let options = PeerOptions::default()
+            .with_queues_of(settings.engine.queue_bytes as usize)
+            .with_timeouts_of_at_least(settings.peer_timeout_min());
         let network = Network::new(identity, Arc::new(AddressBook::new()), options, clock.origin());
         network.set_store(store.clone());
         network.set_own_ip(bound.1.ip());
@@ -228,7 +230,7 @@ impl Server {
         store.observe(changes.clone());
         let watches =
             Watches::start(changes.clone(), store.clone(), peers.clone(), membership.clone(), buckets.clone())?;
-        let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current())?;
+        let disk = Disk::start(store.clone(), clock, settings.peer_timeout_min(), tokio::runtime::Handle::current())?;
         metrics::register_disk(registry, &disk);
         let access = Access {
             tokens: access,

@@ -77,9 +77,16 @@ pub(crate) struct Disk {
 impl Disk {
     /// Starts the threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block. It also
     /// runs the tasks that their callbacks start.
-    pub(crate) fn start(store: Arc<Store>, clock: Clock, watcher: Handle) -> std::io::Result<Arc<Self>> {
-        let bulky = Self::with("bulky", THREADS, BULKY_PATIENCE, store.clone(), clock, watcher.clone())?;
-        let mut disk = Self::with("disk", THREADS, PATIENCE, store, clock, watcher)?;
+    pub(crate) fn start(
+        store: Arc<Store>,
+        clock: Clock,
+        peer_timeout_min: Duration,
+        watcher: Handle,
+    ) -> std::io::Result<Arc<Self>> {
+        // Where peers wait for the CPU, these threads do too. The limit keeps its ratio to the timeout of a connection.
+        let patience = PATIENCE.max(peer_timeout_min / 5);
+        let bulky = Self::with("bulky", THREADS, BULKY_PATIENCE.max(patience), store.clone(), clock, watcher.clone())?;
+        let mut disk = Self::with("disk", THREADS, patience, store, clock, watcher)?;
         disk.bulky = Some(bulky.into());
         Ok(Arc::new(disk))
     }

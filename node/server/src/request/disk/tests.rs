@@ -241,7 +241,7 @@ async fn the_callback_of_a_job_can_start_a_task() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_with_much_json_leave_the_threads_to_other_jobs() {
     let mut bench = Bench::new(1, SOON);
-    bench.disk = Disk::start(bench.store.clone(), Clock::start(), Handle::current()).unwrap();
+    bench.disk = Disk::start(bench.store.clone(), Clock::start(), Duration::ZERO, Handle::current()).unwrap();
     let large = Change { value: Some(vec![b'1'; LARGE_JSON_BYTES + 1].into()), ..change() };
     let (store, done) = (&bench.store, || -> Option<WriteCallback> { Some(Box::new(drop)) });
     let object = store.update(&key(), &large, &[], Epoch::ANY, IoMode::Blocking, done).unwrap().object;

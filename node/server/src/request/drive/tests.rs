@@ -45,7 +45,7 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
     let fence = |partition| (PartitionId(partition), Fence::of(view.topology(), PartitionId(partition), this));
     store.partitions().install(view.topology().epoch(), (0..partitions.get()).map(fence)).unwrap();
     let (store, clock) = (Arc::new(store), Clock::start());
-    let disk = Disk::start(store.clone(), clock, tokio::runtime::Handle::current()).unwrap();
+    let disk = Disk::start(store.clone(), clock, Duration::from_secs(60), tokio::runtime::Handle::current()).unwrap();
     let driver = Arc::new(Driver {
         local: LocalStore::new(store, disk),
         acks: Acknowledgements::start(),
