@@ -1,6 +1,9 @@
 //! Each test gives the nodes a defect, and expects the checker of an invariant to notice. The name of a mutant leads to its
 //! place in the code.
 //!
+//! A scripted mutant takes one run, and CI checks it. A mutant that shows only with some seeds is left to `make mutants`,
+//! because any change of the nodes can make its search much longer.
+//!
 //! A voter that forgets its votes is not here. It does harm only if two members propose at once, which they hardly ever do
 //! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
 //! `antientropy/src/stability.rs`. The mutants of the rules of a row need no seed: `storage/versions/tests/versions/orders.rs` finds them.
@@ -20,7 +23,10 @@ use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, long_cuts, recovery, upgrades};
 use rondo_sim::{Setup, advised, run, slowness};
 
-use crate::scenes;
+use crate::{scenes, seeds};
+
+/// The name of a scene, and the function that draws it.
+type Scene = (&'static str, Kind);
 
 /// Most runs until a checker must have noticed. Any change of the node's timing changes what a seed does, so a
 /// mutant's first seed is only a short cut. One that shows in every hundredth run is missed once in 20,000 searches.
@@ -34,14 +40,20 @@ fn passes(scene: &'static str, setup: Setup) -> bool {
     *verdict.get_or_init(|| run(setup).violations.is_empty())
 }
 
+/// Many mutants keep the cluster from coming to rest, and the usual wait for that is long.
+fn shortened(setup: Setup) -> Setup {
+    Setup { rests_within: Duration::from_secs(12), ..setup }
+}
+
+fn violates(mutant: &'static str, setup: Setup, invariant: &'static str) -> bool {
+    let report = run(Setup { mutant, ends_with: invariant, ..setup });
+    report.violations.iter().any(|violation| violation.invariant == invariant)
+}
+
 /// Runs the mutant from the seed `first` on, until it violates the invariant. The real code must pass with that seed.
-fn find(mutant: &'static str, (scene, kind): (&'static str, Kind), first: u64, invariant: &'static str) {
-    let shortened = |seed| Setup { rests_within: Duration::from_secs(12), ..kind(seed) };
-    let violates = |setup| run(setup).violations.iter().any(|violation| violation.invariant == invariant);
-    for seed in
-        (first..first + TRIES).filter(|&seed| violates(Setup { mutant, ends_with: invariant, ..shortened(seed) }))
-    {
-        if passes(scene, shortened(seed)) {
+fn find(mutant: &'static str, (scene, kind): Scene, first: u64, invariant: &'static str) {
+    for seed in (first..first + TRIES).filter(|&seed| violates(mutant, shortened(kind(seed)), invariant)) {
+        if passes(scene, shortened(kind(seed))) {
             return println!("{mutant:?}: seed {seed}, after {} others", seed - first);
         }
         // The cluster may only need more time to come to rest. Then this seed says nothing of the mutant.
@@ -51,78 +63,114 @@ fn find(mutant: &'static str, (scene, kind): (&'static str, Kind), first: u64, i
     panic!("{mutant:?} was not found in {TRIES} runs");
 }
 
-macro_rules! mutants {
-    ($($test:ident: $mutant:literal, $kind:ident $seed:literal, $invariant:path;)*) => {$(
+/// Checks a mutant that its scene shows with any seed. It tries one seed, or as many as `RONDO_SIM_SEEDS` says.
+fn show(mutant: &'static str, (scene, kind): Scene, invariant: &'static str) {
+    for setup in seeds::first(kind, 1) {
+        let seed = setup.seed;
+        assert!(violates(mutant, shortened(setup), invariant), "{scene} {seed} does not show {mutant:?}");
+        assert!(passes(scene, shortened(kind(seed))), "{scene} {seed} also fails without the mutant");
+    }
+}
+
+macro_rules! scripted {
+    ($($test:ident: $mutant:literal, $kind:ident, $invariant:path;)*) => {$(
         #[test]
-        #[ignore = "searches many seeds: `make mutants`"]
         fn $test() {
-            find($mutant, (stringify!($kind), scenes::$kind), $seed, $invariant);
+            show($mutant, (stringify!($kind), scenes::$kind), $invariant);
         }
     )*};
 }
 
-mutants! {
-    acknowledges_failed_writes: "acknowledges failed writes", failing_commits 0, acknowledged::NAME;
-    reuses_instances: "reuses instances", cut_off 0, dots::NAME;
+macro_rules! searched {
+    ($($test:ident: $mutant:literal, $kind:ident $seed:literal, $invariant:path;)*) => {
+        mod manual_search {
+            use super::*;
+            $(
+                #[test]
+                #[ignore = "searches many seeds: `make mutants`"]
+                fn $test() {
+                    find($mutant, (stringify!($kind), scenes::$kind), $seed, $invariant);
+                }
+            )*
+        }
+    };
+}
+
+scripted! {
+    acknowledges_failed_writes: "acknowledges failed writes", failing_commits, acknowledged::NAME;
+    reuses_instances: "reuses instances", cut_off, dots::NAME;
+    forgets_what_was_replaced: "forgets what was replaced", cut_off, false_siblings::NAME;
+    reads_one: "reads one", cut_off, read_your_writes::NAME;
+    denies_writes: "denies writes", cut_off, phantoms::NAME;
+    swallows_answers: "swallows answers", cut_off, answers::NAME;
+    answers_twice: "answers twice", cut_off, answers::NAME;
+    keeps_hints: "keeps hints", cut_off, hints::NAME;
+    never_refills: "never refills", old_disks, convergence::NAME;
+    believes_its_disk: "believes its disk", old_disks, read_your_writes::NAME;
+    copies_nothing: "copies nothing", join, read_your_writes::NAME;
+    waits_for_everybody: "waits for everybody", join_during_an_absence, moves::NAME;
+    copies_everything: "copies everything", join, ownership::NAME;
+    never_settles: "never settles", join, reaping::NAME;
+    skips_rounds: "skips rounds", missed_writes, acknowledged::NAME;
+    never_sheds: "never sheds", shrinking, ownership::NAME;
+    awaits_lost_members: "awaits lost members", double_loss, moves::NAME;
+    gives_up_majorities: "gives up majorities", removal_of_an_only_owner, read_your_writes::NAME;
+    keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves, followers::NAME;
+    moves_rows_without_their_origins: "moves rows without their origins", followed_moves, followers::NO_REPLAY;
+    notes_no_gaps: "notes no gaps", followed_old_disks, followers::NAME;
+    ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes, modes::NAME;
+    takes_writes_of_other_modes: "takes writes of other modes", new_modes, modes::NAME;
+    keeps_reset_buckets: "keeps the entries of reset buckets", resets, catalogue::HAS_ROOM;
+    takes_over_no_registry: "takes over no registry", upgraded_registers, catalogue::NAME;
+    takes_over_the_latest_mode: "takes over the latest mode", split_registries, catalogue::NAME;
+    takes_over_no_revocation: "takes over no revocation", split_registries, catalogue::NAME;
+    keeps_deleted_registers: "keeps deleted registers", deleted_registers, reaping::NAME;
+    begins_each_round_at_zero: "begins each round at zero", restored_registers, registers::UNIQUE_ETAGS;
+    keeps_no_order_in_a_batch: "keeps no order in a batch", batches, contract::NAME;
+    fails_slow_leaders: "takes slow for silent", slow, slowness::SERVED;
+    passes_over_slow_judges: "takes slow for silent", slow, slowness::ONE_JUDGE;
+    drops_without_asking_on_lists: "drops without asking", contended_lists, transactions::SERIALIZABLE;
+    releases_the_home_early_on_lists: "releases the home early", contended_lists, transactions::SERIALIZABLE;
+    prepares_in_spite_of_a_receipt_on_lists: "prepares in spite of a receipt", contended_lists, transactions::SERIALIZABLE;
+    answers_at_the_commit: "answers at the commit", contended_lists, transactions::LISTED;
+    sweeps_no_intents: "sweeps no intents", deaths, transactions::NO_INTENT;
+}
+
+searched! {
     filters_tombstones: "filters tombstones", cut_off 8, resurrection::NAME;
-    forgets_what_was_replaced: "forgets what was replaced", cut_off 0, false_siblings::NAME;
-    reads_one: "reads one", cut_off 0, read_your_writes::NAME;
     ignores_contexts: "ignores contexts", slow_replicas 1, contexts::NAME;
     mixes_up_keys: "mixes up keys", cut_off 2, phantoms::NAME;
-    denies_writes: "denies writes", cut_off 0, phantoms::NAME;
-    swallows_answers: "swallows answers", cut_off 0, answers::NAME;
-    answers_twice: "answers twice", cut_off 0, answers::NAME;
     lists_too_little: "lists too little", cut_off 0, listings::NAME;
-    keeps_hints: "keeps hints", cut_off 0, hints::NAME;
-    never_refills: "never refills", old_disks 0, convergence::NAME;
-    believes_its_disk: "believes its disk", old_disks 0, read_your_writes::NAME;
     counts_votes_twice: "counts votes twice", split_voters 12, successors::NAME;
-    copies_nothing: "copies nothing", join 0, read_your_writes::NAME;
-    waits_for_everybody: "waits for everybody", join_during_an_absence 0, moves::NAME;
     names_no_new_owners: "names no new owners", busy_leave 5, planned::NAME;
-    copies_everything: "copies everything", join 0, ownership::NAME;
     never_removes: "never removes", join 1, ownership::NAME;
-    never_settles: "never settles", join 0, reaping::NAME;
     keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
     old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 7, read_your_writes::NAME;
     serves_old_readers: "serves old readers", hurried_moves_of_one_owner 1, read_your_writes::NAME;
     compares_the_fence_first: "compares the fence first", hurried_moves 25, read_your_writes::NAME;
     stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 3, read_your_writes::NAME;
-    skips_rounds: "skips rounds", missed_writes 0, acknowledged::NAME;
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
     forgets_a_wider_table: "forgets the owners of a wider table", narrower_table 0, moves::NAME;
-    never_sheds: "never sheds", shrinking 0, ownership::NAME;
     promises_at_once: "promises at once", rival_leaders 1, registers::NAME;
     judges_alone: "judges alone", rival_leaders 0, registers::NAME;
     stretches_leases: "stretches leases", leaders_cut_off 1, registers::NAME;
     accepts_from_any_leader: "accepts from any leader", rival_leaders 11, registers::NAME;
     pledges_too_early: "pledges too early", upgrade 26, upgrades::KNOWN_BY_ALL;
     copies_one_owner_for_a_wider_set: "copies one owner for a wider set", wider_table 15, registers::NAME;
-    awaits_lost_members: "awaits lost members", double_loss 0, moves::NAME;
-    gives_up_majorities: "gives up majorities", removal_of_an_only_owner 0, read_your_writes::NAME;
     forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 12, resurrection::NAME;
     writes_below_reaped_registers: "writes below reaped registers", reaped_registers 365, registers::NAME;
-    keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves 0, followers::NAME;
     reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
-    moves_rows_without_their_origins: "moves rows without their origins", followed_moves 0, followers::NO_REPLAY;
-    notes_no_gaps: "notes no gaps", followed_old_disks 0, followers::NAME;
-    depends_on_all_members: "depends on all members", followed_cuts 0, followers::GETS_THROUGH;
+    depends_on_all_members: "depends on all members", followed_cuts 8, followers::GETS_THROUGH;
     follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
     deposes_new_leaders: "deposes new leaders", far_rivals 4, contract::NAME;
     reaps_kept_deletes: "reaps kept deletes", followed_moves 2, followers::NAME;
     gossips_the_catalogue: "gossips the catalogue", rival_operators 12, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
-    ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes 0, modes::NAME;
     keeps_the_generation: "keeps the generation", new_modes 6, modes::NAME;
     drops_late_writes: "drops late writes", new_modes 2, modes::NAME;
     keeps_abandoned_fences: "keeps abandoned fences", interrupted_new_modes 1, modes::NAME;
-    takes_writes_of_other_modes: "takes writes of other modes", new_modes 0, modes::NAME;
     keeps_its_own_ended_hints: "keeps its own hints of ended generations", new_modes_and_a_loss 0, hints::NAME;
-    keeps_reset_buckets: "keeps the entries of reset buckets", resets 0, catalogue::HAS_ROOM;
-    takes_over_no_registry: "takes over no registry", upgraded_registers 0, catalogue::NAME;
-    takes_over_the_latest_mode: "takes over the latest mode", split_registries 0, catalogue::NAME;
-    takes_over_no_revocation: "takes over no revocation", split_registries 0, catalogue::NAME;
     follows_the_earlier_clock: "follows the earlier clock", starting_clocks 113, contract::NAME;
     amends_no_catalogue: "amends no catalogue", forked_catalogue 4, catalogue::NAME;
     counts_in_the_site_of_the_judge: "counts in the site of the judge", far_zones 69, contract::NAME;
@@ -134,8 +182,6 @@ mutants! {
     awaits_first_records: "awaits first records", death_at_the_admission 0, advised::WAY_OUT;
     awaits_earlier_refills: "awaits earlier refills", two_damages 1, recovery::INDEPENDENT;
     waits_for_lost_votes: "waits for lost votes", old_disks_before_a_join 1, moves::NAME;
-    keeps_deleted_registers: "keeps deleted registers", deleted_registers 0, reaping::NAME;
-    begins_each_round_at_zero: "begins each round at zero", restored_registers 0, registers::UNIQUE_ETAGS;
     forgets_leavers_at_once: "forgets leavers at once", writes_during_a_leave 19, planned::NAME;
     releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 11, hints::NAME;
     edits_without_reading: "edits without reading", edits 3, contract::NAME;
@@ -143,34 +189,26 @@ mutants! {
     takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 41, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 4, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
-    keeps_no_order_in_a_batch: "keeps no order in a batch", batches 0, contract::NAME;
     keeps_no_order_in_a_batch_of_registers: "keeps no order in a batch", register_batches 0, contract::NAME;
     writes_for_the_former_n: "writes for the former N", first_writes 151, read_your_writes::NAME;
     shows_every_overwrite: "shows every overwrite", hot_key 0, overwrites::NAME;
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     believes_entries: "believes the entries of an index", queried_edits 2, queries::NAME;
-    searches_an_unfinished_index: "searches an unfinished index", queried_edits 68, queries::NAME;
+    searches_an_unfinished_index: "searches an unfinished index", queried_edits 118, queries::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
-    fails_slow_leaders: "takes slow for silent", slow 0, slowness::SERVED;
-    passes_over_slow_judges: "takes slow for silent", slow 0, slowness::ONE_JUDGE;
     writes_pass_intents_on_lists: "writes pass intents", contended_lists 1, transactions::SERIALIZABLE;
     writes_pass_intents_on_accounts: "writes pass intents", contended_accounts 0, transactions::BALANCED;
     commits_without_its_home_on_lists: "commits without its home", delayed_lists 2, transactions::SERIALIZABLE;
-    drops_without_asking_on_lists: "drops without asking", contended_lists 0, transactions::SERIALIZABLE;
     drops_without_asking_on_accounts: "drops without asking", contended_accounts 0, transactions::BALANCED;
     reads_pass_intents_on_lists: "reads pass intents", contended_lists 0, transactions::SERIALIZABLE;
     reads_pass_intents_on_accounts: "reads pass intents", contended_accounts 2, transactions::BALANCED;
     reads_several_keys_once_on_lists: "reads several keys once", contended_lists 0, transactions::SERIALIZABLE;
     reads_several_keys_once_on_accounts: "reads several keys once", contended_accounts 0, transactions::BALANCED;
-    releases_the_home_early_on_lists: "releases the home early", contended_lists 0, transactions::SERIALIZABLE;
     releases_the_home_early_on_accounts: "releases the home early", contended_accounts 0, transactions::BALANCED;
-    prepares_in_spite_of_a_receipt_on_lists: "prepares in spite of a receipt", contended_lists 0, transactions::SERIALIZABLE;
     prepares_in_spite_of_a_receipt_on_accounts: "prepares in spite of a receipt", contended_accounts 0, transactions::BALANCED;
-    answers_at_the_commit: "answers at the commit", contended_lists 0, transactions::LISTED;
     waits_with_higher_keys: "waits with higher keys", contended_lists 0, transactions::SERVED;
     leaves_intents_at_the_deadline: "leaves intents at the deadline", contended_lists 0, transactions::SERVED;
-    sweeps_no_intents: "sweeps no intents", deaths 0, transactions::NO_INTENT;
 }
 
 /// The mutant lets `remove` give up the only copies, as a recovery does. None of them is back after their owner has returned.
