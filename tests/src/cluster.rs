@@ -19,10 +19,20 @@ use crate::wait::{eventually, holds};
 const SETTLED: Duration = Duration::from_secs(30);
 /// The voters wait for further changes for 2 to 10 s. A small cluster then moves its partitions within seconds.
 const MOVED: Duration = Duration::from_secs(120);
+/// Settings with which a node that waits for the CPU does not look faulty (H5).
+const PATIENT: [(&str, &str); 8] = [
+    ("RONDO_PEER_TIMEOUT_MIN_MS", "60000"),
+    ("RONDO_GOSSIP__SUSPICION_MIN_MS", "60000"),
+    ("RONDO_GOSSIP__SUSPICION_MAX_MS", "60000"),
+    ("RONDO_LIMITS__TIMEOUT_DEFAULT_MS", "60000"),
+    ("RONDO_LIMITS__HEAD_TIMEOUT_MS", "60000"),
+    ("RONDO_STORAGE__STALL_LIMIT_MS", "60000"),
+    ("RONDO_COORDINATOR__BACKGROUND_MS", "60000"),
+    // A longer wait would weaken a guarantee (docs/reference/timing.md).
+    ("RONDO_COORDINATOR__FORWARD_PATIENCE_MS", "2000"),
+];
 /// Settings that save time.
-const QUICKER: [(&str, &str); 3] = [
-    // A lone survivor gives up on the others after half of the default time.
-    ("RONDO_GOSSIP__SUSPICION_MAX_MS", "3000"),
+const QUICKER: [(&str, &str); 2] = [
     // Backups and moves have fewer partitions to visit.
     ("RONDO_PARTITIONS", "16"),
     // Most of the CPU time of a start goes into filling the log's files with zeros.
@@ -65,11 +75,8 @@ impl Builder {
         self
     }
 
-    /// Leaves all settings as a user has them.
-    #[must_use]
-    pub fn default_settings(mut self) -> Self {
-        self.environment.retain(|(name, value)| !QUICKER.contains(&(name, value)));
-        self
+    fn envs(self, variables: &[(&str, &str)]) -> Self {
+        variables.iter().fold(self, |builder, (name, value)| builder.env(name, value))
     }
 
     /// Sets the zone of each node, in node order.
@@ -208,16 +215,27 @@ fn front(relay: &Relay, site: &str, directory: &Path) -> SocketAddr {
 }
 
 impl Cluster {
-    /// Starts a cluster of `nodes` nodes with default settings and waits until all of them are ready.
+    /// Starts `nodes` nodes with the settings of [`Self::builder`], and waits until all of them are ready.
     #[track_caller]
     pub fn start(nodes: usize) -> Self {
         Self::builder(nodes).start()
     }
 
-    /// Returns a builder, to change settings before the start.
+    /// Prepares a cluster whose timeouts are a minute long, so that it works on a busy machine (H5). It takes as long to
+    /// declare a node down.
     pub fn builder(nodes: usize) -> Builder {
-        let environment = QUICKER.map(|(name, value)| (name.into(), value.into())).into();
-        Builder { nodes, environment, ..Builder::default() }
+        Self::with_default_settings(nodes).envs(&QUICKER).envs(&PATIENT)
+    }
+
+    /// Prepares a cluster with the product's timeouts, for a test in which the nodes must detect a fault.
+    pub fn for_faults(nodes: usize) -> Builder {
+        // A lone survivor gives up on the others after half of the default time.
+        Self::with_default_settings(nodes).envs(&QUICKER).env("RONDO_GOSSIP__SUSPICION_MAX_MS", 3_000)
+    }
+
+    /// Prepares a cluster with all settings as a user has them.
+    pub fn with_default_settings(nodes: usize) -> Builder {
+        Builder { nodes, ..Builder::default() }
     }
 
     /// The nodes, in order.

@@ -14,6 +14,9 @@ use tokio_rustls::rustls::crypto::ring;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The same for a request that must be answered. On a busy machine, a batch of 10,000 lines can take over a minute.
 const PATIENCE_FOR_ANSWERS: Duration = Duration::from_secs(180);
+/// A node closes a connection that was never used after 10 s, and an idle one after 75 s. A request that is sent just then gets
+/// no answer. So the pool drops its connections long before.
+const POOLED_FOR: Duration = Duration::from_millis(500);
 
 fn client() -> &'static Client {
     static CLIENT: OnceLock<Client> = OnceLock::new();
@@ -25,7 +28,7 @@ fn client() -> &'static Client {
 pub fn client_builder() -> ClientBuilder {
     // An error means that an earlier client has installed it.
     drop(ring::default_provider().install_default());
-    Client::builder().tls_certs_only([]).no_proxy().timeout(PATIENCE).tcp_nodelay(true)
+    Client::builder().tls_certs_only([]).no_proxy().timeout(PATIENCE).pool_idle_timeout(POOLED_FOR).tcp_nodelay(true)
 }
 
 fn build(builder: ClientBuilder) -> Client {

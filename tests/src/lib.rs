@@ -7,6 +7,8 @@
 //! - **H3** Nothing is left over. Dropping a [`Cluster`] kills its processes. If the test fails, it also prints the
 //!   ends of their logs.
 //! - **H4** A child process inherits no `RONDO_…` variable from the environment of the tests.
+//! - **H5** A busy machine is not a fault. Nodes wait a minute for each other, unless the test asks for
+//!   [`Cluster::for_faults`]. A test that asserts a short time limit is named `timed_…`, and runs apart from other work.
 
 pub mod advice;
 mod binary;
@@ -19,6 +21,7 @@ mod files;
 mod http;
 mod load;
 pub mod manifest;
+pub mod manual;
 mod names;
 pub mod network;
 mod node;

@@ -59,8 +59,11 @@ pub fn start_with_partitions(
 ) -> (Cluster, Network, BTreeMap<NodeId, usize>) {
     crate::heavy_on((nodes / 3).max(1));
     let network = Network::new(nodes);
-    let mut cluster =
-        Cluster::builder(nodes).env("RONDO_PARTITIONS", partitions).zones(zones).advertise(&network.addresses).bind();
+    let mut cluster = Cluster::for_faults(nodes)
+        .env("RONDO_PARTITIONS", partitions)
+        .zones(zones)
+        .advertise(&network.addresses)
+        .bind();
     network.change(|state| state.targets = cluster.nodes().iter().map(Node::peer_addr).collect());
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     cluster.settled(&(0..nodes).collect::<Vec<_>>(), "healthy");

@@ -1,4 +1,4 @@
-//! Tests of the binary and of the repository. They are one program, so that those that wait run side by side.
+//! Tests of the binary, which `make test-all` runs. They are one program, so that those that wait run side by side.
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
@@ -7,4 +7,3 @@ mod cli;
 mod client;
 mod deploy;
 mod membership;
-mod tidy;

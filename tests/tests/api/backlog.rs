@@ -18,8 +18,6 @@ fn patient_cluster() -> Cluster {
         .env("RONDO_WORKER_THREADS", 1)
         .env("RONDO_LIMITS__VALUE_BYTES", 1 << 20)
         .env("RONDO_LIMITS__BODY_BYTES_IN_FLIGHT", 2 << 20)
-        .env("RONDO_GOSSIP__SUSPICION_MIN_MS", 30_000)
-        .env("RONDO_GOSSIP__SUSPICION_MAX_MS", 60_000)
         .start()
 }
 
@@ -97,7 +95,7 @@ fn reads_of_large_values_are_refused_before_they_begin_but_not_for_ever() {
 }
 
 #[test]
-fn a_client_that_keeps_a_node_busy_with_refusals_is_slowed_down() {
+fn timed_a_client_that_keeps_a_node_busy_with_refusals_is_slowed_down() {
     const AT_ONCE: usize = 500;
     let cluster = Cluster::builder(1).env("RONDO_N", 1).start();
     let limit = r#"{"limits":{"requests_per_second":1}}"#;

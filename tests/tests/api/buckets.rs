@@ -30,7 +30,7 @@ fn listed(node: &Node) -> Value {
 }
 
 #[test]
-fn properties_set_on_any_node_are_in_force_on_all_within_a_second_and_survive_restarts() {
+fn timed_properties_set_on_any_node_are_in_force_on_all_within_a_second_and_survive_restarts() {
     let mut cluster = Cluster::start(3);
     let defaults = json!({"n":3,"r":"quorum","w":"quorum","quorum":"strict","mode":"eventual","conflict":"siblings",
         "blind_put":"overwrite","durability":"fsync","ttl":null,"max_siblings":100});
@@ -155,7 +155,7 @@ fn counted(cluster: &Cluster, nodes: &[usize], expected: &Value) {
 
 #[test]
 fn every_bucket_is_listed_with_what_it_holds() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let write = |method: &str, bucket: &str, key: &str| cluster[0].object(method, bucket, key).w(3);
     for number in 0..60 {
         write("PUT", "fresh", &format!("k-{number}")).body("12345").send().expect(204);

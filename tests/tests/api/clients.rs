@@ -141,7 +141,7 @@ fn a_condition_needs_no_owner_that_does_not_exist() {
 
 /// The deadline of a write counts from the end of its upload.
 #[test]
-fn an_upload_that_makes_progress_is_not_cut_by_the_deadline() {
+fn timed_an_upload_that_makes_progress_is_not_cut_by_the_deadline() {
     let cluster = Cluster::start(3);
     let mut client = RawClient::connect(cluster[0].client_addr());
     client.send("PUT /v1/kv/b/slow HTTP/1.1\r\nHost: x\r\nRondo-Timeout: 2s\r\nContent-Length: 5\r\n\r\n");
@@ -321,7 +321,7 @@ fn the_clusters_n_holds_on_every_node() {
 /// A node whose requests fail reports so at once. It does not wait until the members agree on which nodes are down.
 #[test]
 fn a_node_that_reaches_no_quorum_does_not_call_the_cluster_healthy() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster[1].pause();
     cluster[2].pause();

@@ -5,9 +5,8 @@
 use std::fs;
 use std::process::Command;
 
+use rondo_tests::manual::pages;
 use rondo_tests::{Cluster, rondo, workspace};
-
-use crate::tidy::manual::pages;
 
 /// Returns the ```` ```sh ```` blocks with a curl line, in order.
 fn examples(text: &str) -> Vec<String> {

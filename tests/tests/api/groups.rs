@@ -150,7 +150,7 @@ fn dump_and_drop_with_fallbacks(node: &Node, bucket: &str, room: &str) {
 /// Of five nodes, two are the majority of some partitions, whatever the layout.
 #[test]
 fn a_group_needs_only_the_owners_of_its_partition() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::for_faults(5).start();
     let buckets = [("memory~grouped", Value::Null), ("kept~grouped", json!("1d"))];
     let ring = cluster[0].get("/v1/ring?bucket=any&key=any").json();
     let is_owner =

@@ -463,7 +463,7 @@ fn bytes_after_a_body_are_another_request() {
 /// A client that has not completed the handshake can hold a few connections for a few seconds, and nothing else.
 #[test]
 fn strangers_on_the_peer_port_are_ended_and_others_are_served() {
-    let cluster = cluster();
+    let cluster = Cluster::for_faults(1).env("RONDO_N", 1).start();
     let node = &cluster[0];
     let peer = |bytes: &[u8]| {
         let mut client = RawClient::connect(node.peer_addr());

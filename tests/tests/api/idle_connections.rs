@@ -172,7 +172,7 @@ fn a_busy_connection_ends_with_a_response_once_it_is_old() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "other systems allow short queues only")]
 fn a_burst_of_connections_waits_for_a_busy_node() {
-    let cluster = Cluster::builder(1).start();
+    let cluster = Cluster::for_faults(1).start();
     let node = &cluster[0];
     node.pause();
     for address in [node.client_addr(), node.peer_addr()] {

@@ -43,7 +43,7 @@ pub(super) fn hits(nodes: &[Node], query: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_key_comes_once_although_its_first_sibling_expires_between_two_pages() {
+fn timed_a_key_comes_once_although_its_first_sibling_expires_between_two_pages() {
     let (cluster, query) = (cluster(), "expiring?index=whole&limit=1");
     let node = &cluster[0];
     node.set_bucket("expiring", &json!({"indexes": {"whole": [""]}})).expect(200);
@@ -191,7 +191,7 @@ fn manual_queries_of_the_whole_data_set_equal_what_jq_selects() {
 
 /// The indexes are added after the records. Meanwhile a node is killed, and another one joins.
 fn compare_with_jq(path: &Path) {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     rondo(["load", path.to_str().unwrap(), "--bucket", "packages", "--endpoint", &cluster.endpoints()]).run().expect(0);
     let indexes = json!({"section": ["/Section", "/Size"], "home": ["/Homepage"], "who": ["/Maintainer"]});
     cluster[0].set_bucket("packages", &json!({ "indexes": indexes })).expect(200);

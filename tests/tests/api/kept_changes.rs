@@ -82,7 +82,7 @@ fn every_kind_of_bucket_has_its_changes_after_all_nodes_were_killed() {
 
 #[test]
 fn catching_up_costs_what_has_changed_also_after_lost_disks_joins_and_leaves() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let mut follower = Follower::begin(&cluster[0], "b", json!({"w": "all"}));
     put_all(&cluster[0], names(0..1_200));
     cluster[0].set_bucket("b", &json!({"w": "quorum"})).expect(200);
@@ -117,7 +117,7 @@ fn catching_up_costs_what_has_changed_also_after_lost_disks_joins_and_leaves() {
 
 #[test]
 fn a_live_watch_outlasts_the_restart_of_the_other_nodes() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     Follower::begin(&cluster[0], "b", json!({}));
     let watcher = Watcher::start(&cluster[0], "b", None);
     cluster[0].pause();
@@ -194,7 +194,7 @@ fn the_end_of_one_sibling_leaves_the_key_and_another_conflict_is_a_gap() {
 
 #[test]
 fn the_deletes_of_an_empty_bucket_reach_its_new_owners() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::for_faults(4).start();
     let mut follower = Follower::begin(&cluster[0], "b", json!({"n": 1}));
     for key in names(0..40) {
         put(&cluster[0], "b", &key);
@@ -208,7 +208,7 @@ fn the_deletes_of_an_empty_bucket_reach_its_new_owners() {
 
 #[test]
 fn a_lost_disk_is_a_gap_only_where_it_was_the_only_owner_also_after_its_node_has_left() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::for_faults(4).start();
     let buckets = [("single", json!({"n": 1})), ("weak", json!({"w": 1})), ("usual", json!({}))];
     let mut followers = buckets.map(|(bucket, properties)| Follower::begin(&cluster[0], bucket, properties));
     cluster[3].kill();
@@ -222,7 +222,7 @@ fn a_lost_disk_is_a_gap_only_where_it_was_the_only_owner_also_after_its_node_has
 
 #[test]
 fn disks_that_are_lost_together_are_a_gap() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let mut follower = Follower::begin(&cluster[0], "b", json!({}));
     put(&cluster[0], "b", "k");
     for node in [0, 1] {

@@ -71,7 +71,7 @@ fn starting_with(keys: &BTreeSet<String>, prefix: &str) -> Vec<String> {
 
 #[test]
 fn a_walk_gives_every_key_once_also_while_a_node_dies() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let mut keys = load(&cluster, "walk", 2_400);
     load(&cluster, "walk2", 5);
     for (index, key) in starting_with(&keys, "").into_iter().step_by(9).enumerate() {

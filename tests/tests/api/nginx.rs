@@ -22,7 +22,7 @@ struct Proxy {
 impl Proxy {
     /// `server` has the lines of the `server` block. The others are those of Debian, with files in a temporary folder.
     fn start(server: &str, prefix: &str) -> Self {
-        let cluster = Cluster::builder(1).env("RONDO_N", 1).start();
+        let cluster = Cluster::for_faults(1).env("RONDO_N", 1).start();
         let address = TcpListener::bind((own_ip(), 0)).unwrap().local_addr().unwrap();
         let server = server.replace("127.0.0.1:7700", &cluster[0].client_addr().to_string());
         let paths =

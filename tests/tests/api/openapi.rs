@@ -423,7 +423,7 @@ fn backups_are_answered_as_it_says() {
 /// Two of the three voters are dead, so no change is carried out before the recovery at the end.
 #[test]
 fn changes_of_the_members_are_answered_as_it_says() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::for_faults(4).start();
     cluster.settled(&[0, 1, 2, 3], "healthy");
     cluster.make_linearizable("registers");
     let mut document = Document::of(&cluster);
@@ -473,13 +473,13 @@ fn changes_of_the_members_are_answered_as_it_says() {
             }
         }
     }
-    let named = Cluster::builder(1).arguments(&["--region", "eu"]).start();
+    let named = Cluster::for_faults(1).arguments(&["--region", "eu"]).start();
     for (query, places, status) in [("?plan=true", 1, 200), ("", 0, 400), ("", 10, 400), ("", 4, 409), ("", 1, 202)] {
         let body = json!({"regions": [{"name": "eu", "places": places}]}).to_string();
         let sent = request("POST", &named[0].url(&format!("/v1/admin/regions{query}"))).body(body);
         document.check("POST", "/v1/admin/regions", sent.send().expect(status));
     }
-    let mut two = Cluster::builder(1).arguments(&["--region", "eu"]).start();
+    let mut two = Cluster::for_faults(1).arguments(&["--region", "eu"]).start();
     let mut post = |node: &Node, command: &str, query: &str, body: Value, status| {
         let path = format!("/v1/admin/{command}");
         let sent = request("POST", &node.url(&format!("{path}{query}"))).body(body.to_string());
@@ -503,7 +503,7 @@ fn changes_of_the_members_are_answered_as_it_says() {
 
 #[test]
 fn a_node_that_waits_for_others_answers_as_it_says() {
-    let pair = Cluster::start(2);
+    let pair = Cluster::for_faults(2).start();
     let mut document = Document::of(&pair);
     pair[1].pause();
     for method in ["GET", "HEAD", "PUT", "DELETE"] {
@@ -513,7 +513,7 @@ fn a_node_that_waits_for_others_answers_as_it_says() {
     }
     pair[1].resume();
 
-    let alone = Cluster::builder(1).expect(2).bind();
+    let alone = Cluster::for_faults(1).expect(2).bind();
     for target in ["/readyz", "/readyz?verbose", "/v1/cluster", "/v1/ring?bucket=fruit&key=k"] {
         let path = target.split('?').next().unwrap();
         document.check("GET", path, alone[0].get(target).expect(503));

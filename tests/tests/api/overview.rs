@@ -55,7 +55,7 @@ fn one_node_knows_the_traffic_of_another_one() {
 
 #[test]
 fn every_line_of_a_batch_counts() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::for_faults(2).start();
     cluster[1].kill();
     cluster.settled(&[0], "unavailable");
     let lines = [
@@ -84,7 +84,7 @@ fn every_line_of_a_batch_counts() {
 
 #[test]
 fn a_dead_member_has_no_report_and_its_hints_are_counted() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster[2].kill();
     cluster.settled(&[0, 1], "degraded");
     cluster[1].object("PUT", "fruit", "apple").body("red").send().expect(204);

@@ -132,8 +132,8 @@ fn busy_write(node: &Node, bucket: &str, key: usize) -> Request {
     request.header("Idempotency-Key", key)
 }
 
-fn busy_cluster(nodes: usize) -> Cluster {
-    let cluster = Cluster::start(nodes);
+fn busy_cluster(builder: rondo_tests::Builder) -> Cluster {
+    let cluster = builder.start();
     cluster.make_linearizable("registers");
     for bucket in ["lww", "merge"] {
         cluster[0].set_bucket(bucket, &json!({"conflict": bucket})).expect(200);
@@ -144,7 +144,7 @@ fn busy_cluster(nodes: usize) -> Cluster {
 /// V15.
 #[test]
 fn a_repetition_that_was_delayed_on_its_way_is_not_carried_out_again() {
-    let cluster = busy_cluster(1);
+    let cluster = busy_cluster(Cluster::builder(1));
     for bucket in BUSY {
         let began = Instant::now();
         (0..=CROWD).for_each(|key| drop(busy_write(&cluster[0], bucket, key).send().expect_any(&[200, 204])));
@@ -158,7 +158,7 @@ fn a_repetition_that_was_delayed_on_its_way_is_not_carried_out_again() {
 /// V15.
 #[test]
 fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
-    let (cluster, began) = (busy_cluster(3), Instant::now());
+    let (cluster, began) = (busy_cluster(Cluster::for_faults(3)), Instant::now());
     BUSY.iter().for_each(|bucket| drop(busy_write(&cluster[1], bucket, 0).send().expect_any(&[200, 204])));
     cluster[0].pause();
     std::thread::scope(|scope| {

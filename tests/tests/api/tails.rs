@@ -24,7 +24,7 @@ fn median(mut took: Vec<Duration>) -> Duration {
 /// Sends one request at a time, so that no other request pushes a segment out. All owners have to answer. A delay of
 /// this kind affects every round. A round that only a busy machine has slowed down is repeated.
 #[test]
-fn no_request_waits_for_a_delayed_acknowledgement() {
+fn timed_no_request_waits_for_a_delayed_acknowledgement() {
     rondo_tests::heavy();
     let cluster = Cluster::start(4);
     cluster.settled(&[0, 1, 2, 3], "healthy");
@@ -81,8 +81,8 @@ fn is_honest(answer: &Answer) {
 }
 
 #[test]
-fn overload_is_said_as_such_and_never_as_an_error_of_the_server() {
-    let cluster = Cluster::builder(3).env("RONDO_LIMITS__REQUESTS_IN_FLIGHT", IN_FLIGHT_MAX).start();
+fn timed_overload_is_said_as_such_and_never_as_an_error_of_the_server() {
+    let cluster = Cluster::for_faults(3).env("RONDO_LIMITS__REQUESTS_IN_FLIGHT", IN_FLIGHT_MAX).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let statuses = Mutex::new(Statuses::new());
     // A third of the requests need the node that hangs. They stay in flight until their deadline.

@@ -282,7 +282,7 @@ fn people_share_a_state_as_documented(program: &'static str) {
     let page = fs::read_to_string(workspace().join("docs/guides/terraform.md")).unwrap();
     let blocks: Vec<&str> = page.split("```hcl\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
     assert_eq!(blocks.len(), 2, "a block without a test, or a test without a block");
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::for_faults(3).start();
     cluster.make_linearizable("infra");
     // Ann locks with LOCK and UNLOCK, and Bob with POST and DELETE.
     let person =

@@ -244,7 +244,7 @@ fn transactions_begin_with_cluster_version_9_and_are_counted() {
 
 #[test]
 fn an_intent_whose_home_is_out_of_reach_is_reported_until_that_is_back() {
-    let cluster = &Cluster::start(2);
+    let cluster = &Cluster::for_faults(2).start();
     cluster[0].set_bucket("single", &json!({"mode": "linearizable", "n": 1})).expect(200);
     let key_on = |node: &Node, prefix: &str| {
         let owner = |key: &String| node.get(&format!("/v1/ring?bucket=single&key={key}")).json()["owners"][0].take();

@@ -80,7 +80,7 @@ fn the_last_event_of_a_key_comes_when_every_node_reads_its_value() {
     use rondo_tests::{Disk, Hang, for_a_while};
 
     let disks = [Disk::new(), Disk::new()];
-    let cluster = Cluster::builder(3).disk(1, &disks[0]).disk(2, &disks[1]).start();
+    let cluster = Cluster::for_faults(3).disk(1, &disks[0]).disk(2, &disks[1]).start();
     for (bucket, properties) in [
         ("b", json!({})),
         ("fast", json!({"r": 1})),
@@ -153,7 +153,7 @@ fn a_client_that_was_away_gets_everything_since_its_first_line() {
 
 #[test]
 fn a_node_that_is_cut_off_sends_its_clients_away() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::for_faults(3).start();
     let watcher = Watcher::start(&cluster[0], "b", None);
     cluster.nodes()[1..].iter().for_each(Node::pause);
     assert_eq!(watcher.events.recv_timeout(3 * SOON).unwrap_err(), RecvTimeoutError::Disconnected);

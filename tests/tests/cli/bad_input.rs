@@ -95,7 +95,7 @@ fn files_that_cannot_be_read_are_named() {
 
 #[test]
 fn exit_codes_are_those_of_the_documentation() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let endpoint = cluster[0].url("");
     cluster.settled(&[0], "healthy");
     let at = |arguments: &[&str]| rondo(arguments.iter().copied().chain(["--endpoint", &endpoint])).run();
@@ -261,11 +261,11 @@ fn strangers_are_kept_out_and_told_why() {
         path.to_str().unwrap().to_string()
     };
     let (right, wrong) = (secret("right", "the secret of these nodes"), secret("wrong", "the secret of others"));
-    let cluster = Cluster::builder(2).arguments(&["--cluster-secret-file", &right]).start();
+    let cluster = Cluster::for_faults(2).arguments(&["--cluster-secret-file", &right]).start();
     let id = |cluster: &Cluster| cluster[0].get("/v1/cluster").expect(200).json()["cluster_id"].clone();
     let seeds = cluster[0].peer_addr().to_string();
 
-    let stranger = Cluster::builder(1).arguments(&["--cluster-secret-file", &wrong, "--seeds", &seeds]);
+    let stranger = Cluster::for_faults(1).arguments(&["--cluster-secret-file", &wrong, "--seeds", &seeds]);
     let mut stranger = stranger.expect(2).bind();
     for node in [&stranger[0], &cluster[0]] {
         eventually(SOON, "the reason in the log", || {
@@ -277,7 +277,7 @@ fn strangers_are_kept_out_and_told_why() {
     turned_away(&mut stranger.nodes_mut()[0]);
 
     // Restart a node of another cluster with a seed of this one.
-    let mut other = Cluster::builder(2).arguments(&["--cluster-secret-file", &right]).start();
+    let mut other = Cluster::for_faults(2).arguments(&["--cluster-secret-file", &right]).start();
     assert_ne!(id(&other), id(&cluster));
     other.nodes_mut().iter_mut().for_each(Node::kill);
     other[1].flag("--seeds", &seeds);

@@ -53,7 +53,7 @@ static DEMO: LazyLock<(u16, String)> = LazyLock::new(|| {
 #[test]
 #[cfg_attr(not(has = "curl"), ignore = "needs curl")]
 fn the_lines_of_the_demo_do_what_it_shows() {
-    let ((base, shown), mut cluster) = (&*DEMO, Cluster::start(3));
+    let ((base, shown), mut cluster) = (&*DEMO, Cluster::for_faults(3).start());
     let address = |(node, port): (&rondo_tests::Node, u16)| (format!("http://127.0.0.1:{port}"), node.url(""));
     let mut ours: Vec<_> = cluster.nodes().iter().zip(ports(*base).step_by(2)).map(address).collect();
     let context = |text: &str| {

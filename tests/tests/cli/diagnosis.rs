@@ -20,7 +20,7 @@ fn slow_line(node: &Node, request_id: &str) -> String {
 
 #[test]
 fn a_slow_request_is_logged_with_the_node_that_was_late() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0], "healthy");
     cluster[0].object("PUT", "fruit", "apple").w(3).body("red").send().expect(204);
     cluster[2].pause();
@@ -38,7 +38,7 @@ fn a_slow_request_is_logged_with_the_node_that_was_late() {
 
 #[test]
 fn a_slow_request_on_a_linearizable_bucket_has_its_steps_too() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::for_faults(3).start();
     cluster.make_linearizable("locks");
     cluster[0].object("PUT", "locks", "door").body("mine").send().expect(204);
     cluster.nodes()[1..].iter().for_each(Node::pause);
@@ -72,7 +72,7 @@ fn a_node_logs_more_when_asked_and_shows_its_last_lines() {
 
 #[test]
 fn the_bundle_has_every_node_and_no_value() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     rondo(["log", "--level", "trace", "--endpoint", &cluster[0].url("")]).run().expect(0);
     cluster[0].object("PUT", "fruit", "secret-key").w(3).body("secret-value").send().expect(204);
     assert!(cluster[0].log_text().contains("secret-key"));

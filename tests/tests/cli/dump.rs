@@ -103,7 +103,7 @@ fn what_is_dumped_dropped_and_loaded_is_the_same_again() {
 
 #[test]
 fn a_dump_goes_on_after_the_death_of_its_node_and_in_a_torn_file() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let value = "x".repeat(20_000);
     let line = |i| json!({"op": "put", "bucket": "big", "key": format!("k{i:05}"), "text": value}).to_string() + "\n";
     for part in 0..4 {

@@ -7,10 +7,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use rondo_tests::manual::pages;
 use rondo_tests::{Child, Cluster, binary, command, eventually, holds, rondo, workspace};
 use rustix::process::Signal;
-
-use crate::tidy::manual::pages;
 
 const SOON: Duration = Duration::from_secs(120);
 

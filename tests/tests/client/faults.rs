@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use rondo_client::{Client, ErrorKind, EventKind};
-use rondo_tests::{Node, for_a_while, rondo};
+use rondo_tests::{Cluster, Node, for_a_while, rondo};
 
 use super::proxy::{Sent, page, with_proxy};
 use super::{SOON, names, next_with, ok, only, shared, start, wait};
@@ -14,7 +14,7 @@ use super::{SOON, names, next_with, ok, only, shared, start, wait};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn everything_goes_on_at_another_node(fault: fn(&Node)) {
-    let cluster = start(3);
+    let cluster = start(Cluster::for_faults(3));
     let db = Client::new(&cluster.endpoints()).unwrap().with_timeout(SOON).with_attempt_timeout(2 * SECOND);
     let mut events = ok(only(&[&cluster.endpoints()]).watch("b", "").silence(2 * SECOND));
     let lock = ok(db.lock("held").ttl(2 * SOON));

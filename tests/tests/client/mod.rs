@@ -43,8 +43,8 @@ fn ok<T>(call: impl IntoFuture<Output = rondo_client::Result<T>>) -> T {
 }
 
 /// Nodes with the linearizable buckets `locks` and `counters`, and the merging one `documents`.
-fn start(nodes: usize) -> Cluster {
-    let cluster = Cluster::start(nodes);
+fn start(builder: rondo_tests::Builder) -> Cluster {
+    let cluster = builder.start();
     ["locks", "counters"].iter().for_each(|bucket| cluster.make_linearizable(bucket));
     cluster[0].set_bucket("documents", &json!({"conflict": "merge"})).expect(200);
     cluster
@@ -53,7 +53,7 @@ fn start(nodes: usize) -> Cluster {
 /// For a test that disturbs no node, and has keys of its own.
 fn shared() -> (Arc<Cluster>, Client) {
     static CLUSTER: Shared = Shared::new();
-    let cluster = CLUSTER.get(|| start(3));
+    let cluster = CLUSTER.get(|| start(Cluster::builder(3)));
     let client = Client::new(&cluster.endpoints()).unwrap();
     (cluster, client)
 }

@@ -7,7 +7,7 @@ use super::{ok, start};
 
 #[test]
 fn an_increment_of_a_single_counter_writes_at_most_three_times_what_one_without_a_key_does() {
-    let cluster = start(1);
+    let cluster = start(rondo_tests::Cluster::builder(1));
     let db = Client::new(&cluster.endpoints()).unwrap();
     let written = || cluster[0].metric("rondo_engine_log_written_bytes_total");
     let bytes_of = |add: &dyn Fn()| {

@@ -91,7 +91,7 @@ fn a_removed_node_begins_again_although_its_binary_is_gone() {
     let folder = tempfile::tempdir_in(binary().parent().unwrap()).unwrap();
     let program = folder.path().join("rondo");
     fs::hard_link(binary(), &program).unwrap();
-    let mut cluster = Cluster::builder(4).env("RONDO_PARTITIONS", 4).binary(&program).start();
+    let mut cluster = Cluster::for_faults(4).env("RONDO_PARTITIONS", 4).binary(&program).start();
     fs::remove_file(&program).unwrap();
     cluster[3].pause();
     eventually(SOON, "the removal of n4", || {

@@ -118,7 +118,7 @@ impl Prometheus {
 #[ignore = "needs Prometheus and promtool: make monitoring"]
 fn the_rules_are_valid_and_fire_when_they_should() {
     promtool(&["check", "rules", RULES], None);
-    promtool(&["test", "rules", "tests/prometheus/alerts_test.yaml"], None);
+    promtool(&["test", "rules", "tests/prometheus/alerts_test.yaml", "tests/prometheus/slow_alerts_test.yaml"], None);
     let documented = fs::read_to_string(workspace().join("docs/guides/alerts.md")).unwrap();
     let rules = fs::read_to_string(workspace().join(RULES)).unwrap();
     for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
@@ -133,7 +133,7 @@ fn the_rules_are_valid_and_fire_when_they_should() {
 #[test]
 #[ignore = "needs Prometheus and promtool: make monitoring"]
 fn the_right_alerts_fire_while_nodes_are_killed_and_no_other() {
-    let mut cluster = Cluster::builder(3).env("RONDO_REGION", "eu").start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_REGION", "eu").start();
     let addresses: Vec<_> = cluster.nodes()[..2].iter().map(|node| node.client_addr()).collect();
     let load = Load::start(&addresses, "fruit", 2);
     request("POST", &cluster[0].url("/v1/batch")).body(r#"{"op":"get","bucket":"b","key":"k"}"#).send().expect(200);

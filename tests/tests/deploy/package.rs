@@ -47,6 +47,8 @@ fn both_packages_are_complete_and_take_the_settings_of_the_guide() {
     fs::write(directory.path().join("settings"), settings).unwrap();
     let mut shell = command(Path::new("sh"));
     shell.args(["-ec", SCRIPT, "sh"]).arg(workspace().join("config/package/build.sh")).arg(binary());
+    // The best compression of an unoptimised binary takes half a minute.
+    shell.env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     let output = shell.current_dir(&directory).output().unwrap();
     let shown = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{shown}\n{}", String::from_utf8_lossy(&output.stderr));

@@ -13,7 +13,7 @@ const REGIONS: [&str; 4] = ["eu", "eu", "us", "us"];
 /// Two regions with two places each. Buckets without properties are in `eu`, and `carts` is in both.
 fn start() -> Cluster {
     let builder =
-        Cluster::builder(4).env("RONDO_WORKER_THREADS", 1).env("RONDO_N", 2).env("RONDO_DISK__HINT_BYTES", 2_000);
+        Cluster::for_faults(4).env("RONDO_WORKER_THREADS", 1).env("RONDO_N", 2).env("RONDO_DISK__HINT_BYTES", 2_000);
     let cluster = builder.zones(&REGIONS).apart(&REGIONS, Duration::from_millis(1)).start();
     run(&cluster[0], &["regions", "eu=2", "us=2", "--wait"]).expect(0);
     cluster[0].set_bucket("carts", &json!({"n": 4, "r": "local-quorum", "w": "local-quorum"})).expect(200);

@@ -30,7 +30,7 @@ fn every_check_has_an_alert() {
 
 #[test]
 fn an_outage_names_the_buckets_that_suffer_and_its_advice_ends_with_it() {
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 16).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 16).start();
     for (bucket, properties) in [("single", r#"{"n":1}"#), ("strict", r#"{"w":"all"}"#), ("fine", r#"{"r":1}"#)] {
         request("PUT", &cluster[0].url(&format!("/v1/buckets/{bucket}"))).body(properties).send().expect(200);
     }
@@ -51,7 +51,7 @@ fn an_outage_names_the_buckets_that_suffer_and_its_advice_ends_with_it() {
 fn members_with_full_disks_hold_up_hints_and_a_move() {
     const RESERVE: &str = "RONDO_DISK__RESERVE_BYTES";
     let more_than_any_disk = (1_u64 << 50).to_string();
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 4).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 4).start();
     cluster[2].kill();
     cluster.settled(&[0], "degraded");
     for key in 0..30 {
@@ -90,7 +90,7 @@ fn a_failed_backup_is_named_until_one_succeeds() {
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn one_wrong_clock_is_named_and_gives_away_no_lock() {
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 8).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 8).start();
     cluster.make_linearizable("locks");
     let take = |node: &Node, set: &str, status: u16| {
         for lock in 0..12 {
@@ -116,7 +116,7 @@ fn one_wrong_clock_is_named_and_gives_away_no_lock() {
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn neither_a_restart_nor_the_backup_of_an_original_hides_that_there_is_no_backup() {
-    let (mut cluster, folder) = (Cluster::builder(1).env("RONDO_N", 1).start(), tempfile::tempdir().unwrap());
+    let (mut cluster, folder) = (Cluster::for_faults(1).env("RONDO_N", 1).start(), tempfile::tempdir().unwrap());
     rondo(["backup", folder.path().to_str().unwrap(), "--endpoint", &cluster.endpoints()]).run().expect(0);
     cluster[0].terminate();
     rondo(["fork", "staging", cluster[0].data_dir().to_str().unwrap()]).run().expect(0);

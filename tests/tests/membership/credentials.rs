@@ -104,7 +104,7 @@ fn values_cross_the_network_encrypted() {
     for (scheme, arguments, is_seen) in [("http", &tls[..0], true), ("https", &tls[..], false)] {
         let recorder = Arc::new(Recorder::default());
         let proxies = recorder.listen(3);
-        let cluster = Cluster::builder(3).at(ip).arguments(arguments).advertise(&proxies).bind();
+        let cluster = Cluster::for_faults(3).at(ip).arguments(arguments).advertise(&proxies).bind();
         recorder.targets.set(cluster.nodes().iter().map(Node::peer_addr).collect()).unwrap();
         let ask = |node: usize, arguments: &[&str]| {
             let endpoint = format!("{scheme}://{}", cluster[node].client_addr());
@@ -140,7 +140,7 @@ fn without_certificate(node: &Node, certs: &Path) -> String {
 fn strangers_are_refused_and_each_is_logged_once() {
     let folder = tempfile::tempdir().unwrap();
     let (own, other) = (folder.path().join("own"), folder.path().join("other"));
-    let cluster = with_tls(Cluster::builder(2), &own).start();
+    let cluster = with_tls(Cluster::for_faults(2), &own).start();
     let refused = without_certificate(&cluster[0], &own);
     assert!(refused.contains("CertificateRequired"), "{refused}");
     eventually(SOON, "the reason in the log", || {
@@ -149,8 +149,8 @@ fn strangers_are_refused_and_each_is_logged_once() {
     });
     let seeds = cluster[0].peer_addr().to_string();
     let strangers = [
-        (with_tls(Cluster::builder(1), &other), "the certificate of the other node is not accepted"),
-        (Cluster::builder(1), "does not speak TLS"),
+        (with_tls(Cluster::for_faults(1), &other), "the certificate of the other node is not accepted"),
+        (Cluster::for_faults(1), "does not speak TLS"),
     ];
     for (stranger, reason) in strangers {
         let mut stranger = stranger.expect(2).arguments(&["--seeds", &seeds]).bind();
@@ -185,7 +185,7 @@ fn tls_is_turned_on_in_two_rounds_of_restarts() {
     let folder = tempfile::tempdir().unwrap();
     certify(folder.path(), "node");
     let file = |name: &str| folder.path().join(name).display().to_string();
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     for is_optional in ["true", "false"] {
         for index in 0..3 {
             restart_under_load(&mut cluster, index, |node| {
@@ -246,7 +246,7 @@ fn certificates_authority_and_secret_change_under_load() {
     let files: Vec<_> = (1..=3).map(|number| Files::new(folder.path().join(format!("n{number}")))).collect();
     files.iter().for_each(|files| files.copy(&new));
     let configurations: Vec<_> = files.iter().map(|files| files.0.join("rondo.toml")).collect();
-    let mut cluster = Cluster::builder(3).configurations(&configurations).start();
+    let mut cluster = Cluster::for_faults(3).configurations(&configurations).start();
     let both = [&old, &next].map(|from| fs::read(from.join("ca.pem")).unwrap()).concat();
     for step in 1..=3 {
         match step {

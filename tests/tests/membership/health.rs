@@ -28,7 +28,7 @@ fn status_says(node: &Node, code: i32, parts: [&str; 2]) {
 
 #[test]
 fn health_follows_the_nodes_that_are_lost_and_readiness_does_not() {
-    let mut cluster = Cluster::builder(3).default_settings().start();
+    let mut cluster = Cluster::with_default_settings(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let whole = json!({"total": 1024, "all_owners": 1024, "quorum": 0, "below_quorum": 0});
     assert_eq!(in_short(&shown(&cluster[0])), (whole.clone(), vec!["up".to_string(); 3]));
@@ -75,7 +75,7 @@ fn a_node_alone_serves_with_the_default_settings_and_says_what_is_missing() {
 /// Two witnesses declare a node down that hangs. It is up again as soon as it resumes, without a restart.
 #[test]
 fn a_node_that_hung_answers_for_itself() {
-    let cluster = Cluster::start(4);
+    let cluster = Cluster::for_faults(4).start();
     cluster.settled(&[0, 1, 2, 3], "healthy");
     cluster[3].pause();
     cluster.settled(&[0, 1, 2], "degraded");
@@ -91,7 +91,7 @@ fn a_node_that_hung_answers_for_itself() {
 #[test]
 fn a_node_that_stopped_for_a_moment_accuses_no_member() {
     const PAUSE: Duration = Duration::from_secs(3);
-    let cluster = Cluster::builder(3).default_settings().start();
+    let cluster = Cluster::with_default_settings(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster[1].pause();
     for_a_while(PAUSE, "a node is stopped, but not long enough to be down");

@@ -12,7 +12,7 @@ const JOINED: Duration = Duration::from_secs(120);
 /// `plan`: the faults of the fourth node's disk.
 fn joins_with(plan: &str) {
     rondo_tests::heavy();
-    let mut cluster = Cluster::builder(3)
+    let mut cluster = Cluster::for_faults(3)
         .env("RONDO_STORAGE__MEMTABLE_BYTES", 128 << 10)
         .env("RONDO_STORAGE__TABLE_BYTES", 128 << 10)
         .env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000)

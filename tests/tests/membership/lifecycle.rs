@@ -13,7 +13,7 @@ const SOON: Duration = Duration::from_secs(20);
 /// The only seed of n2 and n3 is n1. They learn each other's new address from it.
 #[test]
 fn nodes_that_have_all_moved_find_each_other_through_one_seed() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0], "healthy");
     cluster[0].object("PUT", "fruit", "apple").body("red").w(3).send().expect(204);
     let before: Vec<_> = cluster.nodes().iter().map(|node| node.peer_addr()).collect();
@@ -35,7 +35,7 @@ fn nodes_that_have_all_moved_find_each_other_through_one_seed() {
 /// A node that is told to stop still finishes an upload that has begun. It answers clients that connect meanwhile.
 #[test]
 fn a_drain_finishes_what_has_begun_and_ends_in_order() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[1], "healthy");
     let node = &mut cluster[1];
     let address = node.client_addr();

@@ -83,7 +83,7 @@ fn lose_directory(node: &mut Node) {
 
 #[test]
 fn a_member_that_lost_its_directory_is_replaced_without_a_failed_request() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let (before, mut written) = (ids(&cluster[0]), Written::new());
     load(&cluster, &[0, 1, 2], "first", &mut written);
@@ -114,7 +114,7 @@ fn a_member_that_lost_its_directory_is_replaced_without_a_failed_request() {
 
 #[test]
 fn killed_on_its_way_back_it_comes_back_all_the_same() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let (before, mut written) = (ids(&cluster[0]), Written::new());
     load(&cluster, &[0, 1, 2], "first", &mut written);
@@ -138,7 +138,7 @@ fn killed_on_its_way_back_it_comes_back_all_the_same() {
 
 #[test]
 fn a_directory_lost_while_the_whole_cluster_was_stopped() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let (before, mut written) = (ids(&cluster[0]), Written::new());
     load(&cluster, &[0, 1, 2], "first", &mut written);
@@ -159,7 +159,7 @@ fn a_directory_lost_while_the_whole_cluster_was_stopped() {
 /// The steps are those of the runbook in docs/guides/membership.md.
 #[test]
 fn two_of_three_members_are_lost_for_good() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let mut written = Written::new();
     load(&cluster, &[0, 1, 2], "first", &mut written);
@@ -202,14 +202,14 @@ fn two_of_three_members_are_lost_for_good() {
 
 #[test]
 fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let (before, mut written) = (ids(&cluster[0]), Written::new());
     load(&cluster, &[0, 1, 2], "first", &mut written);
 
     // A second process with the name n1 finds the cluster through n2.
     let (n1, n2) = (cluster[0].peer_addr().to_string(), cluster[1].peer_addr().to_string());
-    let mut others = Cluster::builder(1).expect(3).arguments(&["--seeds", &n2]).bind();
+    let mut others = Cluster::for_faults(1).expect(3).arguments(&["--seeds", &n2]).bind();
     let twin = &mut others[0];
     let refusal = format!("the name n1 belongs to a member that is alive at {n1}");
     eventually(SOON, "a refusal with its reason", || {
@@ -256,7 +256,7 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
 
 /// Five members with locks in all their partitions.
 fn five_with_locks() -> Cluster {
-    let cluster = Cluster::builder(5).env("RONDO_PARTITIONS", 16).start();
+    let cluster = Cluster::for_faults(5).env("RONDO_PARTITIONS", 16).start();
     cluster.settled(&[0, 1, 2, 3, 4], "healthy");
     cluster.make_linearizable("locks");
     take_locks(&cluster[0], 204);
@@ -318,7 +318,7 @@ fn only_a_recovery_gives_up_most_owners_of_a_partition() {
 
 #[test]
 fn an_empty_node_that_cannot_join_is_not_told_to_start_itself() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     (0..2).for_each(|node| lose_directory(&mut cluster[node]));
     let survivor = cluster[2].peer_addr().to_string();

@@ -37,7 +37,7 @@ fn next_number(node: &Node, bucket: &str) -> rondo_tests::Answer {
 /// Six members in two regions. `carts` and `profiles` are in both, and all other buckets only in the first.
 fn two_regions() -> Cluster {
     // Once its tombstone is reaped, a deleted key looks like a missing one.
-    let builder = Cluster::builder(3).env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 3_600_000);
+    let builder = Cluster::for_faults(3).env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 3_600_000);
     let mut cluster = builder.env("RONDO_WORKER_THREADS", 1).apart(&["eu"; 3], Duration::from_millis(2)).start();
     run(&cluster[0], "regions eu=3 --wait").expect(0);
     (3..6).for_each(|_| _ = cluster.add_at("us", &["--region", "us"]));
@@ -77,6 +77,11 @@ fn lose_the_first_region(cluster: &mut Cluster, backups: &str) -> [String; 2] {
     run(eu, &format!("backup {backups}")).expect(0);
     count();
     cluster.relay().cut("us");
+    // The relay delivers what was sent during a cut when that ends, and these writes must never arrive.
+    eventually(SOON, "the cut to be noticed", || {
+        let is_away = |node: &Node| node.get("/v1/cluster").json()["regions"][1]["up"] == 0;
+        holds(cluster.nodes()[EU].iter().all(is_away), String::new)
+    });
     for path in ["carts/diverged", "carts/new", "orders/1", "orders/taken"] {
         put(eu, path, "eu");
     }

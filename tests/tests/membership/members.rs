@@ -58,7 +58,7 @@ fn kept(cluster: &Cluster, load: Load, bucket: &str, read_at: usize) {
 
 #[test]
 fn nodes_join_and_leave_without_a_failed_request() {
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 256).start();
     let load = Load::start(&[cluster[0].client_addr(), cluster[2].client_addr()], "b", 2);
     load.wait_for(200);
     cluster.add(&[]);
@@ -97,7 +97,7 @@ fn fewer_members_than_owners_are_refused() {
 
 #[test]
 fn a_member_that_was_removed_comes_back_as_a_new_one_without_its_old_data() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::for_faults(4).start();
     let keys: Vec<String> = (0..40).map(|number| format!("key-{number}")).collect();
     keys.iter().for_each(|key| drop(cluster[0].object("PUT", "b", key).w("all").body("old").send().expect(204)));
     let refused = ask(&cluster[0], "remove", &json!({"node": "n4"})).problem(409);
@@ -127,7 +127,7 @@ fn a_member_that_was_removed_comes_back_as_a_new_one_without_its_old_data() {
 
 #[test]
 fn a_node_that_is_started_again_while_it_leaves_stays() {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::for_faults(4).start();
     ask(&cluster[0], "leave", &json!({"node": "n4"})).expect(202);
     eventually(CHANGED, "a member that leaves", || {
         let state = members(&cluster[0])?["n4"]["state"].clone();
@@ -149,7 +149,7 @@ fn stored(node: &Node, bucket: &str, w: &str) -> Vec<String> {
 
 #[test]
 fn each_level_of_a_quorum_needs_its_zones() {
-    let mut cluster = Cluster::builder(5).zones(&["a", "b", "b", "c", "c"]).start();
+    let mut cluster = Cluster::for_faults(5).zones(&["a", "b", "b", "c", "c"]).start();
     cluster.still();
     let keys = stored(&cluster[1], "b", "each-quorum");
     // Only zone a is left, and its one node owns every key.
@@ -172,7 +172,7 @@ fn each_level_of_a_quorum_needs_its_zones() {
 
 #[test]
 fn members_change_their_zones_and_one_is_replaced_by_name() {
-    let mut cluster = Cluster::builder(4).zones(&["a", "a", "b", "c"]).start();
+    let mut cluster = Cluster::for_faults(4).zones(&["a", "a", "b", "c"]).start();
     let load = Load::start(&[cluster[0].client_addr()], "b", 2);
     load.wait_for(200);
     ask(&cluster[0], "zone", &json!({"node": "n2", "zone": "b"})).expect(202);
@@ -195,7 +195,7 @@ fn members_change_their_zones_and_one_is_replaced_by_name() {
 
 #[test]
 fn an_operator_plans_a_join_sees_what_holds_it_up_and_finds_it_in_the_history() {
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 256).start();
     let says = |node: &Node, command: &str, parts: &[&str]| {
         eventually(CHANGED, command, || {
             let text = rondo(command.split(' ').chain(["--endpoint", &node.url("")])).run().text();

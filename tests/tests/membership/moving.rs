@@ -32,7 +32,7 @@ fn announce(names: &Names, nodes: &[Node]) {
 }
 
 fn founded(names: &Names) -> Cluster {
-    let mut cluster = Cluster::builder(3).names(names).bind();
+    let mut cluster = Cluster::for_faults(3).names(names).bind();
     announce(names, cluster.nodes());
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
     cluster

@@ -7,7 +7,7 @@ use serde_json::json;
 
 #[test]
 fn new_members_serve_only_with_the_catalogue_and_do_not_take_each_other_for_its_source() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::for_faults(1).start();
     cluster[0].set_bucket("carts", &json!({"conflict": "merge"})).expect(200);
     (0..2).for_each(|_| cluster.add(&[]).wait_ready());
     cluster.still();

@@ -22,7 +22,7 @@ fn waits_for(node: &Node, what: &str) {
 
 #[test]
 fn a_single_founder_founds_once_and_keeps_its_only_copies() {
-    let mut cluster = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_PARTITIONS", 16).start();
+    let mut cluster = Cluster::for_faults(1).env("RONDO_N", 1).env("RONDO_PARTITIONS", 16).start();
     let id = cluster_id(&cluster[0]);
     let keys = || (0..40).map(|key| key.to_string());
     keys().for_each(|key| _ = cluster[0].object("PUT", "b", &key).body("v").send().expect(204));
@@ -50,8 +50,8 @@ fn a_single_founder_founds_once_and_keeps_its_only_copies() {
 
 #[test]
 fn copies_start_only_as_a_cluster_of_their_own() {
-    let mut production = Cluster::builder(3).env("RONDO_PARTITIONS", 16).start();
-    let mut staging = Cluster::builder(3).expect(4).bind();
+    let mut production = Cluster::for_faults(3).env("RONDO_PARTITIONS", 16).start();
+    let mut staging = Cluster::for_faults(3).expect(4).bind();
     production[0].object("PUT", "b", "k").w(3).body("v").send().expect(204);
     for (original, copy) in production.nodes().iter().zip(staging.nodes_mut()) {
         copy.kill();

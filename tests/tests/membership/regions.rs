@@ -195,7 +195,7 @@ fn the_guide_adds_cuts_loses_regains_and_gives_up_a_region() {
     let blocks = page.split("```sh\n").skip(1).map(|rest| rest.split_once("```").unwrap().0.into()).collect();
     // Every worker has connections of its own, and one relay carries them all.
     let cluster =
-        Cluster::builder(3).env("RONDO_WORKER_THREADS", 1).apart(&["eu"; 3], Duration::from_millis(40)).start();
+        Cluster::for_faults(3).env("RONDO_WORKER_THREADS", 1).apart(&["eu"; 3], Duration::from_millis(40)).start();
     let mut guide = Guide { cluster, blocks, keys: Vec::new() };
 
     guide.keys = guide.under_load(EU, "carts", Guide::add_a_region);
@@ -218,7 +218,7 @@ fn the_guide_adds_cuts_loses_regains_and_gives_up_a_region() {
 /// Founds a cluster with the default N, and so many nodes in each of these regions.
 fn founded(regions: &[&str], each: usize) -> Cluster {
     let sites = Vec::from_iter(regions.iter().flat_map(|region| std::iter::repeat_n(*region, each)));
-    Cluster::builder(sites.len()).env("RONDO_WORKER_THREADS", 1).regions(&sites).start()
+    Cluster::for_faults(sites.len()).env("RONDO_WORKER_THREADS", 1).regions(&sites).start()
 }
 
 fn until_finding(node: &Node, problem: &str) {

@@ -49,7 +49,7 @@ fn are_read<'a>(nodes: &[Node], keys: impl IntoIterator<Item = &'a String>) {
 
 #[test]
 fn a_smaller_n_keeps_the_writes_that_the_remaining_owner_has_missed() {
-    let mut cluster = Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", 0).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_DISK__HINT_BYTES", 0).start();
     cluster[2].kill();
     let keys = stored(&cluster[0]);
     set(&cluster[0], &json!({"n": 1, "r": 1, "w": 1})).expect(200);
@@ -72,7 +72,7 @@ fn a_smaller_n_keeps_the_writes_that_the_remaining_owner_has_missed() {
 
 #[test]
 fn a_larger_n_hides_no_write_and_brings_no_deleted_one_back() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let keys = stored(&cluster[0]);
     set(&cluster[1], &json!({"n": 1})).expect(200);
     resized(&cluster, 1);

@@ -36,7 +36,7 @@ fn widen(node: &Node, n: u8) {
 
 #[test]
 fn decisions_survive_restarts_and_a_node_that_was_away_learns_them() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     agreed(&cluster, &[0, 1, 2], 1);
     widen(&cluster[0], 4);
     agreed(&cluster, &[0, 1, 2], 2);
@@ -62,7 +62,7 @@ fn decisions_survive_restarts_and_a_node_that_was_away_learns_them() {
 /// The directories of a release without decisions have no such file. The nodes begin with the founding, and decide anew.
 #[test]
 fn directories_without_votes_start() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     widen(&cluster[0], 4);
     agreed(&cluster, &[0, 1, 2], 2);
     cluster.nodes_mut().iter_mut().for_each(Node::kill);

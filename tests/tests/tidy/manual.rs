@@ -1,16 +1,6 @@
 //! Rules for the manual, which mdBook builds from `docs`.
 
-/// Returns the targets of the links in a text that lead to this repository.
-fn links(text: &str) -> impl Iterator<Item = &str> {
-    let targets = text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target);
-    targets.filter(|target| !target.contains("://"))
-}
-
-/// Returns the paths of all pages in the repository, in the order of the book.
-pub(crate) fn pages() -> Vec<String> {
-    let summary = std::fs::read_to_string(rondo_tests::workspace().join("docs/SUMMARY.md")).unwrap();
-    links(&summary).map(|page| format!("docs/{page}")).collect()
-}
+use rondo_tests::manual::links;
 
 /// mdBook leaves out a page that the summary does not list. `page` is its path below `docs`.
 pub(crate) fn unlisted(page: &str, summary: &str) -> Vec<String> {

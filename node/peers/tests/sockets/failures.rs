@@ -26,7 +26,8 @@ async fn until_it_answers(one: &Node, peers: &Peers, to: NodeId) {
 }
 
 #[tokio::test]
-async fn a_batch_that_hangs_times_out_each_operation_at_its_own_deadline() {
+#[ignore = "asserts a time limit: make test-all"]
+async fn timed_a_batch_that_hangs_times_out_each_operation_at_its_own_deadline() {
     let batch_timeout = Duration::from_millis(800);
     let (one, two, peers) = pair_with(|options| options.read.batch_timeout = batch_timeout).await;
     two.script.hold();
@@ -63,7 +64,8 @@ async fn unanswered_for_too_long_makes_suspect_while_it_still_waits() {
 
 /// Imitates a process after SIGSTOP: the system accepts connections, but there is no answer.
 #[tokio::test]
-async fn a_stopped_process_costs_one_wait_and_then_nothing() {
+#[ignore = "asserts a time limit: make test-all"]
+async fn timed_a_stopped_process_costs_one_wait_and_then_nothing() {
     let connect_timeout = Duration::from_millis(800);
     let one = node_with(1, |options| options.connect_timeout = connect_timeout);
     let hung = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -138,7 +140,8 @@ async fn a_node_that_connects_is_asked_again_at_once() {
 /// An older attempt to connect must not delay operations either. A partition may have swallowed its packets, and the
 /// system retransmits them at growing intervals.
 #[tokio::test]
-async fn a_node_that_is_heard_of_is_asked_though_an_old_attempt_to_connect_hangs() {
+#[ignore = "asserts a time limit: make test-all"]
+async fn timed_a_node_that_is_heard_of_is_asked_though_an_old_attempt_to_connect_hangs() {
     let connect_timeout = Duration::from_millis(800);
     let (one, two, peers) = pair_with(|options| options.connect_timeout = connect_timeout).await;
     let patience = one.network.options().reconnect_patience;

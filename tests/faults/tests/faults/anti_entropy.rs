@@ -61,7 +61,7 @@ fn keys(prefix: &str, count: usize) -> Vec<String> {
 
 #[test]
 fn a_node_that_missed_writes_gets_them_without_traffic() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let (changed, deleted, new) = (keys("changed", 60), keys("deleted", 30), keys("new", 30));
     changed.iter().chain(&deleted).for_each(|key| put(&cluster, 0, key, "old", 3));
@@ -91,7 +91,7 @@ fn a_node_that_missed_writes_gets_them_without_traffic() {
 
 #[test]
 fn an_emptied_disk_becomes_equal_to_the_others() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let all = keys("k", 200);
     all.iter().for_each(|key| put(&cluster, 0, key, key, 3));
     cluster[2].kill();
@@ -105,7 +105,7 @@ fn an_emptied_disk_becomes_equal_to_the_others() {
 #[test]
 fn what_only_one_owner_has_spreads_and_an_operator_can_watch_it() {
     // Comparisons are so rare that only the operator's request starts one.
-    let mut cluster = Cluster::builder(3).env("RONDO_ANTI_ENTROPY__INTERVAL_MS", 3_600_000).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_ANTI_ENTROPY__INTERVAL_MS", 3_600_000).start();
     cluster.settled(&[0, 1, 2], "healthy");
     in_sync(&cluster);
     put(&cluster, 0, "k", "old", 3);
@@ -172,7 +172,7 @@ fn the_cost_is_that_of_the_difference() {
     rondo_tests::heavy();
     let count = std::env::var("RONDO_ANTI_ENTROPY_KEYS").map_or(3_000, |text| text.parse().unwrap());
     // The nodes keep no hints, so only the comparison can find what a node missed.
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).env("RONDO_DISK__HINT_BYTES", 0).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 256).env("RONDO_DISK__HINT_BYTES", 0).start();
     cluster.settled(&[0, 1, 2], "healthy");
     fill(&cluster, count, &"v".repeat(1_000));
     in_sync(&cluster);
@@ -212,7 +212,7 @@ fn the_cost_is_that_of_the_difference() {
 #[test]
 fn the_cost_of_idle_nodes_includes_reaping() {
     let interval = Duration::from_secs(std::env::var("RONDO_REAP_SECONDS").map_or(2, |text| text.parse().unwrap()));
-    let cluster = Cluster::builder(3).default_settings();
+    let cluster = Cluster::with_default_settings(3);
     let cluster = cluster.env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", interval.as_millis()).start();
     let await_agreement = || {
         let since = Instant::now();

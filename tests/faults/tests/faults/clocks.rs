@@ -24,7 +24,7 @@ fn create(node: &Node, set: &str, status: u16) {
 
 /// Stops these nodes, and starts all but n2 again, n3 with a wrong clock. `meanwhile` runs before n2 is back.
 fn no_lifetime_ends_early(stopped: &[usize], shift_s: i64, meanwhile: impl Fn(&Node)) {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.make_linearizable("locks");
     cluster[0].set_bucket("carts", &serde_json::json!({"conflict": "merge"})).expect(200);
     create(&cluster[0], "before", 204);

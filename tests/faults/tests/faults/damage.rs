@@ -17,7 +17,7 @@ const REPAIRED: Duration = Duration::from_secs(60);
 const MEMTABLE_BYTES: usize = 64 << 10;
 
 fn start() -> Cluster {
-    let cluster = Cluster::builder(3).env("RONDO_STORAGE__MEMTABLE_BYTES", MEMTABLE_BYTES).start();
+    let cluster = Cluster::for_faults(3).env("RONDO_STORAGE__MEMTABLE_BYTES", MEMTABLE_BYTES).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster
 }
@@ -166,7 +166,7 @@ fn damaged_tables_give_no_wrong_value_and_are_repaired() {
 #[test]
 fn a_damaged_log_gives_no_wrong_value_and_is_repaired() {
     // With memtables of the default size, everything that is written here is only in the log.
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let mut written = Written::new();
     for (name, damage) in [("bits flipped", flip_bits as fn(&[PathBuf])), ("a page zeroed", zero_a_page)] {
@@ -364,7 +364,7 @@ fn on_all_owners(cluster: &Cluster, key: &str, value: &str) -> Result<(), String
 /// acknowledged at W=2 is lost, no answer is wrong, and both disks are repaired.
 #[test]
 fn bits_flipped_on_two_of_five_nodes_lose_nothing() {
-    let cluster = Cluster::builder(5).env("RONDO_STORAGE__MEMTABLE_BYTES", MEMTABLE_BYTES).start();
+    let cluster = Cluster::for_faults(5).env("RONDO_STORAGE__MEMTABLE_BYTES", MEMTABLE_BYTES).start();
     cluster.settled(&[0, 1, 2, 3, 4], "healthy");
     let mut written = Written::new();
     for number in 0..2 * KEYS {

@@ -11,7 +11,7 @@ const NOTICED: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_full_disk_refuses_writes_and_nothing_else() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster[0].object("PUT", "b", "k").w(3).body("before").send().expect(204);
     // No disk has an exbibyte of free space.
     let full = cluster.directory().join("full.toml");
@@ -56,7 +56,7 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
 /// Deletes may use half of the reserve.
 #[test]
 fn a_cluster_whose_disks_are_full_can_be_emptied() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster[0].object("PUT", "b", "k").w(3).body("before").send().expect(204);
     let available = cluster[0].metric("rondo_disk_available_bytes");
     let full = cluster.directory().join("full.toml");

@@ -7,7 +7,7 @@ use rondo_tests::Cluster;
 
 #[test]
 fn far_leaders_and_judges_have_time_for_their_work() {
-    let mut cluster = Cluster::builder(3).apart(&["a", "b", "c"], Duration::from_millis(300)).start();
+    let mut cluster = Cluster::for_faults(3).apart(&["a", "b", "c"], Duration::from_millis(300)).start();
     cluster.make_linearizable("locks");
     cluster[2].restart();
     cluster.settled(&[0, 1, 2], "healthy");

@@ -46,7 +46,7 @@ fn places(node: &Node, key: &str) -> (Vec<usize>, Vec<usize>) {
 
 #[test]
 fn a_killed_owner_has_exactly_what_it_missed_soon_after_it_is_back() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     for i in 0..40 {
         put(&cluster[i % 3], &format!("k{i}"), "before", 3);
@@ -93,7 +93,7 @@ fn a_killed_owner_has_exactly_what_it_missed_soon_after_it_is_back() {
 /// they are back.
 #[test]
 fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
-    let mut cluster = Cluster::builder(5).zones(&["a", "a", "b", "b", "c"]).start();
+    let mut cluster = Cluster::for_faults(5).zones(&["a", "a", "b", "b", "c"]).start();
     cluster.settled(&[0, 1, 2, 3, 4], "healthy");
     let (owners, fallbacks) = places(&cluster[0], "k");
     assert_eq!((owners.len(), fallbacks.len()), (3, 2));
@@ -153,7 +153,7 @@ fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
 /// The bucket's property applies to requests that do not choose a quorum.
 #[test]
 fn a_bucket_may_be_sloppy() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::for_faults(5).start();
     cluster.settled(&[0, 1, 2, 3, 4], "healthy");
     let set = rondo_tests::request("PUT", &cluster[0].url("/v1/buckets/h")).header("Content-Type", "application/json");
     let properties = set.body(r#"{"quorum":"sloppy"}"#).send().expect(200).json();
@@ -178,7 +178,7 @@ fn a_bucket_may_be_sloppy() {
 #[test]
 fn a_holder_that_crashes_in_the_middle_goes_on_later() {
     const KEYS: usize = 600;
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster[2].kill();
     cluster.settled(&[0, 1], "degraded");
@@ -209,7 +209,7 @@ fn a_holder_that_crashes_in_the_middle_goes_on_later() {
 fn an_outage_under_load_fails_no_request_and_keeps_to_the_bound() {
     const BOUND: u64 = 100_000;
     let seconds = std::env::var("RONDO_OUTAGE_SECONDS").map_or(5, |text| text.parse().unwrap());
-    let mut cluster = Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", BOUND).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_DISK__HINT_BYTES", BOUND).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let others: Vec<SocketAddr> = cluster.nodes()[..2].iter().map(Node::client_addr).collect();
     let load = Load::start(&others, "h", 6);

@@ -134,7 +134,7 @@ fn no_acknowledged_write_is_lost() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64;
     let seed = setting("RONDO_TEST_SEED", now);
     println!("{rounds} rounds, RONDO_TEST_SEED={seed}");
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     let shared = Arc::new(Shared::default());
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(Node::client_addr).collect();
     let writer = |number: usize| {

@@ -32,7 +32,7 @@ fn ls(variables: &[(&str, String)], target: &str) -> Run {
 fn a_panic_is_answered_logged_and_counted() {
     // No address can be as long as this token.
     let variables = s3(format!("<NextContinuationToken>{}</NextContinuationToken>", "x".repeat(70_000)));
-    let builder = Cluster::builder(1).env("RONDO_N", 1).env("RONDO_BACKUP_TARGET", "s3://b/p");
+    let builder = Cluster::for_faults(1).env("RONDO_N", 1).env("RONDO_BACKUP_TARGET", "s3://b/p");
     let cluster = variables.iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
     let node = &cluster[0];
     let problem = node.get("/v1/admin/backups").problem(500);

@@ -21,7 +21,7 @@ enum Fault {
 
 /// There are four nodes, so none of them owns every key. Writes are also forwarded, some of them to the lost node.
 fn under_load(fault: Fault) -> (Cluster, LoadResult) {
-    let mut cluster = Cluster::start(4);
+    let mut cluster = Cluster::for_faults(4).start();
     cluster.settled(&[0, 1, 2], "healthy");
     let others: Vec<SocketAddr> = cluster.nodes()[..3].iter().map(Node::client_addr).collect();
     let load = Load::start(&others, "load", 6);
@@ -61,13 +61,13 @@ fn nothing_failed(cluster: &Cluster, load_result: &LoadResult) {
 }
 
 #[test]
-fn a_killed_node_costs_no_failed_request_and_no_stall() {
+fn timed_a_killed_node_costs_no_failed_request_and_no_stall() {
     let (cluster, load_result) = under_load(Fault::Killed);
     nothing_failed(&cluster, &load_result);
 }
 
 #[test]
-fn a_hung_node_costs_no_failed_request_and_no_stall() {
+fn timed_a_hung_node_costs_no_failed_request_and_no_stall() {
     let (cluster, load_result) = under_load(Fault::Hung);
     nothing_failed(&cluster, &load_result);
 }
@@ -75,9 +75,9 @@ fn a_hung_node_costs_no_failed_request_and_no_stall() {
 /// All nodes stop and resume together, as on a suspended machine. Every owner then finds that its incoming messages are
 /// old, and refuses forwarded writes for a moment. The senders repeat them.
 #[test]
-fn a_stall_of_all_nodes_costs_no_failed_request() {
+fn timed_a_stall_of_all_nodes_costs_no_failed_request() {
     const PAUSE: Duration = Duration::from_millis(700);
-    let cluster = Cluster::start(4);
+    let cluster = Cluster::for_faults(4).start();
     cluster.settled(&[0, 1, 2, 3], "healthy");
     let nodes: Vec<SocketAddr> = cluster.nodes().iter().map(Node::client_addr).collect();
     let load = Load::start(&nodes, "load", 8);
@@ -101,7 +101,7 @@ fn a_stall_of_all_nodes_costs_no_failed_request() {
 /// A context names a write that only a hung node has. The documented answer is 503, never 504.
 #[test]
 fn a_context_that_only_a_hung_node_has_is_not_reached() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0], "healthy");
     cluster[0].object("PUT", "ctx", "k").w(3).body("old").send().expect(204);
     cluster[1].kill();
@@ -182,7 +182,7 @@ fn not_enough(answer: Answer, required: u8, there: u8, write: bool) {
 }
 
 #[test]
-fn every_combination_with_nodes_killed() {
+fn timed_every_combination_with_nodes_killed() {
     let mut cluster = without_hints();
     cluster.settled(&[0, 1, 2], "healthy");
     combinations(&cluster, &[0, 1, 2], "all");
@@ -221,7 +221,7 @@ fn known_in_advance(node: &Node) {
 
 /// Starts a cluster without hints, so that only read repair restores what a node misses.
 fn without_hints() -> Cluster {
-    Cluster::builder(3).env("RONDO_DISK__HINT_BYTES", 0).env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000).start()
+    Cluster::for_faults(3).env("RONDO_DISK__HINT_BYTES", 0).env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000).start()
 }
 
 /// A read from all owners repairs each owner's disk.
@@ -240,7 +240,7 @@ fn healed(cluster: &Cluster, keys: &[&str]) {
 }
 
 #[test]
-fn every_combination_with_a_node_that_hangs() {
+fn timed_every_combination_with_a_node_that_hangs() {
     let cluster = without_hints();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster[1].pause();

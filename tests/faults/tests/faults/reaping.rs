@@ -14,7 +14,7 @@ const SOON: Duration = Duration::from_secs(90);
 const SOME_ATTEMPTS: Duration = Duration::from_secs(5);
 
 fn start(nodes: usize) -> Cluster {
-    let cluster = Cluster::builder(nodes).env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 1_000).start();
+    let cluster = Cluster::for_faults(nodes).env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 1_000).start();
     cluster.settled(&(0..nodes).collect::<Vec<_>>(), "healthy");
     cluster
 }
@@ -152,7 +152,7 @@ fn an_old_copy_of_a_disk_brings_nothing_back() {
 
 #[test]
 fn a_deleted_register_leaves_all_disks_and_its_conditions_hold() {
-    let builder = Cluster::builder(3).env("RONDO_PARTITIONS", 4);
+    let builder = Cluster::for_faults(3).env("RONDO_PARTITIONS", 4);
     let mut cluster = builder.env("RONDO_ANTI_ENTROPY__REAP_INTERVAL_MS", 1_000).start();
     cluster.make_linearizable("r");
     let written = cluster[0].object("PUT", "r", "k").body("old").send().expect(204);

@@ -20,7 +20,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 fn start() -> Cluster {
     // Anti-entropy hardly ever runs, so it cannot repair what the protocol overlooks.
-    let cluster = Cluster::builder(3).env("RONDO_ANTI_ENTROPY__INTERVAL_MS", 3_600_000).start();
+    let cluster = Cluster::for_faults(3).env("RONDO_ANTI_ENTROPY__INTERVAL_MS", 3_600_000).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster
 }

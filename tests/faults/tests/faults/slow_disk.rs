@@ -54,7 +54,7 @@ fn loaded(disk: &Disk, slow: &[usize]) -> Cluster {
         ("RONDO_STORAGE__CACHE_BYTES", 1 << 20),
         ("RONDO_DISK__RECENT_BYTES", 128 << 10),
     ];
-    let builder = slow.iter().fold(Cluster::builder(3), |builder, &node| builder.disk(node, disk));
+    let builder = slow.iter().fold(Cluster::for_faults(3), |builder, &node| builder.disk(node, disk));
     let cluster = small.into_iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
     let keys = (0..KEYS).map(cold).chain((0..RECENT).map(recent));
     for (number, key) in keys.enumerate() {
@@ -72,7 +72,7 @@ fn loaded(disk: &Disk, slow: &[usize]) -> Cluster {
 
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
-fn a_hung_disk_delays_no_other_node() {
+fn timed_a_hung_disk_delays_no_other_node() {
     let disk = Disk::new();
     let cluster = loaded(&disk, &[2]);
     let slow = &cluster[2];
@@ -163,7 +163,7 @@ fn requests_wait_while_all_disks_pause() {
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn the_control_thread_touches_no_file() {
     let disk = Disk::with_plan("");
-    let mut cluster = Cluster::builder(3).disk(2, &disk).start();
+    let mut cluster = Cluster::for_faults(3).disk(2, &disk).start();
     let at_start = std::fs::metadata(disk.log()).unwrap().len() as usize;
     for (node, bucket) in [(0, "heard"), (2, "own")] {
         let url = cluster[node].url(&format!("/v1/buckets/{bucket}"));

@@ -81,7 +81,7 @@ fn write(node: &Node, path: &str, token: &str, body: &str) -> Answer {
 }
 
 #[test]
-fn a_token_opens_what_it_is_for_and_nothing_else() {
+fn timed_a_token_opens_what_it_is_for_and_nothing_else() {
     let guarded = Guarded::start(3);
     let nodes = guarded.cluster.nodes();
     for path in ["/v1/kv/shop-1/a", "/v1/cluster", "/metrics", "/v1/tokens", "/v1/local/b/k", "/nowhere"] {
@@ -153,7 +153,7 @@ fn a_token_opens_what_it_is_for_and_nothing_else() {
 }
 
 #[test]
-fn a_revoked_or_expired_token_is_worth_nothing_on_any_node() {
+fn timed_a_revoked_or_expired_token_is_worth_nothing_on_any_node() {
     let guarded = Guarded::start(3);
     let (soon, long) = (guarded.create(&["soon", "--expires", "3s"]), guarded.create(&["long"]));
     guarded.token(&["create", "long"]).expect(6).says(&["long already"]);

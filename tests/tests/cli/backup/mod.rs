@@ -33,6 +33,10 @@ fn small(nodes: usize) -> Builder {
     Cluster::builder(nodes).env("RONDO_PARTITIONS", 4)
 }
 
+fn small_for_faults(nodes: usize) -> Builder {
+    Cluster::for_faults(nodes).env("RONDO_PARTITIONS", 4)
+}
+
 /// One node, and the place for its backups.
 fn single() -> (Cluster, PathBuf) {
     let cluster = small(1).start();
@@ -348,7 +352,7 @@ fn a_backup_under_load_survives_the_death_of_a_node_and_has_every_acknowledged_v
 
 #[test]
 fn too_few_owners_are_an_error_that_names_the_others() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::for_faults(3).start();
     fill(&cluster[0], "b", 100, 10);
     let page = |cluster: &Cluster| {
         let page = request("POST", &cluster[0].url("/v1/admin/backup/3"));

@@ -3,7 +3,7 @@
 use rondo_tests::{Cluster, eventually, holds, request};
 use serde_json::{Value, json};
 
-use super::{SOON, backup, fill, listed, put, restore, single, small, value};
+use super::{SOON, backup, fill, listed, put, restore, single, small, small_for_faults, value};
 
 fn properties(cluster: &Cluster, bucket: &str) -> Value {
     cluster[0].get(&format!("/v1/buckets/{bucket}")).json()
@@ -135,7 +135,7 @@ fn lines_above_the_rate_of_a_bucket_are_repeated_and_written_once() {
 
 #[test]
 fn a_restore_goes_on_without_a_node_and_without_a_bucket_that_needs_it() {
-    let ((lost, folder), mut new) = (single(), small(3).start());
+    let ((lost, folder), mut new) = (single(), small_for_faults(3).start());
     put(&lost, "all/k", "v");
     put(&lost, "most/k", "v");
     backup(&lost, &folder, &[]).expect(0);

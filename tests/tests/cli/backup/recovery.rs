@@ -3,7 +3,7 @@
 use rondo_tests::{Cluster, Output, request, rondo};
 use serde_json::json;
 
-use super::{backup_by, listed, put, single, small};
+use super::{backup_by, listed, put, single, small_for_faults};
 
 const KEYS: usize = 40;
 
@@ -16,7 +16,7 @@ fn run(cluster: &Cluster, node: usize, line: &str) -> Output {
 fn later_backups_spare_the_only_one_with_the_keys_that_a_recovery_has_given_up() {
     let place = tempfile::tempdir().unwrap();
     let folder = place.path().display().to_string();
-    let mut cluster = small(3).env("RONDO_BACKUP_TARGET", &folder).start();
+    let mut cluster = small_for_faults(3).env("RONDO_BACKUP_TARGET", &folder).start();
     cluster.settled(&[0, 1, 2], "healthy");
     cluster[0].set_bucket("cache", &json!({"n": 1})).expect(200);
     cluster.make_linearizable("locks");

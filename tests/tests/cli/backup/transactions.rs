@@ -70,7 +70,7 @@ fn a_backup_between_transactions_has_each_whole_and_a_restore_of_a_part_may_not(
 
 #[test]
 fn under_load_and_without_a_member_only_a_held_backup_has_each_transaction_whole() {
-    let mut cluster = small(3).start();
+    let mut cluster = small_for_faults(3).start();
     let folder = cluster.directory().join("backups");
     open_accounts(&cluster);
     cluster.nodes_mut()[2].kill();

@@ -37,7 +37,7 @@ fn shows(node: &Node, name: &str, state: Option<&str>) {
 async fn a_pod_that_does_not_come_back_gives_its_data_to_the_others() {
     let server = ApiServer::with_replicas(4).await;
     tokio::task::block_in_place(|| {
-        let mut cluster = Cluster::start(4);
+        let mut cluster = Cluster::for_faults(4).start();
         for ordinal in [2, 3] {
             for (name, value) in server.variables(ordinal) {
                 cluster[ordinal as usize].variable(name, &value);
@@ -81,7 +81,7 @@ async fn a_pod_that_does_not_come_back_gives_its_data_to_the_others() {
 
 /// Founds a cluster of empty pods.
 fn pods(server: &ApiServer, count: usize) -> Cluster {
-    let mut cluster = Cluster::builder(count).expect(count + 1).env("RONDO_PARTITIONS", 16).bind();
+    let mut cluster = Cluster::for_faults(count).expect(count + 1).env("RONDO_PARTITIONS", 16).bind();
     cluster.nodes_mut().iter_mut().for_each(Node::kill);
     for (ordinal, node) in (0..).zip(cluster.nodes_mut()) {
         node.rename(&format!("rondo-{ordinal}"));

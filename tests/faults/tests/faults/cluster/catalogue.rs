@@ -49,7 +49,7 @@ fn a_node_that_is_cut_off_changes_nothing_and_its_writes_are_kept_apart() {
 
 #[test]
 fn a_node_that_was_away_starts_with_all_changes_and_keeps_them_through_a_recovery() {
-    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 16).start();
+    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 16).start();
     cluster[0].set_bucket("reset", &json!({"ttl": 5})).expect(200);
     cluster[2].kill();
     cluster.settled(&[0], "degraded");

@@ -74,6 +74,10 @@ pub(crate) fn listed(answer: &Answer) -> Result<ListAnswer, Failure> {
         return Err(failure(answer));
     }
     let list = answer.json();
+    // All keys fit on one page. A node that reaches its deadline returns the keys so far, with a cursor.
+    if list["next"].is_string() {
+        return Err(Failure::TimedOut { required: 0, acked: 0, n: 0, outcome: Outcome::NotApplied });
+    }
     let item = |item: &Value| ListItem {
         key: item["key"].as_str().unwrap().into(),
         etag: ETag::parse(item["etag"].as_str().unwrap()).unwrap(),
@@ -82,7 +86,7 @@ pub(crate) fn listed(answer: &Answer) -> Result<ListAnswer, Failure> {
         modified_us: 0,
     };
     let items = list["items"].as_array().unwrap().iter().map(item).collect();
-    Ok(ListAnswer { items, next: list["next"].as_str().map(String::from), ..ListAnswer::default() })
+    Ok(ListAnswer { items, ..ListAnswer::default() })
 }
 
 /// Translates versions from the JSON of answers and of `/v1/local`. The content type is the label of the write.

@@ -98,7 +98,7 @@ impl Driver {
 /// All clients ask the node that fails next, so that it coordinates the transactions of that moment.
 #[test]
 fn transactions_stay_strictly_serializable_while_their_coordinators_are_killed_and_frozen() {
-    let mut cluster = Cluster::start(NODES.len());
+    let mut cluster = Cluster::for_faults(NODES.len()).start();
     for bucket in BUCKETS {
         let wanted = cluster[0].set_bucket(bucket, &properties()).expect(200).json();
         let has_it = |&node: &usize| {

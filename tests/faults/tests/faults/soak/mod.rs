@@ -66,12 +66,12 @@ fn manual_nothing_grows_and_nothing_is_lost() {
     fs::create_dir_all(&folder).unwrap();
     let mut random = StdRng::seed_from_u64(seed);
     // The way back stays open, because nodes change between the releases.
-    let held = Cluster::builder(3).env(HOLD, std::env::var_os("RONDO_PREVIOUS_BINARY").is_some());
     let has_defaults = setting("RONDO_SOAK_DEFAULTS", 0) != 0;
-    let mut cluster = match has_defaults {
-        true => held.default_settings().start(),
-        false => SETTINGS.iter().fold(held, |cluster, (name, value)| cluster.env(name, value)).start(),
+    let builder = match has_defaults {
+        true => Cluster::with_default_settings(3),
+        false => SETTINGS.iter().fold(Cluster::for_faults(3), |cluster, (name, value)| cluster.env(name, value)),
     };
+    let mut cluster = builder.env(HOLD, std::env::var_os("RONDO_PREVIOUS_BINARY").is_some()).start();
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.client_addr()).collect();
     let clients = Clients::start(&addresses, seed);
     let mut samples = Samples::new(folder.join(format!("{seed}.csv")));

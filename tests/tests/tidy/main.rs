@@ -8,7 +8,7 @@ mod code;
 mod documents;
 mod features;
 mod files;
-pub(crate) mod manual;
+mod manual;
 
 use files::{Files, Kind};
 
