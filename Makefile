@@ -1,9 +1,6 @@
-# `make` lists the targets.
+# `make` lists the common targets, and `make help-all` all of them. A line that begins with ##@ names a group.
 .DEFAULT_GOAL := help
-.PHONY: help check fmt lint lint-python python doc deny advisories test test-long fix dev demo figure-8 pbs bench bench-growth bench-memory \
-	bench-backup bench-catalogue bench-folders bench-listing bench-overload bench-peers bench-regions bench-routing bench-six bench-steady bench-join bench-documents kill-9 upgrade load-all schemathesis clients idle-connections gossip-scale \
-	gossip-sim fuzz fuzz-keep k8s-validate containers monitoring helm kubernetes soak console cluster outage anti-entropy sim sim-long sim-sizes io-faults
-.PHONY: bench-costs bench-groups bench-indexes bench-instructions quick mutants mutants-quarter io-sample book settings package portable macos shop
+.PHONY: $(shell sed -n 's/^\([a-z0-9-]*\):.*/\1/p' Makefile)
 
 TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 
@@ -16,35 +13,74 @@ BENCH_SUITE = $(if $(BENCH_RONDO),,cargo build $(BENCH_PROFILE) -p rondo-node --
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
 LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system --test faults -- --nocapture --test-threads=1
 SYSTEM_TEST = cargo test --workspace --test system -- --include-ignored --nocapture
+WITH_LONG = --include-ignored --skip manual_ --skip ::child_
+PRINT_TARGET = /^[a-z0-9-]+:/ && NF == 2 { printf "  %-20s%s\n", $$1, $$2 }
 
-help: ## lists the targets
-	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):[^#]*## /\1\t/' | expand -t 16
+##@ Everyday work
+
+demo: ## runs a local cluster, kills a node and restarts it
+	cargo demo --exit
+
+dev: ## runs a local cluster of three nodes
+	cargo run --release -- dev
+
+quick: ## runs the tests of the crates that were edited, and one simulation of each kind (SINCE=HEAD; TEST=part of a name)
+	@tests/quick.sh '$(or $(SINCE),HEAD)' $(TEST)
+
+test: ## runs the tests of every crate, one simulation of each kind, and the main features on real clusters
+	cargo test --workspace
+
+test-all: ## runs every test that this machine has the programs for
+	@tests/all.sh
 
 check: fmt lint doc deny test ## runs the lints and the tests; changes nothing
 
-fmt:
-	cargo fmt --all --check
+fix: ## formats the code and applies clippy's fixes
+	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
+	cargo clippy --workspace --test '*' --fix --allow-dirty --allow-staged
+	cargo fmt --all
 
-lint:
-	cargo clippy --workspace --all-targets --profile test -- -D warnings
+sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
+	@cargo build --quiet --profile test --workspace --bin rondo-sim
+	@$(TARGET_DIR)/debug/rondo-sim $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
 
-lint-python: ## lints the Python code (needs ruff)
-	ruff check --no-cache
+mutants: ## gives simulated nodes one defect after the other, which the checkers must find
+	RONDO_SIM_SEEDS=$${RONDO_SIM_SEEDS:-3} cargo test --package rondo-sim --test sim -- --include-ignored --show-output mutants::
 
-doc:
-	RUSTDOCFLAGS="-D warnings" cargo doc --profile test --workspace --no-deps --quiet
+bench: ## compares three nodes with bare axum (PROFILE=dist for all benchmarks; sizes: tests/bench/src/sizes.rs)
+	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_axum
+	$(BENCH_SUITE) compare
 
 book: ## builds the manual in target/book, and checks its links (needs mdbook and lychee)
 	mdbook build docs
 	lychee --offline --include-fragments --no-progress --exclude-path 404.html 'target/book/**/*.html'
 
-settings: ## copies config/rondo.toml into the manual
-	{ sed '/^```toml$$/q' docs/reference/settings.md; cat config/rondo.toml; echo '```'; } >docs/reference/settings.md.new
-	mv docs/reference/settings.md.new docs/reference/settings.md
+help-all: ## lists all targets by group: checks, long tests, deployment, benchmarks and releases
+	@awk -F ':.*## ' '/^##@/ { print (groups++ ? "\n" : "") substr($$0, 5) } $(PRINT_TARGET)' Makefile
 
-package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
-	$(if $(BINARY),,config/package/optimise.sh)
-	config/package/build.sh '$(or $(BINARY),$(TARGET_DIR)/dist/rondo)' target/package
+help:
+	@awk -F ':.*## ' '/^##@/ && groups++ { exit } $(PRINT_TARGET)' Makefile
+
+##@ Checks of the sources
+
+fmt: ## checks the formatting
+	cargo fmt --all --check
+
+# --all-targets leaves out the test programs that have `test = false`.
+lint: ## runs clippy
+	cargo clippy --workspace --all-targets --profile test -- -D warnings
+	cargo clippy --workspace --test '*' --profile test -- -D warnings
+
+lint-python: ## lints the Python code (needs ruff)
+	ruff check --no-cache
+
+doc: ## builds the documentation of the crates, and checks its links
+	RUSTDOCFLAGS="-D warnings" cargo doc --profile test --workspace --no-deps --quiet
+
+OLDEST_RUST = $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+
+oldest-rust: ## checks that the oldest declared Rust compiles the code (needs that version in rustup, or OLDEST_CARGO=a command)
+	$(or $(OLDEST_CARGO),cargo +$(OLDEST_RUST)) check --workspace --all-targets --locked --target-dir $(TARGET_DIR)/oldest
 
 deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny)
 	cargo deny --log-level error check bans licenses sources
@@ -52,36 +88,9 @@ deny: ## checks dependencies: licences, sources, banned crates (needs cargo-deny
 advisories: ## checks dependencies for known vulnerabilities (needs cargo-deny and the internet)
 	cargo deny --log-level error check advisories
 
-test: ## runs the tests, without the two searches below
-	cargo test --workspace
-
-quick: ## runs the tests of the crates that were edited, and one simulation of each kind (SINCE=HEAD; TEST=part of a name)
-	@tests/quick.sh '$(or $(SINCE),HEAD)' $(TEST)
-
-MUTANTS = cargo test --package rondo-sim --test sim -- --include-ignored
-
-mutants: ## gives simulated nodes one defect after the other, which the checkers must find
-	$(MUTANTS) --show-output mutants::
-
-mutants-quarter: ## the same with every fourth mutant; the commit chooses which
-	names=$$($(MUTANTS) --list mutants::) && quarter=$$((0x$$(git rev-parse HEAD | cut -c 1) % 4)) && \
-	$(MUTANTS) --show-output --exact $$(echo "$$names" | sed -n 's/: test$$//p' | awk "NR % 4 == $$quarter")
-
-io-sample: ## runs a fixed sample of the cases of `make io-faults`
-	cargo test --package rondo-iofaults --test sample -- --ignored whatever_the_disk_does
-
-test-long: ## searches with fresh seeds; before every release (MINUTES=60, after the build; PROFILE=release; SEED)
-	@tests/long.sh '$(or $(MINUTES),60)' '$(or $(PROFILE),release)' $(SEED)
-
-fix: ## formats the code and applies clippy's fixes
-	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
-	cargo fmt --all
-
-dev: ## runs a local cluster of three nodes
-	cargo run --release -- dev
-
-demo: ## runs a local cluster, kills a node and restarts it
-	cargo run -- dev --demo --exit
+settings: ## copies config/rondo.toml into the manual
+	{ sed '/^```toml$$/q' docs/reference/settings.md; cat config/rondo.toml; echo '```'; } >docs/reference/settings.md.new
+	mv docs/reference/settings.md.new docs/reference/settings.md
 
 portable: ## runs the demo with the fallback for systems other than Linux
 	cargo run --features portable -- dev --demo --exit
@@ -91,15 +100,99 @@ macos: ## checks that the Rust code compiles for macOS (needs `rustup target add
 	CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true SDKROOT=/ \
 		cargo check --locked --target aarch64-apple-darwin -p rondo-node
 
-figure-8: ## compares load balancing as in the Dynamo paper (SOSP 2007, figure 8)
-	cargo run --release --quiet -p rondo-ring --example figure_8
+##@ Clients and the console
 
-pbs: ## compares the model and the code with the table of Probabilistically Bounded Staleness (VLDB 2012)
-	cargo run --release --quiet -p rondo-coordinator --example pbs
+python: ## checks the types of the Python client, and tests it against real nodes (needs python3)
+	node/client/python/tests/run.sh
 
-bench: ## compares three nodes with bare axum (PROFILE=dist for all benchmarks; sizes: tests/bench/src/sizes.rs)
-	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_axum
-	$(BENCH_SUITE) compare
+shop: ## starts the example shop in Python on a local cluster (needs python3; SHOP_PORT=8000, BASE_PORT=7700)
+	cargo build --quiet
+	python3 -m venv target/shop
+	target/shop/bin/pip install --quiet --requirement node/client/python/shop/requirements.txt ./node/client/python
+	PATH="$(abspath target/shop/bin):$(abspath $(TARGET_DIR))/debug:$$PATH" node/client/python/shop/start.sh
+
+clients: ## tests clients that two generators make from /openapi.json (needs python3 and go)
+	tests/clients/run.sh
+
+schemathesis: ## searches for responses that differ from /openapi.json (SEED=7 EXAMPLES=50; needs python3)
+	tests/schemathesis/run.sh
+
+console: ## tests the console in a real browser, and makes its pictures (needs python3 and Chromium)
+	tests/console/run.sh
+
+##@ Long tests and searches
+
+test-long: ## searches with fresh seeds; before every release (MINUTES=60, after the build; PROFILE=release; SEED)
+	@tests/long.sh '$(or $(MINUTES),60)' '$(or $(PROFILE),release)' $(SEED)
+
+sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0; KINDS)
+	cargo run --release --quiet -p rondo-sim -- '$(or $(KINDS),all)' $(or $(FROM),0)..$(or $(SEEDS),5000)
+
+gossip-sim: ## simulates failure detection with 1,000 seeds, and 24 hours of lost messages (40 and 1 in `make test-all`)
+	RONDO_GOSSIP_SEEDS=1000 RONDO_GOSSIP_HOURS=24 cargo test --release -p rondo-gossip --test gossip simulation:: -- --nocapture $(WITH_LONG)
+
+io-sample: ## runs a fixed sample of the cases of `make io-faults`
+	cargo test --package rondo-iofaults --test sample -- --ignored whatever_the_disk_does
+
+io-faults: ## makes any file call fail or be the last one, and checks what is left (MINUTES=30, CASE='…')
+	cargo build --release --quiet -p rondo-node --bin rondo
+	cargo run --quiet -p rondo-iofaults -- --minutes $(or $(MINUTES),30) $(if $(CASE),'$(CASE)')
+
+kill-9: ## kills the engine and a cluster's nodes under load, 200 times (20 in `make test-all`)
+	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-storage-engine --test engine -- --nocapture $(WITH_LONG) engine_kill:: engine_copies::
+	RONDO_KILL_ROUNDS=200 $(LONG_TEST) faults::kill::
+
+cluster: ## tests real processes with faults and checks their histories (RONDO_CLUSTER_SECONDS=20; 2 in `make test-all`)
+	RONDO_CLUSTER_SECONDS=$${RONDO_CLUSTER_SECONDS:-20} $(LONG_TEST) faults::cluster::
+
+outage: ## tests a node that is down for ten minutes at full write load (RONDO_OUTAGE_SECONDS=600; 5 in `make test-all`)
+	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} $(LONG_TEST) outage
+
+idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect
+	RONDO_IDLE_CONNECTIONS=10000 $(LONG_TEST) api::idle_connections::
+
+load-all: ## loads 20,000 real records into three nodes and kills one half-way (RONDO_DATA=file.jsonl.gz)
+	$(LONG_TEST) --ignored cli::load:: api::indexes::
+
+soak: ## runs mixed load with joins, kills, upgrades and backups for hours, and draws it (RONDO_SOAK_MINUTES=60)
+	$(LONG_TEST) --ignored faults::soak::
+
+FUZZ_BUILD = --fuzz-dir tests/fuzz --sanitizer none --target-dir target/fuzz
+FUZZ_OPTIONS = -dict=tests/fuzz/dictionary -max_total_time=$(or $(FUZZ_SECONDS),60) -rss_limit_mb=2048 -timeout=10
+FUZZ_TARGETS = $(or $(TARGET),$(notdir $(basename $(wildcard tests/fuzz/fuzz_targets/*.rs))))
+
+target/fuzz-corpus:
+	mkdir -p $@.new && tar -xf tests/fuzz/grown.tar.xz -C $@.new && mv $@.new $@
+
+fuzz: target/fuzz-corpus ## searches for bytes that break a decoder (FUZZ_SECONDS=60 TARGET=log; needs cargo-fuzz)
+	cp Cargo.lock tests/fuzz/Cargo.lock
+	for target in $(FUZZ_TARGETS); do \
+		mkdir -p $</$$target && \
+		cargo fuzz run $(FUZZ_BUILD) $$target $</$$target tests/fuzz/corpus/$$target -- $(FUZZ_OPTIONS) || exit 1; \
+	done
+
+fuzz-keep: target/fuzz-corpus ## keeps the inputs that reach new code, so that the next `make fuzz` goes on from them
+	for target in $(FUZZ_TARGETS); do cargo fuzz cmin $(FUZZ_BUILD) $$target $</$$target || exit 1; done
+	tar -cJf tests/fuzz/grown.tar.xz --sort=name --mtime=@0 --owner=0 --group=0 -C $< .
+
+##@ Deployment
+
+containers: ## tests the image, the pods and compose.yaml with node failures under load (needs docker on Linux)
+	$(SYSTEM_TEST) deploy::containers::
+
+helm: ## compares the Helm chart with config/k8s (needs helm and kubectl)
+	$(SYSTEM_TEST) deploy::helm::
+
+k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs kubectl and python3)
+	tests/k8s/validate.sh
+
+kubernetes: ## runs the commands of docs/guides/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
+	$(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
+
+monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prometheus and promtool)
+	$(SYSTEM_TEST) deploy::monitoring::
+
+##@ Benchmarks
 
 bench-instructions: ## counts the instructions of a GET, a PUT and a patch, by layer (needs valgrind; BENCH_OTHER=another rondo)
 	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_hyper
@@ -163,35 +256,26 @@ bench-steady: ## writes for ten minutes and shows how long the slowest PUTs take
 bench-join: ## lets a fourth node join three with 2 GiB each: speed, CPU time and p99 meanwhile (BENCH_JOIN_GIB)
 	$(BENCH_SUITE) join
 
+anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RONDO_ANTI_ENTROPY_KEYS)
+	RONDO_REAP_SECONDS=60 RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost
+
 gossip-scale: ## measures the cost and the speed of gossip with 10, 100 and 1,000 nodes (docs/internals/gossip.md)
 	cargo test --release --quiet -p rondo-gossip --test gossip manual_scale -- --ignored --nocapture
-
-gossip-sim: ## simulates failure detection with 1,000 seeds, and 24 hours of lost messages (40 and 1 in `make test`)
-	RONDO_GOSSIP_SEEDS=1000 RONDO_GOSSIP_HOURS=24 cargo test --release -p rondo-gossip --test gossip simulation:: -- --nocapture
-
-kill-9: ## kills the engine and a cluster's nodes under load, 200 times (20 in `make test`)
-	RONDO_KILL_ROUNDS=200 cargo test --release -p rondo-storage-engine --test engine -- --nocapture engine_kill:: engine_copies::
-	RONDO_KILL_ROUNDS=200 $(LONG_TEST) faults::kill::
-
-cluster: ## tests real processes with faults and checks their histories (RONDO_CLUSTER_SECONDS=20; 2 in `make test`)
-	RONDO_CLUSTER_SECONDS=$${RONDO_CLUSTER_SECONDS:-20} $(LONG_TEST) faults::cluster::
-
-io-faults: ## makes any file call fail or be the last one, and checks what is left (MINUTES=30, CASE='…')
-	cargo build --release --quiet -p rondo-node --bin rondo
-	cargo run --quiet -p rondo-iofaults -- --minutes $(or $(MINUTES),30) $(if $(CASE),'$(CASE)')
-
-outage: ## tests a node that is down for ten minutes at full write load (RONDO_OUTAGE_SECONDS=600; 5 in `make test`)
-	RONDO_OUTAGE_SECONDS=$${RONDO_OUTAGE_SECONDS:-600} $(LONG_TEST) outage
-
-sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
-	@cargo build --quiet --profile test --workspace --bin rondo-sim
-	@$(TARGET_DIR)/debug/rondo-sim $(or $(KIND),mixed) $(or $(SEED),0) "$(MUTANT)"
 
 sim-sizes: ## simulates a large cluster: its balance, idle traffic, a join, a listing, a watch (NODES=100; PARTITIONS)
 	cargo run --release --quiet -p rondo-sim -- sizes $(or $(NODES),100) $(PARTITIONS)
 
-sim-long: ## runs thousands of simulations (SEEDS=5000 FROM=0; KINDS)
-	cargo run --release --quiet -p rondo-sim -- '$(or $(KINDS),all)' $(or $(FROM),0)..$(or $(SEEDS),5000)
+figure-8: ## compares load balancing as in the Dynamo paper (SOSP 2007, figure 8)
+	cargo run --release --quiet -p rondo-ring --example figure_8
+
+pbs: ## compares the model and the code with the table of Probabilistically Bounded Staleness (VLDB 2012)
+	cargo run --release --quiet -p rondo-coordinator --example pbs
+
+##@ Releases
+
+package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
+	$(if $(BINARY),,config/package/optimise.sh)
+	config/package/build.sh '$(or $(BINARY),$(TARGET_DIR)/dist/rondo)' target/package
 
 # The binaries of the releases. One that is missing is built from its commit.
 RELEASES = target/releases
@@ -204,71 +288,9 @@ $(RELEASES)/rondo-%:
 
 UPGRADE_TEST = cargo test --workspace --test binary --test faults -- --ignored --nocapture
 
-upgrade: $(addprefix $(RELEASES)/rondo-,167efcc f0c303f cd124273 1e644291) ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
+upgrade: $(addprefix $(RELEASES)/rondo-,167efcc f0c303f cd124273 1e644291 a39f4eae) ## tests upgrades and the way back with the real releases (RELEASES=folder with rondo-COMMIT)
+	RONDO_PREVIOUS_BINARY=$(abspath $(word 5,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release
 	RONDO_PREVIOUS_BINARY=$(abspath $(word 4,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release
 	RONDO_PREVIOUS_BINARY=$(abspath $(word 3,$^)) $(UPGRADE_TEST) upgrade::rolling:: stored::manual_ --skip first_release
 	RONDO_PREVIOUS_BINARY=$(abspath $(word 2,$^)) $(UPGRADE_TEST) upgrade::rolling:: upgrade::takeover:: --skip first_release
 	RONDO_FIRST_BINARY=$(abspath $<) $(UPGRADE_TEST) first_release
-
-idle-connections: ## tests 10,000 idle connections: their cost, and that new clients still connect
-	RONDO_IDLE_CONNECTIONS=10000 $(LONG_TEST) api::idle_connections::
-
-FUZZ_BUILD = --fuzz-dir tests/fuzz --sanitizer none --target-dir target/fuzz
-FUZZ_OPTIONS = -dict=tests/fuzz/dictionary -max_total_time=$(or $(FUZZ_SECONDS),60) -rss_limit_mb=2048 -timeout=10
-FUZZ_TARGETS = $(or $(TARGET),$(notdir $(basename $(wildcard tests/fuzz/fuzz_targets/*.rs))))
-
-target/fuzz-corpus:
-	mkdir -p $@.new && tar -xf tests/fuzz/grown.tar.xz -C $@.new && mv $@.new $@
-
-fuzz: target/fuzz-corpus ## searches for bytes that break a decoder (FUZZ_SECONDS=60 TARGET=log; needs cargo-fuzz)
-	cp Cargo.lock tests/fuzz/Cargo.lock
-	for target in $(FUZZ_TARGETS); do \
-		mkdir -p $</$$target && \
-		cargo fuzz run $(FUZZ_BUILD) $$target $</$$target tests/fuzz/corpus/$$target -- $(FUZZ_OPTIONS) || exit 1; \
-	done
-
-fuzz-keep: target/fuzz-corpus ## keeps the inputs that reach new code, so that the next `make fuzz` goes on from them
-	for target in $(FUZZ_TARGETS); do cargo fuzz cmin $(FUZZ_BUILD) $$target $</$$target || exit 1; done
-	tar -cJf tests/fuzz/grown.tar.xz --sort=name --mtime=@0 --owner=0 --group=0 -C $< .
-
-anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RONDO_ANTI_ENTROPY_KEYS)
-	RONDO_REAP_SECONDS=60 RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost
-
-load-all: ## loads 20,000 real records into three nodes and kills one half-way (RONDO_DATA=file.jsonl.gz)
-	$(LONG_TEST) --ignored cli::load:: api::indexes::
-
-schemathesis: ## searches for responses that differ from /openapi.json (SEED=7 EXAMPLES=50; needs python3)
-	tests/schemathesis/run.sh
-
-clients: ## tests clients that two generators make from /openapi.json (needs python3 and go)
-	tests/clients/run.sh
-
-python: ## checks the types of the Python client, and tests it against real nodes (needs python3)
-	node/client/python/tests/run.sh
-
-shop: ## starts the example shop in Python on a local cluster (needs python3; SHOP_PORT=8000, BASE_PORT=7700)
-	cargo build --quiet
-	python3 -m venv target/shop
-	target/shop/bin/pip install --quiet --requirement node/client/python/shop/requirements.txt ./node/client/python
-	PATH="$(abspath target/shop/bin):$(abspath $(TARGET_DIR))/debug:$$PATH" node/client/python/shop/start.sh
-
-k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs kubectl and python3)
-	tests/k8s/validate.sh
-
-kubernetes: ## runs the commands of docs/guides/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
-	$(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
-
-console: ## tests the console in a real browser, and makes its pictures (needs python3 and Chromium)
-	tests/console/run.sh
-
-helm: ## compares the Helm chart with config/k8s (needs helm and kubectl)
-	$(SYSTEM_TEST) deploy::helm::
-
-monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prometheus and promtool)
-	$(SYSTEM_TEST) deploy::monitoring::
-
-soak: ## runs mixed load with joins, kills, upgrades and backups for hours, and draws it (RONDO_SOAK_MINUTES=60)
-	$(LONG_TEST) --ignored faults::soak::
-
-containers: ## tests the image, the pods and compose.yaml with node failures under load (needs docker on Linux)
-	$(SYSTEM_TEST) deploy::containers::

@@ -10,7 +10,7 @@ if ! [[ $minutes =~ ^[1-9][0-9]{0,5}$ && $profile && $seed =~ ^(0|[1-9][0-9]{0,1
 fi
 target=${CARGO_TARGET_DIR:-target}
 case $profile in test | dev) programs=$target/debug ;; *) programs=$target/$profile ;; esac
-cargo_test=(cargo test --profile "$profile" --workspace --test={binary,engine,faults,gossip,ring,sample,sim,storage,system,versions})
+cargo_test=(cargo test --profile "$profile" --workspace --test={binary,engine,faults,gossip,ring,sample,sim,smoke,storage,system,versions})
 logs=$target/test-long/$seed
 # A command that runs for so many seconds beyond the end of its suite is taken to hang.
 overrun_max=900
@@ -37,7 +37,7 @@ tests() {
     read -ra settings <<<"$2"
     shift 2
     list() { "$(grep -m 1 "/deps/$program-" <<<"$executables")" --list "$@" | sed -n 's/: test$//p' | sort; }
-    mapfile -t all < <(comm -23 <(list "$@") <(list --ignored))
+    mapfile -t all < <(comm -23 <(list "$@") <(list --ignored --skip ::long_))
     if ((${#all[@]} == 0)); then
         covered="no test of $program matches $*"
         echo "FAILED in $name: $covered" >>"$logs/failures"
@@ -51,7 +51,7 @@ tests() {
         local test=${order[runs++ % ${#all[@]}]}
         echo "$name $test $first" >>"$logs/tests"
         attempt "${settings[@]}" RONDO_TEST_SEED=$first PROPTEST_RNG_SEED=$first \
-            "${cargo_test[@]}" -- --exact "$test"
+            "${cargo_test[@]}" -- --include-ignored --exact "$test"
     done
     covered="$runs runs of $((runs < ${#all[@]} ? runs : ${#all[@]})) of ${#all[@]} tests"
 }
@@ -95,7 +95,8 @@ suite gossip 5 tests gossip "RONDO_GOSSIP_SEEDS=$((40 * size))" simulation:: a_v
 suite kills 5 tests faults "$full_load" faults::kill::
 suite clusters 15 tests faults "$full_load RONDO_CLUSTER_SECONDS=$((2 * size))" faults::cluster::
 suite faults 3 tests faults "$full_load" --skip faults::kill:: --skip faults::cluster::
-suite system 7 tests system "$full_load" --skip tidy::
+suite system 6 tests system "$full_load"
+suite smoke 1 tests smoke "$full_load"
 suite scenes 10 tests sim "RONDO_SIM_SEEDS=$((4 * size))" seeds::
 suite file-calls 15 file_calls
 suite advice 5 simulations advice

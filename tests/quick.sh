@@ -4,6 +4,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# After an edit, only the units that it affects are compiled again. The libraries are those of `cargo test`.
+export CARGO_PROFILE_TEST_INCREMENTAL=true CARGO_PROFILE_TEST_CODEGEN_UNITS=256
+
 since=$1
 shift
 changed=$(git diff --name-only "$since" -- && git ls-files --others --exclude-standard)
@@ -21,5 +24,6 @@ if ((${#packages[@]} == 0)); then
     echo "No crate with tests differs from $since."
 else
     cargo test "${packages[@]}" -- --quiet "$@"
+    (($#)) || cargo test "${packages[@]}" --tests -- --quiet --ignored ::long_
 fi
 make --no-print-directory sim KIND=all SEED=0..1

@@ -206,7 +206,8 @@ fn nonsense_is_refused() {
 /// Three nodes, with writes that reach only some owners, restarts, and messages lost at any point. After that, rounds
 /// alone make all nodes equal. They hold what a node would hold that had received every write.
 #[test]
-fn whatever_happens_all_hold_the_same_in_the_end() {
+#[ignore = "takes long: make test-all"]
+fn long_whatever_happens_all_hold_the_same_in_the_end() {
     for seed in 0..60 {
         let mut random = Random::new(seed);
         let mut world = World::new(3, [1, 8, 64][random.below(3) as usize]);

@@ -18,7 +18,8 @@ proptest! {
 
     /// The sets share ids but differ in zones and weights, so every kind of change happens at once.
     #[test]
-    fn successors_keep_every_invariant(
+    #[ignore = "takes long: make test-all"]
+    fn long_successors_keep_every_invariant(
         first in any_members(),
         second in any_members(),
         third in any_members(),

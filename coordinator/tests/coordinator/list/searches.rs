@@ -144,7 +144,8 @@ fn searching(search: Search, order: Order, limit: usize) -> ListRequest {
 }
 
 #[test]
-fn the_pages_of_a_search_equal_the_gets_of_the_same_owners() {
+#[ignore = "takes long: make test-all"]
+fn long_the_pages_of_a_search_equal_the_gets_of_the_same_owners() {
     let meanings =
         |number: u64| [Literal::of_json, Literal::of_text].map(|read| read(&number.to_string()).unwrap()).to_vec();
     let (view, mut hits) = (view(3, 1, None), 0);

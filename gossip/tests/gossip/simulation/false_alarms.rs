@@ -9,7 +9,8 @@ use crate::simulation::{first_seed, seeds, setting};
 
 /// Simulates `RONDO_GOSSIP_HOURS` hours of virtual time, each with another cluster.
 #[test]
-fn lost_messages_call_no_member_down() {
+#[ignore = "takes long: make test-all"]
+fn long_lost_messages_call_no_member_down() {
     // Three or four members rarely need an indirect probe. Of two hours in a row, at least one has a larger cluster.
     let hours = setting("RONDO_GOSSIP_HOURS", 2);
     let mut asked_for_help = 0;
@@ -81,7 +82,8 @@ fn a_node_that_was_stopped_for_three_seconds_accuses_no_member() {
 }
 
 #[test]
-fn a_node_that_was_stopped_for_a_minute_accuses_no_member() {
+#[ignore = "takes long: make test-all"]
+fn long_a_node_that_was_stopped_for_a_minute_accuses_no_member() {
     disturbed(|world, victim, _| {
         world.pause(victim, secs(60));
         world.run(secs(60));

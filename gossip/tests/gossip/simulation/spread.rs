@@ -47,7 +47,8 @@ fn idle_bytes(nodes: usize) -> f64 {
 }
 
 #[test]
-fn an_idle_node_sends_as_much_in_a_large_cluster_as_in_a_small_one() {
+#[ignore = "takes long: make test-all"]
+fn long_an_idle_node_sends_as_much_in_a_large_cluster_as_in_a_small_one() {
     let (ten, hundred, more) = (idle_bytes(10), idle_bytes(100), idle_bytes(400));
     println!("bytes per node and second: 10: {ten:.0}, 100: {hundred:.0}, 400: {more:.0}");
     assert!((more / hundred - 1.0).abs() < 0.2 && (hundred / ten - 1.0).abs() < 0.2, "{ten} {hundred} {more}");

@@ -167,7 +167,8 @@ fn moves(length: usize) -> impl Iterator<Item = Bucket> {
 }
 
 #[test]
-fn t2_a_read_sees_every_acknowledged_write_in_all_phases() {
+#[ignore = "takes long: make test-all"]
+fn long_t2_a_read_sees_every_acknowledged_write_in_all_phases() {
     let results = (1..=5).flat_map(moves).map(|bucket| bucket.try_all(None));
     let (tried, missed) = results.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
     assert!(tried > 10_000_000, "{tried}");

@@ -115,7 +115,8 @@ proptest! {
 
     /// T2 to T7: whatever happens, no read misses a write, and in the end the layout has all its invariants.
     #[test]
-    fn clusters_change_without_losing_writes(
+    #[ignore = "takes long: make test-all"]
+    fn long_clusters_change_without_losing_writes(
         members in 1_usize..=6,
         owners in 1_u8..=4,
         events in prop::collection::vec((any_event(), any::<u64>()), 1..400),
@@ -139,7 +140,8 @@ proptest! {
 
     /// T10, T11 and R9: the same while regions come, go and change their places, also for majorities within a region.
     #[test]
-    fn regions_change_without_losing_writes(
+    #[ignore = "takes long: make test-all"]
+    fn long_regions_change_without_losing_writes(
         sizes in prop::collection::vec(3_usize..=4, 2..=3),
         owners in 3_u8..=7,
         events in prop::collection::vec((any_event(), any::<u64>()), 1..600),

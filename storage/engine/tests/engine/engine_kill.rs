@@ -107,7 +107,8 @@ fn run_and_kill(dir: &Path, count: u64, acknowledged: &mut [u64]) {
 }
 
 #[test]
-fn e1_kill_9_under_load_loses_no_acknowledged_batch_and_halves_none() {
+#[ignore = "takes long: make test-all"]
+fn long_e1_kill_9_under_load_loses_no_acknowledged_batch_and_halves_none() {
     let dir = tempfile::tempdir().unwrap();
     let mut random = Random::new(from_env("RONDO_TEST_SEED", 0x5EED_CAFE));
     let mut acknowledged = vec![0; usize::try_from(THREADS).unwrap()];

@@ -143,7 +143,8 @@ fn damage(dir: &Path, wanted: &[u8]) {
 
 /// Small tables make merges take steps. Values are first kept with their keys, and then converted by merges.
 #[test]
-fn random_histories_agree_with_the_model() {
+#[ignore = "takes long: make test-all"]
+fn long_random_histories_agree_with_the_model() {
     let first = from_env("RONDO_TEST_SEED", 0);
     for seed in first..first + from_env("RONDO_VALUE_SEEDS", 4) {
         let options = EngineOptions { table_bytes: 16 << 10, ..options() };
@@ -176,7 +177,8 @@ fn random_histories_agree_with_the_model() {
 }
 
 #[test]
-fn deleting_frees_the_disk_without_further_writes() {
+#[ignore = "takes long: make test-all"]
+fn long_deleting_frees_the_disk_without_further_writes() {
     for (is_apart, len, rows) in [(true, 30_000, 100), (false, 30_000, 100), (true, 300, 6_000)] {
         // A delete of the store leaves a small row, not a removal.
         for (left, restarts) in [(None, true), (Some(20), false)] {
@@ -193,7 +195,8 @@ fn deleting_frees_the_disk_without_further_writes() {
 }
 
 #[test]
-fn five_overwrites_leave_at_most_half_as_much_garbage_as_data() {
+#[ignore = "takes long: make test-all"]
+fn long_five_overwrites_leave_at_most_half_as_much_garbage_as_data() {
     let mut subject = Subject::apart(options());
     let mut numbers: Vec<u64> = (0..1_000).collect();
     for _ in 0..6 {

@@ -61,7 +61,6 @@ fn a_busy_counter_refuses_no_repetition_of_clients_that_number_their_writes() {
 }
 
 #[test]
-#[ignore = "makes thousands of requests; CI runs it"]
 fn a_counter_stays_exact_beyond_what_a_key_remembers() {
     let summary = run_all([kinds::thresholds(1)].into_iter(), |_| {});
     summary.check(&["calls that read", "calls that wrote when repeated"]);
@@ -69,7 +68,6 @@ fn a_counter_stays_exact_beyond_what_a_key_remembers() {
 }
 
 #[test]
-#[ignore = "simulates six minutes; CI runs it"]
 fn long_outages_and_large_values_change_no_answer() {
     run_all([0, 2].map(kinds::thresholds).into_iter(), |_| {}).check(&["calls that read", "calls that wrote"]);
 }
