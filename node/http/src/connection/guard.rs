@@ -189,6 +189,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Guard<S> {
             self.active = Instant::now();
             let earned = written.as_ref().map_or(0, |&bytes| bytes as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
             let paused = self.write_stalled.take().map_or(Duration::ZERO, |since| self.active - since);
+            // The client would have been dropped after a longer pause, so the rest was a pause of this node.
+            let paused = paused.min(self.limits.body_stall());
             let patience = self.patience.saturating_sub(paused) + Duration::from_micros(earned);
             self.patience = patience.min(self.limits.body_stall() * PAUSES_MAX);
             self.permit.mark_busy();

@@ -4,6 +4,7 @@
 //! client must take its responses, and a connection without requests ends.
 
 use std::convert::Infallible;
+use std::future::pending;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use tokio::time::Instant;
 
 use crate::admission::connection_limit::ConnectionPermit;
 use crate::admission::refusal_pace::LastRefusal;
+use crate::connection::timer::client_timeout;
 use crate::connection::{AgeLimit, until_signalled};
 use crate::problem::{Kind, Problem};
 use crate::request::body::{BYTES_PER_SECOND_MIN, PAUSES_MAX};
@@ -84,7 +86,7 @@ pub(crate) async fn serve(
                 connection.as_mut().graceful_shutdown();
             }
             () = permit.close_requested() => return,
-            () = tokio::time::sleep(CHECK_INTERVAL) => {
+            _ = client_timeout(CHECK_INTERVAL, pending::<()>()) => {
                 match requests.are_missing(&limits, Instant::now()) || !is_ending && age.is_reached() {
                     true if is_ending => return,
                     true => {
@@ -144,7 +146,8 @@ impl Patience {
     fn taken(&self, now: Instant) {
         let mut state = self.state.lock();
         let paused = state.waiting.take().map_or(Duration::ZERO, |since| now - since);
-        state.left = state.left.saturating_sub(paused);
+        // The client would have been dropped after a longer pause, so the rest was a pause of this node.
+        state.left = state.left.saturating_sub(paused.min(self.stall));
     }
 
     /// Notes that a piece waits for the client.
@@ -162,7 +165,7 @@ impl Patience {
 
     async fn is_over(&self) {
         while !self.has_ended(Instant::now()) {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            client_timeout(CHECK_INTERVAL, pending::<()>()).await;
         }
     }
 }
@@ -280,6 +283,20 @@ mod tests {
         assert!(!after(10 * limits.idle()));
         drop(open);
         assert!(!after(limits.head_timeout()) && after(limits.idle()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_the_node_does_not_end_a_download() {
+        use futures_util::FutureExt;
+        let patience = Patience::new(30 * SECOND);
+        patience.offered(PIECE_BYTES, Instant::now());
+        let mut over = Box::pin(patience.is_over());
+        assert_eq!(over.as_mut().now_or_never(), None);
+        tokio::time::advance(3_600 * SECOND).await;
+        assert_eq!(over.now_or_never(), None, "the socket was not polled yet");
+        patience.taken(Instant::now());
+        patience.offered(PIECE_BYTES, Instant::now());
+        assert!(!patience.has_ended(Instant::now() + 29 * SECOND));
     }
 
     #[test]

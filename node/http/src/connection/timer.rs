@@ -1,7 +1,7 @@
 //! Timeouts for clients, which allow for a pause of the node itself.
 //!
 //! When a frozen or starved process continues, its timers can fire before the runtime has polled its sockets. A request that
-//! arrived in time would be dropped unread. So a timer that fires late is extended once, by as much as it was late.
+//! arrived in time would be dropped unread. So a timer that fires late is extended by as much as it was late.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,6 +12,10 @@ use tokio::time::{Instant, Sleep};
 
 /// The longest extension. It is enough to poll all sockets, and to finish a TLS handshake.
 const EXTENSION_MAX: Duration = Duration::from_secs(2);
+/// An extension that ends later than this has met another pause, and is extended in turn.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The most extensions of one deadline, so that a node whose timers are always late still drops silent clients.
+const EXTENSIONS_MAX: u8 = 5;
 
 /// A timer for a deadline that usually moves before it is reached. It is set again only when it fires or when the
 /// deadline becomes earlier.
@@ -25,17 +29,23 @@ pub(super) struct Timer {
 struct Extension {
     deadline: Instant,
     until: Instant,
+    count: u8,
 }
 
 impl Timer {
     pub(super) fn poll_until(&mut self, cx: &mut Context<'_>, deadline: Instant) -> Poll<()> {
-        if let Some(extension) = self.extension.filter(|extension| extension.deadline == deadline) {
-            return self.poll_sleep(cx, extension.until);
+        loop {
+            let extension = self.extension.filter(|extension| extension.deadline == deadline);
+            let Extension { until, count, .. } = extension.unwrap_or(Extension { deadline, until: deadline, count: 0 });
+            ready!(self.poll_sleep(cx, until));
+            let late = until.elapsed();
+            let has_polled_sockets = count > 0 && late < PAUSE_MIN;
+            if has_polled_sockets || count == EXTENSIONS_MAX {
+                return Poll::Ready(());
+            }
+            let until = Instant::now() + late.min(EXTENSION_MAX);
+            self.extension = Some(Extension { deadline, until, count: count + 1 });
         }
-        ready!(self.poll_sleep(cx, deadline));
-        let until = Instant::now() + deadline.elapsed().min(EXTENSION_MAX);
-        self.extension = Some(Extension { deadline, until });
-        self.poll_sleep(cx, until)
     }
 
     fn poll_sleep(&mut self, cx: &mut Context<'_>, until: Instant) -> Poll<()> {
@@ -66,10 +76,12 @@ pub(crate) async fn client_timeout<T>(limit: Duration, future: impl Future<Outpu
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_timeout_is_extended_once_by_as_much_as_it_is_late() {
+    async fn a_timeout_is_extended_by_as_much_as_it_is_late() {
         for (pause_s, ends_after_s) in [(0, 10), (9, 10), (11, 12), (100, 102)] {
             let began = Instant::now();
             let waiting = client_timeout(Duration::from_secs(10), std::future::pending::<()>());
@@ -77,5 +89,15 @@ mod tests {
             assert_eq!(output, None);
             assert_eq!(began.elapsed().as_secs(), ends_after_s, "after a pause of {pause_s} s");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn further_pauses_extend_it_again_but_not_for_ever() {
+        let mut waiting = Box::pin(client_timeout(Duration::from_secs(10), std::future::pending::<()>()));
+        for _ in 0..=EXTENSIONS_MAX {
+            assert_eq!(waiting.as_mut().now_or_never(), None);
+            tokio::time::advance(Duration::from_secs(60)).await;
+        }
+        assert_eq!(waiting.now_or_never(), Some(None));
     }
 }

@@ -50,7 +50,7 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
     let mut first = Bytes::new();
     let mut all = BytesMut::new();
     let mut over_at = Instant::now() + limits.stall * PAUSES_MAX;
-    while let Some(piece) = next(body, over_at, limits.stall).await? {
+    while let Some(piece) = next(body, &mut over_at, limits.stall).await? {
         over_at += Duration::from_micros(piece.len() as u64 * 1_000_000 / BYTES_PER_SECOND_MIN);
         let bytes = first.len().max(all.len()) + piece.len();
         check_length(bytes, limits.bytes_max)?;
@@ -72,20 +72,24 @@ pub(crate) async fn collect<B: Upload>(body: &mut B, limits: BodyLimits, held: &
 }
 
 /// The next piece that is not empty. Trailers are skipped.
-async fn next<B: Upload>(body: &mut B, over_at: Instant, stall: Duration) -> Result<Option<Bytes>, Problem> {
+async fn next<B: Upload>(body: &mut B, over_at: &mut Instant, stall: Duration) -> Result<Option<Bytes>, Problem> {
     let mut until = None;
     while !body.is_end_stream() {
         let frame = match frame_at_hand(body).await {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                let until = *until.get_or_insert_with(|| over_at.min(Instant::now() + stall));
+                let until = *until.get_or_insert_with(|| (*over_at).min(Instant::now() + stall));
                 let left = until.saturating_duration_since(Instant::now());
                 Box::pin(client_timeout(left, body.frame())).await.ok_or_else(stalled)?
             }
         };
         match frame.transpose().map_err(|error| cut(&error))?.map(Frame::into_data) {
             None => return Ok(None),
-            Some(Ok(piece)) if !piece.is_empty() => return Ok(Some(piece)),
+            Some(Ok(piece)) if !piece.is_empty() => {
+                // A wait outlasts its limit only if this node has paused, which does not count against the client.
+                *over_at += until.map_or(Duration::ZERO, |until| until.elapsed());
+                return Ok(Some(piece));
+            }
             Some(_) => {}
         }
     }
@@ -205,6 +209,23 @@ mod tests {
     #[tokio::test]
     async fn a_stalled_body_is_cut() {
         assert_eq!(collected(vec![b"0"], Some(2), true).await, Err(Kind::BodyStalled));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_of_the_node_does_not_use_up_the_time_of_an_upload() {
+        use futures_util::FutureExt;
+        let (sender, mut pieces) = tokio::sync::mpsc::unbounded_channel::<Result<Frame<Bytes>, Infallible>>();
+        let mut body = http_body_util::StreamBody::new(futures_util::stream::poll_fn(move |cx| pieces.poll_recv(cx)));
+        let limits = BodyLimits { bytes_max: 10, stall: Duration::from_secs(30) };
+        let mut collecting = Box::pin(collect_small(&mut body, limits));
+        for pause_s in [3_600, 20] {
+            assert!(tokio::time::timeout(Duration::from_secs(1), &mut collecting).await.is_err());
+            tokio::time::advance(Duration::from_secs(pause_s)).await;
+            assert!(collecting.as_mut().now_or_never().is_none());
+            sender.send(Ok(Frame::data(Bytes::from_static(b"x")))).unwrap();
+        }
+        drop(sender);
+        assert_eq!(collecting.await.unwrap(), "xx");
     }
 
     /// Such a body never reaches the longest pause, and would hold the connection for weeks.
