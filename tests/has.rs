@@ -1,9 +1,10 @@
 //! For build scripts: tells the tests what this machine has, as `cfg(has = "shims")`, `cfg(has = "curl")` and so on. A test that
 //! needs what is missing is ignored.
 
-const PROGRAMS: [&str; 15] = [
+const PROGRAMS: [&str; 20] = [
     "bash",
     "curl",
+    "dpkg-shlibdeps",
     "fish",
     "flock",
     "gzip",
@@ -12,7 +13,11 @@ const PROGRAMS: [&str; 15] = [
     "kubectl",
     "nginx",
     "openssl",
+    "prometheus",
+    "promtool",
+    "python3",
     "script",
+    "systemd-analyze",
     "terraform",
     "tofu",
     "weed",

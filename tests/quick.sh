@@ -22,8 +22,18 @@ done <<<"$changed"
 
 if ((${#packages[@]} == 0)); then
     echo "No crate with tests differs from $since."
+elif (($#)); then
+    cargo test "${packages[@]}" -- --quiet --include-ignored --skip manual_ --skip ::child_ "$@"
 else
-    cargo test "${packages[@]}" -- --quiet "$@"
-    (($#)) || cargo test "${packages[@]}" --tests -- --quiet --ignored ::long_
+    cargo test "${packages[@]}" -- --quiet
+    cargo test "${packages[@]}" --tests -- --quiet --ignored ::long_
 fi
+
+# Runs a program with `test = false` if one of its files differs.
+if_changed() {
+    if grep -Eq "$1" <<<"$changed"; then cargo test --workspace --test "$2" -- --quiet "${@:3}"; fi
+}
+if_changed '^tests/tests/(api|cli|client|deploy|membership)/' system "$@"
+if_changed '^tests/faults/' faults "$@"
+if_changed '^tests/sim/tests/sim/' sim "$@"
 make --no-print-directory sim KIND=all SEED=0..1

@@ -34,7 +34,18 @@ stop_after_failure() {
     [ ! -s "$work/failures" ] || exit 1
 }
 
+# Ends the lanes after an early exit. Background jobs of a script ignore Ctrl-C.
+stop_children() {
+    local child
+    for child in $(pgrep -P "$1"); do
+        kill -STOP "$child" || continue
+        stop_children "$child"
+        kill -KILL "$child" || true
+    done
+}
+
 report() {
+    { stop_children $$; wait; } 2>/dev/null
     while read -r name; do
         printf '\nFAILED: %s\n' "$name"
         { grep -a -m 5 -A 8 "' .*panicked at" "$work/$name.log" || tail -n 20 "$work/$name.log"; } | cut -c 1-400
@@ -45,17 +56,7 @@ report() {
     rm -rf "$work"
 }
 trap report EXIT
-
-# Background jobs of a script ignore Ctrl-C.
-stop_children() {
-    local child
-    for child in $(pgrep -P "$1"); do
-        kill -STOP "$child" 2>/dev/null || continue
-        stop_children "$child"
-        kill -KILL "$child"
-    done
-}
-trap 'stop_children $$; exit 130' INT TERM
+trap 'echo INTERRUPTED >>"$work/times"; : >"$work/failures"; exit 130' INT TERM
 
 # Whether the calling stage must be left out, because this command fails. The report then says so.
 lacks() {
@@ -86,11 +87,14 @@ readme_tests() {
     cargo test --workspace
 }
 
-# The tests that the README's command ignores.
 long_tests() {
-    local chosen=(::long_)
-    if $is_complete; then chosen=(--skip manual_ --skip ::child_ --skip ::timed_ --skip whatever_the_disk_does); fi
-    cargo_test --tests -- --ignored --test-threads 3 "${chosen[@]}"
+    cargo_test --tests -- --ignored --test-threads 3 ::long_
+}
+
+# The remaining tests that the README's command ignores. They mount file systems, or drop pages from the cache.
+root_tests() {
+    lacks test "$(id -un)" = root || cargo_test --tests -- --ignored \
+        --skip manual_ --skip ::child_ --skip ::timed_ --skip ::long_ --skip whatever_the_disk_does
 }
 
 real_clusters() {
@@ -124,7 +128,7 @@ generated_clients() {
 }
 
 time_limits() {
-    cargo_test --test '*' -- --include-ignored --test-threads 4 ::timed_
+    cargo_test --tests -- --ignored ::timed_ && cargo_test --test system --test faults -- --test-threads 4 ::timed_
 }
 
 containers() {
@@ -136,9 +140,10 @@ all_tests() {
     stage readme_tests
     stage build_further_tests
     stage build_faster_binary
+    stop_after_failure
     export RONDO_TEST_BINARY=$target/test-all/rondo
     lane simulations
-    lane disk_faults long_tests console python_client generated_clients
+    lane disk_faults long_tests root_tests console python_client generated_clients
     stage real_clusters
     join
     stage time_limits

@@ -115,7 +115,7 @@ impl Prometheus {
 }
 
 #[test]
-#[ignore = "needs Prometheus and promtool: make monitoring"]
+#[cfg_attr(not(all(has = "prometheus", has = "promtool")), ignore = "needs Prometheus and promtool")]
 fn the_rules_are_valid_and_fire_when_they_should() {
     promtool(&["check", "rules", RULES], None);
     promtool(&["test", "rules", "tests/prometheus/alerts_test.yaml", "tests/prometheus/slow_alerts_test.yaml"], None);
@@ -131,7 +131,7 @@ fn the_rules_are_valid_and_fire_when_they_should() {
 }
 
 #[test]
-#[ignore = "needs Prometheus and promtool: make monitoring"]
+#[cfg_attr(not(all(has = "prometheus", has = "promtool")), ignore = "needs Prometheus and promtool")]
 fn the_right_alerts_fire_while_nodes_are_killed_and_no_other() {
     let mut cluster = Cluster::for_faults(3).env("RONDO_REGION", "eu").start();
     let addresses: Vec<_> = cluster.nodes()[..2].iter().map(|node| node.client_addr()).collect();

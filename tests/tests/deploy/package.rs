@@ -38,7 +38,7 @@ debian/usr/bin/rondo config show --config rondo.toml
 "#;
 
 #[test]
-#[ignore = "needs dpkg-dev and systemd-analyze"]
+#[cfg_attr(not(all(has = "dpkg-shlibdeps", has = "systemd-analyze")), ignore = "needs dpkg-dev and systemd-analyze")]
 fn both_packages_are_complete_and_take_the_settings_of_the_guide() {
     heavy();
     let directory = tempfile::tempdir().unwrap();

@@ -194,7 +194,7 @@ fn create_buckets(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "needs Python 3.11, and installs the dependencies of the client"]
+#[cfg_attr(not(has = "python3"), ignore = "needs Python 3.11, and installs the dependencies of the client")]
 fn every_call_of_every_client_gets_past_every_fault() {
     let mut stage = Stage::start();
     create_buckets(&stage.cluster);

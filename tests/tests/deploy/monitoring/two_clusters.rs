@@ -66,7 +66,7 @@ fn check(series: &[Value], queries: impl Iterator<Item = (String, &'static str)>
 }
 
 #[test]
-#[ignore = "needs Prometheus and promtool: make monitoring"]
+#[cfg_attr(not(all(has = "prometheus", has = "promtool")), ignore = "needs Prometheus and promtool")]
 fn every_rule_names_the_sick_cluster_and_no_other() {
     const DEAD: &str = "namespace='dead',job='rondo'";
     let dead = vec![json!({"series": format!("rondo_ready{{{DEAD}}}"), "values": "1 stale"})];
@@ -80,7 +80,7 @@ fn every_rule_names_the_sick_cluster_and_no_other() {
 }
 
 #[test]
-#[ignore = "needs Prometheus and promtool: make monitoring"]
+#[cfg_attr(not(all(has = "prometheus", has = "promtool")), ignore = "needs Prometheus and promtool")]
 fn every_panel_shows_only_the_chosen_cluster() {
     let dashboard: Value = serde_json::from_str(&read(DASHBOARD)).unwrap();
     let targets = dashboard["panels"].as_array().unwrap().iter().flat_map(|panel| panel["targets"].as_array());
