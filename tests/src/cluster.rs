@@ -181,7 +181,7 @@ impl Builder {
             nodes[*index].disk(disk);
         }
         if let Some(names) = &self.names {
-            let (client, peer) = (free_port(ip), free_port(ip));
+            let [client, peer] = free_ports(ip);
             let all: Vec<_> = nodes.iter().map(|node| format!("{}.test:{peer}", node.name())).collect();
             for (node, own) in nodes.iter_mut().zip(&all) {
                 node.named(names, own, &all.join(","), (client, peer));
@@ -409,8 +409,8 @@ pub fn own_ip() -> IpAddr {
     Ipv4Addr::from(*next - 1).into()
 }
 
-/// Finds a free port. It stays free, because only this process uses the address.
-fn free_port(ip: IpAddr) -> u16 {
-    let listener = TcpListener::bind((ip, 0)).expect("an unshared address has free ports");
-    listener.local_addr().expect("the listener is bound").port()
+/// Finds two different free ports. They stay free, because only this process uses the address.
+fn free_ports(ip: IpAddr) -> [u16; 2] {
+    let listeners = [(ip, 0); 2].map(|any| TcpListener::bind(any).expect("an unshared address has free ports"));
+    listeners.map(|listener| listener.local_addr().expect("the listener is bound").port())
 }

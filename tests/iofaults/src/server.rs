@@ -1,7 +1,7 @@
 //! The `rondo` processes of one run.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -64,15 +64,15 @@ impl Site {
     pub(crate) fn new(binary: PathBuf, directory: PathBuf) -> std::io::Result<Self> {
         let ip = own_ip();
         let mut addresses = [[SocketAddr::new(ip, 0); 2]; 3];
+        // All listeners stay open until the end. Otherwise the system could choose a port twice.
+        let mut listeners = Vec::new();
         for address in addresses.iter_mut().flatten() {
-            *address = free(ip)?;
+            let listener = TcpListener::bind(*address)?;
+            *address = listener.local_addr()?;
+            listeners.push(listener);
         }
         Ok(Self { binary, directory, addresses })
     }
-}
-
-fn free(ip: IpAddr) -> std::io::Result<SocketAddr> {
-    TcpListener::bind((ip, 0))?.local_addr()
 }
 
 /// Why the nodes do not serve.
