@@ -8,10 +8,12 @@ target=${CARGO_TARGET_DIR:-target}
 venv=$target/clients
 if ! "$venv/bin/openapi-python-client" --version >/dev/null 2>&1; then
     python3 -m venv "$venv"
-    "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement tests/clients/requirements.txt
+    "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement tests/clients/requirements.txt
 fi
 . tests/three-nodes.sh
 
+# The generator runs too briefly to gain from the optimising compiler of its Java runtime.
+export JAVA_TOOL_OPTIONS=-XX:TieredStopAtLevel=1
 made=$logs/made
 url=http://127.0.0.1:$port
 curl --silent --fail --output "$logs/openapi.json" "$url/openapi.json"
