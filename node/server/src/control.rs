@@ -1,8 +1,7 @@
-//! Both ends of the control connections. They carry membership messages, and questions about hints, about a node's own
-//! disk, about buckets and backups, and of anti-entropy. The first byte tells them apart.
-
-#[cfg(test)]
-mod releases;
+//! The control connections: their framing, and the side that asks. `service/peer.rs` answers.
+//!
+//! They carry membership messages, and questions about hints, about a node's own disk, about buckets and backups, and of
+//! anti-entropy. The first byte tells them apart.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,7 +11,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::{Message, MessageError, NodeInfo};
-use rondo_host::spawn_blocking;
 use rondo_peers::{Cause, Control, PeerError};
 use rondo_ring::view::Distances;
 use rondo_ring::{NodeId, Token, Topology};
@@ -21,40 +19,34 @@ use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use crate::background::{handoff, origins};
+use crate::base::events::Event;
+use crate::error::JoinRefusal;
 use crate::membership::{Network, OnReply};
-use crate::observe::events::Event;
-use crate::observe::events::inherit::PAGE_EVENTS;
-use crate::observe::usage::NodeUsage;
-use crate::request::replica::Handler;
-use crate::request::watch::{ChangePage, WatchQuestion};
 
 /// Precedes a [`DiskReport`] and a membership message or its answer.
-const MEMBERSHIP: u8 = 1;
+pub(crate) const MEMBERSHIP: u8 = 1;
 /// Precedes a question about hints, or its answer.
-const HINTS: u8 = 8;
+pub(crate) const HINTS: u8 = 8;
 /// Precedes a question of anti-entropy, or its answer.
-const REPAIR: u8 = 3;
+pub(crate) const REPAIR: u8 = 3;
 /// Precedes the question what the receiver remembers of the sender's disk, from a token on, or its answer.
-const DISK_RECORD: u8 = 4;
+pub(crate) const DISK_RECORD: u8 = 4;
 /// Precedes the question what the receiver copies and removes, or its answer.
-const TRANSFERS: u8 = 9;
+pub(crate) const TRANSFERS: u8 = 9;
 /// Precedes the question what the buckets hold in the receiver's partitions, or its answer.
-const USAGE: u8 = 10;
+pub(crate) const USAGE: u8 = 10;
 /// Precedes a question about backups, or its answer.
-const BACKUP: u8 = 11;
+pub(crate) const BACKUP: u8 = 11;
 /// Precedes a question for the changes of watched buckets, or its answer.
-const WATCH: u8 = 12;
+pub(crate) const WATCH: u8 = 12;
 /// Precedes a question for the console: how the receiver is, or what it holds of a key. Or precedes its answer.
-const OVERVIEW: u8 = 13;
+pub(crate) const OVERVIEW: u8 = 13;
 /// Precedes the question for a page of the event history, or its answer.
-const EVENTS: u8 = 14;
+pub(crate) const EVENTS: u8 = 14;
 /// Precedes a question for the kept changes of a bucket, or its answer.
-const KEPT_CHANGES: u8 = 15;
+pub(crate) const KEPT_CHANGES: u8 = 15;
 /// Precedes the question when rows that have moved were last changed, or its answer.
-const ORIGINS: u8 = 20;
-/// Maximum size of an answer about a node's disk. One object may exceed it.
-const ROWS_BYTES_MAX: usize = 512 << 10;
+pub(crate) const ORIGINS: u8 = 20;
 /// Time limit for a control message, except those below. All limits grow with the distance.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 /// Time limit for an answer about buckets, which the receiver may have to count, and for events.
@@ -64,7 +56,7 @@ const WATCH_LIMIT: Duration = Duration::from_secs(3);
 /// Time limit for an answer of anti-entropy, which may have to be read from disk.
 const REPAIR_LIMIT: Duration = Duration::from_secs(10);
 
-fn framed(channel: u8, message: &[u8]) -> Bytes {
+pub(crate) fn framed(channel: u8, message: &[u8]) -> Bytes {
     [&[channel], message].concat().into()
 }
 
@@ -75,7 +67,11 @@ pub(crate) fn encode_with_report(network: &rondo_peers::Network, to: Option<Node
 }
 
 /// Decodes what [`encode_with_report`] has encoded, and processes the [`DiskReport`].
-fn decode_with_report(network: &rondo_peers::Network, from: NodeId, frame: &[u8]) -> Result<Message, MessageError> {
+pub(crate) fn decode_with_report(
+    network: &rondo_peers::Network,
+    from: NodeId,
+    frame: &[u8],
+) -> Result<Message, MessageError> {
     let (report, message) = frame.split_first_chunk().ok_or(MessageError::Malformed)?;
     network.on_disk_report(from, &DiskReport::decode(report));
     Message::decode(message)
@@ -86,63 +82,7 @@ pub(crate) fn decode_answer(network: &rondo_peers::Network, from: NodeId, answer
     decode_with_report(network, from, answer.strip_prefix(&[MEMBERSHIP])?).ok()
 }
 
-impl Handler {
-    /// Answers a control message.
-    pub(super) async fn answer(self, from: NodeId, body: &Bytes) -> Bytes {
-        let Self { driver, membership, anti_entropy, transfers, usage, backups, changes, reporter, network, .. } = self;
-        let store = driver.local.store().clone();
-        match body.first() {
-            Some(&MEMBERSHIP) => {
-                let answer = match decode_with_report(&network, from, &body[1..]) {
-                    Ok(message) => membership.handle(from, message).await,
-                    Err(error) => Message::Declined(error.to_string()),
-                };
-                encode_with_report(&network, Some(from), &answer)
-            }
-            Some(&DISK_RECORD) => {
-                let record = match postcard::from_bytes(&body[1..]) {
-                    Ok(token) => {
-                        spawn_blocking(move || store.peer_disks().record_of(from, token, ROWS_BYTES_MAX).ok()).await
-                    }
-                    Err(_) => Ok(None),
-                };
-                framed(DISK_RECORD, &record.ok().flatten().map(|all| encode(&all)).unwrap_or_default())
-            }
-            Some(&HINTS) => {
-                let age = postcard::from_bytes(&body[1..]).ok().map(|asked| handoff::oldest(&store, asked));
-                framed(HINTS, &age.map(|age| encode(&age)).unwrap_or_default())
-            }
-            Some(&TRANSFERS) => framed(TRANSFERS, &encode(&transfers.progress())),
-            // An empty answer says that there is no count, like that of an older release, which does not know the
-            // question.
-            Some(&USAGE) => framed(USAGE, &usage.usage().await.map(|usage| encode(&usage)).unwrap_or_default()),
-            // Some of these answers are large, and are not copied.
-            Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
-            Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
-            Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
-            Some(&KEPT_CHANGES) => match postcard::take_from_bytes(&body[1..]) {
-                Ok((question, prefix)) => {
-                    let page = changes.kept_page(store, question, str::from_utf8(prefix).unwrap_or_default()).await;
-                    framed(KEPT_CHANGES, &encode(&page))
-                }
-                Err(_) => Bytes::new(),
-            },
-            Some(&ORIGINS) => {
-                let question = body.slice(1..);
-                let answer = spawn_blocking(move || origins::answer(&store, &question)).await.ok().flatten();
-                framed(ORIGINS, &answer.map(|origins| encode(&origins)).unwrap_or_default())
-            }
-            Some(&OVERVIEW) => framed(OVERVIEW, &reporter.answer(&driver.local, &body[1..]).await),
-            Some(&EVENTS) => {
-                let page = postcard::from_bytes(&body[1..]).map(|before| self.history.newest(before, PAGE_EVENTS));
-                framed(EVENTS, &page.map(|page| encode(&page)).unwrap_or_default())
-            }
-            _ => Bytes::new(),
-        }
-    }
-}
-
-fn encode<T: serde::Serialize>(message: &T) -> Vec<u8> {
+pub(crate) fn encode<T: serde::Serialize>(message: &T) -> Vec<u8> {
     postcard::to_stdvec(message).expect("invariant: writing to a vector cannot fail")
 }
 
@@ -170,16 +110,6 @@ pub(crate) enum Acceptance {
     Refused(JoinRefusal),
     /// At least one node accepted this one. If another node refuses it later, that node is the stranger.
     Accepted,
-}
-
-/// A node refused this one, because their secrets, clusters or authorities differ.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("refused by the node at {address}: {cause}")]
-pub struct JoinRefusal {
-    /// Address of the node that refused.
-    pub address: String,
-    /// The reason: the secret, the cluster or TLS.
-    pub cause: Cause,
 }
 
 impl Acceptance {
@@ -232,10 +162,10 @@ impl PeerControl {
         answer.strip_prefix(&[EVENTS]).and_then(|page| postcard::from_bytes(page).ok())
     }
 
-    /// Returns what the buckets hold in a node's partitions. `None` if it did not answer, or has no count.
-    pub(crate) async fn usage(&self, node: NodeId) -> Option<NodeUsage> {
+    /// Returns what the buckets hold in a node's partitions. Empty if it has no count, `None` if it did not answer.
+    pub(crate) async fn usage(&self, node: NodeId) -> Option<Bytes> {
         let answer = self.control.call_node(node, framed(USAGE, &[]), USAGE_LIMIT).await.ok()?;
-        answer.strip_prefix(&[USAGE]).and_then(|usage| postcard::from_bytes(usage).ok())
+        (answer.first() == Some(&USAGE)).then(|| answer.slice(1..))
     }
 
     /// Returns the answer to a question about backups. `None` if there was none within the limit.
@@ -251,9 +181,9 @@ impl PeerControl {
     }
 
     /// Returns the changes of watched buckets on a node. `None` if it did not answer.
-    pub(crate) async fn watch(&self, node: NodeId, question: &WatchQuestion) -> Option<Vec<Option<ChangePage>>> {
-        let answer = self.control.call_node(node, framed(WATCH, &question.encode()), WATCH_LIMIT).await.ok()?;
-        question.decode_answer(answer.strip_prefix(&[WATCH])?)
+    pub(crate) async fn watch(&self, node: NodeId, question: &[u8]) -> Option<Bytes> {
+        let answer = self.control.call_node(node, framed(WATCH, question), WATCH_LIMIT).await.ok()?;
+        (answer.first() == Some(&WATCH)).then(|| answer.slice(1..))
     }
 
     /// Returns the kept changes of a bucket on a node. `None` if it did not answer, or cannot read them. The prefix of

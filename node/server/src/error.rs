@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 
+use rondo_peers::Cause;
 use rondo_storage::store::DirectoryError;
-
-use crate::control::JoinRefusal;
 
 /// Why a node could not start, or had to end.
 #[derive(Debug, thiserror::Error)]
@@ -53,4 +52,14 @@ pub enum ServerError {
     /// The system refused a thread, a signal or a file.
     #[error("cannot start: {0}")]
     System(#[from] std::io::Error),
+}
+
+/// A node refused this one, because their secrets, clusters or authorities differ.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("refused by the node at {address}: {cause}")]
+pub struct JoinRefusal {
+    /// Address of the node that refused.
+    pub address: String,
+    /// The reason: the secret, the cluster or TLS.
+    pub cause: Cause,
 }

@@ -1,7 +1,20 @@
 //! A node without its HTTP server. One worker thread per core drives the state machines. One control thread does the
 //! background work.
+//!
+//! The modules form layers. Each imports only `time`, `error` and those listed before it, which `tests/tests/tidy` checks.
+//!
+//! 1. `base`: panics, background tasks, the event history, and limits on memory and traffic.
+//! 2. `catalogue`: the bucket properties and access tokens that are in force.
+//! 3. `membership`: gossip, the decisions on topology and catalogue, and their files.
+//! 4. `control`: the side of the control connections that asks other nodes.
+//! 5. `request`: the work of a coordinator and of a replica, and watches.
+//! 6. `background`: repairs, hints, transfers, backups, and surveys of buckets and regions.
+//! 7. `observe`: metrics, reports and health checks.
+//! 8. `service`: the entry points for the HTTP server and for other nodes.
+//! 9. `lifecycle`: the assembly of a node, its start, and joining a cluster.
 
 mod background;
+mod base;
 mod catalogue;
 mod control;
 mod error;
@@ -17,37 +30,38 @@ pub use rondo_antientropy::transfer::{Obstacle, PartitionProgress, Progress};
 
 pub use background::anti_entropy::{AntiEntropy, ClientLatencies, RepairStatus};
 pub use background::backup::{BackupError, BackupJob, BackupJobError, Backups};
+pub use background::late_writes::LATE_WRITES_BUCKET;
+pub use background::regions::KnownData;
 pub use background::scrub::{ScrubStatus, Scrubber};
 pub use background::stability::{ReapingStatus, StabilityDriver};
-pub use background::workers::Workers;
+pub use background::usage::{BucketUsage, ClusterUsage, UsageCounter};
+pub use base::aside::aside;
+pub use base::events::{Event, EventKind, EventLog};
+pub use base::memory;
+pub use base::panics;
+pub use base::rate_limit::RateLimits;
+pub use base::recent_size::RecentSize;
+pub use base::workers::Workers;
 pub use catalogue::access::{Grant, InFlight, Scope, Sender, TokenRefused};
-pub use catalogue::bucket_change::{BucketError, BucketRequest, ChangedBucket};
 pub use catalogue::buckets::Buckets;
 pub use catalogue::defaults::Defaults;
-pub use catalogue::late_writes::LATE_WRITES_BUCKET;
+pub use catalogue::error::BucketError;
 pub use catalogue::quorums::Quorums;
-pub use control::JoinRefusal;
-pub use error::ServerError;
+pub use error::{JoinRefusal, ServerError};
 pub use lifecycle::descriptors;
 pub use lifecycle::fork::fork;
-pub use lifecycle::memory;
-pub use lifecycle::panics;
 pub use lifecycle::premises::Premises;
 pub use lifecycle::start::{MembershipEnd, Ports, Server};
-pub use membership::admin::{Admin, ChangeError, MemberTransfers, MovePlan};
+pub use membership::refusals::ChangeError;
 pub use membership::{UpgradeCommand, UpgradeError};
 pub use observe::audit::AuditEntry;
-pub use observe::events::{Event, EventKind, EventLog};
 pub use observe::overview::{ClientRequests, Overview};
-pub use observe::regions::KnownData;
 pub use observe::staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
-pub use observe::usage::{BucketUsage, ClusterUsage, UsageCounter};
-pub use request::aside::aside;
-pub use request::rate_limit::RateLimits;
-pub use request::recent_size::RecentSize;
 pub use request::steps::Answered;
 pub use request::transaction::{TransactionStatus, Transactions};
 pub use request::watch::{
     CATCH_UP_BYTES, KeyStates, Missed, Place, Sent, Subscription, WatchEvent, WatchRefused, Watches,
 };
+pub use service::admin::{Admin, MemberTransfers, MovePlan};
+pub use service::bucket_change::{BucketRequest, ChangedBucket};
 pub use service::{Access, Readiness, Service};

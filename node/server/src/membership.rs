@@ -2,18 +2,22 @@
 //!
 //! State that a machine must not forget is durable before the answer that depends on it is sent (`durable`).
 
-pub(crate) mod admin;
 mod catalogue;
 mod changes;
 mod clocks;
 mod durable;
+pub(crate) mod files;
 mod forming;
 mod install;
 mod leave;
 mod member;
+pub(crate) mod refusals;
 mod registry;
+pub(crate) mod successor;
 mod task;
 mod topology;
+pub(crate) mod transfer_table;
+pub(crate) mod transit;
 mod upgrade;
 
 use std::collections::BTreeSet;
@@ -33,17 +37,18 @@ use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::background::transfers::TransferTable;
+use crate::base::events::EventLog;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
-use crate::lifecycle::files::{FileWriter, Files};
-use crate::observe::events::EventLog;
-use crate::request::transit::Transit;
+use crate::error::ServerError;
+use crate::membership::files::{FileWriter, Files};
+use crate::membership::transfer_table::TransferTable;
+use crate::membership::transit::Transit;
 use crate::time::Clock;
-use crate::{ChangeError, ServerError};
 use durable::Writes;
 use forming::Forming;
 use member::Member;
+use refusals::ChangeError;
 use task::Task;
 pub use upgrade::{UpgradeCommand, UpgradeError};
 

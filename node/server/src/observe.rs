@@ -1,10 +1,7 @@
 //! What a node tells about itself and its cluster.
 
 pub(crate) mod audit;
-pub(crate) mod events;
 pub(crate) mod metrics;
 pub(crate) mod overview;
-pub(crate) mod regions;
 pub(crate) mod staleness;
 pub(crate) mod transactions;
-pub(crate) mod usage;

@@ -1,6 +1,15 @@
-//! The operations that the HTTP router can call. Each worker thread has its own [`Service`] and connections to peers.
+//! The operations that the HTTP router and other nodes can call. Each worker thread has its own [`Service`] and
+//! connections to peers.
 
 mod access;
+pub(crate) mod admin;
+pub(crate) mod bucket_change;
+mod defaults;
+mod listings;
+pub(crate) mod losses;
+mod objects;
+pub(crate) mod peer;
+mod registers;
 
 use std::sync::Arc;
 
@@ -19,18 +28,18 @@ use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
 use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
-use crate::background::workers::Workers;
+use crate::background::usage::UsageCounter;
+use crate::base::events::EventLog;
+use crate::base::workers::Workers;
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::quorums::level_in_force;
 use crate::membership::Membership;
-use crate::membership::admin::Admin;
-use crate::observe::events::EventLog;
 use crate::observe::overview::{BucketTally, Overview, Reporter};
 use crate::observe::staleness::{Estimator, Report};
-use crate::observe::usage::UsageCounter;
 use crate::request::drive::Driver;
 use crate::request::transaction::Transactions;
 use crate::request::watch::Watches;
+use crate::service::admin::Admin;
 use crate::time::Clock;
 
 /// Whether the node is ready to serve requests.

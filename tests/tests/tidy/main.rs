@@ -48,6 +48,12 @@ fn the_folders_of_gossip_import_each_other_in_no_circle() {
     is_layered("gossip/src/", "records consensus message gossip bootstrap upgrade");
 }
 
+#[test]
+fn the_server_has_layers() {
+    let order = "time error base catalogue membership control request background observe service lifecycle";
+    is_layered("node/server/src/", order);
+}
+
 /// Checks that each module in the folder uses only those that come before it in `order`.
 fn is_layered(folder: &str, order: &str) {
     is_tidy(&each(Kind::Rust, |path, text| {

@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 
 use crate::background::merge::{self, Sender};
 use crate::background::pace::Pace;
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;

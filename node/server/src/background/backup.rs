@@ -29,13 +29,13 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::background::anti_entropy::AntiEntropy;
+use crate::background::regions::RegionWatch;
+use crate::background::usage::UsageCounter;
+use crate::base::events::{EventKind, EventLog};
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::Membership;
-use crate::observe::events::{EventKind, EventLog};
-use crate::observe::regions::RegionWatch;
-use crate::observe::usage::UsageCounter;
 use crate::time::Clock;
 use hold::Holds;
 use job::JobState;

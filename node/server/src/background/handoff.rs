@@ -20,7 +20,7 @@ use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{Hint, IoMode, Store};
 use tokio::sync::mpsc;
 
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
 use crate::time::Clock;

@@ -8,7 +8,7 @@ use rondo_storage::store::{Rebuild, Store};
 use tokio::time::{sleep, timeout};
 
 use crate::background::pace::Pace;
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
 
 /// The pause while a step waits for writes.

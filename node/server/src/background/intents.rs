@@ -14,7 +14,7 @@ use rondo_storage::Key;
 use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::Serial;
 
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::request::drive::Driver;
 use crate::request::transaction::{Caller, Errand};
 

@@ -7,7 +7,7 @@ use rondo_host::spawn_blocking;
 use rondo_storage::store::{Rebuild, Store};
 use tokio::time::Instant;
 
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::membership::Membership;
 
 /// Pause while a page that was read waits for earlier writes: a few milliseconds, at most hundreds of times a turn.

@@ -13,7 +13,7 @@ use rondo_storage::store::{Store, WallClock};
 use tokio::sync::Notify;
 
 use crate::background::pace::Pace;
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::time::{Clock, SystemClock};
 
 /// Name of the record that holds the time of the last complete pass.

@@ -18,7 +18,7 @@ use rondo_storage::versions::{ActorId, CausalContext};
 use tokio::sync::oneshot;
 
 use crate::background::anti_entropy::AntiEntropy;
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::time::{Clock, SystemClock};
 
 /// Pause while a member waits for the writes that had begun.

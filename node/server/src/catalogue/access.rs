@@ -16,9 +16,9 @@ use rondo_gossip::catalogue::{Entries, Writes};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use crate::BucketError;
-use crate::request::rate_limit::RateLimits;
-use crate::request::recent_size::RecentSize;
+use crate::base::rate_limit::RateLimits;
+use crate::base::recent_size::RecentSize;
+use crate::catalogue::error::BucketError;
 
 /// The entry of a token has this before its number. No bucket has such a name.
 const ENTRY: &str = "token:";

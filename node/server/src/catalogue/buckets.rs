@@ -16,10 +16,10 @@ use serde_json::{Map, Value};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::Xxh3;
 
+use crate::base::rate_limit::RateLimits;
 use crate::catalogue::access;
 use crate::catalogue::defaults::{self, Defaults, has_a_number};
 use crate::catalogue::gaps::Loss;
-use crate::request::rate_limit::RateLimits;
 
 /// The field of an entry that says whether the bucket began with the default N. Entries of release 0.3.0 lack it.
 const BEGAN_WITH_DEFAULT: &str = "began_with_default";
@@ -39,7 +39,7 @@ pub struct Buckets {
     /// Wakes the worker that builds indexes.
     indexes_changed: Notify,
     /// Wakes the worker that puts [gaps](super::gaps) into the catalogue.
-    pub(super) gaps_noted: Notify,
+    pub(crate) gaps_noted: Notify,
 }
 
 type BucketMap = HashMap<Arc<str>, Arc<Bucket>>;

@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use rondo_coordinator::{Bucket, BucketState, ConsistencyLevel, FieldError, LevelUse};
 use rondo_gossip::catalogue::Entries;
-use rondo_ring::{ClusterVersion, FirstN, Places, ReplicationFactor};
+use rondo_ring::{FirstN, Places, ReplicationFactor};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-
-use crate::{BucketError, Service};
 
 /// The name of their entry in the catalogue. No bucket has it.
 pub(crate) const ENTRY: &str = "buckets:defaults";
@@ -65,13 +63,13 @@ impl Defaults {
     }
 
     /// The defaults with which the cluster was founded.
-    pub(super) fn founding(&self) -> Bucket {
+    pub(crate) fn founding(&self) -> Bucket {
         let quorum = ConsistencyLevel::Quorum;
         Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, ..Bucket::clone(&self.bucket) }
     }
 
     /// Whether N was ever another one than that of the founders.
-    pub(super) fn was_resized(&self) -> bool {
+    pub(crate) fn was_resized(&self) -> bool {
         self.history.was_resized
     }
 
@@ -99,7 +97,7 @@ impl Defaults {
     }
 
     /// Returns a bucket with these fields changed. `null` lets N, or R and W, follow the defaults again.
-    pub(super) fn change_bucket(
+    pub(crate) fn change_bucket(
         &self,
         current: &Bucket,
         fields: &Map<String, Value>,
@@ -134,7 +132,7 @@ impl Defaults {
 
     /// The first N that a bucket gets while it is empty. As long as the default N has never changed, that number stands for
     /// the default, as it does for release 0.3.0.
-    pub(super) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
+    pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
         let has_default = !bucket.state.has_own_n || !self.was_resized() && bucket.n == self.bucket.n;
         if has_default && !bucket.is_linearizable() { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
     }
@@ -154,7 +152,7 @@ impl Defaults {
         Ok(Self { bucket: Arc::new(bucket), history })
     }
 
-    pub(super) fn entry(&self) -> (String, Option<String>) {
+    pub(crate) fn entry(&self) -> (String, Option<String>) {
         let Bucket { n, r, w, .. } = *self.bucket;
         let text = serde_json::to_string(&Entry { n, r, w, history: self.history.clone() });
         (ENTRY.into(), Some(text.expect("invariant: names and numbers have a JSON form")))
@@ -164,29 +162,4 @@ impl Defaults {
 /// Whether R or W is a number. With another N, R + W > N might not hold any more.
 pub(super) fn has_a_number(bucket: &Bucket) -> bool {
     [bucket.r, bucket.w].iter().any(|level| matches!(level, ConsistencyLevel::Count(_)))
-}
-
-impl Service {
-    /// Returns what [`set_defaults`](Self::set_defaults) would make of the defaults. Changes nothing.
-    pub fn plan_defaults(&self, fields: &Map<String, Value>) -> Result<Defaults, BucketError> {
-        let view = self.view().ok_or(BucketError::NotServing)?;
-        if view.cluster_version() < ClusterVersion::CHANGING_DEFAULTS {
-            return Err(BucketError::Upgrading);
-        }
-        self.buckets().chosen().changed(fields, view.topology().places()).map_err(BucketError::Refused)
-    }
-
-    /// Changes the default N, R or W. Another N takes effect by a resize, which begins within seconds.
-    pub async fn set_defaults(&self, fields: Map<String, Value>) -> Result<Defaults, BucketError> {
-        let (known, view) = (self.plan_defaults(&fields)?, self.view().ok_or(BucketError::NotServing)?);
-        let edit = self.shared.membership.edit(move |entries, writes| {
-            if !entries.are_decided() {
-                return Err(BucketError::Upgrading);
-            }
-            let changed = known.of(entries).changed(&fields, view.topology().places()).map_err(BucketError::Refused)?;
-            writes.push(changed.entry());
-            Ok(changed)
-        });
-        Ok(edit.await?.0)
-    }
 }

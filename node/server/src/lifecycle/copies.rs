@@ -15,10 +15,10 @@ use rondo_ring::{ClusterVersion, NodeId};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::ServerError;
 use crate::control::{decode_answer, encode_with_report};
-use crate::lifecycle::files::Files;
+use crate::error::ServerError;
 use crate::lifecycle::fork::NOWHERE;
+use crate::membership::files::Files;
 use crate::time::Clock;
 
 /// Time limit for the lookup of a name, and for an answer.

@@ -10,8 +10,9 @@ use rondo_ring::NodeId;
 use rondo_storage::versions::ContextTokens;
 use rondo_tls::Followed;
 
-use crate::ServerError;
 use crate::catalogue::access::FileToken;
+use crate::error::ServerError;
+use crate::lifecycle::start::Server;
 use crate::service::SharedServices;
 
 /// The files of the secrets and of the certificate for other nodes.
@@ -21,7 +22,7 @@ pub(crate) struct Credentials {
     tls: Option<PeerTls>,
 }
 
-impl crate::Server {
+impl Server {
     /// The certificates for other nodes, if this node has some.
     pub fn peer_certificates(&self) -> Option<Arc<Followed<rondo_tls::PeerCertificates>>> {
         self.credentials.tls.as_ref().map(|tls| tls.certificates.clone())

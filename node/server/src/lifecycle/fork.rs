@@ -8,7 +8,7 @@ use rondo_storage::store::{DataDirectory, SEEDS_FILE};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::background::backup;
-use crate::lifecycle::files::{FOUNDING, MEMBERS, read_founding};
+use crate::membership::files::{FOUNDING, MEMBERS, read_founding};
 
 /// The address of a member that has not started since the fork. No connection to port 0 succeeds.
 pub(crate) const NOWHERE: &str = "127.0.0.1:0";

@@ -16,14 +16,15 @@ use rondo_storage::store::{StartVerdict, Store, judge_start};
 use rondo_text::counted;
 use tokio::sync::watch;
 
-use crate::ServerError;
 use crate::background::refill;
 use crate::catalogue::buckets::follow_replication;
 use crate::control::{Acceptance, PeerControl};
+use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::disk_records::DiskRecords;
+use crate::lifecycle::older_events;
 use crate::lifecycle::restores::Restores;
-use crate::lifecycle::successor;
+use crate::membership::successor;
 use crate::service::{Readiness, SharedServices};
 use crate::time::Clock;
 
@@ -77,7 +78,7 @@ impl Joining {
         let this = self.shared.node;
         if founding.layout.members().iter().all(|founder| founder.id != this) {
             let others = self.shared.membership.now().members.iter().map(|m| m.id).filter(|&id| id != this).collect();
-            rondo_host::spawn(self.shared.history.clone().inherit(self.peers.clone(), others));
+            rondo_host::spawn(older_events::inherit(self.shared.history.clone(), self.peers.clone(), others));
         }
     }
 

@@ -8,7 +8,7 @@ use rondo_storage::store::DataDirectory;
 
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
-use crate::lifecycle::files::{self, Files};
+use crate::membership::files::{self, Files};
 
 /// What a node takes before it opens its store: its secrets, the data directory and the ports.
 pub struct Premises {

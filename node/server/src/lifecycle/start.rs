@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use rondo_api::Advice;
 use rondo_config::Settings;
 use rondo_coordinator::{Bucket, HedgeBudget};
 use rondo_gossip::NodeInfo;
@@ -21,43 +22,43 @@ use tokio::sync::watch;
 use crate::background::anti_entropy::{AntiEntropy, ClientLatencies, ExchangeParts};
 use crate::background::backup::{BackupParts, Backups};
 use crate::background::handoff::{self, HintDelivery};
+use crate::background::regions::RegionWatch;
 use crate::background::scrub::Scrubber;
 use crate::background::stability::StabilityDriver;
-use crate::background::transfers::{TransferDriver, TransferTable};
-use crate::background::workers::Workers;
-use crate::background::{indexes, maintenance};
+use crate::background::transfers::TransferDriver;
+use crate::background::usage::UsageCounter;
+use crate::background::{gaps, indexes, late_writes, maintenance};
+use crate::base::events::EventLog;
+use crate::base::workers::Workers;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
-use crate::catalogue::{bucket_change, gaps, late_writes};
 use crate::control::PeerControl;
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
-use crate::lifecycle::files::Files;
 use crate::lifecycle::join::Joining;
 use crate::lifecycle::premises::Premises;
 use crate::lifecycle::reexec::reexec;
 use crate::lifecycle::restores::Restores;
-use crate::lifecycle::successor;
-use crate::membership::admin::Admin;
+use crate::membership::files::Files;
+use crate::membership::successor;
+use crate::membership::transfer_table::TransferTable;
 use crate::membership::{self, MembershipConfig, ProcessEnd};
 use crate::observe::audit::AuditLog;
-use crate::observe::events::EventLog;
 use crate::observe::metrics;
 use crate::observe::overview::{ClientRequests, Reporter, ReporterParts};
-use crate::observe::regions::RegionWatch;
 use crate::observe::staleness::Estimator;
 use crate::observe::transactions::TransactionMetrics;
-use crate::observe::usage::UsageCounter;
 use crate::request::disk::Disk;
 use crate::request::drive::Driver;
 use crate::request::local_store::LocalStore;
 use crate::request::mailbox::Acknowledgements;
 use crate::request::pages::Pages;
 use crate::request::register::Elections;
-use crate::request::replica::Handler;
 use crate::request::transaction::Transactions;
 use crate::request::watch::{ChangeLog, Watches};
-use crate::service::{Access, Readiness, Service, SharedServices};
+use crate::service::admin::Admin;
+use crate::service::peer::Handler;
+use crate::service::{Access, Readiness, Service, SharedServices, bucket_change};
 use crate::time::{Clock, SystemClock};
 
 /// A node without its HTTP server: what the control thread owns.
@@ -361,7 +362,9 @@ impl Server {
         workers.spawn("samples", |worker| self.shared.reporter.clone().run(worker));
         workers.spawn("last-backup", |worker| self.shared.backups.clone().learn_missed(worker));
         workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(self.shared.clone(), worker));
-        workers.spawn("gaps", |worker| gaps::share(self.shared.clone(), store.clone(), worker));
+        workers.spawn("gaps", |worker| {
+            gaps::share(self.shared.membership.clone(), self.shared.buckets.clone(), store.clone(), worker)
+        });
         workers.spawn("late-writes", |worker| late_writes::run(self.drivers()(), self.shared.history.clone(), worker));
         workers.spawn("intents", |worker| crate::background::intents::sweep(self.drivers()(), worker));
         workers.spawn("transfers", |worker| {
@@ -433,6 +436,11 @@ impl Server {
     /// Closes the store. The workers must have ended.
     pub fn close(self) -> Result<(), ServerError> {
         Ok(self.local.store().close()?)
+    }
+
+    /// Adds a check to those that this node makes of itself. It must not block.
+    pub fn add_check(&self, check: impl Fn() -> Option<Advice> + Send + 'static) {
+        self.shared.reporter.add_check(check);
     }
 }
 

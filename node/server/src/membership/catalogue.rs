@@ -19,10 +19,10 @@ use super::durable::{self, Durable, Owner, Save};
 use super::member::Member;
 use super::task::random_id;
 use super::{Membership, MembershipEvent};
-use crate::BucketError;
 use crate::catalogue::amendments::{self, Amendments};
 use crate::catalogue::buckets::is_linearizable;
-use crate::lifecycle::files::StoredCatalogue;
+use crate::catalogue::error::BucketError;
+use crate::membership::files::StoredCatalogue;
 
 /// Time limit for an edit. Only an edit of the registry can take so long, on a disk that hangs.
 const EDIT_MAX: Duration = Duration::from_secs(13);

@@ -15,9 +15,8 @@ use rondo_simulation::mutant;
 
 use super::durable::Owner;
 use super::member::Member;
-use crate::ChangeError;
-use crate::membership::admin::check_liveness;
-use crate::observe::events::{EventKind, EventLog, changes_between, resizes_between};
+use crate::base::events::{EventKind, EventLog, changes_between, resizes_between};
+use crate::membership::refusals::{ChangeError, check_liveness};
 
 /// Interval at which a node checks whether it has something to report or to propose.
 const STEP: Duration = Duration::from_millis(100);

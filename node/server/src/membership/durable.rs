@@ -7,7 +7,7 @@ use std::time::Duration;
 use rondo_storage::store::DirectoryError;
 
 use super::Continuation;
-use crate::lifecycle::files::Files;
+use crate::membership::files::Files;
 
 /// Maximum number of answers that wait for the next write of a state. Further requests are declined, and sent again.
 const WAITING_MAX: usize = 256;

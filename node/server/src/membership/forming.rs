@@ -13,8 +13,8 @@ use super::task::{Task, random_id};
 use super::topology::{TopologyChain, Votes};
 use super::upgrade::UpgradeDriver;
 use super::{MembershipEvent, Published};
-use crate::BucketError;
-use crate::lifecycle::files::StoredCatalogue;
+use crate::catalogue::error::BucketError;
+use crate::membership::files::StoredCatalogue;
 
 /// A node without a cluster. It keeps what the [`Member`] will need of the settings and the data directory.
 pub(super) struct Forming {

@@ -21,9 +21,9 @@ use super::task::Task;
 use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
 use super::{Continuation, MembershipEvent, ProcessEnd, Published};
-use crate::lifecycle::files::Files;
-use crate::lifecycle::successor;
-use crate::observe::events::{EventKind, EventLog};
+use crate::base::events::{EventKind, EventLog};
+use crate::membership::files::Files;
+use crate::membership::successor;
 use crate::time::SystemClock;
 
 /// Minimum time between two writes of the members' records. In a large cluster they change often while nodes restart.

@@ -11,8 +11,8 @@ use rondo_storage::store::WallClock;
 use super::catalogue::{CatalogueChain, PendingEdit};
 use super::durable::{Durable, Owner, Save, Writes};
 use super::member::Member;
-use crate::BucketError;
 use crate::catalogue::access;
+use crate::catalogue::error::BucketError;
 use crate::time::SystemClock;
 
 /// Maximum number of buckets that have or had properties. The rest of the registry is for access tokens.

@@ -13,12 +13,12 @@ use tokio::sync::{mpsc, watch};
 
 use super::durable::{Durable, Owner, Save, Writes};
 use super::{Continuation, MembershipEvent, Network, OnReply, Published};
-use crate::background::transfers::TransferTable;
+use crate::base::events::EventLog;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
-use crate::lifecycle::files::{FileWriter, Files};
-use crate::observe::events::EventLog;
-use crate::request::transit::Transit;
+use crate::membership::files::{FileWriter, Files};
+use crate::membership::transfer_table::TransferTable;
+use crate::membership::transit::Transit;
 use crate::time::Clock;
 
 pub(super) struct Task {

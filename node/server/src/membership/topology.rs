@@ -25,7 +25,7 @@ use super::durable::{Durable, Owner, Save, Writes};
 use super::install::Installation;
 use super::member::Member;
 use super::task::random_id;
-use crate::lifecycle::files::StoredCatalogue;
+use crate::membership::files::StoredCatalogue;
 
 /// Pause after the first proposal without a majority. A voter may only have been busy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use rondo_coordinator::Now;
 use rondo_storage::store::WallClock;
 use serde::Serialize;
 
-use crate::request::rate_limit::RateLimits;
+use crate::base::rate_limit::RateLimits;
 use crate::time::SystemClock;
 
 /// The name of a file, and of the one before it.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rondo_coordinator::{
     Failure, List, ListAction, ListAnswer, ListEvent, ListQuery, ListRequest, Now, ReplicaReply, ReplicaRequest,
@@ -11,12 +10,10 @@ use rondo_coordinator::{
 use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::store::ListPage;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout_at;
 
-use crate::lifecycle::panics::vital;
-use crate::request::aside::aside;
+use crate::base::aside::aside;
 use crate::request::drive::Driver;
-use crate::service::Service;
 
 /// A request for a page from one node.
 struct PageRequest {
@@ -25,21 +22,6 @@ struct PageRequest {
     query: ListQuery,
     planned: Epoch,
     deadline: Now,
-}
-
-impl Service {
-    /// Waits until a listing may ask for a page, but for no more than a third of its timeout.
-    pub async fn wait_for_page(&self, of_request: Duration) {
-        let _ = timeout(of_request / 3, self.driver.pages.wait_for_turn()).await;
-    }
-
-    /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
-    pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
-        match self.view() {
-            Some(view) => vital(self.driver.list(request, &view, None, trace.as_deref())).await,
-            None => Err(Failure::Busy),
-        }
-    }
 }
 
 impl Driver {

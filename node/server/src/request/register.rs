@@ -20,46 +20,11 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
-use crate::lifecycle::panics::{vital, vital_call};
 use crate::request::drive::Driver;
 use crate::request::steps::{Answered, Steps};
-use crate::request::transaction::Caller;
-use crate::service::Service;
 
 pub(crate) use acceptor::serve;
 pub(crate) use elections::Elections;
-
-impl Service {
-    /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
-    pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
-        match self.view() {
-            Some(view) if self.is_lost_in(&view, request.key.bucket()) => {
-                without_owners(request.n, Outcome::NotApplied).into()
-            }
-            Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await,
-            None => Failure::Busy.into(),
-        }
-    }
-
-    /// Like [`register`](Self::register), also while the bucket [is lost](Self::is_lost).
-    pub async fn restore_register(
-        &self,
-        request: RegisterRequest,
-        trace: Option<Arc<Trace>>,
-    ) -> Answered<RegisterAnswer> {
-        match self.view() {
-            Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Restore)).await,
-            None => Failure::Busy.into(),
-        }
-    }
-}
-
-impl Service {
-    /// A counter that a key of a linearizable bucket has reached. 0 if this node does not know the key.
-    pub fn counter_reached(&self, key: &Key) -> u64 {
-        vital_call(|| self.driver.local.store().registers().counter_reached(key))
-    }
-}
 
 /// The time to settle a key. Anti-entropy tries again later.
 const SETTLING_TIMEOUT: Now = Now::from_secs(5);

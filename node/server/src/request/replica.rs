@@ -1,91 +1,48 @@
 //! The replica's side: serves operations of other coordinators from the local store.
 
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_antientropy::schedule::Supply;
 use rondo_coordinator::message::Refusal;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{
     ForwardedWrite, ListQuery, MovedOwners, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyTo, Trace, Want,
 };
-use rondo_peers::{Arrival, PeerHandler, TrafficClass};
+use rondo_peers::{Arrival, TrafficClass};
 use rondo_ring::{Epoch, NodeId, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{KeyHints, StoreError, Stored};
 
-use crate::background::anti_entropy::AntiEntropy;
-use crate::background::backup::Backups;
-use crate::background::transfers::TransferTable;
-use crate::membership::Membership;
-use crate::observe::events::EventLog;
-use crate::observe::overview::Reporter;
-use crate::observe::usage::UsageCounter;
 use crate::request::drive::Driver;
 use crate::request::register;
-use crate::request::watch::ChangeLog;
 use rondo_traces::{Place, Span};
 
 /// Delivered hints are refused above this number of batches in the writer's queue: an eighth of its default limit.
 const BACKLOG_MAX: usize = 512;
 
-/// Handles the requests that arrive on the peer port of one worker.
-#[derive(Clone)]
-pub(crate) struct Handler {
-    /// Carries out replica operations.
-    pub(crate) driver: Arc<Driver>,
-    /// Answers membership messages.
-    pub(crate) membership: Membership,
-    /// Answers the questions of anti-entropy.
-    pub(crate) anti_entropy: Arc<AntiEntropy>,
-    /// Tells other nodes the progress of this node's transfers.
-    pub(crate) transfers: Arc<TransferTable>,
-    /// Tells other nodes what the buckets hold in this node's partitions.
-    pub(crate) usage: Arc<UsageCounter>,
-    /// Sends other nodes what they need for a backup.
-    pub(crate) backups: Arc<Backups>,
-    /// Tells a new member what happened before it joined.
-    pub(crate) history: EventLog,
-    /// The last writes of watched buckets.
-    pub(crate) changes: Arc<ChangeLog>,
-    /// Tells other nodes how this one is.
-    pub(crate) reporter: Arc<Reporter>,
-    /// Provides and processes the disk report of each message.
-    pub(crate) network: Arc<rondo_peers::Network>,
-}
-
-impl PeerHandler for Handler {
-    fn replica(&self, from: NodeId, request: ReplicaRequest, arrival: Arrival, reply: ReplyTo) {
-        tracing::trace!(target: "rondo::step", "serve {:?}", request.subject());
-        let age = time_queued(&request, arrival.remaining) + arrival.travelled;
-        if let ReplicaRequest::Merge { key, .. } = &request {
-            self.driver.local.store().peer_disks().note_write(from, key);
-        }
-        if let ReplicaRequest::Deliver { .. } = &request {
-            self.anti_entropy.on_rows(Supply::Hints);
-        }
-        if let Some(trace) = &arrival.trace {
-            let (operation, request_id, (_, key)) =
-                (TrafficClass::of(&request).name(), &trace.request_id, request.subject());
-            tracing::debug!(%request_id, %trace, %from, operation, key, "replica operation");
-        }
-        let reply = traced(&request, arrival.trace.as_deref(), reply);
-        serve(&self.driver, self.membership.now().view.clone(), from, request, age, arrival, reply);
+/// Logs and serves an operation that has arrived on the peer port. Calls `reply` once.
+pub(crate) fn receive(
+    driver: &Arc<Driver>,
+    view: Option<Arc<View>>,
+    from: NodeId,
+    request: ReplicaRequest,
+    arrival: Arrival,
+    reply: ReplyTo,
+) {
+    tracing::trace!(target: "rondo::step", "serve {:?}", request.subject());
+    let age = time_queued(&request, arrival.remaining) + arrival.travelled;
+    if let ReplicaRequest::Merge { key, .. } = &request {
+        driver.local.store().peer_disks().note_write(from, key);
     }
-
-    fn control(
-        &self,
-        from: NodeId,
-        _from_addr: SocketAddr,
-        body: Bytes,
-    ) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
-        let handler = self.clone();
-        Box::pin(async move { handler.answer(from, &body).await })
+    if let Some(trace) = &arrival.trace {
+        let (operation, request_id, (_, key)) =
+            (TrafficClass::of(&request).name(), &trace.request_id, request.subject());
+        tracing::debug!(%request_id, %trace, %from, operation, key, "replica operation");
     }
+    let reply = traced(&request, arrival.trace.as_deref(), reply);
+    serve(driver, view, from, request, age, arrival, reply);
 }
 
 /// Records the operation in the trace of the client's request, until its reply.

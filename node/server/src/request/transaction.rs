@@ -13,14 +13,12 @@ use rondo_coordinator::transaction::{
     TransactionRequest, TransactionResult,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer, Trace};
-use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::lifecycle::panics::vital;
+use crate::base::panics::vital;
 use crate::request::drive::Driver;
-use crate::service::Service;
 use queues::{Queues, Turns};
 use resolving::span;
 
@@ -73,7 +71,7 @@ impl Transactions {
         change(&mut self.status.lock());
     }
 
-    fn count_result(&self, result: &TransactionResult) {
+    pub(crate) fn count_result(&self, result: &TransactionResult) {
         self.count(|status| match result {
             Ok(TransactionAnswer::Written(_)) => status.committed += 1,
             Ok(TransactionAnswer::Read { .. }) => status.read += 1,
@@ -86,31 +84,8 @@ impl Transactions {
     }
 }
 
-impl Service {
-    /// Carries out all lines or none, or reads all keys at one instant. The trace is sent with every operation to the peers.
-    pub async fn transaction(&self, request: TransactionRequest, trace: Option<Arc<Trace>>) -> TransactionResult {
-        self.admit_transaction(&request)?;
-        let result = self.driver.transaction(request, trace).await;
-        self.driver.transactions.count_result(&result);
-        result
-    }
-
-    #[allow(clippy::result_large_err, reason = "a transaction fails only once")]
-    fn admit_transaction(&self, request: &TransactionRequest) -> Result<(), TransactionFailure> {
-        request.check()?;
-        let view = self.view().ok_or(TransactionFailure::not_applied(None, Cause::Key(Failure::Busy)))?;
-        if view.cluster_version() < ClusterVersion::TRANSACTIONS {
-            return Err(TransactionFailure::not_applied(None, Cause::TooEarly));
-        }
-        match request.lines.iter().position(|line| !self.bucket(line.key.bucket()).is_linearizable()) {
-            None => Ok(()),
-            line => Err(TransactionFailure::not_applied(line, Cause::Eventual)),
-        }
-    }
-}
-
 impl Driver {
-    async fn transaction(
+    pub(crate) async fn transaction(
         self: &Arc<Self>,
         mut request: TransactionRequest,
         trace: Option<Arc<Trace>>,

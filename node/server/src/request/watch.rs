@@ -47,7 +47,8 @@ use crate::time::SystemClock;
 pub use backlog::{CATCH_UP_BYTES, Sent};
 pub use keys::KeyStates;
 use keys::{Arrival, Judge};
-pub(crate) use log::{ChangeLog, ChangePage};
+pub(crate) use log::ChangeLog;
+use log::ChangePage;
 use log::{KEPT, Question};
 pub use missed::Missed;
 pub use place::Place;
@@ -269,7 +270,9 @@ impl Watches {
             true => Some(self.log.pages(&questions)),
             false => {
                 let (peers, question) = (self.peers.clone(), WatchQuestion { questions, waits, with_expiries });
-                let answer = self.control.spawn(rondo_host::task(async move { peers.watch(node, &question).await }));
+                let answer = self.control.spawn(rondo_host::task(async move {
+                    question.decode_answer(&peers.watch(node, &question.encode()).await?)
+                }));
                 // An error means that the process is ending.
                 answer.await.ok().flatten()
             }

@@ -7,8 +7,8 @@ use rondo_config::AccessToken;
 use rondo_ring::{ClusterVersion, NodeId};
 use rondo_storage::store::Store;
 
-use crate::BucketError;
 use crate::catalogue::access::{AccessTokens, Grant, Sender, TokenChange, TokenRefused, revocations};
+use crate::catalogue::error::BucketError;
 use crate::membership::Membership;
 use crate::observe::audit::{AuditEntry, AuditLog};
 use crate::time::Clock;

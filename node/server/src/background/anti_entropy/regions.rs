@@ -9,7 +9,7 @@ use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 
 use super::AntiEntropy;
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 
 /// How often a node looks for writes that another region has missed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use rondo_api::{Advice, Check};
 use rondo_text::counted;
 
 use super::{Backups, JobState};
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 
 /// How often a node that misses a backup asks the others.
 const ASK_INTERVAL: Duration = Duration::from_secs(60);

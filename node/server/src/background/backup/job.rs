@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use super::progress::AskedPartitions;
 use super::survey::has_surveys;
 use super::{BackupError, Backups, Noted};
-use crate::lifecycle::panics::{Panicked, contained_call};
+use crate::base::panics::{Panicked, contained_call};
 
 /// The number of backups that are listed.
 const LISTED_MAX: usize = 100;

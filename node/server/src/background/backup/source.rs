@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::gaps::{common_owners, is_in, owners};
 use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
 use crate::background::merge::{self, Sender};
+use crate::background::usage::BucketUsage;
 use crate::catalogue::buckets::Buckets;
-use crate::observe::usage::BucketUsage;
 
 /// Maximum number of rows in a page.
 const ROWS_MAX: usize = 4_096;

@@ -15,11 +15,10 @@ use rondo_text::counted;
 
 use super::lag::Outages;
 use super::{Overview, REUSE_FOR, Reporter, others};
-use crate::Server;
 use crate::background::backup::name_of;
-use crate::lifecycle::memory;
+use crate::background::usage::GroupUsage;
+use crate::base::memory;
 use crate::observe::transactions::stuck_intents;
-use crate::observe::usage::GroupUsage;
 
 /// Hints, and copies that meet an obstacle, are stuck after this time without progress.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
@@ -65,10 +64,10 @@ impl<Mark: PartialEq> Standstill<Mark> {
     }
 }
 
-impl Server {
+impl Reporter {
     /// Adds a check to those that this node makes of itself. It must not block.
-    pub fn add_check(&self, check: impl Fn() -> Option<Advice> + Send + 'static) {
-        self.shared.reporter.checks.added.lock().push(Box::new(check));
+    pub(crate) fn add_check(&self, check: impl Fn() -> Option<Advice> + Send + 'static) {
+        self.checks.added.lock().push(Box::new(check));
     }
 }
 

@@ -179,7 +179,9 @@ impl UsageCounter {
         let view = self.membership.now().view.clone()?;
         let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
         let others = view.topology().members().iter().map(|member| member.id).filter(is_asked);
-        let asked = self.peers.ask_each(others, |peers, node| async move { peers.usage(node).await });
+        let asked = self.peers.ask_each(others, |peers, node| async move {
+            postcard::from_bytes::<NodeUsage>(&peers.usage(node).await?).ok()
+        });
         let own = self.usage().await;
         let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
         let set = self.properties.all().into_iter().map(|(name, _)| name);

@@ -2,23 +2,30 @@
 //! be read, and be written again with the same bytes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use rondo_antientropy::transfer::Progress;
 use rondo_api::backup::{Page, Surveyed};
 use rondo_api::reports::{self, KeyCopy, NodeReport};
-use rondo_peers::{Identity, fuzzing};
-use rondo_ring::ClusterVersion;
+use rondo_peers::{Cause, Identity, fuzzing};
+use rondo_ring::{ClusterVersion, Token};
+use rondo_storage::store::kept::{KeptPage, KeptQuestion, Origin};
+use rondo_storage::store::{DiskRecord, DiskReport};
 use serde::de::DeserializeOwned;
 
 use super::*;
 use crate::background::backup::{self, BackupError, Noted};
+use crate::background::usage::NodeUsage;
+use crate::base::events::Event;
+use crate::request::watch::WatchQuestion;
 
-const FIRST: &str = include_str!("../../fixtures/wire/167efcc.txt");
+const FIRST: &str = include_str!("../../../fixtures/wire/167efcc.txt");
 /// The releases from which an upgrade rolls, each with its highest cluster version.
 const ROLLING: [(&str, ClusterVersion); 4] = [
-    (include_str!("../../fixtures/wire/f0c303f.txt"), ClusterVersion::FIRST),
-    (include_str!("../../fixtures/wire/cd124273.txt"), ClusterVersion::UPGRADES),
-    (include_str!("../../fixtures/wire/1e644291.txt"), ClusterVersion::EXACT_WRITES),
-    (include_str!("../../fixtures/wire/a39f4eae.txt"), ClusterVersion::TRANSACTIONS),
+    (include_str!("../../../fixtures/wire/f0c303f.txt"), ClusterVersion::FIRST),
+    (include_str!("../../../fixtures/wire/cd124273.txt"), ClusterVersion::UPGRADES),
+    (include_str!("../../../fixtures/wire/1e644291.txt"), ClusterVersion::EXACT_WRITES),
+    (include_str!("../../../fixtures/wire/a39f4eae.txt"), ClusterVersion::TRANSACTIONS),
 ];
 /// The prefix of a recorded follower. It follows the question for kept changes since release 0.4.0.
 const WATCHED_PREFIX: &[u8] = b"room/";

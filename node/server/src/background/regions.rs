@@ -14,7 +14,7 @@ use rondo_host::spawn_blocking;
 use rondo_ring::{Liveness, NodeId, View};
 use rondo_storage::store::Store;
 
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
 use crate::catalogue::quorums::Quorums;
 use crate::control::PeerControl;
 use crate::membership::Membership;

@@ -6,8 +6,6 @@
 #[cfg(test)]
 mod tests;
 
-pub(crate) mod inherit;
-
 use parking_lot::Mutex;
 use rondo_ring::topology::{Role, TopologyMember};
 use rondo_ring::{Replication, Topology};
@@ -26,7 +24,7 @@ use tokio::sync::mpsc;
 use crate::time::SystemClock;
 
 /// The number of events that are kept.
-const EVENTS_MAX: usize = 10_000;
+pub(crate) const EVENTS_MAX: usize = 10_000;
 /// A file with this many lines is replaced by one with the events that are kept.
 const LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The rest of a longer text is left out.
@@ -179,6 +177,28 @@ impl EventLog {
         let events: Vec<_> =
             self.history.lock().range(range).rev().take(count).map(|(_, event)| event.clone()).collect();
         events.into_iter().map(Arc::unwrap_or_clone).collect()
+    }
+
+    /// The number of the oldest event that is kept.
+    pub(crate) fn oldest_number(&self) -> Option<u64> {
+        self.history.lock().first_key_value().map(|(number, _)| *number)
+    }
+
+    /// Adds events of another member, newest first.
+    pub(crate) fn add_older(&self, mut older: Vec<Event>) {
+        let mut history = self.history.lock();
+        // Both nodes have noted that this one has joined. The other one knows who asked for it.
+        let has_joined = |event: &Event| event.kind == EventKind::Joined && event.subject == self.node;
+        let own = history.values().find(|event| has_joined(event) && event.node == self.node).map(|event| event.number);
+        if let (Some(own), true) = (own, older.iter().any(has_joined)) {
+            history.remove(&own);
+        }
+        older.retain(|event| !history.contains_key(&event.number));
+        self.has_older.fetch_or(!older.is_empty(), Ordering::AcqRel);
+        history.extend(older.into_iter().map(|event| (event.number, Arc::new(event))));
+        keep_last(&mut history);
+        drop(history);
+        let _ = self.wake.try_send(());
     }
 }
 

@@ -6,7 +6,7 @@ use rondo_simulation as simulation;
 use rondo_storage::versions::document::LARGE_JSON_BYTES;
 use tokio::sync::Semaphore;
 
-use crate::lifecycle::panics;
+use crate::base::panics;
 
 /// The number of such threads at work. Many more would take the cores from the workers.
 const THREADS_MAX: usize = 4;

@@ -12,7 +12,7 @@ use rondo_storage::store::Attempt;
 use rondo_storage::versions::{CausalContext, Series};
 use tokio::time::timeout_at;
 
-use crate::lifecycle::panics::{vital, vital_call};
+use crate::base::panics::{vital, vital_call};
 use crate::request::drive::Driver;
 use crate::request::steps::Answered;
 use crate::service::{Service, SharedServices};

@@ -11,9 +11,9 @@ use rondo_storage::versions::Generation;
 use serde_json::{Map, Value};
 
 use super::{BucketError, BucketRequest};
+use crate::background::late_writes::LATE_WRITES_BUCKET;
 use crate::catalogue::buckets::{entry_fields, read_entry};
 use crate::catalogue::defaults::Defaults;
-use crate::catalogue::late_writes::LATE_WRITES_BUCKET;
 
 /// No further bucket gets an entry in a catalogue with this many.
 const ENTRIES_MAX: usize = 65_536;

@@ -143,8 +143,8 @@ mod tests {
             match case {
                 "vital" => vital(fail()).await,
                 "spawned" => drop(rondo_host::spawn(fail()).await),
-                "aside" => crate::aside(usize::MAX, || panic!("on purpose")).await,
-                "vital aside" => vital(crate::aside(usize::MAX, || panic!("on purpose"))).await,
+                "aside" => crate::base::aside::aside(usize::MAX, || panic!("on purpose")).await,
+                "vital aside" => vital(crate::base::aside::aside(usize::MAX, || panic!("on purpose"))).await,
                 _ => fail().await,
             }
         };

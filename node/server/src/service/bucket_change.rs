@@ -3,7 +3,6 @@
 //! Most changes are one edit of the catalogue. Another mode, and another N without a resize, need an empty bucket. It is
 //! fenced first, so that it stays empty until the change is decided. `rules.rs` has the edits, without I/O.
 
-mod error;
 mod request;
 mod rules;
 
@@ -19,11 +18,11 @@ use rondo_ring::{ClusterVersion, KeyGroup, NodeId, View};
 use rondo_simulation::{mutant, reached};
 use serde_json::{Map, Value};
 
-use crate::background::workers::Worker;
+use crate::base::workers::Worker;
+use crate::catalogue::error::BucketError;
 use crate::membership::Membership;
 use crate::request::drive::Driver;
 use crate::service::{Service, SharedServices};
-pub use error::BucketError;
 pub use request::{BucketRequest, ChangedBucket};
 use rules::{Change, Content, Finding, Need, Step};
 

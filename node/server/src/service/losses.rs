@@ -7,8 +7,8 @@ use rondo_ring::View;
 use rondo_simulation::{mutant, reached};
 use serde_json::Value;
 
-use crate::BucketError;
 use crate::catalogue::buckets::{entry_fields, read_entry};
+use crate::catalogue::error::BucketError;
 use crate::service::Service;
 
 impl Service {

@@ -15,8 +15,8 @@ use rondo_storage::versions::{Conflict, Metadata, Sibling};
 use rondo_text::counted;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::background::workers::Worker;
-use crate::observe::events::{EventKind, EventLog, LATE_WRITES};
+use crate::base::events::{EventKind, EventLog, LATE_WRITES};
+use crate::base::workers::Worker;
 use crate::request::drive::Driver;
 
 /// The bucket that receives late writes, each under the key `BUCKET/KEY`.

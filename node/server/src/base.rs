@@ -1,0 +1,9 @@
+//! What every layer may use: the handling of panics, background tasks, the event history, and limits on memory and traffic.
+
+pub(crate) mod aside;
+pub(crate) mod events;
+pub mod memory;
+pub mod panics;
+pub(crate) mod rate_limit;
+pub(crate) mod recent_size;
+pub(crate) mod workers;

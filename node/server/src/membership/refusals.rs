@@ -1,0 +1,46 @@
+//! Why a change of the members is refused.
+
+use rondo_ring::topology::{Change, ChangeRefused, Role};
+use rondo_ring::{Liveness, NodeId, View};
+
+/// Why a change was not accepted. Nothing has changed.
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum ChangeError {
+    /// The topology does not allow it.
+    #[error(transparent)]
+    Refused(#[from] ChangeRefused),
+    /// Only a member that is down can be removed or replaced.
+    #[error("{name} is not down: it can give back its data with `rondo leave {name}`")]
+    Alive {
+        /// The member's name.
+        name: String,
+    },
+    /// Only a member that is up can hand over its data.
+    #[error("{name} is down and cannot hand over its data: start it, or give its data up with `rondo remove {name}`")]
+    Down {
+        /// The member's name.
+        name: String,
+    },
+    /// This node has not joined its cluster yet.
+    #[error("this node does not serve requests yet")]
+    NotServing,
+}
+
+/// Refuses to give up a member that is alive, and to wait for the data of one that is not.
+pub(crate) fn check_liveness(view: &View, change: &Change) -> Result<(), ChangeError> {
+    let of = |id: &NodeId| view.topology().member(*id).filter(|member| member.role != Role::Lost);
+    let is_down = |id: &NodeId| view.liveness(*id) == Liveness::Down;
+    match change {
+        Change::Remove(id) | Change::Replace { lost: id, .. } if !is_down(id) => {
+            of(id).map_or(Ok(()), |member| Err(ChangeError::Alive { name: member.name.clone() }))
+        }
+        Change::Leave(id) if is_down(id) => {
+            of(id).map_or(Ok(()), |member| Err(ChangeError::Down { name: member.name.clone() }))
+        }
+        Change::Regions(places) => {
+            let down = view.topology().members().iter().map(|member| member.id).filter(is_down).collect();
+            Ok(view.topology().check_reach(places, &down)?)
+        }
+        _ => Ok(()),
+    }
+}

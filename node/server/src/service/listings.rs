@@ -1,0 +1,25 @@
+//! Where a client's listing or query begins.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rondo_coordinator::{Failure, ListAnswer, ListRequest, Trace};
+use tokio::time::timeout;
+
+use crate::base::panics::vital;
+use crate::service::Service;
+
+impl Service {
+    /// Waits until a listing may ask for a page, but for no more than a third of its timeout.
+    pub async fn wait_for_page(&self, of_request: Duration) {
+        let _ = timeout(of_request / 3, self.driver.pages.wait_for_turn()).await;
+    }
+
+    /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
+    pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
+        match self.view() {
+            Some(view) => vital(self.driver.list(request, &view, None, trace.as_deref())).await,
+            None => Err(Failure::Busy),
+        }
+    }
+}
