@@ -1,9 +1,12 @@
 //! A connection to a peer, on the connecting side.
 
+pub(super) mod opening;
+
 use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +15,6 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{HOST, HeaderValue};
 use hyper::{Method, Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
 use rondo_host::simulated::{self, Link};
 use rondo_ring::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -27,6 +29,7 @@ use super::progress::Progress;
 use super::refusal::{Cause, Refused};
 use super::tls::{Exporter, TlsFailure};
 use super::{ROUTE_HELLO, ROUTE_PROOF, body};
+use opening::Steps;
 
 /// Maximum size of the read buffer, chosen so that large batches need few reads.
 const READ_BUFFER_BYTES_MAX: usize = 256 << 10;
@@ -55,39 +58,6 @@ struct Http {
 }
 
 impl Connection {
-    /// Connects to the socket address that the node has announced, or else to the addresses of its host name, and does
-    /// the handshake. Each step takes at most `step_limit`, so the distance need not be known. A crowded link adds to that.
-    pub(super) async fn open(
-        network: &Network,
-        address: &str,
-        purpose: Purpose,
-        expects: Option<NodeId>,
-        step_limit: Duration,
-    ) -> Result<Self, PeerError> {
-        let delay = expects.and_then(|node| network.health().get(node)).map(|peer| peer.round_trips.delay());
-        let (step_limit, step_began) = (step_limit + 2 * delay.unwrap_or_default(), Mutex::new(Instant::now()));
-        let attempt = Attempt { network, address, purpose, expects, step_limit, step_began };
-        let opened = attempt.while_it_advances(async {
-            if let Some(host) = simulated::host() {
-                let link = host.connect(address).await.map_err(|error| attempt.failed(error))?;
-                return attempt.shake_hands(Transport::Simulated(link), Progress::new(), None).await;
-            }
-            let named = async { attempt.connect(&network.resolver().look_up(address).await?).await };
-            let Some(socket) = network.resolver().socket(address) else { return named.await };
-            first(attempt.connect(&[socket]), named).await
-        });
-        let opened = opened.await;
-        match &opened {
-            Ok(connection) => network.note_success(address, connection.node, expects),
-            Err(error) => {
-                if let Some(cause) = error.refusal() {
-                    network.refusals().note(address, cause, error);
-                }
-            }
-        }
-        opened
-    }
-
     pub(super) fn is_closed(&self) -> bool {
         match &self.transport {
             Transport::Http(http) => http.sender.is_closed(),
@@ -141,52 +111,71 @@ impl Drop for Http {
 }
 
 /// What a connection is opened for.
-struct Attempt<'a> {
-    network: &'a Network,
-    address: &'a str,
+struct Attempt {
+    network: Arc<Network>,
+    address: String,
     purpose: Purpose,
     expects: Option<NodeId>,
-    step_limit: Duration,
-    step_began: Mutex<Instant>,
+    steps: Arc<Steps>,
 }
 
-impl Attempt<'_> {
-    async fn while_it_advances(
-        &self,
-        opening: impl Future<Output = Result<Connection, PeerError>>,
-    ) -> Result<Connection, PeerError> {
-        let mut opening = pin!(opening);
-        while Instant::now() < self.deadline() {
-            if let Ok(opened) = timeout_at(self.deadline(), &mut opening).await {
-                return opened;
+impl Attempt {
+    async fn run(&self) -> Result<Connection, PeerError> {
+        let opened = self.open().await;
+        match &opened {
+            Ok(connection) => self.network.note_success(&self.address, connection.node, self.expects),
+            Err(error) => {
+                if let Some(cause) = error.refusal() {
+                    self.network.refusals().note(&self.address, cause, error);
+                }
             }
         }
-        Err(PeerError::HandshakeTimedOut)
+        opened
     }
 
-    fn begin_step(&self) -> Instant {
-        let now = Instant::now();
-        *self.step_began.lock() = now;
-        now
+    /// Connects to the socket address that the node has announced, or else to the addresses of its host name.
+    async fn open(&self) -> Result<Connection, PeerError> {
+        if let Some(host) = simulated::host() {
+            let link = host.connect(&self.address).await.map_err(|error| self.failed(error))?;
+            self.steps.on_accepted();
+            return self.shake_hands(Transport::Simulated(link), Progress::new(), None).await;
+        }
+        let look_up = || self.network.resolver().look_up(&self.address);
+        let Some(socket) = self.network.resolver().socket(&self.address) else {
+            return self.connect(&look_up().await?).await;
+        };
+        let named = async {
+            let found = look_up().await?;
+            // Otherwise a slow peer would get two handshakes for each connection (P9).
+            while found.contains(&socket) && self.steps.is_accepted() {
+                sleep(HEAD_START).await;
+            }
+            self.connect(&found).await
+        };
+        first(self.connect(&[socket]), named).await
     }
 
-    fn deadline(&self) -> Instant {
-        *self.step_began.lock() + self.step_limit
-    }
-
-    /// Connects to the first of these socket addresses that accepts, begins TLS if this node speaks it, and does the
-    /// handshake.
+    /// Connects to the first of these socket addresses that accepts, and does the handshake.
     async fn connect(&self, found: &[SocketAddr]) -> Result<Connection, PeerError> {
         let stream = self.reach(found).await?;
+        self.steps.on_accepted();
+        self.secure(stream, found).await.inspect_err(|_| self.steps.on_closed())
+    }
+
+    /// Begins TLS if this node speaks it, and does the handshake.
+    async fn secure(&self, stream: TcpStream, found: &[SocketAddr]) -> Result<Connection, PeerError> {
         let Some(tls) = self.network.identity().tls() else { return self.greet(stream, None).await };
-        self.begin_step();
+        self.steps.begin();
         let error = match tls.connect(stream).await {
             Ok((stream, exporter)) => return self.greet(stream, Some(exporter)).await,
             Err(error) => error,
         };
         match TlsFailure::of(&error) {
             // Nodes get their certificates one after the other.
-            Some(TlsFailure::Plain) if tls.is_optional => self.greet(self.reach(found).await?, None).await,
+            Some(TlsFailure::Plain) if tls.is_optional => {
+                self.steps.begin();
+                self.greet(self.reach(found).await?, None).await
+            }
             Some(failure) => Err(failure.into()),
             None => Err(self.failed(error)),
         }
@@ -197,7 +186,7 @@ impl Attempt<'_> {
     async fn reach(&self, found: &[SocketAddr]) -> Result<TcpStream, PeerError> {
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         for (index, candidate) in found.iter().enumerate() {
-            let (left, sharing) = (self.deadline() - Instant::now(), (found.len() - index) as u32);
+            let (left, sharing) = (self.steps.due() - Instant::now(), (found.len() - index) as u32);
             let share = if sharing == 1 { left } else { left.min(self.network.options().connect_timeout) / sharing };
             match timeout_at(Instant::now() + share, TcpStream::connect(candidate)).await {
                 Ok(Ok(stream)) => {
@@ -218,7 +207,7 @@ impl Attempt<'_> {
     }
 
     fn failed(&self, source: io::Error) -> PeerError {
-        PeerError::Connect { address: self.address.into(), source }
+        PeerError::Connect { address: self.address.clone(), source }
     }
 
     async fn greet(
@@ -233,7 +222,7 @@ impl Attempt<'_> {
             // The request in flight receives the connection's error.
             let _ = http.await;
         });
-        let host = HeaderValue::from_str(self.address).unwrap_or(HeaderValue::from_static("peer"));
+        let host = HeaderValue::from_str(&self.address).unwrap_or(HeaderValue::from_static("peer"));
         self.shake_hands(Transport::Http(Http { sender, driver: driver.abort_handle(), host }), progress, exporter)
             .await
     }
@@ -252,7 +241,7 @@ impl Attempt<'_> {
     async fn prove(&self, to: &mut Connection, exporter: Option<Exporter>) -> Result<(NodeId, u8), PeerError> {
         let identity = self.network.identity();
         let hello = Hello::new(identity, self.purpose, self.expects, self.network.nonce());
-        let (sent, hello_sent) = (hello.encode(), self.begin_step());
+        let (sent, hello_sent) = (hello.encode(), self.steps.begin());
         let received = match to.post(ROUTE_HELLO, sent.clone(), MESSAGE_BYTES_MAX).await {
             // In TLS 1.3, the other node refuses a certificate when this one may have sent its first request already.
             Err(PeerError::Lost(error)) => {
@@ -266,7 +255,7 @@ impl Attempt<'_> {
 
         let secrets = identity.secrets();
         let transcript = Transcript { hello: &sent, challenge: &received, exporter };
-        let proof_sent = self.begin_step();
+        let proof_sent = self.steps.begin();
         let theirs = to.post(ROUTE_PROOF, transcript.proofs(&secrets, End::Connecting), MESSAGE_BYTES_MAX).await?;
         if transcript.proved(&secrets, End::Accepting, &theirs).is_none() {
             return Err(Refused { cause: Cause::Secret, node: Some(challenge.node) }.into());

@@ -16,7 +16,6 @@ use super::client::Network;
 use super::connection::Connection;
 use super::error::PeerError;
 use super::flights::{Flight, Flights};
-use super::handshake::Purpose;
 use super::options::{BATCH_OPS_MAX, OP_BYTES_MAX};
 use super::stats::{InFlightBatch, OVERDUE_TRIPS, PeerStats};
 use super::times::round_trips::DELAY_MIN;
@@ -25,10 +24,6 @@ use super::{ROUTE_OPS, backoff};
 
 /// How often deadlines are checked while a batch is in flight or a connection is being made.
 pub(super) const TICK: Duration = Duration::from_millis(10);
-/// How many times `reconnect_patience` an attempt may take if the peer seems alive.
-const SLOW_CONNECT_FACTOR: u32 = 3;
-/// The round trips of a new connection: one for TCP, one for TLS, and two for the handshake.
-const CONNECT_TRIPS: u32 = 4;
 /// A batch of reads that takes this long, beside the distance, strains its worker fully. One cold read may have held up the others,
 /// and it would hold up no read of another worker. Writes wait for the same sync in any case.
 const READS_HELD_UP: Duration = Duration::from_millis(100);
@@ -111,48 +106,6 @@ pub(super) async fn run(channel: Arc<Channel>) {
 }
 
 impl Channel {
-    /// Opens a connection. Queued operations expire at their deadlines. After an earlier failure they wait only for
-    /// `reconnect_patience`, unless the peer has shown signs of life since. Then a second attempt replaces a slow first
-    /// one, whose packets may be lost: the system retransmits them at growing intervals.
-    async fn connect(&self) -> Result<Connection, PeerError> {
-        let mut opening = pin!(self.open());
-        let options = self.network.options();
-        let distance = self.stats.distance();
-        if !distance.is_zero() && self.queue.has_connection() {
-            // An open connection may be idle.
-            self.queue.wake_another();
-        }
-        let patience = options.reconnect_patience + CONNECT_TRIPS * distance;
-        let failed_before = self.queue.is_broken();
-        let waiting = InFlightBatch::new(&self.stats, self.class);
-        let (mut began, began_at) = (Instant::now(), self.stats.now());
-        let mut is_second = false;
-        loop {
-            tokio::select! {
-                biased;
-                opened = &mut opening => return opened,
-                () = sleep(TICK) => {}
-            }
-            waiting.refresh();
-            self.queue.expire(Instant::now());
-            if !failed_before || began.elapsed() < patience || self.queue.has_connection() {
-                continue;
-            }
-            if is_second || !self.stats.was_alive_since(began_at) {
-                self.queue.refuse_until(began + options.connect_timeout + TICK);
-            } else if began.elapsed() >= patience * SLOW_CONNECT_FACTOR {
-                opening.set(self.open());
-                (began, is_second) = (Instant::now(), true);
-            }
-        }
-    }
-
-    pub(super) async fn open(&self) -> Result<Connection, PeerError> {
-        let address = self.network.addresses().get(self.node).ok_or(PeerError::NoAddress(self.node))?;
-        let step_limit = self.network.options().connect_timeout;
-        Connection::open(&self.network, &address, Purpose::Operations, Some(self.node), step_limit).await
-    }
-
     async fn back_off(&self, error: &PeerError) {
         tracing::debug!(peer = %self.node, lane = %self.class, "no connection: {error}");
         self.stats.connect_failed(self.class);

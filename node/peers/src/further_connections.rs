@@ -8,6 +8,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::connection::Connection;
+use super::connection::opening::{Opening, until};
 use super::connection_worker::{Channel, CloseReason, TICK, WorkerConnection};
 
 /// Maximum number of further connections of one queue. As many batches leave in a round trip.
@@ -34,15 +36,12 @@ impl Default for Allowance {
 /// Runs one further connection, for as long as it works and is of use.
 pub(super) async fn run(channel: Arc<Channel>) {
     let allowance = &channel.network.further_connections;
-    if let Ok(_permit) = allowance.connections.try_acquire() {
-        let opening = allowance.openings.acquire().await;
-        let opened = channel.open().await;
-        drop(opening);
-        if let Ok(opened) = opened {
-            channel.stats.connected(channel.class);
-            channel.serve_while_useful(WorkerConnection::new(opened, &channel.queue)).await;
-            return channel.queue.wake_another();
-        }
+    if let Ok(_permit) = allowance.connections.try_acquire()
+        && let Some(opened) = channel.open_further().await
+    {
+        channel.stats.connected(channel.class);
+        channel.serve_while_useful(WorkerConnection::new(opened, &channel.queue)).await;
+        return channel.queue.wake_another();
     }
     // The task keeps its place, so that the next operation does not begin the next attempt.
     sleep(channel.network.options().backoff_max).await;
@@ -53,6 +52,18 @@ impl Channel {
     pub(super) fn is_crowded(&self) -> bool {
         !self.stats.distance().is_zero()
             && self.flights.count() >= self.queue.connections().max(self.queue.options().connections)
+    }
+
+    async fn open_further(&self) -> Option<Connection> {
+        let permit = self.network.further_connections.openings.acquire().await;
+        let Opening { steps, mut result } = self.open().ok()?;
+        let mut opened = until(|| steps.due(), result.as_mut()).await;
+        // A late handshake continues (P9), but must not hold up those with other peers.
+        drop(permit);
+        while opened.is_none() && !steps.seems_lost(&self.stats, 2 * self.network.options().connect_timeout) {
+            opened = timeout(CHECK_INTERVAL, &mut result).await.ok();
+        }
+        opened?.ok()
     }
 
     async fn serve_while_useful(&self, mut connection: WorkerConnection<'_>) {

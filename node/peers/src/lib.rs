@@ -16,6 +16,8 @@
 //! - **P7** In a class with one connection, replies come in the order in which one worker has sent their operations, also if a
 //!   far peer has further connections. Only errors can come earlier.
 //! - **P8** A slow link ends no connection. Time limits count from the last bytes that have moved, and grow with the delay of gossip.
+//! - **P9** Overload does not feed itself. A handshake or a control message that is late keeps its connection. A slow peer gets new
+//!   handshakes no faster than it completes them, and a node does not begin TLS on a connection that its peer has closed.
 
 mod address;
 mod backoff;
@@ -35,6 +37,7 @@ mod handshake;
 mod identity;
 mod options;
 mod progress;
+mod reconnect;
 mod refusal;
 mod reply;
 mod resolver;

@@ -12,6 +12,8 @@ pub(super) const OP_BYTES_MAX: usize = OBJECT_BYTES_MAX + (256 << 10);
 pub(super) const CONTROL_BYTES_MAX: usize = OP_BYTES_MAX + (3 << 20);
 /// Maximum number of operations in a batch that a server accepts.
 pub(super) const BATCH_OPS_MAX: usize = 4_096;
+/// A late handshake or control message keeps its connection until the peer has been silent for this long (P9).
+pub(super) const LATE_MAX: Duration = Duration::from_secs(10);
 
 /// Options of one traffic class, from one worker to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,7 +61,7 @@ pub struct PeerOptions {
     pub list: ClassOptions,
     /// Delivery of hints. Batches are small, so that a busy peer's answer comes soon.
     pub hint: ClassOptions,
-    /// Time limit for each step of a new connection: name lookup with TCP, TLS, hello and proof.
+    /// How long a sender waits for each step of a new connection: name lookup with TCP, TLS, hello and proof.
     pub connect_timeout: Duration,
     /// A control message may take this long, even if its sender names a shorter limit.
     pub control_timeout_min: Duration,
@@ -171,7 +173,7 @@ pub struct ServerOptions {
     pub connections_max: usize,
     /// Maximum number of connections that have not proved the secret yet.
     pub handshakes_max: usize,
-    /// Time limit for proving the secret. Then the connection is closed.
+    /// Time limit for each step of the handshake: TLS, hello and proof. Then the connection is closed.
     pub handshake_timeout: Duration,
     /// A connection without a complete request for this long is closed.
     pub idle_timeout: Duration,

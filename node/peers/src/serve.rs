@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::client::Network;
 use super::options::ServerOptions;
 use super::session::Session;
-use super::tls::begins_with_tls;
+use super::tls::Beginning;
 
 /// Maximum size of a request's head. Those of peers have about a hundred bytes.
 const HEAD_BYTES_MAX: usize = 1 << 10;
@@ -126,15 +126,15 @@ impl PeerServer {
         let mut session = Session::new(Arc::clone(&self), from_addr, handshake);
         let Some(tls) = self.network.identity().tls() else { return serve(stream, session, drain).await };
         let limit = session.next_check();
-        match timeout_at(limit, begins_with_tls(&mut stream)).await {
-            Ok(Ok(true)) => {}
+        match timeout_at(limit, Beginning::of(&mut stream)).await {
+            Ok(Ok(Beginning::Tls)) => {}
             // The session decides whether it serves a node without TLS. If not, the node gets a refusal that it can read.
-            Ok(Ok(false)) => return serve(stream, session, drain).await,
-            Ok(Err(_)) | Err(_) => return,
+            Ok(Ok(Beginning::Plain)) => return serve(stream, session, drain).await,
+            Ok(Ok(Beginning::Abandoned) | Err(_)) | Err(_) => return,
         }
         match timeout_at(limit, tls.accept(stream)).await {
             Ok(Ok((stream, exporter))) => {
-                session.exporter = Some(exporter);
+                session.on_tls(exporter);
                 serve(stream, session, drain).await;
             }
             Ok(Err(error)) => session.on_tls_error(&error),

@@ -85,7 +85,7 @@ pub(super) struct Session {
     server: Arc<PeerServer>,
     from_addr: SocketAddr,
     /// `None` without TLS.
-    pub(super) exporter: Option<Exporter>,
+    exporter: Option<Exporter>,
     phase: Mutex<Phase>,
     began: Instant,
     proved: AtomicBool,
@@ -108,13 +108,19 @@ impl Session {
         }
     }
 
+    /// Notes that TLS is established, which completes a step of the handshake.
+    pub(super) fn on_tls(&mut self, exporter: Exporter) {
+        self.exporter = Some(exporter);
+        self.note_answered();
+    }
+
     /// When to call `is_overdue` again. This is often enough to see every change of the limit.
     pub(super) fn next_check(&self) -> Instant {
         let soon = Instant::now() + self.server.options().idle_timeout;
         self.limit().map_or(soon, |limit| limit.min(soon))
     }
 
-    /// Whether the handshake or the idle time has taken too long.
+    /// Whether a step of the handshake or the idle time has taken too long.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         self.limit().is_some_and(|limit| limit <= now)
     }
@@ -123,7 +129,7 @@ impl Session {
     fn limit(&self) -> Option<Instant> {
         let options = self.server.options();
         if !self.proved.load(Ordering::Relaxed) {
-            return Some(self.began + options.handshake_timeout);
+            return Some(self.answered() + options.handshake_timeout);
         }
         (!self.busy.load(Ordering::Relaxed)).then_some(self.answered() + options.idle_timeout)
     }

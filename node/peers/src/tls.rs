@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rondo_host::workers::MovingStream;
 use rondo_tls::{Followed, PeerCertificates, is_handshake};
-use tokio::io::{AsyncWriteExt, copy, sink};
+use tokio::io::{AsyncWriteExt, Interest, copy, sink};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::rustls::{self, ConnectionCommon};
@@ -89,10 +89,25 @@ impl PeerTls {
     }
 }
 
-/// Whether the other end of an accepted connection begins with TLS. Waits for its first byte.
-pub(super) async fn begins_with_tls(stream: &mut MovingStream) -> io::Result<bool> {
-    let mut first = [0];
-    Ok(stream.here()?.peek(&mut first).await? == 1 && is_handshake(first[0]))
+/// How the other end begins an accepted connection.
+pub(super) enum Beginning {
+    Plain,
+    Tls,
+    /// It has asked for TLS, and closed the connection since. A key exchange would only delay the nodes that still wait (P9).
+    Abandoned,
+}
+
+impl Beginning {
+    /// Waits for the first byte.
+    pub(super) async fn of(stream: &mut MovingStream) -> io::Result<Self> {
+        let stream = stream.here()?;
+        let mut first = [0];
+        if stream.peek(&mut first).await? == 0 || !is_handshake(first[0]) {
+            return Ok(Self::Plain);
+        }
+        let is_closed = stream.ready(Interest::READABLE).await?.is_read_closed();
+        Ok(if is_closed { Self::Abandoned } else { Self::Tls })
+    }
 }
 
 /// Closes a refused connection. The other node may have sent its first request. If this one were closed with unread

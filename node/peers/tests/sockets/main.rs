@@ -8,5 +8,6 @@ mod distance;
 mod failures;
 mod handshake;
 mod hostile;
+mod overload;
 mod support;
 mod tls;

@@ -30,6 +30,7 @@ pub(crate) struct Script {
     pub(crate) holding: AtomicBool,
     pub(crate) held: Mutex<Vec<(ReplicaRequest, ReplyTo)>>,
     pub(crate) asked: AtomicUsize,
+    pub(crate) control_messages: AtomicUsize,
     pub(crate) epochs: Mutex<Vec<Epoch>>,
     pub(crate) remaining: Mutex<Vec<Duration>>,
     pub(crate) travelled: Mutex<Vec<Duration>>,
@@ -72,6 +73,7 @@ impl PeerHandler for Script {
     }
 
     fn control(&self, from: NodeId, _: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
+        self.control_messages.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move { [from.0.to_le_bytes().as_slice(), &body].concat().into() })
     }
 

@@ -11,8 +11,9 @@ use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
 use rondo_peers::{Cause, Control, Identity, PeerError, PeerTls, Peers, Secret, TlsFailure};
 use rondo_ring::NodeId;
 use rondo_tls::{Followed, PeerCertificates};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::rustls::ClientConnection;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::support::*;
@@ -69,6 +70,29 @@ fn node(id: u128, tls: Option<PeerTls>) -> Node {
 async fn call(one: &Node, address: SocketAddr) -> Result<NodeId, PeerError> {
     let answer = Control::new(&one.network).call_address(&address.to_string(), Bytes::new(), LIMIT).await;
     answer.map(|(node, _)| node)
+}
+
+/// P9.
+#[tokio::test]
+async fn a_connection_that_was_closed_while_it_waited_gets_no_key_exchange() {
+    let authority = Authority::new();
+    let two = node(2, authority.required());
+    let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = port.local_addr().unwrap();
+    let mut hello = Vec::new();
+    let config = authority.sign().current().client.clone();
+    ClientConnection::new(config, address.ip().into()).unwrap().write_tls(&mut hello).unwrap();
+    let mut caller = TcpStream::connect(address).await.unwrap();
+    caller.write_all(&hello).await.unwrap();
+    caller.shutdown().await.unwrap();
+
+    let (accepted, _) = port.accept().await.unwrap();
+    while !accepted.ready(Interest::READABLE).await.unwrap().is_read_closed() {
+        tokio::task::yield_now().await;
+    }
+    let (_drain, draining) = tokio::sync::watch::channel(false);
+    two.server.serve_connection(accepted, draining).await;
+    assert!(caller.read_u8().await.is_err(), "the node has answered");
 }
 
 #[tokio::test]
