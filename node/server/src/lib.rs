@@ -25,13 +25,11 @@ mod request;
 mod service;
 mod time;
 
-pub use rondo_antientropy::Delay;
 pub use rondo_antientropy::transfer::{Obstacle, PartitionProgress, Progress};
 
 pub use background::anti_entropy::{AntiEntropy, ClientLatencies, RepairStatus};
 pub use background::backup::{BackupError, BackupJob, BackupJobError, Backups};
 pub use background::late_writes::LATE_WRITES_BUCKET;
-pub use background::regions::KnownData;
 pub use background::scrub::{ScrubStatus, Scrubber};
 pub use background::stability::{ReapingStatus, StabilityDriver};
 pub use background::usage::{BucketUsage, ClusterUsage, UsageCounter};
@@ -55,6 +53,7 @@ pub use lifecycle::start::{MembershipEnd, Ports, Server};
 pub use membership::refusals::ChangeError;
 pub use membership::{UpgradeCommand, UpgradeError};
 pub use observe::audit::AuditEntry;
+pub use observe::health;
 pub use observe::overview::{ClientRequests, Overview};
 pub use observe::staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
 pub use request::steps::Answered;

@@ -34,6 +34,7 @@ use crate::base::workers::Workers;
 use crate::catalogue::buckets::Buckets;
 use crate::catalogue::quorums::level_in_force;
 use crate::membership::Membership;
+use crate::observe::health::Observer;
 use crate::observe::overview::{BucketTally, Overview, Reporter};
 use crate::observe::staleness::{Estimator, Report};
 use crate::request::drive::Driver;
@@ -166,7 +167,7 @@ impl Service {
 
     /// Whether requests from this node to another one currently fail or stay unanswered.
     pub fn is_failing(&self, node: NodeId) -> bool {
-        node != self.shared.node && self.driver.replicas.is_silent(node)
+        self.observer().is_failing(node)
     }
 
     /// Properties of a bucket, or the cluster's defaults.
@@ -229,11 +230,6 @@ impl Service {
         &self.shared.history
     }
 
-    /// The removal of deleted and expired objects.
-    pub fn reaping(&self) -> &StabilityDriver {
-        &self.shared.stability
-    }
-
     /// The check of everything on this node's disk.
     pub fn scrubber(&self) -> &Scrubber {
         &self.shared.scrubber
@@ -254,9 +250,18 @@ impl Service {
         &self.shared.watches
     }
 
-    /// The tasks in the background.
-    pub fn workers(&self) -> &Workers {
-        &self.shared.workers
+    /// Judges the health of the cluster.
+    pub fn observer(&self) -> Observer<'_> {
+        Observer {
+            node: self.shared.node,
+            membership: &self.shared.membership,
+            buckets: &self.shared.buckets,
+            driver: &self.driver,
+            regions: self.shared.reporter.regions(),
+            reaping: &self.shared.stability,
+            workers: &self.shared.workers,
+            insecure: self.shared.access.given_up(),
+        }
     }
 
     /// What all members do.

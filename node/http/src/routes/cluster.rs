@@ -1,67 +1,28 @@
 //! `/v1/cluster`: the members, and how many owners the partitions have.
 
-pub(crate) mod advice;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod hints;
 pub(crate) mod local;
 pub(crate) mod nodes;
 pub(crate) mod partitions;
-pub(crate) mod quorum_check;
-mod regions;
 pub(crate) mod replicas;
 pub(crate) mod ring;
-mod spread_check;
 pub(crate) mod staleness;
 pub(crate) mod transfers;
-pub(crate) mod way_out;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use rondo_api::Cluster;
 use rondo_api::reports::Findings;
-use rondo_api::{Cluster, Disk, Member, Partitions};
-use rondo_coordinator::Bucket;
-use rondo_gossip::NodeInfo;
-use rondo_ring::regions::zone_within;
-use rondo_ring::topology::Role;
-use rondo_ring::{Liveness, NodeId, TopologyMember, View};
-use rondo_server::{Delay, ReapingStatus, Service};
+use rondo_ring::NodeId;
 
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::json;
-use crate::routes::admin::{losses, upgrade};
-use crate::routes::cluster::advice::add_advice;
-use crate::routes::cluster::quorum_check::{Group, Presence};
-use crate::routes::cluster::regions::Links;
-use crate::routes::cluster::way_out::{WayOut, Writes};
-use crate::routes::kv::absence;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
-
-/// The number of members that are named for what deleted objects wait for.
-const DELAYS_MAX: usize = 10;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Health {
-    /// Every partition has all its owners, in every bucket.
-    Healthy,
-    /// A partition lacks an owner, or a bucket has an N above the number of members, or too few owners for its own R and W.
-    Degraded,
-    /// A partition is below its quorum. Owners that wait for a refill do not count.
-    Unavailable,
-}
-
-impl Health {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Unavailable => "unavailable",
-        }
-    }
-}
 
 /// `GET /v1/cluster`
 pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
@@ -70,187 +31,22 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     Ok(json(&checked(state, findings, &Client::of(&parts.extensions))?))
 }
 
-/// The cluster as this node sees it, with the results of all checks. It names only what the client may know.
+/// The verdict of [`rondo_server::health`]. It names only what the client may know.
 pub(crate) fn checked(
     state: &HttpState,
     findings: BTreeMap<NodeId, Findings>,
     client: &Client,
 ) -> Result<Cluster, Problem> {
-    let is_shown = |bucket: &str| client.sees_bucket(bucket);
-    let view = state.view()?;
-    let service = state.service();
-    // No bucket has an empty name, so these are the properties of a bucket that has none of its own.
-    let n = service.bucket("").n;
-    let is_failing = |node| service.is_failing(node);
-    let (groups, links) = (Group::all(service, &view, is_shown), Links::of(&view, &findings));
-    let partitions = partitions(&view, &groups, &links, is_failing);
-    let set = service.buckets().all();
-    let buckets = || set.iter().map(|(name, bucket)| (name.as_str(), &**bucket));
-    let named = || buckets().filter(|(name, _)| is_shown(name));
-    let mut judgement = Presence::new(&view, Some(&findings), &links, is_failing).judge(&groups);
-    let lost = Vec::from_iter(losses::advice(service, is_shown));
-    judgement.advice.extend(lost.iter().cloned());
-    let causes = links.advice().chain(lost).map(|advice| advice.problem);
-    let at_best = if judgement.advice.is_empty() && links.are_whole() { Health::Healthy } else { Health::Degraded };
-    let health = match judgement.is_unavailable() {
-        true => Health::Unavailable,
-        false => health(partitions, &view, buckets().map(|(_, bucket)| bucket)).max(at_best),
-    };
-    let mut cluster = Cluster {
-        cluster_id: format!("{:032x}", service.cluster_id().ok_or_else(|| state.not_ready())?),
-        health: health.name().into(),
-        reasons: match health {
-            Health::Healthy => Vec::new(),
-            _ => absence::of_cluster(&view, n, named(), is_failing, causes),
-        },
-        verdict: String::new(),
-        advice: Vec::new(),
-        epoch: view.topology().epoch().0,
-        voters: voters(&view),
-        recoveries: view.topology().epoch().recovery(),
-        n: n.get(),
-        insecure: service.access().given_up().iter().map(ToString::to_string).collect(),
-        moving: view.topology().next().is_some() || view.topology().is_resizing(),
-        reaping_delays: reaping_delays(&service.reaping().status(), &view),
-        workers: service.workers().status(),
-        upgrade: Some(upgrade::status(service, &view)),
-        partitions,
-        regions: regions::shown(&view, &findings),
-        members: members(&service.members(), &view, is_failing),
-    };
-    let way_out = WayOut::of(&view, &Writes::of(service, &view), &findings);
-    let of_members = findings.values().flat_map(|found| &found.advice);
-    let of_members = of_members.map(|found| advice::shown(found, |subject| client.sees(subject)));
-    let found = links.advice().chain(judgement.advice).chain(of_members);
-    let found = found.chain(spread_check::advice(service, &view, is_shown));
-    add_advice(&mut cluster, &names_of_down(&view), way_out, found);
-    cluster.verdict = advice::verdict(&cluster, judgement.do_defaults_fail).into();
-    // These members have given their own advice.
-    let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());
-    let waiting = waiting.filter_map(|(node, _)| present(&view, *node));
-    cluster.reasons.extend(waiting.map(|member| format!("{} waits for a refill", member.name)));
-    Ok(cluster)
-}
-
-/// The members, as this node sees them.
-pub(crate) fn shown_members(service: &Service, view: &View) -> Vec<Member> {
-    members(&service.members(), view, |node| service.is_failing(node))
-}
-
-/// Whether a member is neither down nor declared lost.
-pub(crate) fn is_serving(view: &View, node: NodeId) -> bool {
-    view.liveness(node) != Liveness::Down && present(view, node).is_some()
-}
-
-/// What deleted and expired objects have to wait for, by member.
-fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<String> {
-    let shown = status.delays.iter().filter_map(|(node, delay)| {
-        let name = &present(view, *node)?.name;
-        Some(match delay {
-            Delay::NoAnswer => format!("{name} does not answer"),
-            Delay::Hint => format!("{name} keeps writes for a member that was down"),
-            Delay::Configuration => format!("{name} has yet to learn of a change"),
-            Delay::Incomplete => format!("{name} may lack writes, or is still reading its disk"),
-            Delay::Round => format!("{name} could not compare its data with another owner"),
-            Delay::Restarted => format!("{name} has just started"),
-            Delay::NotJoined => format!("{name} could not note what the owners have agreed on"),
-        })
-    });
-    shown.take(DELAYS_MAX).collect()
-}
-
-/// Includes members that have died before they could tell their addresses, which the list of members lacks.
-fn names_of_down(view: &View) -> Vec<&str> {
-    let down = view.topology().members().iter().filter(|it| it.role != Role::Lost && !is_serving(view, it.id));
-    BTreeSet::from_iter(down.map(|member| member.name.as_str())).into_iter().collect()
-}
-
-fn voters(view: &View) -> Vec<String> {
-    let members = view.topology().members().iter().filter(|member| view.topology().voters().contains(&member.id));
-    let mut names: Vec<_> = members.map(|member| member.name.clone()).collect();
-    names.sort_unstable();
-    names
-}
-
-/// The member with this id, unless it was declared lost.
-fn present(view: &View, node: NodeId) -> Option<&TopologyMember> {
-    view.topology().member(node).filter(|member| member.role != Role::Lost)
-}
-
-/// Counts the partitions by their owners. An owner is unavailable if it is down or was declared lost, or if it fails this
-/// node's requests at the moment. In a cluster with fewer members than N, requests need a majority of the owners that there are.
-fn partitions(view: &View, groups: &[Group], links: &Links, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
-    Presence::new(view, None, links, is_failing).partitions(groups)
-}
-
-/// The health of the partitions. A bucket with an N above the number of members makes it degraded at worst.
-fn health<'a>(partitions: Partitions, view: &View, buckets: impl Iterator<Item = &'a Bucket>) -> Health {
-    let of_partitions = match partitions {
-        Partitions { below_quorum: 1.., .. } => Health::Unavailable,
-        Partitions { quorum: 1.., .. } => Health::Degraded,
-        _ => Health::Healthy,
-    };
-    let of_bucket = |bucket: &Bucket| match absence::lacks_room(view.topology(), bucket) {
-        true => Health::Degraded,
-        false => Health::Healthy,
-    };
-    buckets.map(of_bucket).fold(of_partitions, Health::max)
-}
-
-/// The members, without those that were declared lost and nodes that have not joined yet. The topology has their zones
-/// and weights. What a node has in its settings applies only when it joins.
-fn members(infos: &[NodeInfo], view: &View, is_failing: impl Fn(NodeId) -> bool) -> Vec<Member> {
-    let owned = |id| view.topology().goal().owned_partitions(id);
-    let replicas: usize = view.topology().members().iter().map(|member| owned(member.id)).sum();
-    let shown = infos.iter().filter_map(|info| Some((info, present(view, info.id)?))).map(|(info, member)| Member {
-        owned_partitions: owned(info.id),
-        share: share(owned(info.id), replicas),
-        id: info.id.to_string(),
-        name: info.name.clone(),
-        region: member.region().map(String::from),
-        zone: zone_within(&member.zone).into(),
-        weight: member.weight,
-        state: state(view, member, is_failing(info.id)).into(),
-        client_addr: info.client_addr.clone(),
-        peer_addr: info.peer_addr.clone(),
-        version: info.version.clone(),
-        disk: Disk { used_bytes: info.disk_used_bytes, available_bytes: info.disk_available_bytes },
-    });
-    shown.collect()
-}
-
-/// The state of a member. One that is down cannot join or leave at the moment, so `down` comes first.
-fn state(view: &View, member: &TopologyMember, is_failing: bool) -> &'static str {
-    match view.liveness(member.id) {
-        Liveness::Down => "down",
-        _ if member.role == Role::Leaving => "leaving",
-        _ if is_joining(view, member.id) => "joining",
-        Liveness::Up if !is_failing => "up",
-        Liveness::Up | Liveness::Suspect => "suspect",
-    }
-}
-
-/// Whether the member has no partition yet, and gets some.
-fn is_joining(view: &View, node: NodeId) -> bool {
-    let topology = view.topology();
-    let gets_some = topology.next().is_some_and(|next| next.owned_partitions(node) > 0);
-    gets_some && topology.current().owned_partitions(node) == 0
-}
-
-/// The part of all partition replicas, rounded to six digits.
-fn share(owned: usize, replicas: usize) -> f64 {
-    (owned as f64 / replicas.max(1) as f64 * 1e6).round() / 1e6
+    let observer = state.service().observer();
+    let cluster = observer.cluster(findings, |bucket| client.sees_bucket(bucket), |subject| client.sees(subject));
+    cluster.ok_or_else(|| state.not_ready())
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::quorum_check::tests::defaults;
-    use super::*;
-    use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    use rondo_ring::topology::{Change, Facts};
-    use rondo_ring::{Layout, PartitionCount, ReplicationFactor};
+    use rondo_ring::{Layout, Liveness, NodeId, PartitionCount, ReplicationFactor, View};
 
     pub(crate) fn view(members: u128, n: u8, down: &[u128]) -> View {
         let member = |id| rondo_ring::Member { id: NodeId(id), zone: "z".into(), weight: 1 };
@@ -262,142 +58,5 @@ pub(crate) mod tests {
         View::of_layout(NodeId(1), Arc::new(layout.unwrap()), |node| {
             if down.contains(&node.0) { Liveness::Down } else { Liveness::Suspect }
         })
-    }
-
-    pub(crate) fn bucket(n: u8) -> Bucket {
-        Bucket { n: ReplicationFactor::new(n).unwrap(), ..Bucket::default() }
-    }
-
-    fn health_of(view: &View, buckets: &[Bucket]) -> Health {
-        health(counted(view, |_| false), view, buckets.iter())
-    }
-
-    fn counted(view: &View, is_failing: impl Fn(NodeId) -> bool) -> Partitions {
-        partitions(view, &[defaults(view.topology().n().get())], &Links::default(), is_failing)
-    }
-
-    #[test]
-    fn the_parts_add_up_and_decide() {
-        for (down, expected) in [
-            (&[][..], (Health::Healthy, 16, 0, 0)),
-            (&[2][..], (Health::Degraded, 0, 16, 0)),
-            (&[2, 3][..], (Health::Unavailable, 0, 0, 16)),
-        ] {
-            let view = view(3, 3, down);
-            let counted = counted(&view, |_| false);
-            assert_eq!((health_of(&view, &[]), counted.all_owners, counted.quorum, counted.below_quorum), expected);
-            assert_eq!(counted.total, 16);
-        }
-    }
-
-    #[test]
-    fn an_owner_that_fails_requests_is_not_there() {
-        let counted = counted(&view(3, 3, &[]), |node| node.0 > 1);
-        assert_eq!((counted.all_owners, counted.below_quorum), (0, 16));
-    }
-
-    #[test]
-    fn in_a_larger_cluster_only_some_partitions_suffer() {
-        let view = view(6, 3, &[6]);
-        let counted = counted(&view, |_| false);
-        assert!(counted.quorum > 0 && counted.all_owners > 0 && counted.below_quorum == 0);
-        assert_eq!(counted.quorum as usize, view.topology().goal().owned_partitions(NodeId(6)));
-    }
-
-    #[test]
-    fn a_cluster_smaller_than_n_is_degraded() {
-        assert_eq!(health_of(&view(2, 3, &[]), &[]), Health::Degraded);
-        assert_eq!(health_of(&view(1, 3, &[]), &[]), Health::Degraded, "its only node is a quorum");
-        assert_eq!(health_of(&view(2, 3, &[2]), &[]), Health::Unavailable);
-    }
-
-    #[test]
-    fn a_bucket_may_want_more_than_there_is() {
-        let view = view(3, 3, &[]);
-        assert_eq!(health_of(&view, &[bucket(3), bucket(1)]), Health::Healthy);
-        assert_eq!(health_of(&view, &[bucket(5), bucket(1)]), Health::Degraded);
-        assert_eq!(health_of(&view, &[bucket(7)]), Health::Degraded, "no partition is below its quorum");
-    }
-
-    /// The table is wider than the default N if a bucket has more owners.
-    #[test]
-    fn owners_beyond_the_default_n_are_not_missed() {
-        let counted = partitions(&view(3, 7, &[]), &[defaults(3)], &Links::default(), |_| false);
-        assert_eq!(counted.all_owners, counted.total);
-    }
-
-    #[test]
-    fn the_voters_are_shown_by_name() {
-        assert_eq!(voters(&view(4, 3, &[])), [1, 2, 3].map(|id| NodeId(id).to_string()));
-    }
-
-    #[test]
-    fn members_join_and_leave() {
-        let (three, new) = (view(3, 3, &[]), NodeId(4));
-        let mut joins = three.topology().members()[0].clone();
-        (joins.id, joins.name) = (new, "n4".into());
-        let after = |view: &View, change| {
-            let facts = Facts { changes: vec![change], ..Facts::default() };
-            let topology = Arc::new(view.topology().advance(&facts).unwrap());
-            View::new(NodeId(1), topology, |node| if node == NodeId(3) { Liveness::Down } else { Liveness::Up })
-        };
-        let state = |view: &View, node, is_failing| state(view, present(view, node).unwrap(), is_failing);
-        let growing = after(&three, Change::Join(joins));
-        assert_eq!((state(&growing, new, true), state(&growing, NodeId(2), false)), ("joining", "up"));
-        assert_eq!((state(&growing, NodeId(2), true), state(&growing, NodeId(3), false)), ("suspect", "down"));
-        assert_eq!(counted(&growing, |_| false).quorum, 16, "the new member is no owner yet");
-        let shrinking = after(&growing, Change::Leave(NodeId(2)));
-        assert_eq!(state(&shrinking, NodeId(2), false), "leaving");
-        let without = after(&growing, Change::Leave(NodeId(3)));
-        assert_eq!(state(&without, NodeId(3), false), "down", "it cannot hand over anything");
-    }
-
-    fn info(id: u128) -> NodeInfo {
-        NodeInfo {
-            id: NodeId(id),
-            name: format!("n{id}"),
-            zone: "z".into(),
-            weight: 1,
-            peer_addr: "127.0.0.1:7701".into(),
-            peer_socket: None,
-            client_addr: "127.0.0.1:7700".into(),
-            version: "1.0.0".into(),
-            incarnation: 1,
-            instance: 1,
-            start: 1,
-            disk_used_bytes: 0,
-            disk_available_bytes: 0,
-            heartbeat: 0,
-        }
-    }
-
-    #[test]
-    fn zones_and_weights_are_those_in_force() {
-        let three = view(3, 3, &[]);
-        let facts = Facts {
-            changes: vec![Change::Weight(NodeId(2), 5), Change::Zone(NodeId(2), "b".into())],
-            ..Facts::default()
-        };
-        let changed = View::new(NodeId(1), Arc::new(three.topology().advance(&facts).unwrap()), |_| Liveness::Up);
-        let shown = members(&[2, 9].map(info), &changed, |_| false);
-        assert_eq!(shown.len(), 1, "node 9 has not joined");
-        assert_eq!((&*shown[0].zone, shown[0].weight), ("b", 5));
-    }
-
-    #[test]
-    fn a_lost_member_is_not_counted() {
-        let four = view(4, 3, &[]);
-        let facts =
-            Facts { changes: vec![Change::Remove(NodeId(4))], down: BTreeSet::from([NodeId(4)]), ..Facts::default() };
-        let topology = Arc::new(four.topology().advance(&facts).unwrap());
-        let view = View::new(NodeId(1), topology, |_| Liveness::Up);
-        assert!(present(&view, NodeId(4)).is_none() && present(&view, NodeId(3)).is_some());
-        assert_eq!(counted(&view, |_| false).quorum, 12, "it lives on, cut off from the others");
-        assert_eq!(health_of(&view, &[bucket(4)]), Health::Degraded);
-    }
-
-    #[test]
-    fn shares_are_of_all_partition_replicas() {
-        assert_eq!((share(16, 48), share(0, 0)), (0.333_333, 0.0));
     }
 }

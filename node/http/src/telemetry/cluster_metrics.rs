@@ -9,7 +9,6 @@ use rondo_metrics::{gauge, gauges};
 use rondo_server::{Progress, Readiness};
 
 use crate::auth::access::Client;
-use crate::routes::admin::upgrade;
 use crate::routes::cluster;
 use crate::state::HttpState;
 
@@ -37,7 +36,7 @@ impl ClusterMetrics {
         let regions = checked.iter().flat_map(|seen| seen.regions.clone()).collect();
         let (cluster, advice) = checked.map(|seen| ((seen.members, seen.partitions), seen.advice)).unzip();
         let is_ready = service.readiness() == Readiness::Ready;
-        let upgrade = service.view().map(|view| upgrade::status(service, &view));
+        let upgrade = service.view().map(|view| service.observer().upgrade(&view));
         Self {
             is_ready,
             cluster,

@@ -38,16 +38,16 @@ pub(crate) struct RegionWatch {
 
 /// The buckets that each member had when it last told this node, also if it is away by now.
 #[derive(Clone, Debug, Default)]
-pub struct KnownData(BTreeMap<NodeId, Holdings>);
+pub(crate) struct KnownData(BTreeMap<NodeId, Holdings>);
 
 impl KnownData {
     /// The buckets that are known to have data.
-    pub fn buckets(&self) -> BTreeSet<&str> {
+    pub(crate) fn buckets(&self) -> BTreeSet<&str> {
         self.0.values().flat_map(|holdings| &holdings.buckets).map(String::as_str).collect()
     }
 
     /// Whether these are all the buckets with data, among those with such owners. Half of each partition's owners must have told.
-    pub fn covers(&self, view: &View, quorums: Quorums) -> bool {
+    pub(crate) fn covers(&self, view: &View, quorums: Quorums) -> bool {
         view.partitions().all().all(|partition| {
             let owners = quorums.placement(view, partition).read_set();
             let told = owners.iter().filter(|owner| self.0.get(owner).is_some_and(|holdings| !holdings.has_more));
@@ -61,6 +61,7 @@ impl RegionWatch {
         Arc::new(Self { store, membership, peers, data: Mutex::default(), unanswered: Mutex::default() })
     }
 
+    /// The buckets that have data, as far as this node has heard. Only a cluster with regions keeps track of that.
     pub(crate) fn data(&self) -> KnownData {
         self.data.lock().clone()
     }

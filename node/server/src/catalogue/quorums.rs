@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rondo_coordinator::{Bucket, ConsistencyLevel, QuorumKind};
 use rondo_ring::{PartitionId, Placement, Replication, View};
+use rondo_simulation::mutant;
 
 use crate::catalogue::buckets::Buckets;
 
@@ -38,6 +39,13 @@ impl Quorums {
 }
 
 impl Buckets {
+    /// See [`Bucket::is_lost`].
+    pub(crate) fn is_lost_in(&self, view: &View, bucket: &str) -> bool {
+        // The first test spares most requests the look-up of their bucket.
+        let topology = view.topology();
+        !topology.losses().is_empty() && self.get(bucket).is_lost(topology) && !mutant("serves lost registers")
+    }
+
     /// The name that stands for all buckets without an entry in the catalogue. No bucket has it.
     pub const OTHERS: &str = "";
 

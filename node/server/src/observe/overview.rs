@@ -28,7 +28,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
-use crate::background::regions::{KnownData, RegionWatch};
+use crate::background::regions::RegionWatch;
 use crate::background::stability::StabilityDriver;
 use crate::background::usage::UsageCounter;
 use crate::base::events::{EventKind, EventLog};
@@ -308,11 +308,6 @@ impl Overview<'_> {
         let asking = self.ask::<Option<KeyCopy>>(view, others(view), &question);
         let (answers, own) = tokio::join!(asking, self.own_copy(key.clone()));
         Some(answers.into_iter().chain([(view.this(), own)]).filter_map(|(node, copy)| Some((node, copy?))).collect())
-    }
-
-    /// The buckets that have data, as far as this node has heard. Only a cluster with regions keeps track of that.
-    pub fn known_data(&self) -> KnownData {
-        self.reporter.parts.regions.data()
     }
 
     /// Whether this node is drained: it serves, but tells clients to go elsewhere.

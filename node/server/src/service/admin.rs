@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
-use rondo_gossip::upgrade::Status;
 use rondo_ring::topology::{Change, NodePlan, Plan, Recovery};
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 
@@ -94,11 +93,6 @@ impl Admin {
     pub async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
         tracing::warn!(?lost, by, "the cluster is to go on without these members");
         self.membership.recover(lost, by).await
-    }
-
-    /// How far an upgrade has come.
-    pub fn upgrade_status(&self) -> Status {
-        self.membership.now().upgrade.clone()
     }
 
     /// Holds or finishes an upgrade. That is durable when this returns.

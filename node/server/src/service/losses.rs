@@ -3,8 +3,7 @@
 //! The topology of the recovery closes such a bucket, and an entry of the catalogue opens it. A node that lags behind in the
 //! first still has the lost owners, and one that lags behind in the second goes on refusing. So no lag hands out a number twice.
 
-use rondo_ring::View;
-use rondo_simulation::{mutant, reached};
+use rondo_simulation::reached;
 use serde_json::Value;
 
 use crate::catalogue::buckets::{entry_fields, read_entry};
@@ -14,13 +13,7 @@ use crate::service::Service;
 impl Service {
     /// See [`Bucket::is_lost`](rondo_coordinator::Bucket::is_lost).
     pub fn is_lost(&self, bucket: &str) -> bool {
-        self.shared.membership.now().view.as_ref().is_some_and(|view| self.is_lost_in(view, bucket))
-    }
-
-    pub(crate) fn is_lost_in(&self, view: &View, bucket: &str) -> bool {
-        // The first test spares most requests the look-up of their bucket.
-        let topology = view.topology();
-        !topology.losses().is_empty() && self.bucket(bucket).is_lost(topology) && !mutant("serves lost registers")
+        self.shared.membership.now().view.as_ref().is_some_and(|view| self.buckets().is_lost_in(view, bucket))
     }
 
     /// Lets a bucket take requests in spite of the losses that this node knows of. Returns whether it has refused them.

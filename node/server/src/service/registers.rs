@@ -17,7 +17,7 @@ impl Service {
     /// Carries out a client's request on a linearizable bucket. The trace is sent with every operation to the peers.
     pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
         match self.view() {
-            Some(view) if self.is_lost_in(&view, request.key.bucket()) => {
+            Some(view) if self.buckets().is_lost_in(&view, request.key.bucket()) => {
                 without_owners(request.n, Outcome::NotApplied).into()
             }
             Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await,

@@ -11,6 +11,7 @@ use rondo_coordinator::{ConsistencyLevel, Outcome};
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{Places, ReplicationFactor, Topology, TopologyMember, View};
 use rondo_server::Service;
+use rondo_server::health::is_serving;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -19,7 +20,6 @@ use super::command::Command;
 use super::{accepted, refused};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::routes::cluster::is_serving;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use effects::Effects;

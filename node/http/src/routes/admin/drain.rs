@@ -5,6 +5,7 @@ use http::StatusCode;
 use rondo_api::nodes::Nodes;
 use rondo_api::reports::Drain;
 use rondo_api::{Drained, Member};
+use rondo_server::health::partitions_without;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -12,8 +13,7 @@ use super::changes::Members;
 use super::command::Command;
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::routes::cluster::quorum_check::partitions_without;
-use crate::routes::{Call, HandlerResult, cluster};
+use crate::routes::{Call, HandlerResult};
 
 /// What the body can be.
 const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, or {"node":"n2","undo":true}"#;
@@ -36,7 +36,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
     let nodes = service.overview().nodes(|_| false).await.ok_or_else(|| state.not_ready())?;
     let (name, drained) = (&member.name, !body.undo);
-    let others_ready = others_ready(&nodes, &cluster::shown_members(service, &view), name);
+    let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
     if drained && others_ready.is_empty() {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that takes clients")));
     }
@@ -45,7 +45,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     }
     // The others were drained to be stopped too.
     let stopped = view.topology().members().iter().filter(|one| one.id == member.id || is_drained(&nodes, &one.name));
-    let if_stopped = partitions_without(service, &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
+    let if_stopped = partitions_without(&service.observer(), &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
     let mut response = json(&Drained { node: name.clone(), drained, others_ready, if_stopped });
     *response.status_mut() = if is_plan { StatusCode::OK } else { StatusCode::ACCEPTED };
     Ok(response)

@@ -1,8 +1,6 @@
-//! Linearizable buckets that have lost most copies of some keys: what the status says of them, and `/v1/admin/accept-loss`.
+//! `/v1/admin/accept-loss`: reopens a linearizable bucket that has lost most copies of some keys.
 
 use rondo_api::admin::AcceptedLoss;
-use rondo_api::{Advice, Check};
-use rondo_server::Service;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -13,8 +11,6 @@ use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
 const ALLOWED: &str = r#"{"bucket":"locks"}"#;
-/// The number of lost buckets that the status names.
-const NAMED_MAX: usize = 10;
 
 /// The body of a request to let a lost bucket take requests again.
 #[derive(Deserialize, JsonSchema)]
@@ -38,19 +34,4 @@ pub(crate) async fn accept(Call { state, parts, incoming, .. }: Call<'_>) -> Han
         false => service.accept_loss(&bucket, &by).await.map_err(|error| failed(&error))?,
     };
     Ok(json(&AcceptedLoss { bucket, reopened }))
-}
-
-/// The findings for the buckets that refuse requests. They name only those that the client may know.
-pub(crate) fn advice(service: &Service, is_shown: impl Fn(&str) -> bool) -> impl Iterator<Item = Advice> {
-    let lost = service.buckets().all().into_iter().filter(|(name, _)| service.is_lost(name));
-    lost.take(NAMED_MAX).map(move |(name, _)| {
-        let (what, name) =
-            if is_shown(&name) { (format!("bucket {name}"), &*name) } else { ("a bucket".into(), "BUCKET") };
-        let remedy = format!(
-            "Bring them back with rondo restore, from a backup or with --disks. Or accept that its counters can go back: \
-             rondo bucket accept-loss {name}"
-        );
-        Check::Quorum
-            .advice(format!("{what} refuses requests: a recovery has given up most or all copies of keys in it"), remedy)
-    })
 }

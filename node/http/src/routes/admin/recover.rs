@@ -10,6 +10,7 @@ use rondo_coordinator::{Bucket, Outcome};
 use rondo_gossip::decisions::RecoverRefused;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
 use rondo_ring::{NodeId, Topology};
+use rondo_server::health::{Writes, lost_partitions};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -18,7 +19,6 @@ use super::command::Command;
 use super::{accepted, name_of, with_names};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
-use crate::routes::cluster::way_out::{Writes, lost_partitions};
 use crate::routes::{Call, HandlerResult};
 
 /// Time limit for the survivors to agree. It takes them seconds.
@@ -52,7 +52,9 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
     };
     let recovery = recovery.map_err(|error| not_recovered(&error, view.topology()))?;
     let losses =
-        losses(&recovery, &lost, view.topology(), &Writes::of(service, &view), &findings, |name| service.bucket(name));
+        losses(&recovery, &lost, view.topology(), &Writes::of(&service.observer(), &view), &findings, |name| {
+            service.bucket(name)
+        });
     Ok(match is_confirmed {
         true => accepted(&RecoveryLosses { recovered: true, ..losses }),
         false => json(&losses),

@@ -1,9 +1,6 @@
 //! `/v1/admin/upgrade`: an operator holds the way back to the previous release open, or closes it.
 
-use rondo_api::Upgrade;
-use rondo_gossip::upgrade::{Stage, Status};
-use rondo_ring::{ClusterVersion, View};
-use rondo_server::{Service, UpgradeCommand, UpgradeError};
+use rondo_server::{UpgradeCommand, UpgradeError};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -37,27 +34,5 @@ pub(crate) async fn command(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
             Problem::new(kind, error.to_string())
         })?;
     }
-    Ok(json(&status(service, &view)))
-}
-
-/// How far an upgrade has come.
-pub(crate) fn status(service: &Service, view: &View) -> Upgrade {
-    let Status { version, is_held, stage } = service.admin().upgrade_status();
-    let (state, obstacles, left) = match stage {
-        Stage::Waiting(obstacles) => ("waiting", obstacles, None),
-        Stage::Held => ("held", Vec::new(), None),
-        Stage::Settling(left) => ("settling", Vec::new(), Some(left)),
-        Stage::Finishing => ("finishing", Vec::new(), None),
-        Stage::Finished => ("finished", Vec::new(), None),
-    };
-    let mut waiting_for: Vec<_> = obstacles.iter().map(|obstacle| obstacle.describe(view.topology())).collect();
-    waiting_for.sort_unstable();
-    Upgrade {
-        cluster_version: version.0,
-        highest_version: ClusterVersion::HIGHEST.0,
-        state: state.into(),
-        held: is_held,
-        waiting_for,
-        finishes_in_s: left.map(|left| left.as_secs()),
-    }
+    Ok(json(&service.observer().upgrade(&view)))
 }

@@ -6,7 +6,7 @@ use rondo_api::reports::Reach;
 use rondo_ring::{Layout, Liveness, Member, PartitionCount, ReplicationFactor};
 
 use super::*;
-use crate::routes::cluster::tests::view;
+use crate::observe::health::tests::view;
 
 const LOCAL: ConsistencyLevel = ConsistencyLevel::LocalQuorum;
 const QUORUM: ConsistencyLevel = ConsistencyLevel::Quorum;
@@ -17,7 +17,7 @@ fn own(name: &str, n: u8, level: ConsistencyLevel) -> Group {
     Group { quorums, has_defaults: false, is_used: true, names: vec![name.into()] }
 }
 
-pub(in crate::routes::cluster) fn defaults(n: u8) -> Group {
+pub(in crate::observe::health) fn defaults(n: u8) -> Group {
     Group { has_defaults: true, ..own("", n, QUORUM) }
 }
 

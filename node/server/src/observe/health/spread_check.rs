@@ -3,13 +3,14 @@
 use rondo_api::{Advice, Check};
 use rondo_ring::topology::Role;
 use rondo_ring::{Topology, View};
-use rondo_server::Service;
+
+use crate::observe::health::Observer;
 
 /// The findings. `is_shown` selects the buckets that may be named.
-pub(super) fn advice(service: &Service, view: &View, is_shown: impl Fn(&str) -> bool) -> Vec<Advice> {
+pub(super) fn advice(observer: &Observer<'_>, view: &View, is_shown: impl Fn(&str) -> bool) -> Vec<Advice> {
     let topology = view.topology();
     let unused = topology.regions().into_iter().filter_map(|region| without_places(topology, region));
-    unused.chain(in_one_region(service, topology, is_shown)).collect()
+    unused.chain(in_one_region(observer, topology, is_shown)).collect()
 }
 
 fn without_places(topology: &Topology, region: &str) -> Option<Advice> {
@@ -26,11 +27,12 @@ fn without_places(topology: &Topology, region: &str) -> Option<Advice> {
 }
 
 /// Names the buckets with data that only the first region has, until an operator has chosen the default N.
-fn in_one_region(service: &Service, topology: &Topology, is_shown: impl Fn(&str) -> bool) -> Option<Advice> {
-    let (places, defaults) = (topology.places(), service.buckets().chosen());
+fn in_one_region(observer: &Observer<'_>, topology: &Topology, is_shown: impl Fn(&str) -> bool) -> Option<Advice> {
+    let (places, defaults) = (topology.places(), observer.buckets.chosen());
     let first = places.first().filter(|_| places.iter().len() > 1 && !defaults.are_chosen_for(places))?;
-    let known = service.overview().known_data();
-    let alone = known.buckets().into_iter().filter(|name| places.of_bucket(service.bucket(name).n).iter().len() == 1);
+    let known = observer.regions.data();
+    let alone =
+        known.buckets().into_iter().filter(|name| places.of_bucket(observer.buckets.get(name).n).iter().len() == 1);
     let (mut names, hidden): (Vec<_>, Vec<_>) = alone.partition(|name| is_shown(name));
     names.extend((!hidden.is_empty()).then_some("buckets that this access token may not see"));
     let problem = format!("only region {first} has copies of {}", names.join(", "));

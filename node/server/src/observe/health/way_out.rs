@@ -9,13 +9,12 @@ use rondo_coordinator::sites::site;
 use rondo_coordinator::{ConsistencyLevel, LevelUse};
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{NodeId, PartitionId, Replication, ReplicationFactor, Topology, View};
-use rondo_server::Service;
 
-use crate::routes::cluster::is_serving;
+use crate::observe::health::{Observer, is_serving};
 
 /// What gives up the members that are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WayOut {
+pub(super) enum WayOut {
     /// `rondo remove`.
     Remove,
     /// Empty nodes with their names, because too few members would remain.
@@ -26,7 +25,7 @@ pub(crate) enum WayOut {
 
 impl WayOut {
     /// The mildest way that the cluster would carry out.
-    pub(crate) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> Self {
+    pub(super) fn of(view: &View, writes: &Writes, findings: &BTreeMap<NodeId, Findings>) -> Self {
         let (topology, survives) = (view.topology(), |node| is_serving(view, node));
         let down = topology.members().iter().filter(|member| member.role != Role::Lost && !survives(member.id));
         let removals = Vec::from_iter(down.map(|member| Change::Remove(member.id)));
@@ -55,30 +54,35 @@ impl WayOut {
 type Level = (Replication, ConsistencyLevel);
 
 /// The ways in which a cluster acknowledges writes.
-pub(crate) struct Writes {
+pub struct Writes {
     /// Every N in force. A request can ask for a majority in any bucket.
-    pub(crate) factors: BTreeSet<ReplicationFactor>,
+    pub factors: BTreeSet<ReplicationFactor>,
     /// The names of the buckets by their own N and W. `*` stands for those without properties.
-    pub(crate) buckets: BTreeMap<Level, Vec<String>>,
+    pub buckets: BTreeMap<Level, Vec<String>>,
 }
 
 impl Writes {
-    pub(crate) fn of(service: &Service, view: &View) -> Self {
+    /// Those of all buckets.
+    pub fn of(observer: &Observer<'_>, view: &View) -> Self {
         let mut buckets = BTreeMap::<_, Vec<_>>::new();
-        for (name, bucket) in service.buckets().all().into_iter().chain([("*".into(), service.buckets().defaults())]) {
-            buckets.entry((service.replication(view, &name), bucket.w)).or_default().push(name);
+        for (name, bucket) in observer.buckets.all().into_iter().chain([("*".into(), observer.buckets.defaults())]) {
+            buckets
+                .entry((view.replication(&name, observer.buckets.get(&name).first_n()), bucket.w))
+                .or_default()
+                .push(name);
         }
-        Self { factors: service.buckets().in_force(), buckets }
+        Self { factors: observer.buckets.in_force(), buckets }
     }
 
-    pub(crate) fn majorities(&self) -> impl Iterator<Item = Level> + Clone {
+    /// A majority of each N in force.
+    pub fn majorities(&self) -> impl Iterator<Item = Level> + Clone {
         self.factors.iter().map(|&n| (n.into(), ConsistencyLevel::Quorum))
     }
 }
 
 /// Counts the partitions that lose data with the members that do not survive, at any of these levels. A survivor that waits for
 /// a refill may have lost what it acknowledged together with one of them.
-pub(crate) fn lost_partitions(
+pub fn lost_partitions(
     topology: &Topology,
     levels: impl Iterator<Item = Level> + Clone,
     findings: &BTreeMap<NodeId, Findings>,

@@ -7,7 +7,7 @@ use rondo_api::{Advice, Check, Region};
 use rondo_ring::{NodeId, View};
 use rondo_text::counted;
 
-use crate::routes::cluster::is_serving;
+use crate::observe::health::is_serving;
 
 /// A region that lags by more seconds needs attention.
 const LAG_SECONDS_MAX: u64 = 60;

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use rondo_api::{Advice, Check, Cluster, Subject};
 
-use crate::routes::cluster::regions;
-use crate::routes::cluster::way_out::WayOut;
+use crate::observe::health::regions;
+use crate::observe::health::way_out::WayOut;
 
 /// A disk with less than this share of free space needs attention.
 const FREE_MIN: f64 = 0.1;
 
 /// Adds the problems to what is known about the cluster, and what to do about each. `down` names the members
 /// that are down, and `found` has the findings of other checks.
-pub(crate) fn add_advice(
+pub(super) fn add_advice(
     cluster: &mut Cluster,
     down: &[&str],
     way_out: WayOut,

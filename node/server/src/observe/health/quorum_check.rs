@@ -9,11 +9,12 @@ use rondo_coordinator::register::can_have_leader;
 use rondo_coordinator::sites::sites;
 use rondo_coordinator::{ConsistencyLevel, LevelUse};
 use rondo_ring::{NodeId, PartitionId, View};
-use rondo_server::{Buckets, Quorums, Service};
 use rondo_text::counted;
 
-use crate::routes::cluster::is_serving;
-use crate::routes::cluster::regions::Links;
+use crate::catalogue::buckets::Buckets;
+use crate::catalogue::quorums::Quorums;
+use crate::observe::health::regions::Links;
+use crate::observe::health::{Observer, is_serving};
 
 /// The number of buckets that one finding names.
 const NAMES_MAX: usize = 5;
@@ -31,12 +32,12 @@ pub(super) struct Group {
 
 impl Group {
     /// All groups. `is_shown` selects the buckets that may be named.
-    pub(super) fn all(service: &Service, view: &View, is_shown: impl Fn(&str) -> bool) -> Vec<Self> {
-        let (groups, known) = (service.buckets().by_quorums(view), service.overview().known_data());
-        let has_properties = |name: &String| service.bucket(name).state.has_properties && name != Buckets::OTHERS;
+    pub(super) fn all(observer: &Observer<'_>, view: &View, is_shown: impl Fn(&str) -> bool) -> Vec<Self> {
+        let (groups, known) = (observer.buckets.by_quorums(view), observer.regions.data());
+        let has_properties = |name: &String| observer.buckets.get(name).state.has_properties && name != Buckets::OTHERS;
         let has_others = groups.values().flatten().any(has_properties);
         let with_data =
-            BTreeSet::from_iter(known.buckets().into_iter().map(|name| service.buckets().quorums(view, name)));
+            BTreeSet::from_iter(known.buckets().into_iter().map(|name| observer.buckets.quorums(view, name)));
         let group = |(quorums, mut names): (Quorums, Vec<String>)| {
             let has_defaults = names.iter().any(|name| name == Buckets::OTHERS);
             names.retain(has_properties);
@@ -213,16 +214,16 @@ impl<'a> Presence<'a> {
 
 /// How many owners the partitions would have without these members, in the bucket that would suffer most. Its quorum is
 /// what its R and W need without fallbacks, in every site that has a member left.
-pub(crate) fn partitions_without(service: &Service, view: &View, absent: &[NodeId]) -> Partitions {
+pub fn partitions_without(observer: &Observer<'_>, view: &View, absent: &[NodeId]) -> Partitions {
     let links = Links::default();
-    let presence = Presence::new(view, None, &links, |node| absent.contains(&node) || service.is_failing(node));
+    let presence = Presence::new(view, None, &links, |node| absent.contains(&node) || observer.is_failing(node));
     let counted = |group: &Group| {
         let quorums = Quorums { is_sloppy: false, ..group.quorums };
         let sites = presence.sites(quorums);
         let is_whole = |partition| presence.has_all_owners(quorums, partition) && presence.has_n(quorums, partition);
         (presence.count(is_whole, |partition| presence.fails_anywhere(quorums, &sites, partition)), group.has_defaults)
     };
-    let used = Group::all(service, view, |_| false).into_iter().filter(|group| group.is_used);
+    let used = Group::all(observer, view, |_| false).into_iter().filter(|group| group.is_used);
     let worst =
         used.map(|group| counted(&group)).max_by_key(|(counted, has_defaults)| (counted.below_quorum, *has_defaults));
     worst.expect("invariant: the defaults count unless another bucket does").0
