@@ -1,4 +1,4 @@
-//! A simulated disk that fails or hangs on request.
+//! A simulated disk that fails, hangs, slows down or fills up on request.
 //!
 //! The files of a node stay where they are. `disk/shim.c` is preloaded into the process and intercepts its file calls.
 //! This works only on Linux on x86-64.
@@ -13,8 +13,10 @@ use tempfile::TempDir;
 
 const SHIM: &str = concat!(env!("OUT_DIR"), "/shim.so");
 const CONTROL_BYTES: usize = 64;
-/// Byte offset of `hang` in `struct control` of the shim.
+/// Byte offsets of fields in `struct control` of the shim.
 const HANG_AT: u64 = 32;
+const SYNC_DELAY_AT: u64 = 40;
+const IS_FULL_AT: u64 = 48;
 
 /// Which file calls hang.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,8 +94,24 @@ impl Disk {
 
     /// Makes the disk hang until the returned guard is dropped.
     pub fn hang(&self, hang: Hang) -> HangGuard<'_> {
-        self.set_hang(hang as u64);
+        self.set(HANG_AT, hang as u64);
         HangGuard(self)
+    }
+
+    /// Adds this time to every sync, until [`Self::heal`].
+    pub fn delay_syncs(&self, delay: Duration) {
+        self.set(SYNC_DELAY_AT, delay.as_nanos() as u64);
+    }
+
+    /// Makes the disk report no free space and refuse every call that needs some, until [`Self::heal`].
+    pub fn fill(&self) {
+        self.set(IS_FULL_AT, 1);
+    }
+
+    /// Ends the effects of [`Self::delay_syncs`] and [`Self::fill`].
+    pub fn heal(&self) {
+        self.set(SYNC_DELAY_AT, 0);
+        self.set(IS_FULL_AT, 0);
     }
 
     /// Reads the shim's counters.
@@ -105,8 +123,8 @@ impl Disk {
         Counters { calls: word(0), met: word(1), first_met: word(2), fault_until: Duration::from_nanos(word(3)) }
     }
 
-    fn set_hang(&self, hang: u64) {
-        self.control().write_all_at(&hang.to_le_bytes(), HANG_AT).expect("the control file is writable");
+    fn set(&self, offset: u64, value: u64) {
+        self.control().write_all_at(&value.to_le_bytes(), offset).expect("the control file is writable");
     }
 
     fn control(&self) -> File {
@@ -118,13 +136,13 @@ impl Disk {
 impl HangGuard<'_> {
     /// Changes which calls hang.
     pub fn become_worse(&self, hang: Hang) {
-        self.0.set_hang(hang as u64);
+        self.0.set(HANG_AT, hang as u64);
     }
 }
 
 impl Drop for HangGuard<'_> {
     fn drop(&mut self) {
-        self.0.set_hang(0);
+        self.0.set(HANG_AT, 0);
     }
 }
 

@@ -26,6 +26,7 @@
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
+#include <sys/statfs.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <time.h>
@@ -39,8 +40,8 @@
 
 struct head { uint64_t at; int64_t result; uint64_t time_ns; uint32_t data; uint16_t class, path, to, unused; uint32_t more; };
 
-/* Shared with the test. The test writes `hang`; the shim writes the other fields. */
-struct control { volatile uint64_t records, met, first_met, trouble_until_ns, hang; };
+/* Shared with the test. The test writes the fields from `hang` on; the shim writes the others. */
+struct control { volatile uint64_t records, met, first_met, trouble_until_ns, hang, sync_delay_ns, is_full; };
 enum hang { RUNS, READS_AND_SYNCS_HANG, ALL_HANGS };
 
 /* The effect of a call on files. */
@@ -96,7 +97,7 @@ static const struct { int nr; enum kind kind; const char *call; } seen[] = {
     /* Older calls, which `modern` maps to those above, and calls that `carry_out` answers itself. */
     {SYS_open, 0, 0}, {SYS_creat, 0, 0}, {SYS_stat, 0, 0}, {SYS_lstat, 0, 0}, {SYS_mkdir, 0, 0}, {SYS_unlink, 0, 0},
     {SYS_rmdir, 0, 0}, {SYS_link, 0, 0}, {SYS_rename, 0, 0}, {SYS_renameat, 0, 0}, {SYS_pwritev2, 0, 0},
-    {SYS_mincore, 0, 0}, {SYS_copy_file_range, 0, 0}, {SYS_sendfile, 0, 0},
+    {SYS_mincore, 0, 0}, {SYS_copy_file_range, 0, 0}, {SYS_sendfile, 0, 0}, {SYS_statfs, 0, 0},
 };
 #define SEEN (sizeof seen / sizeof *seen)
 
@@ -230,6 +231,12 @@ static void wait_while_it_hangs(enum kind kind) {
     while (hangs(kind)) DIRECT(SYS_nanosleep, &look, NULL);
 }
 
+static void delay_sync(void) {
+    uint64_t ns = control->sync_delay_ns;
+    struct timespec delay = {ns / 1000000000, ns % 1000000000};
+    if (ns) DIRECT(SYS_nanosleep, &delay, NULL);
+}
+
 /* True if a full disk would refuse the call. A write to blocks that the file already has needs no space. */
 static int needs_space(const struct op *op, long nr, const long *a, long len) {
     struct stat s;
@@ -263,7 +270,7 @@ static struct fate fate_of(const struct op *op, long nr, const long *a, long len
         full_for_thread = 0, fate.error = -ENOSPC;
         return fate;
     }
-    enum mode now = met(op), lasting = is_in_trouble() ? trouble : FINE;
+    enum mode now = met(op), lasting = is_in_trouble() ? trouble : control->is_full ? ENOSPC_2S : FINE;
     switch (now ? now : lasting) {
     case EIO_ONCE: fate.error = -EIO; break;
     case ENOSPC_ONCE: fate.error = -ENOSPC; break;
@@ -326,6 +333,7 @@ static long carry_out_inside(struct op *op, long nr, long *a) {
     if (!strcmp(op->call, "write")) for (int i = 0; i < parts; i++) len += data[i].iov_len; else data = NULL;
 
     classify(op);
+    if (op->kind == SYNCS) delay_sync();
     wait_while_it_hangs(op->kind);
     lock();
     struct fate fate = fate_of(op, nr, a, len);
@@ -338,12 +346,22 @@ static long carry_out_inside(struct op *op, long nr, long *a) {
     return result;
 }
 
+static long report_space(const long *a) {
+    char path[PATH];
+    struct statfs *space = (struct statfs *)a[1];
+    long result = call(SYS_statfs, a);
+    path_at(AT_FDCWD, (char *)a[0], path);
+    if (!result && control->is_full && is_inside(path)) space->f_bfree = space->f_bavail = 0;
+    return result;
+}
+
 static long carry_out(long nr, long *a) {
     nr = modern(nr, a);
     switch (nr) {
     /* Copies inside the kernel and writes with flags are refused: the caller falls back to read and write. */
     case SYS_copy_file_range: case SYS_pwritev2: return -ENOSYS;
     case SYS_sendfile: return -EINVAL;
+    case SYS_statfs: return report_space(a);
     case SYS_mincore:
         if (!hangs(READS)) return call(nr, a);
         memset((void *)a[2], 0, (a[1] + 4095) / 4096);
