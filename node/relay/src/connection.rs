@@ -22,9 +22,8 @@ const CHUNKS_MAX: usize = 256;
 /// Carries a connection to its node, until it ends.
 pub(crate) async fn carry(mut client: TcpStream, to: Site, links: Arc<Links>) -> io::Result<()> {
     client.set_nodelay(true)?;
-    let hello = read_hello(&mut client).await?;
-    let from = sender(&hello).and_then(|id| links.sites.lock().iter().find(|site| site.has_id(id)).cloned());
-    let from = from.map(|site| site.region);
+    let hello = read_hello(&mut client, &to).await?;
+    let from = links.sites.lock().iter().find(|site| site.has_sent(&hello)).map(|site| site.region.clone());
     if from.as_ref() != Some(&to.region) {
         return Crossing { from, to, links }.carry(client, &hello).await;
     }
@@ -34,17 +33,11 @@ pub(crate) async fn carry(mut client: TcpStream, to: Site, links: Arc<Links>) ->
 }
 
 /// Reads up to the id of the connecting node, unless the connection begins with something else than a POST.
-async fn read_hello(client: &mut TcpStream) -> io::Result<Vec<u8>> {
+async fn read_hello(client: &mut TcpStream, to: &Site) -> io::Result<Vec<u8>> {
     let mut hello = Vec::with_capacity(HELLO_BYTES_MAX);
-    let is_partial = |hello: &[u8]| hello[0] == b'P' && hello.len() < HELLO_BYTES_MAX && sender(hello).is_none();
+    let is_partial = |hello: &[u8]| hello.len() < HELLO_BYTES_MAX && to.awaits_sender(hello);
     while client.read_buf(&mut hello).await? > 0 && is_partial(&hello) {}
     Ok(hello)
-}
-
-/// See docs/internals/peers.md, "Handshake".
-fn sender(hello: &[u8]) -> Option<u128> {
-    let body = hello.windows(4).position(|bytes| bytes == b"RNDP")?;
-    hello.get(body + 8..)?.first_chunk().copied().map(u128::from_le_bytes)
 }
 
 async fn connect(to: &Site) -> io::Result<TcpStream> {
@@ -91,7 +84,10 @@ impl Crossing {
         let writing = async {
             let mut cut_off = self.links.cut_off.subscribe();
             while let Some((due, chunk)) = arrivals.recv().await {
-                sleep_until(due).await;
+                // A timer rounds up to the next millisecond, even if it is due already.
+                if Instant::now() < due {
+                    sleep_until(due).await;
+                }
                 cut_off.wait_for(|regions| !self.is_cut(regions)).await.map_err(io::Error::other)?;
                 self.links.bytes.fetch_add(chunk.len() as u64, Relaxed);
                 to.write_all(&chunk).await?;

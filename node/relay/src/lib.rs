@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 
-use site::Site;
+use site::{Server, Site};
 
 /// The file descriptors that the process asks for. Each connection takes two.
 const DESCRIPTORS: u64 = 10_240;
@@ -57,10 +57,19 @@ impl Relay {
     /// Opens a port in front of whichever node runs in this data directory. Returns the address that the node must advertise.
     /// With port 0, the system chooses one.
     pub fn front(&self, region: &str, directory: &Path, port: u16) -> io::Result<SocketAddr> {
+        self.open(Site { region: region.into(), server: Server::Node(directory.into()) }, port)
+    }
+
+    /// Like [`Self::front`], for a server of another system that listens at `address`. The relay recognises the connections
+    /// that this server opens by `mark` in their first packet.
+    pub fn front_other(&self, region: &str, address: SocketAddr, mark: &str, port: u16) -> io::Result<SocketAddr> {
+        self.open(Site { region: region.into(), server: Server::Other { address, mark: mark.into() } }, port)
+    }
+
+    fn open(&self, site: Site, port: u16) -> io::Result<SocketAddr> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         listener.set_nonblocking(true)?;
         let address = listener.local_addr()?;
-        let site = Site { region: region.into(), directory: directory.into() };
         self.links.sites.lock().push(site.clone());
         let (links, mut stopped) = (self.links.clone(), self.stop.subscribe());
         let runtime = Builder::new_current_thread().enable_all().build()?;
