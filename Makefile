@@ -201,6 +201,10 @@ bench-instructions: ## counts the instructions of a GET, a PUT and a patch, by l
 bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server; BENCH_ROWS=headline: only etcd)
 	$(BENCH_SUITE) peers
 
+bench-faults: ## latency and failures while one node is sick, beside etcd (needs python3, etcd and strace; BENCH_FAULTS, BENCH_NODES, BENCH_SYSTEMS=rondo)
+	$(if $(BENCH_PYTHON),,python3 -m venv $(TARGET_DIR)/bench-python && $(TARGET_DIR)/bench-python/bin/pip install --quiet ./node/client/python)
+	export BENCH_PYTHON='$(or $(BENCH_PYTHON),$(TARGET_DIR)/bench-python/bin/python)'; $(BENCH_SUITE) faults
+
 bench-costs: ## the CPU time of keyed, patching and linearizable writes against a plain PUT, and of R=1 against R=2
 	$(BENCH_SUITE) costs
 

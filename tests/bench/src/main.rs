@@ -11,6 +11,7 @@ mod compare;
 mod copy;
 mod costs;
 mod documents;
+mod faults;
 mod groups;
 mod growth;
 mod indexes;
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
         "catalogue" => catalogue::run(&sizes),
         "compare" => compare::run(&sizes),
         "costs" => costs::run(&sizes),
+        "faults" => faults::run(&sizes),
         "groups" => groups::run(&sizes),
         "growth" => growth::run(&sizes),
         "indexes" => indexes::run(&sizes),

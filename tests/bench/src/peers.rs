@@ -1,6 +1,6 @@
 //! Compares three nodes with three servers each of etcd, NATS JetStream and Valkey, in alternating runs.
 
-mod etcd;
+pub(crate) mod etcd;
 mod load;
 mod nats;
 mod transfers;

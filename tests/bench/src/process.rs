@@ -42,6 +42,13 @@ impl Running {
         self.0.id()
     }
 
+    /// Sends a signal, unless the process has exited: its id may belong to another one by now.
+    pub(crate) fn signal(&mut self, signal: Signal) {
+        if let Ok(None) = self.0.try_wait() {
+            let _ = kill_process(Pid::from_child(&self.0), signal);
+        }
+    }
+
     /// Ends the process with SIGKILL.
     pub(crate) fn kill(mut self) -> Result<()> {
         Ok(self.0.kill()?)
@@ -80,10 +87,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // A process that has exited gets no signal, because its id may belong to another one by now.
-        if let Ok(None) = self.0.try_wait() {
-            let _ = Pid::from_raw(self.0.id() as i32).map(|pid| kill_process(pid, Signal::TERM));
-        }
+        self.signal(Signal::TERM);
         let _ = self.0.wait();
     }
 }

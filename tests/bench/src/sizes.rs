@@ -1,5 +1,5 @@
 //! Sizes and durations from environment variables. Their prefix is `BENCH_`, because `RONDO_` variables are settings of
-//! the nodes.
+//! the nodes. `faults/options.rs` has further ones.
 
 use std::env;
 use std::num::{NonZeroU64, NonZeroUsize};
@@ -95,7 +95,7 @@ impl Sizes {
     }
 }
 
-fn read<T: FromStr>(name: &str, default: &str) -> Result<T> {
+pub(crate) fn read<T: FromStr>(name: &str, default: &str) -> Result<T> {
     let text = env::var(name).unwrap_or_else(|_| default.into());
     text.parse().map_err(|_| format!("{name}: {text:?} is not valid; the default is {default}").into())
 }

@@ -22,6 +22,21 @@ use crate::{Result, Sizes};
 /// The field `serializable = true` of `RangeRequest`, number 7.
 const SERIALIZABLE: [u8; 2] = [7 << 3, 1];
 
+/// The command of one member. It listens for peers one port above `client`. `advertised` has the peer addresses of all members.
+pub(crate) fn command(member: usize, client: SocketAddr, advertised: &[SocketAddr], data: &Path) -> Command {
+    let url = |address: SocketAddr| format!("http://{address}");
+    let cluster = advertised.iter().enumerate().map(|(member, peer)| format!("e{member}={}", url(*peer)));
+    let mut command = Command::new(Etcd::PROGRAM);
+    command.args(["--name", &format!("e{member}"), "--initial-cluster", &Vec::from_iter(cluster).join(",")]);
+    command.args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)]);
+    command.args(["--listen-peer-urls", &url(local(client.port() + 1))]);
+    command.args(["--initial-advertise-peer-urls", &url(advertised[member])]);
+    // This is the default from 3.5 on. Without it, a member that returns causes an election.
+    command.arg("--pre-vote");
+    command.args(["--log-level", "error", "--quota-backend-bytes", "8589934592", "--data-dir"]).arg(data);
+    command
+}
+
 #[derive(Clone)]
 pub(crate) struct Etcd {
     address: SocketAddr,
@@ -32,18 +47,12 @@ impl Protocol for Etcd {
     const PROGRAM: &str = "etcd";
 
     fn start(sizes: &Sizes, directory: &Path) -> Result<(Vec<Running>, Vec<SocketAddr>)> {
-        let url = |port: u16| format!("http://{}", local(port));
         let port = |member: u16| sizes.port + 600 + 10 * member;
-        let cluster = [0, 1, 2].map(|member| format!("e{member}={}", url(port(member) + 1))).join(",");
+        let peers = [0, 1, 2].map(|member| local(port(member) + 1));
         let mut members = Vec::new();
         for member in 0..3 {
-            let (client, peer) = (url(port(member)), url(port(member) + 1));
-            let mut command = Command::new(Self::PROGRAM);
-            command.args(["--name", &format!("e{member}"), "--initial-cluster", &cluster, "--log-level", "error"]);
-            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-            command.args(["--quota-backend-bytes", "8589934592", "--data-dir"]);
-            command.arg(directory.join(format!("etcd-{member}")));
+            let command =
+                command(member.into(), local(port(member)), &peers, &directory.join(format!("etcd-{member}")));
             members.push(Running::start(command, &directory.join(format!("etcd-{member}.log")))?);
         }
         let clients: Vec<_> = (0..3).map(|member| local(port(member))).collect();
