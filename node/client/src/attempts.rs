@@ -1,17 +1,21 @@
 //! Failover and retries: which node gets the next attempt of a request, and when (K1).
 
+mod race;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
+use parking_lot::Mutex;
 use rondo_api::Ring;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Reach;
+use crate::hedging::Kind;
 use crate::http::transport::{Reading, silent};
 use crate::idempotency::{AGE, KEY, SERIES, milliseconds};
-use crate::routing::Member;
+use crate::routing::{Member, Router, is_cut_off};
 use crate::series::Series;
 use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result};
 
@@ -31,6 +35,8 @@ pub(crate) struct Patience {
     pub(crate) fails_fast: bool,
     /// The time for the check of [`Client::checking`].
     pub(crate) check_within: Option<Duration>,
+    /// Whether the refusal of a hedged write waits for the other attempt until that times out.
+    pub(crate) needs_certainty: bool,
 }
 
 /// When a request gets a further attempt.
@@ -80,8 +86,8 @@ pub struct Attempts {
     /// When the limit began to count, since `began`.
     counted_from: Duration,
     idempotency_key: Option<String>,
-    /// A failure ends it: an owner that is cut off must not learn that the request is over, and forget its attempt.
-    series: Option<Series>,
+    /// A retry ends it: an owner that is cut off must not learn that the request is over, and forget its attempt.
+    series: Mutex<Option<Series>>,
     /// The failure of the first attempt that may have been carried out.
     in_doubt: Option<Error>,
     /// When that attempt began. Until there is one, when the last attempt began.
@@ -92,6 +98,8 @@ pub struct Attempts {
     reach: Reach,
     /// The last failure that a node has described. It says more about the cluster than the silence of another.
     described: Option<Error>,
+    /// Set if the last attempt was a race whose loser may have written something.
+    pub(crate) loser_in_doubt: Option<Error>,
 }
 
 struct Candidate {
@@ -108,22 +116,46 @@ enum Way {
     Owner(Arc<Member>),
 }
 
+/// One attempt at one node.
+struct Sending {
+    node: usize,
+    silence: Duration,
+    reading: Reading,
+    is_hedge: bool,
+    began: Instant,
+    /// When the last part of the response arrived. A download that makes progress is not late.
+    received_at: Mutex<Instant>,
+}
+
+impl Sending {
+    fn new(node: usize, silence: Duration, reading: Reading) -> Self {
+        let began = Instant::now();
+        Self { node, silence, reading, is_hedge: false, began, received_at: began.into() }
+    }
+}
+
 impl Attempts {
     /// Begins the attempts of a request. They go to the first owner of its key, the endpoints, and the other owners.
     pub fn new(client: &Client, request: &Request) -> Self {
-        let router = client.shared.router.as_ref().zip(request.token);
-        let owners = router.map(|(router, token)| router.owners(client, token)).unwrap_or_default();
-        Self::with(client, owners)
+        let router = client.shared.router.as_ref();
+        let owners = router.zip(request.token).map(|(router, token)| router.owners(client, token)).unwrap_or_default();
+        let needs_spares = owners.is_empty() && client.may_hedge() && Kind::of(request).is_some() && request.is_url();
+        let spares = router.filter(|_| needs_spares).map(Router::spares).unwrap_or_default();
+        let mut attempts = Self::with(client, owners, spares);
+        let hedging = client.shared.hedging.lock();
+        let is_healthy = |&node: &usize| !hedging.is_avoided(attempts.endpoint(node), attempts.began);
+        attempts.current = (0..attempts.nodes.len()).find(is_healthy).unwrap_or(0);
+        attempts
     }
 
     /// Begins attempts with [`Policy::Once`]. They wait this long at most for nodes that are busy.
     pub(crate) fn once(client: &Client, request: &Request, wait: Duration) -> Self {
-        let mut attempts = Self::with(&client.retrying_for(wait), Vec::new());
+        let mut attempts = Self::with(&client.retrying_for(wait), Vec::new(), Vec::new());
         (attempts.policy, attempts.is_repeatable) = (Policy::Once, request.sets_key);
         attempts
     }
 
-    fn with(client: &Client, owners: Vec<Arc<Member>>) -> Self {
+    fn with(client: &Client, owners: Vec<Arc<Member>>, spares: Vec<Arc<Member>>) -> Self {
         let untried =
             |way| Candidate { way, ready_at: None, pauses: Pauses::default(), is_checked: false, failure: None };
         let mut owners = owners.into_iter().map(Way::Owner);
@@ -132,12 +164,13 @@ impl Attempts {
             client: client.clone(),
             patience: client.patience,
             policy: Policy::Repeat,
-            nodes: ways.map(untried).collect(),
+            nodes: ways.chain(spares.into_iter().map(Way::Owner)).map(untried).collect(),
             current: 0,
             began: Instant::now(),
             counted_from: Duration::ZERO,
             idempotency_key: None,
-            series: None,
+            series: Mutex::default(),
+            loser_in_doubt: None,
             in_doubt: None,
             attempted: Instant::now(),
             is_repeatable: true,
@@ -154,7 +187,7 @@ impl Attempts {
     /// Turns to the next node after a failed attempt, and waits until that may be asked. Returns the error of the whole
     /// request if there is no next attempt.
     pub async fn failed(&mut self, mut error: Error) -> Result<()> {
-        self.series = None;
+        *self.series.get_mut() = None;
         if error.maybe_applied() {
             self.in_doubt.get_or_insert_with(|| error.clone());
         }
@@ -251,23 +284,23 @@ impl Attempts {
         if request.is_write && self.idempotency_key.is_none() {
             self.idempotency_key = Some(random_name()?);
             // The writes of a stream go on after its attempts have ended.
-            self.series = matches!(reading, Reading::Whole).then(|| self.client.shared.series.take());
+            *self.series.get_mut() = matches!(reading, Reading::Whole).then(|| self.client.shared.series.take());
         }
         self.check().await?;
         if !self.maybe_applied() {
             self.attempted = Instant::now();
         }
-        self.exchange_within(request, self.patience.silence, reading).await
+        self.race(request, reading).await.inspect(|_| self.reach = Reach::Sent)
     }
 
     /// Turns to a node that answers and sees most members. One that does not see them has not failed, so it still gets the
     /// request if no other node is better.
     async fn check(&mut self) -> Result<()> {
         while let Some(silence) = self.patience.check_within.filter(|_| !self.nodes[self.current].is_checked) {
-            let (answer, _) = self.exchange_within(&Request::get("/v1/partitions"), silence, Reading::Whole).await?;
-            // A refusal has no addresses, and neither has the answer of an earlier release.
-            let members = answer.json().map(|ring: Ring| ring.addresses).unwrap_or_default();
-            let is_cut_off = !members.is_empty() && 2 * members.iter().flatten().count() <= members.len();
+            let sending = Sending::new(self.current, silence, Reading::Whole);
+            let (answer, _) = self.exchange_at(&Request::get("/v1/partitions"), &sending).await?;
+            self.reach = Reach::Sent;
+            let is_cut_off = answer.json().is_ok_and(|ring: Ring| is_cut_off(&ring));
             let node = &mut self.nodes[self.current];
             node.is_checked = true;
             if let (Way::Endpoint(index), None, true) = (&node.way, node.ready_at, is_cut_off) {
@@ -278,20 +311,15 @@ impl Attempts {
         Ok(())
     }
 
-    async fn exchange_within(
-        &mut self,
-        request: &Request,
-        silence: Duration,
-        reading: Reading,
-    ) -> Result<(Answer, Lines)> {
+    async fn exchange_at(&self, request: &Request, sending: &Sending) -> Result<(Answer, Lines)> {
         let (silence, left) = match self.patience.limit {
             Limit::Within(all) => {
                 let share = all / self.nodes.len().min(NODES_PER_TIMEOUT) as u32;
-                (silence.min(share), all.saturating_sub(self.began.elapsed()))
+                (sending.silence.min(share), all.saturating_sub(self.began.elapsed()))
             }
-            Limit::RetryFor(_) => (silence, Duration::MAX),
+            Limit::RetryFor(_) => (sending.silence, Duration::MAX),
         };
-        let result = timeout(left, self.ask(request, silence, reading)).await.unwrap_or_else(|_| Err(silent(left)));
+        let result = timeout(left, self.ask(request, sending, silence)).await.unwrap_or_else(|_| Err(silent(left)));
         let result = result.and_then(|(answer, lines)| {
             // The 503 of a probe is its result, and so is a page of the console.
             if self.policy == Policy::Once && !request.path.starts_with("/v1/") && answer.status.as_u16() != 429 {
@@ -305,20 +333,18 @@ impl Attempts {
                 _ => Ok((answer, lines)),
             }
         });
-        if result.is_ok() {
-            self.reach = Reach::Sent;
-        }
-        result.map_err(|error| error.of_request(request.is_write).at(self.endpoint(self.current)))
+        result.map_err(|error| error.of_request(request.is_write).at(self.endpoint(sending.node)))
     }
 
-    async fn ask(&self, request: &Request, silence: Duration, reading: Reading) -> Result<(Answer, Lines)> {
-        let endpoint = self.endpoint(self.current);
+    async fn ask(&self, request: &Request, sending: &Sending, silence: Duration) -> Result<(Answer, Lines)> {
+        let endpoint = self.endpoint(sending.node);
         let authorization = self.client.authorization(endpoint)?;
         let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
-        let age = key.filter(|_| self.maybe_applied()).map(|_| milliseconds(self.attempted.elapsed()));
+        let age =
+            key.filter(|_| sending.is_hedge || self.maybe_applied()).map(|_| milliseconds(self.attempted.elapsed()));
         let request = &*request.after(self.began.elapsed());
         // A series lets the nodes forget a write once it is answered. The caller may repeat one with its own key later.
-        let series = key.and(self.series.as_ref()).filter(|_| !request.has_header(KEY)).and_then(Series::header);
+        let series = key.and(self.series.lock().as_ref()).filter(|_| !request.has_header(KEY)).and_then(Series::header);
         // The headers of the request have precedence over these.
         let headers = [
             ("Authorization", authorization.as_deref()),
@@ -327,12 +353,14 @@ impl Attempts {
             (SERIES, series.as_deref()),
             ("Rondo-Restoring", self.client.is_restoring.then_some("true")),
         ];
-        match &self.nodes[self.current].way {
-            Way::Endpoint(_) => {
-                self.client.shared.transport.exchange(endpoint, request, &headers, silence, reading).await
-            }
-            Way::Owner(member) => member.exchange(request, headers, silence, reading).await,
+        let (mut answer, mut lines) = match &self.nodes[sending.node].way {
+            Way::Endpoint(_) => self.client.shared.transport.exchange(endpoint, request, &headers, silence).await?,
+            Way::Owner(member) => member.exchange(request, headers, silence).await?,
+        };
+        if sending.reading == Reading::Whole || !answer.status.is_success() {
+            answer.body = lines.whole(request.keys, || *sending.received_at.lock() = Instant::now()).await?;
         }
+        Ok((answer, lines))
     }
 
     /// Turns to the next node that has not failed, or else to the one that may be asked first.
@@ -394,7 +422,7 @@ impl Attempts {
 
 impl Drop for Attempts {
     fn drop(&mut self) {
-        self.series.take().into_iter().for_each(|series| self.client.shared.series.give_back(series));
+        self.series.get_mut().take().into_iter().for_each(|series| self.client.shared.series.give_back(series));
     }
 }
 

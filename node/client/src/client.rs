@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::attempts::{Limit, Patience};
+use crate::hedging::Hedging;
 use crate::http::transport::Transport;
 use crate::routing::Router;
 use crate::series::IdleSeries;
@@ -41,6 +42,8 @@ pub(crate) struct Shared {
     pub(crate) failed: Mutex<Vec<Option<Instant>>>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) router: Option<Router>,
+    pub(crate) hedging: Mutex<Hedging>,
+    is_hedging: bool,
     pub(crate) retries: AtomicU64,
     pub(crate) series: IdleSeries,
     /// When a node has last said that the cluster version has no receipts.
@@ -55,6 +58,7 @@ pub struct Builder {
     authorities: Option<Authorities>,
     tokens: Tokens,
     is_routing: bool,
+    is_hedging: bool,
 }
 
 impl Client {
@@ -115,7 +119,7 @@ impl Client {
         Self { is_restoring: true, ..self.clone() }
     }
 
-    /// The number of attempts that this client and its clones have repeated.
+    /// The number of attempts that this client and its clones have repeated after a failure. Hedges do not count.
     pub fn retries(&self) -> u64 {
         self.shared.retries.load(Ordering::Relaxed)
     }
@@ -123,7 +127,10 @@ impl Client {
     /// Repeats a request until a node has decided on it, and returns the response with any final status. A write gets an
     /// `Idempotency-Key`, and must be safe to repeat with that.
     pub async fn send(&self, request: &Request) -> Result<Answer> {
-        Attempts::new(self, request).send(request).await
+        let mut attempts = Attempts::new(self, request);
+        // An `Answer` cannot tell the caller that another attempt is in doubt.
+        attempts.patience.needs_certainty |= request.is_write;
+        attempts.send(request).await
     }
 
     /// The same for a stream, which must be a success. Nothing is repeated once it has begun.
@@ -155,6 +162,16 @@ impl Client {
         Self { patience, ..self.clone() }
     }
 
+    /// A clone for a write whose caller cannot act on a refusal that is in doubt.
+    pub(crate) fn needing_certainty(&self) -> Self {
+        self.with(Patience { needs_certainty: true, ..self.patience })
+    }
+
+    /// A hedge would bypass the check of [`checking`](Self::checking).
+    pub(crate) fn may_hedge(&self) -> bool {
+        self.shared.is_hedging && self.patience.check_within.is_none()
+    }
+
     /// The indexes of the endpoints, the best first. Requests stay with one until it fails.
     pub(crate) fn ranking(&self) -> Vec<usize> {
         let failed = self.shared.failed.lock();
@@ -182,7 +199,7 @@ impl Builder {
     /// Begins with these endpoints, no access token, and the system's certificate authorities.
     pub fn new(endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
         let endpoints = endpoints.into_iter().collect();
-        Self { endpoints, authorities: None, tokens: Box::new(|_| Ok(None)), is_routing: true }
+        Self { endpoints, authorities: None, tokens: Box::new(|_| Ok(None)), is_routing: true, is_hedging: true }
     }
 
     /// The same for addresses that are separated by commas.
@@ -226,9 +243,14 @@ impl Builder {
         Self { is_routing: false, ..self }
     }
 
+    /// Sends a request to a second node only after the first has failed or timed out.
+    pub fn without_hedging(self) -> Self {
+        Self { is_hedging: false, ..self }
+    }
+
     /// Creates the client. It connects when it is first used.
     pub fn build(self) -> Result<Client> {
-        let Self { endpoints, authorities, tokens, is_routing } = self;
+        let Self { endpoints, authorities, tokens, is_routing, is_hedging } = self;
         if endpoints.is_empty() {
             return Err(Error::invalid("there is no endpoint"));
         }
@@ -236,10 +258,25 @@ impl Builder {
         let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;
         let (failed, router) = (vec![None; endpoints.len()].into(), is_routing.then(Router::default));
         let (retries, series, lacked_receipts) = Default::default();
-        let shared =
-            Shared { endpoints, failed, transport: transport.into(), router, retries, series, lacked_receipts, tokens };
-        let patience =
-            Patience { limit: Limit::Within(TIMEOUT), silence: ATTEMPT_TIMEOUT, fails_fast: false, check_within: None };
+        let shared = Shared {
+            endpoints,
+            failed,
+            transport: transport.into(),
+            router,
+            hedging: Mutex::default(),
+            is_hedging,
+            retries,
+            series,
+            lacked_receipts,
+            tokens,
+        };
+        let patience = Patience {
+            limit: Limit::Within(TIMEOUT),
+            silence: ATTEMPT_TIMEOUT,
+            fails_fast: false,
+            check_within: None,
+            needs_certainty: false,
+        };
         Ok(Client { shared: shared.into(), patience, preferred: None, is_restoring: false })
     }
 }

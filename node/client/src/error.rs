@@ -158,10 +158,15 @@ impl Error {
     }
 }
 
+/// Whether a later attempt may succeed after this status.
+pub(crate) fn is_unavailable(status: u16) -> bool {
+    matches!(status, 408 | 429 | 502..=504 | 507)
+}
+
 impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
         let kind = match problem.status {
-            408 | 429 | 502..=504 | 507 => ErrorKind::Unavailable,
+            status if is_unavailable(status) => ErrorKind::Unavailable,
             412 => ErrorKind::ConditionFailed,
             _ if matches!(problem.name(), Some("out-of-bounds" | "patch-failed")) => ErrorKind::ConditionFailed,
             _ if problem.name() == Some("siblings") => ErrorKind::Conflict,

@@ -9,11 +9,13 @@
 //!   token, only after it has confirmed that it belongs to this cluster. Each request names the cluster again.
 //! - **K4** No call waits for the table of owners, or for a member that has not answered before.
 //! - **K5** Every key arrives as it is, also `.` and `..`. Redirects and the proxies of the environment are not used.
+//! - **K6** A hedge is marked as a retry. A refused write is reported as certain only if both attempts have ended without effect.
 
 mod attempts;
 mod calls;
 mod client;
 mod error;
+mod hedging;
 mod http;
 mod idempotency;
 mod routing;

@@ -40,9 +40,13 @@ impl Router {
     pub(crate) fn owners(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
         // A dump can be prepared outside of a runtime, where no work in the background can begin.
         let Some(table) = Handle::try_current().ok().and_then(|_| self.table(client)) else { return Vec::new() };
-        let owners = &table.owners[usize::from(table.partitions.partition_of(token).0)];
-        let members = owners.iter().filter_map(|&owner| table.members.get(owner)?.as_ref());
-        members.filter(|member| member.is_usable()).cloned().collect()
+        table.usable_owners(usize::from(table.partitions.partition_of(token).0))
+    }
+
+    /// Some members that are known to answer, for a request that has no owner.
+    pub(crate) fn spares(&self) -> Vec<Arc<Member>> {
+        let table = Handle::try_current().ok().and_then(|_| self.0.lock().0.clone());
+        table.map(|table| table.usable_owners(0)).unwrap_or_default()
     }
 
     fn table(&self, client: &Client) -> Option<Arc<Table>> {
@@ -59,13 +63,27 @@ impl Router {
 async fn refresh(client: Client, old: Option<Arc<Table>>) {
     let answer = client.send(&Request::get("/v1/partitions")).await;
     let Ok(ring) = answer.and_then(|answer| answer.successful()?.json()) else { return };
+    // The table of a node that is cut off would leave the client no other member to turn to.
+    if old.is_some() && is_cut_off(&ring) {
+        return;
+    }
     if let Some(router) = &client.shared.router {
         let table = Table::new(ring, &client, old.as_deref());
         router.0.lock().0 = table.map(Arc::new);
     }
 }
 
+/// Whether the node that has sent the ring sees at most half of the members. An earlier release sends no addresses.
+pub(crate) fn is_cut_off(ring: &Ring) -> bool {
+    !ring.addresses.is_empty() && 2 * ring.addresses.iter().flatten().count() <= ring.addresses.len()
+}
+
 impl Table {
+    fn usable_owners(&self, partition: usize) -> Vec<Arc<Member>> {
+        let members = self.owners[partition].iter().filter_map(|&owner| self.members.get(owner)?.as_ref());
+        members.filter(|member| member.is_usable()).cloned().collect()
+    }
+
     /// Members that stay keep their connections. A node of an earlier release gives no addresses.
     fn new(ring: Ring, client: &Client, old: Option<&Self>) -> Option<Self> {
         let owners = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };

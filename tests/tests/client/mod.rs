@@ -6,6 +6,7 @@ mod calls;
 mod commands;
 mod faults;
 mod followers;
+mod hedging;
 mod idempotency;
 mod locks;
 mod numbers;
@@ -54,13 +55,14 @@ fn start(builder: rondo_tests::Builder) -> Cluster {
 fn shared() -> (Arc<Cluster>, Client) {
     static CLUSTER: Shared = Shared::new();
     let cluster = CLUSTER.get(|| start(Cluster::builder(3)));
-    let client = Client::new(&cluster.endpoints()).unwrap();
+    // On a busy machine, a hedge could give a write a second ETag, or leave a refusal in doubt.
+    let client = Builder::parse(&cluster.endpoints()).unwrap().without_hedging().build().unwrap();
     (cluster, client)
 }
 
 /// A client that takes these endpoints in their order.
 fn only(endpoints: &[&str]) -> Client {
-    Builder::parse(&endpoints.join(",")).unwrap().without_routing().build().unwrap()
+    Builder::parse(&endpoints.join(",")).unwrap().without_routing().without_hedging().build().unwrap()
 }
 
 fn names(listing: Listing) -> Vec<String> {

@@ -32,6 +32,8 @@ pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
         return Ok(client);
     }
     let builder = Builder::new(endpoints.iter().cloned()).tokens(credentials::token).without_routing();
+    // A short command has measured no latency, so it would send every request twice to a slow or distant cluster.
+    let builder = builder.without_hedging();
     let client = tls::given().into_iter().fold(builder, Builder::authorities).build()?;
     if endpoints.len() > 1 {
         LAST.set(Some((endpoints.to_vec(), client.clone())));

@@ -67,6 +67,8 @@ def cluster():
 @pytest.fixture(params=["threads", "asyncio"])
 def connect(request, cluster, loop):
     def connect(endpoints=None, **settings):
+        # On a busy machine, a hedge would reorder scripted attempts, or give a write a second ETag.
+        settings.setdefault("hedging", False)
         endpoints = endpoints or [cluster.url(node) for node in cluster.zones]
         settings = {"token": ADMIN_TOKEN, "ca_file": f"{cluster.folder}/certs/ca.pem"} | settings
         if request.param == "threads":

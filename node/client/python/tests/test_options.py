@@ -74,7 +74,7 @@ def test_an_addition_counts_once_in_a_cluster_without_receipts(cluster: Cluster)
         db.request("PUT", "/v1/buckets/sums", {"mode": "linearizable"})
         assert [db.batch(Batch().add("sums", "k"))[0].value.json(), db.add("sums", "k")] == [1, 2]
         for add in [lambda client: client.add("sums", "k"), lambda client: client.batch(Batch().add("sums", "k"))]:
-            with Client([url, held.url()]) as client, pytest.raises(RondoError) as raised:
+            with Client([url, held.url()], hedging=False) as client, pytest.raises(RondoError) as raised:
                 add(client)
             assert raised.value.maybe_applied
         assert db.get("sums", "k").value.json() == 4

@@ -169,6 +169,14 @@ def test_the_table_is_read_again_at_any_endpoint(
     route(db, second)
 
 
+def test_the_table_of_a_node_that_is_cut_off_is_ignored(connect: type[Client], fakes: tuple[Fake, ...]) -> None:
+    endpoint, first, second = fakes
+    db = route(connect(endpoint.authority), first)
+    endpoint.ring |= {"addresses": [second.authority, None, None]}
+    db._nodes.router.refresh(db._nodes.current)
+    assert server_of(db) == first.authority
+
+
 @pytest.mark.parametrize("ring", [None, [], {"owners": [[0]]}, {"cluster_id": "c1", "addresses": [""], "owners": 7}])
 def test_without_a_table_the_endpoint_serves(connect: type[Client], ring: object) -> None:
     with serving(Fake(ring=ring)) as endpoint:

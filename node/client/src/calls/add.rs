@@ -54,7 +54,7 @@ impl Call<Add> {
         let operation = self.operation?;
         let request = operation.without_value();
         let mut attempts = Attempts::new(&self.client, &request);
-        if let Some(request) = self.client.with_receipts(&request) {
+        if let Some(request) = self.client.with_receipts(&request).map(Request::overlapping) {
             match attempts.succeed(&request).await {
                 Err(error) if self.client.refuses_receipts(&error) => {}
                 answer => return answer?.json().map_err(|error| attempts.last(error, &request)),

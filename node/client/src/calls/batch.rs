@@ -207,8 +207,13 @@ impl Client {
             let exact = has_additions.then(|| self.with_receipts(&request(slots, marks))).flatten();
             let has_receipts = exact.is_some();
             slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
-            let request = exact.unwrap_or_else(|| request(slots, marks));
-            let failure = match attempts.attempt(&request).await.and_then(Answer::successful) {
+            let mut request = exact.unwrap_or_else(|| request(slots, marks));
+            request.may_overlap &= has_receipts || !has_additions;
+            let result = attempts.attempt(&request).await;
+            if let Some(doubt) = &attempts.loser_in_doubt {
+                slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.note(Err(doubt.clone()), None));
+            }
+            let failure = match result.and_then(Answer::successful) {
                 Ok(answer) => {
                     *has_results = true;
                     let Some(failure) = note_results(slots, &answer.body) else { return Ok(()) };
@@ -276,6 +281,9 @@ fn request(slots: &[&mut Slot], marks: &Marks) -> Request {
     let mut request = Request::new(Method::POST, "/v1/batch").header("Content-Type", "application/x-ndjson");
     request.is_write = slots.iter().any(|slot| slot.line.verb != Verb::Get);
     request.keys = slots.len().max(1);
+    // With several lines on one key, one attempt could overtake the other.
+    let mut keys = HashSet::new();
+    request.may_overlap = slots.iter().all(|slot| keys.insert(slot.line.token));
     request.token = if let [only] = slots { Some(only.line.token) } else { None };
     request.with_headers(marks).body(lines.join(&b'\n'))
 }

@@ -194,7 +194,8 @@ impl Lease {
         self.write().await?;
         // A number that is skipped does no harm, so this addition can be repeated blindly.
         let count = Request::object(Method::POST, &self.of.bucket, &format!("{FENCES}{}", self.of.name))
-            .query("add", Some("1"));
+            .query("add", Some("1"))
+            .overlapping();
         self.fence = self.client().send(&count).await?.successful()?.json()?;
         self.taken = Some(Instant::now());
         // If the lock has expired meanwhile, a later holder may have a lower number. Then this fails.
@@ -257,7 +258,7 @@ impl Lease {
     fn client(&self) -> Client {
         let (Limit::Within(own) | Limit::RetryFor(own)) = self.of.client.patience.limit;
         let limit = Limit::Within(own.min(self.interval().saturating_mul(3)));
-        self.of.client.with(Patience { limit, fails_fast: false, ..self.of.client.patience })
+        self.of.client.with(Patience { limit, fails_fast: false, needs_certainty: true, ..self.of.client.patience })
     }
 
     fn left_to_hold(&self) -> Duration {

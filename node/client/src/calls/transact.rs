@@ -40,7 +40,9 @@ impl Client {
                 return Ok(Vec::new());
             }
             let count = calls.len();
-            let error = match self.commit(None, &guarded(calls, keys, &seen)?).await {
+            let lacks_etag = seen.iter().any(|entry| entry.version.etag.is_none());
+            let client = if lacks_etag { &self.needing_certainty() } else { self };
+            let error = match client.commit(None, &guarded(calls, keys, &seen)?).await {
                 Ok(results) => return Ok(results.into_iter().take(count).collect()),
                 Err(error) if error.problem().is_some_and(|problem| matches!(problem.status, 409 | 412)) => error,
                 Err(error) => return Err(error),

@@ -56,6 +56,7 @@ impl Client {
         let body = Vec::from_iter(lines.iter().map(|line| &line.text[..])).join(&b'\n');
         let mut request = Request::new(Method::POST, PATH).header("Content-Type", "application/x-ndjson").body(body);
         request.is_write = lines.iter().any(|line| line.verb != Verb::Get);
+        request.may_overlap = true;
         request.keys = lines.len().max(1);
         request.token = lines.first().map(|line| line.token);
         let request = key.into_iter().try_fold(request, Request::idempotency_key)?;

@@ -60,16 +60,17 @@ impl Client {
         mut change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
         let mut pauses = Pauses::default();
+        let writer = self.needing_certainty();
         for _ in 0..ATTEMPTS_MAX {
             let old = self.get(bucket, key).await?;
             let new = change(&old).map_err(Error::of_value)?.into_value()?;
             let kept = old.values.last().filter(|_| !V::IS_WHOLE);
             let new = kept.into_iter().fold(new, in_place_of);
-            let put = self.put(bucket, key, new.clone()).if_unchanged(&old);
+            let put = writer.put(bucket, key, new.clone()).if_unchanged(&old);
             let put = put.set(|operation| operation.is_expiry_exact = kept.is_some());
             let written = match &name {
                 // Always a line, because a node does not take a line for the repetition of a plain request.
-                Some(name) => self.write_line(put.idempotency_key(name.clone()).operation?).await,
+                Some(name) => writer.write_line(put.idempotency_key(name.clone()).operation?).await,
                 None => put.await,
             };
             match written {

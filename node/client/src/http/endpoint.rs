@@ -5,7 +5,7 @@ use std::str::FromStr;
 use crate::Error;
 
 /// Address of a node's client listener, or of a proxy before it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Endpoint {
     /// `host:port`.
     authority: String,

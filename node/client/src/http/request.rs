@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use rondo_ring::{KeyGroup, Token};
 
 /// Characters that are percent-encoded in bucket names and query parameters.
@@ -28,6 +28,8 @@ pub struct Request {
     pub(crate) is_write: bool,
     /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a repetition harmless.
     pub(crate) sets_key: bool,
+    /// Whether two attempts may run at once, although the method is not a safe one.
+    pub(crate) may_overlap: bool,
     /// For how many keys the response can have values. At least 1.
     pub(crate) keys: usize,
 }
@@ -44,6 +46,7 @@ impl Request {
             token: None,
             is_write,
             sets_key,
+            may_overlap: false,
             keys: 1,
         }
     }
@@ -56,11 +59,23 @@ impl Request {
     /// Creates a request on a key.
     pub fn object(method: Method, bucket: &str, key: &str) -> Self {
         let path = format!("/v1/kv/{}/{}", encoded(bucket), utf8_percent_encode(key, KEY));
-        // The connections to members take only paths that are URLs as they stand.
-        let is_url = !path.split('/').any(|segment| [".", ".."].contains(&segment));
-        let token = is_url.then(|| Token::of(bucket.as_bytes(), key.as_bytes()));
-        let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&method);
-        Self { token, sets_key, ..Self::new(method, path) }
+        let request = Self::new(method, path);
+        let token = request.is_url().then(|| Token::of(bucket.as_bytes(), key.as_bytes()));
+        let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&request.method);
+        Self { token, sets_key, may_overlap: sets_key, ..request }
+    }
+
+    /// Whether the path is that of a URL as it stands. The connections to members take no other (K3).
+    pub(crate) fn is_url(&self) -> bool {
+        let path = self.path.split('?').next().unwrap_or_default();
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%".contains(&byte);
+        let is_dots = |segment| [".", ".."].iter().any(|dots| percent_decode_str(segment).eq(dots.bytes()));
+        path.bytes().all(is_plain) && !path.split('/').any(is_dots)
+    }
+
+    /// Allows a hedge of a POST.
+    pub(crate) fn overlapping(self) -> Self {
+        Self { may_overlap: true, ..self }
     }
 
     /// Lets a request on the keys of a group go straight to an owner.

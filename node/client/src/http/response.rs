@@ -129,8 +129,10 @@ impl Lines {
     }
 
     /// Returns all that is left. It has the results for this many keys, and each of them can be large.
-    pub(crate) async fn whole(&mut self, keys: usize) -> Result<Bytes> {
-        while self.receive(BYTES_MAX.saturating_mul(keys)).await? {}
+    pub(crate) async fn whole(&mut self, keys: usize, on_progress: impl Fn()) -> Result<Bytes> {
+        while self.receive(BYTES_MAX.saturating_mul(keys)).await? {
+            on_progress();
+        }
         self.searched = 0;
         Ok(self.rest.split().freeze())
     }

@@ -51,14 +51,13 @@ impl Transport {
         Ok(Self { http: builder.build().map_err(Error::invalid)?, verbatim: OnceLock::new(), authorities })
     }
 
-    /// Sends a request with further headers, and returns the response with any status. `silence` limits each wait.
+    /// Sends a request with further headers, and returns the response with any status, before its body. `silence` limits each wait.
     pub(crate) async fn exchange(
         &self,
         endpoint: &Endpoint,
         request: &Request,
         further: &[(&str, Option<&str>)],
         silence: Duration,
-        reading: Reading,
     ) -> Result<(Answer, Lines)> {
         if endpoint.is_tls() && self.authorities.is_empty() {
             let why = "cannot connect: no certificate authority is trusted: name a file (--ca-file, RONDO_CA_FILE)";
@@ -70,10 +69,8 @@ impl Transport {
         let patience = silence.saturating_add(upload);
         let mut response = timeout(patience, self.send(built)).await.map_err(|_| silent(patience))??;
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
-        let mut lines = Lines::new(response, &headers, silence);
-        let is_whole = reading == Reading::Whole || !status.is_success();
-        let body = if is_whole { lines.whole(request.keys).await? } else { Default::default() };
-        Ok((Answer { status, headers, body }, lines))
+        let lines = Lines::new(response, &headers, silence);
+        Ok((Answer { status, headers, body: Default::default() }, lines))
     }
 
     async fn send(&self, request: http::Request<Body>) -> Result<reqwest::Response> {

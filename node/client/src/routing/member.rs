@@ -9,7 +9,7 @@ use tower::util::BoxCloneSyncService;
 use tower::{BoxError, Service, ServiceExt, service_fn};
 
 use crate::error::Reach;
-use crate::http::transport::{Reading, Transport};
+use crate::http::transport::Transport;
 use crate::{Answer, Endpoint, Error, Lines, Request, Result};
 
 const CLUSTER: &str = "Rondo-Cluster";
@@ -91,10 +91,9 @@ impl Member {
         request: &Request,
         [authorization, key, age, series, restoring]: [(&str, Option<&str>); 5],
         silence: Duration,
-        reading: Reading,
     ) -> Result<(Answer, Lines)> {
         let headers = [authorization, key, age, series, restoring, (CLUSTER, Some(self.cluster()))];
-        let (answer, lines) = self.transport.exchange(self.endpoint(), request, &headers, silence, reading).await?;
+        let (answer, lines) = self.transport.exchange(self.endpoint(), request, &headers, silence).await?;
         // A member can learn of a new access token later than an endpoint.
         if self.check.is_confirmed_by(&answer) && answer.status != StatusCode::UNAUTHORIZED {
             return Ok((answer, lines));
@@ -108,8 +107,9 @@ impl Check {
     /// A member that is drained is not ready.
     async fn passes(&self) -> bool {
         let request = Request::get("/readyz").header(CLUSTER, &self.cluster);
-        let asking = self.transport.exchange(&self.endpoint, &request, &[], CHECK_WITHIN, Reading::Whole);
-        asking.await.is_ok_and(|(answer, _)| answer.status.is_success() && self.is_confirmed_by(&answer))
+        let asking = self.transport.exchange(&self.endpoint, &request, &[], CHECK_WITHIN);
+        let Ok((answer, mut body)) = asking.await else { return false };
+        answer.status.is_success() && self.is_confirmed_by(&answer) && body.whole(1, || ()).await.is_ok()
     }
 
     fn is_confirmed_by(&self, answer: &Answer) -> bool {

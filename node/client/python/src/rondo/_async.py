@@ -12,11 +12,13 @@ import httpx
 from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
+from ._hedging import Result
 from ._idempotency import IdempotencyOptions
 from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
-from ._nodes import Attempt, Nodes, Plan, Reply, Result, Settings, T
+from ._nodes import Attempt, Nodes, Plan, Reply, Settings, T
 from ._pools import AsyncPool, Pools, Use
+from ._racing import TaskRace
 from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many, names_in, warn_of_skipped
 from ._routing import Name
 from ._transaction import Decide, transact, transaction
@@ -229,8 +231,12 @@ class AsyncClient:
                 result = await (step if isinstance(step, Awaitable) else asyncio.sleep(step))
 
     async def _send(self, attempt: Attempt, use: Use) -> Result:
+        pool = self._pools.of(use)
         try:
-            async with self._pools.of(use).lend(attempt) as (connection, request):
-                return await connection.exchange(request)
+            async with pool.turn(attempt) as request:
+                if attempt.race:
+                    return await TaskRace(pool, attempt.race).run(request)
+                with pool.connection(request.address) as connection:
+                    return await connection.exchange(request)
         except httpx.TransportError as error:
             return error

@@ -99,7 +99,8 @@ def carry_out(nodes: Nodes, batch: Batch, options: IdempotencyOptions) -> Plan[l
     # A node knows a line by the key of its request and its place in that, so a batch with a key is not divided.
     for request in [lines] if marks and lines else requests(lines):
         name = request[0].name if len(request) == 1 else None
-        yield from exchange(Attempts(nodes, is_write=True, name=name, headers=marks), request)
+        is_write = any(line.op != "get" for line in request)
+        yield from exchange(Attempts(nodes, is_write=is_write, name=name, headers=marks), request)
         # In an outage, each further request would take the whole timeout too.
         if any(line.is_open for line in request):
             break

@@ -244,6 +244,7 @@ def write_line(attempts: Attempts, line: Line) -> Plan[Version]:
 
 def write_plainly(attempts: Attempts, line: Line) -> Plan[Version]:
     method, path, headers, body = request_for(line.fields)
+    attempts.may_overlap = True
     try:
         while True:
             result = yield from attempts.make(method, path, {**headers, **line.headers}, body)
@@ -370,7 +371,8 @@ def update(
             new = replace(old.values[-1], data=new.data, content_encoding=encoding)
             line = with_options(line_of(bucket, key, new), {"if_unchanged": old})
         try:
-            attempts = Attempts(nodes, is_write=True, name=line.name, headers=aged(marks, time.monotonic() - began))
+            headers = aged(marks, time.monotonic() - began)
+            attempts = Attempts(nodes, is_write=True, name=line.name, headers=headers, needs_certainty=True)
             # With the caller's key, all calls must write in one form, whatever the value is by then.
             written = yield from (write_line(attempts, line) if marks else write(nodes, line, attempts))
             # Without an ETag, the value has expired meanwhile and nothing was written.
@@ -412,11 +414,13 @@ def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -
     path = path_of(bucket, key) + query_of_write(line.fields, ("add", "min", "max", "field", "w", "ttl", "keep_ttl"))
     headers = {"Rondo-Context": line.fields.get("context"), **condition_headers(line.fields), **line.headers}
     if nodes.may_keep_receipts():
+        attempts.may_overlap = True
         try:
             return int((yield from attempts.send("POST", path, {**headers, MIN_VERSION: RECEIPTS_VERSION})).body)
         except RondoError as error:
             if not nodes.refuses_receipts(error.problem):
                 raise
+    attempts.may_overlap = False
     # Without receipts, the node needs a context from before the first attempt to refuse one that could count twice.
     # An old context only makes it refuse sooner, so one owner is enough. A linearizable bucket takes neither R nor W.
     r, field = 1 if options.get("w") else None, options.get("field", "")

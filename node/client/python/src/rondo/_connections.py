@@ -7,6 +7,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 import httpx
@@ -24,12 +25,21 @@ IDLE_SECONDS_AT_MEMBER, IDLE_SECONDS_AT_ENDPOINT = 60.0, 5.0
 T = TypeVar("T")
 
 
+class Abandoned(httpx.ReadTimeout):
+    """The client has stopped waiting for an attempt, because another node has answered."""
+
+    def __init__(self) -> None:
+        super().__init__("another node has answered first")
+
+
 def check_of(member: Address) -> Request:
     """Asks whether a ready member of the cluster listens at the address. Anything could, so it gets no access token."""
     return Request(member, "GET", "/readyz", {}, b"", CHECK_SECONDS)
 
 
 def failure_to_connect(error: OSError | httpx.TransportError) -> httpx.TransportError:
+    if isinstance(error, Abandoned):
+        return error
     is_silent = isinstance(error, TimeoutError | httpx.TimeoutException)
     return httpx.ConnectTimeout("timed out") if is_silent else httpx.ConnectError(str(error))
 
@@ -93,6 +103,17 @@ class BaseConnection:
 
 
 class Connection(BaseConnection):
+    alarm: Callable[[], float] | None = None
+    alarm_after = 0.0
+
+    def exchange_with_alarm(self, request: Request, silence: float, alarm: Callable[[], float]) -> Response:
+        """Calls `alarm` after `silence` seconds without progress. It returns the time until its next call, or raises."""
+        self.alarm, self.alarm_after = alarm, silence
+        try:
+            return self.exchange(request)
+        finally:
+            self.alarm = None
+
     def exchange(self, request: Request) -> Response:
         return self.finish(self.begin(request), request.seconds)
 
@@ -125,7 +146,7 @@ class Connection(BaseConnection):
             self.connect(seconds)
             if address.is_tls:
                 self.sock = self.tls.wrap_socket(self.sock, server_hostname=address.host, do_handshake_on_connect=False)
-                self.sock.do_handshake()
+                self.wait(seconds, self.sock.do_handshake)
             if address.cluster:
                 self.confirm(self.exchange(check_of(address)))
         except (OSError, httpx.TransportError) as error:
@@ -142,16 +163,15 @@ class Connection(BaseConnection):
     def connect_to(self, family: socket.AddressFamily, target: Any, seconds: float) -> None:
         self.close()
         self.adopt(socket.socket(family))
-        self.allow(seconds)
-        self.sock.connect(target)
+        # `connect` cannot be called twice. An empty write waits for the same event, and reports the same errors.
+        self.wait(seconds, lambda: self.sock.connect(target), resume=lambda: self.sock.sendall(b""))
 
     def send(self, data: bytes, seconds: float) -> None:
         rest = memoryview(data)
         try:
-            self.allow(seconds)
             # The timeout of `sendall` would be for the whole body.
             while rest:
-                rest = rest[self.sock.send(rest[:PIECE_BYTES]) :]
+                rest = rest[self.wait(seconds, partial(self.sock.send, rest[:PIECE_BYTES])) :]
         except TimeoutError:
             raise httpx.WriteTimeout("timed out") from None
         except OSError:
@@ -160,11 +180,25 @@ class Connection(BaseConnection):
 
     def receive(self, seconds: float) -> None:
         try:
-            self.allow(seconds)
-            data = self.sock.recv(PIECE_BYTES)
+            data = self.wait(seconds, partial(self.sock.recv, PIECE_BYTES))
         except OSError as error:
             raise failure_to_read(error) from None
         self.reading.feed(data)
+
+    def wait(self, seconds: float, step: Callable[[], T], resume: Callable[[], T] | None = None) -> T:
+        """Makes a blocking call on the socket. After each alarm, it repeats the call or continues it with `resume`."""
+        deadline = time.monotonic() + seconds
+        interval = self.alarm_after
+        while self.alarm and interval < seconds:
+            self.allow(interval)
+            try:
+                return step()
+            except TimeoutError:
+                step = resume or step
+            interval = self.alarm()
+            seconds = max(interval, deadline - time.monotonic())
+        self.allow(seconds)
+        return step()
 
     def allow(self, seconds: float) -> None:
         # Setting the timeout is a system call.
@@ -183,6 +217,7 @@ class AsyncConnection(BaseConnection):
         super().__init__(address, tls)
         self.loop, self.incoming, self.outgoing = asyncio.get_running_loop(), ssl.MemoryBIO(), ssl.MemoryBIO()
         self.session: ssl.SSLObject | None = None
+        self.received_at = 0.0
 
     async def exchange(self, request: Request) -> Response:
         return await self.finish(await self.begin(request), request.seconds)
@@ -249,6 +284,7 @@ class AsyncConnection(BaseConnection):
             data = b""
         except OSError as error:
             raise failure_to_read(error) from None
+        self.received_at = time.monotonic()
         self.reading.feed(data)
 
     async def with_records(self, step: Callable[[], T]) -> T:

@@ -8,9 +8,10 @@ from itertools import chain, repeat
 from typing import Any
 
 from ._errors import RondoError, Unavailable
+from ._hedging import BATCH_LINES_MAX, Result
 from ._http import Response
 from ._lines import members, text_of, values_in
-from ._nodes import MIN_VERSION, RECEIPTS_VERSION, Attempts, Failure, Plan, Result
+from ._nodes import BATCH, MIN_VERSION, RECEIPTS_VERSION, Attempts, Failure, Plan
 from ._values import Entry
 
 # Keeps the place of a line that is done: a node knows a repeated write by the Idempotency-Key and the line's number.
@@ -69,7 +70,19 @@ class Line:
 
 def send(attempts: Attempts, lines: Sequence[Line], min_version: int | None) -> Plan[Result]:
     body = b"\n".join(line.text() if line.is_open else DONE for line in lines)
-    return attempts.make("POST", "/v1/batch", {MIN_VERSION: min_version}, body)
+    attempts.may_overlap = may_overlap(lines, min_version)
+    result = yield from attempts.make("POST", BATCH, {MIN_VERSION: min_version}, body)
+    if attempts.has_loser_in_doubt:
+        for line in lines:
+            line.maybe_applied |= line.is_open and line.op != "get"
+    return result
+
+
+def may_overlap(lines: Sequence[Line], min_version: int | None) -> bool:
+    """Whether a batch can be hedged. With several lines on one key, one attempt could overtake the other."""
+    if len(lines) > BATCH_LINES_MAX or len({line.name for line in lines}) < len(lines):
+        return False
+    return min_version is not None or all(line.op != "add" for line in lines)
 
 
 def give_up_doubtful_additions(lines: Sequence[Line]) -> None:

@@ -21,6 +21,7 @@ HEAD_BYTES_MAX = 100 << 10
 NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 NOT_IN_A_VALUE = re.compile(r"[\0\n\v\f\r]")
 METHODS_WITH_BODY = ("POST", "PUT", "PATCH")
+RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
 
 Headers = Mapping[str, str | int | None]
 

@@ -84,7 +84,7 @@ class Holder:
         self.lock._until = began + self.ttl - CLOCK_SECONDS
 
     def attempts(self, timeout: float) -> Attempts:
-        return Attempts(self.nodes, is_write=True, name=(self.bucket, self.name), timeout=timeout)
+        return Attempts(self.nodes, is_write=True, name=(self.bucket, self.name), timeout=timeout, needs_certainty=True)
 
     def put(self, ttl: int) -> Line:
         text = f"{socket.gethostname()} {self.lock.fence}"

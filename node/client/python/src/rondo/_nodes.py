@@ -5,15 +5,17 @@ import random
 import secrets
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict, TypeVar
 
 import httpx
 
 from ._errors import ConditionFailed, RondoError, Unavailable
-from ._http import Address, Headers, Request, Response
+from ._hedging import BODY_BYTES_MAX, GRACE_SECONDS_MIN, HEDGED_READS, Hedging, Race, Result, Verdict, kind_of_request
+from ._http import RETRYABLE, Address, Headers, Request, Response
 from ._idempotency import AGE, KEY, SERIES, aged, marks_among
 from ._lines import object_in
 from ._routing import Member, Name, Router
@@ -22,7 +24,7 @@ from ._values import Version
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
 READS = ("GET", "HEAD")
-RETRYABLE = {408, 429, 500, 502, 503, 504, 507}
+BATCH = "/v1/batch"
 FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
 NOT_READY = "urn:rondo:problem:not-ready"
 FAILED_CONDITIONS = {f"urn:rondo:problem:{name}" for name in ("out-of-bounds", "patch-failed")}
@@ -39,6 +41,7 @@ class Settings(TypedDict, total=False):
     timeout: float
     attempt_timeout: float
     routing: bool
+    hedging: bool
 
 
 @dataclass(frozen=True)
@@ -64,16 +67,44 @@ def is_web_page(response: Response) -> bool:
     return "rondo-context" not in response.headers and response.headers.get("content-type", "").startswith("text/html")
 
 
+def confirmed(node: Address, result: Result) -> Result:
+    """Turns what only routing can cause into a failure that passes, so that an endpoint decides."""
+    if not isinstance(node, Member) or not isinstance(result, Response):
+        return result
+    # A member can learn of a new access token later than an endpoint.
+    if node.is_confirmed_by(result) and result.status != 401:
+        return result
+    kind = httpx.ConnectError if 400 <= result.status < 500 else httpx.RemoteProtocolError
+    return kind(f"{result.status} is no answer of a member")
+
+
+def statuses_of(path: str, result: Result) -> list[int]:
+    """The status of a node's response, or that of each line of a batch."""
+    if not isinstance(result, Response) or is_web_page(result):
+        return []
+    if path != BATCH or result.status >= 300:
+        return [result.status]
+    statuses = (object_in(line).get("status") for line in result.body.splitlines())
+    return [status if isinstance(status, int) else 502 for status in statuses]
+
+
+def may_have_done_more(path: str, loser: Result, winner: Result) -> bool:
+    """Whether the loser of a race may have written something that the winner does not report."""
+    if isinstance(loser, Response) and loser.status < 300:
+        return statuses_of(path, loser) != statuses_of(path, winner)
+    return Failure.of(loser).is_unknown
+
+
 @dataclass(frozen=True)
 class Attempt:
     """A request that may `wait` some seconds for a connection. It is built afterwards, so its node and age are fresh."""
 
     wait: float
     request: Callable[[], Request]
+    race: Race | None = None
 
 
 T = TypeVar("T")
-Result = Response | httpx.TransportError | None
 # An attempt gets its `Result`, a pause nothing, and an awaitable its value.
 Plan = Generator[Attempt | float | Awaitable[object], Any, T]
 
@@ -106,6 +137,8 @@ class Nodes:
             raise ValueError("there is no endpoint")
         self.current = self.endpoints[0]
         self.series = IdleSeries()
+        self.hedging = Hedging()
+        self.is_hedging = settings.get("hedging", True)
         self.lacks_receipts_until = 0.0
         self.timeout = settings.get("timeout", 30.0)
         self.attempt_timeout = settings.get("attempt_timeout", 6.0)
@@ -125,8 +158,19 @@ class Nodes:
         """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
         return Attempts(self, is_write=method not in READS, name=name).send(method, path, headers or {})
 
+    def request(self, node: Address, method: str, path: str, headers: Headers, body: bytes, seconds: float) -> Request:
+        return Request(node, method, path, {"Authorization": self.authorization, **headers}, body, seconds)
+
     def owners(self, name: Name | None) -> list[Member]:
         return self.router.owners(name, self.current) if self.router and name else []
+
+    def avoid(self, loser: Address) -> None:
+        """Keeps later requests from a node that has lost a race."""
+        self.hedging.avoid(loser.place, time.monotonic())
+        if isinstance(loser, Member):
+            loser.avoid()
+        if self.current.place == loser.place:
+            self.current = min(self.endpoints, key=lambda node: self.hedging.standing(node.place).avoided_until)
 
     def may_keep_receipts(self) -> bool:
         return time.monotonic() >= self.lacks_receipts_until
@@ -180,8 +224,17 @@ class Attempts:
         name: Name | None = None,
         timeout: float | None = None,
         headers: Headers | None = None,
+        needs_certainty: bool = False,
     ) -> None:
-        """`name` is a key whose owners should get the request. Each attempt gets the `headers`."""
+        """`name` is a key whose owners should get the request. Each attempt gets the `headers`.
+
+        With `needs_certainty`, the refusal of a hedged write waits for the other attempt until that times out.
+        """
+        self.needs_certainty = needs_certainty
+        # Whether two attempts may run at once. A plan sets it, except for the reads of `HEDGED_READS`.
+        self.may_overlap = False
+        # Whether the last attempt was a race whose loser may have written something.
+        self.has_loser_in_doubt = False
         self.nodes, self.is_write, self.name, self.headers = nodes, is_write, name, headers or {}
         self.began = time.monotonic()
         self.deadline = self.began + (nodes.timeout if timeout is None else timeout)
@@ -194,6 +247,8 @@ class Attempts:
         self.series = nodes.series.take() if self.is_write else None
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
+        # When the last attempt began.
+        self.sent_at = 0.0
         # The last failure that a node has described, with its address. It says more than the silence of another node.
         self.described: tuple[Failure, str] | None = None
 
@@ -210,45 +265,107 @@ class Attempts:
             yield self.fail(result)
 
     def make(self, method: str, path: str, headers: Headers, body: bytes) -> Plan[Result]:
-        """Makes the next attempt."""
+        """Makes the next attempt, and hedges it if it is late."""
 
-        def request() -> Request:
-            if not self.failures:
-                self.owners = self.nodes.owners(self.name)
-                self.node = self.owners[0] if self.owners else self.nodes.current
-            if not self.maybe_applied:
-                self.attempted = time.monotonic()
+        def request_to(node: Address, *, is_repeated: bool) -> Request:
             given = {**self.headers, **headers}
-            given |= self.marks(marks_among(given))
+            given |= self.marks(marks_among(given), is_repeated=is_repeated)
             # A node that hangs must leave time for another one.
             seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, self.candidates()))
-            return self.request(method, path, given, body, max(seconds, PAUSE_SECONDS_MIN))
+            return self.nodes.request(node, method, path, given, body, max(seconds, PAUSE_SECONDS_MIN))
 
-        result: Result = yield Attempt(max(0.0, self.seconds_left()), request)
-        if not isinstance(result, Response):
-            return result
-        # A member can learn of a new access token later than an endpoint.
-        if isinstance(self.node, Member) and (not self.node.is_confirmed_by(result) or result.status == 401):
-            # What only routing can cause is a failure that passes, so that an endpoint decides.
-            kind = httpx.ConnectError if 400 <= result.status < 500 else httpx.RemoteProtocolError
-            return kind(f"{result.status} is no answer of a member")
-        if result.status < 300 and is_web_page(result):
+        def first() -> Request:
+            self.sent_at = time.monotonic()
+            if not self.failures:
+                self.choose_node(race)
+            if not self.maybe_applied:
+                self.attempted = self.sent_at
+            return request_to(self.node, is_repeated=self.maybe_applied)
+
+        def hedge() -> Request | None:
+            if not (spare := self.admit_hedge(delay)):
+                return None
+            # As after any retry, an owner that is cut off must not learn that the request is over.
+            self.series = None
+            return request_to(spare, is_repeated=self.is_write)
+
+        race = None
+        self.has_loser_in_doubt = False
+        if self.may_hedge(method, path, body):
+            kind = kind_of_request(method, path)
+            delay = self.nodes.hedging.delay(kind)
+            grace = self.nodes.attempt_timeout if self.needs_certainty else max(GRACE_SECONDS_MIN, delay)
+            race = Race(delay, grace, hedge, partial(self.judge, path), lambda: self.nodes.avoid(self.node))
+        result: Result = yield Attempt(max(0.0, self.seconds_left()), first, race)
+        result = confirmed(self.node, result)
+        if race:
+            result = self.settle(race, kind, path, result)
+        if isinstance(result, Response) and result.status < 300 and is_web_page(result):
             raise self.not_from_a_node()
         return result
+
+    def may_hedge(self, method: str, path: str, body: bytes) -> bool:
+        is_safe = path.startswith(HEDGED_READS) if method in READS else self.may_overlap
+        return self.nodes.is_hedging and is_safe and len(body) <= BODY_BYTES_MAX
+
+    def choose_node(self, race: Race | None) -> None:
+        """Chooses the node of the first attempt."""
+        nodes = self.nodes
+        self.owners = nodes.owners(self.name)
+        preferred = [*self.owners, nodes.current]
+        if race and nodes.router and not self.owners:
+            self.owners = nodes.router.spares()
+        healthy = (
+            node for node in [*preferred, *self.owners] if not nodes.hedging.is_avoided(node.place, self.sent_at)
+        )
+        self.node = next(healthy, preferred[0])
+
+    def admit_hedge(self, delay: float) -> Address | None:
+        """The node for a hedge, if one is allowed now."""
+        hedging = self.nodes.hedging
+        now = time.monotonic()
+        # An endpoint can be another name of a member, or a proxy for it. Two members are certainly two nodes.
+        alike = self.owners if isinstance(self.node, Member) else self.nodes.endpoints
+        untried = [node for node in [*alike, *self.nodes.endpoints, *self.owners] if node not in self.not_before]
+        others = [node for node in untried if node.place != self.node.place]
+        spare = min(others, key=lambda node: hedging.standing(node.place).avoided_until, default=None)
+        return spare if spare and hedging.admit(self.node.place, spare.place, delay, self.sent_at, now) else None
+
+    def judge(self, path: str, request: Request, result: Result) -> Verdict:
+        return self.verdict(path, confirmed(request.address, result))
+
+    def verdict(self, path: str, result: Result) -> Verdict:
+        return Verdict.of(statuses_of(path, result), is_write=self.is_write)
+
+    def settle(self, race: Race, kind: Hashable, path: str, first: Result) -> Result:
+        """Returns the better result of a race, and records its latency."""
+        winner = first
+        began, ended = self.sent_at, time.monotonic()
+        if race.hedge:
+            spare = race.hedge.address
+            loser = confirmed(spare, race.hedge_result)
+            if self.verdict(path, loser) > self.verdict(path, first):
+                winner, loser = loser, first
+                began, ended = race.hedged_at, race.hedge_ended_at
+                self.node = spare
+            elif isinstance(loser, NOT_SENT):
+                self.nodes.hedging.avoid(spare.place, ended)
+            self.has_loser_in_doubt = self.is_write and may_have_done_more(path, loser, winner)
+            self.maybe_applied |= self.has_loser_in_doubt
+        if isinstance(winner, Response) and winner.status not in RETRYABLE:
+            self.nodes.hedging.record(kind, self.node.place, began, ended)
+        return winner
 
     def candidates(self) -> int:
         return len(self.nodes.endpoints) + len(self.owners)
 
-    def marks(self, own: Mapping[str, str]) -> Headers:
+    def marks(self, own: Mapping[str, str], *, is_repeated: bool) -> Headers:
         """The headers by which a node recognises a repetition. The caller's `own` have precedence."""
         now = time.monotonic()
-        age = int((now - self.attempted) * 1000) + 1 if self.maybe_applied else None
+        age = int((now - self.attempted) * 1000) + 1 if is_repeated else None
         # A series lets the nodes forget a write once it is answered. The caller may repeat one with its own key later.
         series = self.series.header() if self.series and KEY not in own else None
         return {KEY: self.idempotency_key, AGE: age, SERIES: series, **aged(own, now - self.began)}
-
-    def request(self, method: str, path: str, headers: Headers, body: bytes, seconds: float) -> Request:
-        return Request(self.node, method, path, {"Authorization": self.nodes.authorization, **headers}, body, seconds)
 
     def finish(self) -> None:
         """Lets the series go on if the request has had one attempt.

@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 
 import httpx
 
-from ._connections import AsyncConnection, BaseConnection, Connection
+from ._connections import Abandoned, AsyncConnection, BaseConnection, Connection
 from ._http import Address, Request
 from ._nodes import Attempt
 from ._routing import Member
@@ -52,9 +52,9 @@ class BasePool(Generic[C]):
         try:
             yield connection
             is_kept = connection.rest() and self.keep(connection)
-        except BaseException:
+        except BaseException as error:
             # A caller with a short time limit of its own cancels each call before the client finds that an owner hangs.
-            if isinstance(address, Member):
+            if isinstance(address, Member) and not isinstance(error, Abandoned):
                 address.avoid()
             raise
         finally:
@@ -102,15 +102,19 @@ class Pool(BasePool[Connection]):
         self.turns = threading.Semaphore(CONNECTIONS_MAX[use])
 
     @contextmanager
-    def lend(self, attempt: Attempt) -> Iterator[tuple[Connection, Request]]:
+    def turn(self, attempt: Attempt) -> Iterator[Request]:
+        """Admits an attempt. Its hedge shares the turn, because all turns may be waiting for one frozen node."""
         if not self.turns.acquire(timeout=min(attempt.wait, threading.TIMEOUT_MAX)):
             raise exhausted(self.use)
         try:
-            request = attempt.request()
-            with self.connection(request.address) as connection:
-                yield connection, request
+            yield attempt.request()
         finally:
             self.turns.release()
+
+    @contextmanager
+    def lend(self, attempt: Attempt) -> Iterator[tuple[Connection, Request]]:
+        with self.turn(attempt) as request, self.connection(request.address) as connection:
+            yield connection, request
 
 
 class AsyncPool(BasePool[AsyncConnection]):
@@ -121,7 +125,7 @@ class AsyncPool(BasePool[AsyncConnection]):
         self.turns = asyncio.Semaphore(CONNECTIONS_MAX[use])
 
     @asynccontextmanager
-    async def lend(self, attempt: Attempt) -> AsyncIterator[tuple[AsyncConnection, Request]]:
+    async def turn(self, attempt: Attempt) -> AsyncIterator[Request]:
         try:
             # A timer is not cheap, and a free turn needs none.
             async with asyncio.timeout(attempt.wait if self.turns.locked() else None):
@@ -129,11 +133,15 @@ class AsyncPool(BasePool[AsyncConnection]):
         except TimeoutError:
             raise exhausted(self.use) from None
         try:
-            request = attempt.request()
-            with self.connection(request.address) as connection:
-                yield connection, request
+            yield attempt.request()
         finally:
             self.turns.release()
+
+    @asynccontextmanager
+    async def lend(self, attempt: Attempt) -> AsyncIterator[tuple[AsyncConnection, Request]]:
+        async with self.turn(attempt) as request:
+            with self.connection(request.address) as connection:
+                yield connection, request
 
 
 P = TypeVar("P")

@@ -46,8 +46,14 @@ def group_of_prefix(bucket: str, prefix: str) -> Name | None:
     return (bucket, prefix) if bucket.endswith(GROUPED) and GROUP_END in str(prefix) else None
 
 
+def is_cut_off(ring: Mapping[str, Any]) -> bool:
+    """Whether the node that has sent the ring sees at most half of the members."""
+    addresses = ring.get("addresses", ())
+    return bool(addresses) and 2 * sum(map(bool, addresses)) <= len(addresses)
+
+
 def in_background(work: Callable[[], None]) -> None:
-    # A process that can have no further thread does without routing.
+    # A process that can have no further thread does without routing and hedges.
     with contextlib.suppress(RuntimeError):
         threading.Thread(target=work, name=THREAD_NAME, daemon=True).start()
 
@@ -127,6 +133,10 @@ class Router:
         owners = table[partition_of(str(name[0]), str(name[1]), len(table))]
         return [member for member in owners if member.is_usable()]
 
+    def spares(self) -> list[Member]:
+        """Some members that are known to answer, for a request that has no owner."""
+        return [member for owners in self.table[:1] for member in owners if member.is_usable()]
+
     def refresh(self, first: Address) -> None:
         """Without an answer that is a ring, the old table stays."""
         for endpoint in dict.fromkeys([first, *self.endpoints]):
@@ -136,7 +146,9 @@ class Router:
                 contextlib.suppress(httpx.TransportError, LookupError, TypeError),
                 background_connection(endpoint, self.tls) as connection,
             ):
-                if (response := connection.exchange(request)).status == 200:
+                response = connection.exchange(request)
+                # The table of a node that is cut off would leave the client no other member to turn to.
+                if response.status == 200 and not (self.table and is_cut_off(response.json())):
                     self.table = self.table_of(response.json())
                     return
 

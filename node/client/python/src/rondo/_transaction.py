@@ -23,13 +23,16 @@ def transaction(nodes: Nodes, calls: Batch, options: IdempotencyOptions) -> Plan
     return (yield from commit(nodes, calls._lines, marks_of(options)))
 
 
-def commit(nodes: Nodes, lines: Sequence[Line], marks: Mapping[str, str]) -> Plan[list[Entry]]:
+def commit(
+    nodes: Nodes, lines: Sequence[Line], marks: Mapping[str, str], *, needs_certainty: bool = False
+) -> Plan[list[Entry]]:
     """Every cluster that takes transactions keeps receipts. So all are repeated like a put, also those that add."""
     if not lines:
         return []
     lines = [without_refusal_as_answer(line) for line in lines]
     is_write = any(line.op != "get" for line in lines)
-    attempts = Attempts(nodes, is_write=is_write, name=lines[0].name, headers=marks)
+    attempts = Attempts(nodes, is_write=is_write, name=lines[0].name, headers=marks, needs_certainty=needs_certainty)
+    attempts.may_overlap = True
     body = b"\n".join(line.text() for line in lines)
     reply = yield from attempts.send("POST", "/v1/transaction", {"Content-Type": "application/x-ndjson"}, body)
     url, answers, entries = attempts.node.url, reply.body.strip().split(b"\n"), []
@@ -64,8 +67,9 @@ def transact(nodes: Nodes, keys: Iterable[Name], decide: Decide) -> Plan[list[En
         if not isinstance(calls, Batch):
             raise TypeError(f"the function returns a Batch or None, not {type(calls).__name__}")
         read = dict(zip(names, seen, strict=True))
+        lacks_etag = any(entry.etag is None for entry in seen)
         try:
-            return (yield from commit(nodes, guarded(calls._lines, read), {}))[: len(calls)]
+            return (yield from commit(nodes, guarded(calls._lines, read), {}, needs_certainty=lacks_etag))[: len(calls)]
         except RondoError as error:
             if error.problem.get("status") not in (409, 412):
                 raise

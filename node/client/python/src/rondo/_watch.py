@@ -64,7 +64,7 @@ class Watch:
     def request(self) -> Request:
         self.rest.clear()
         headers = {"Last-Event-ID": self.id, "Prefer": "exact", "Accept-Encoding": "identity"}
-        return self.attempts.request("GET", self.path, headers, b"", self.nodes.attempt_timeout)
+        return self.nodes.request(self.attempts.node, "GET", self.path, headers, b"", self.nodes.attempt_timeout)
 
     def begin(self, response: Response) -> None:
         """Takes the head of a successful response. Only from now on may the node be silent for long."""
