@@ -167,6 +167,10 @@ impl Problem {
         Self::new(Kind::BadParameter, detail).naming(name, &value).allowing(allowed)
     }
 
+    pub(crate) fn detail(&self) -> &str {
+        &self.0.members.detail
+    }
+
     pub(crate) fn with_detail(mut self, detail: &str) -> Self {
         self.0.members.detail = detail.into();
         self

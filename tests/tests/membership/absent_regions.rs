@@ -102,3 +102,47 @@ fn the_status_and_backups_tell_what_an_absent_region_takes_along() {
     run(&cluster[0], &restore).expect(0).says(&["lacks the bucket home", "the last one that lacks nothing is"]);
     assert_eq!(cluster[0].object("GET", "copy", "ann").send().expect(200).text(), "tea");
 }
+
+#[test]
+fn errors_name_what_needs_the_absent_region_and_their_advice_works() {
+    let cluster = start();
+    let eu = &cluster[0];
+    let cart = |method, key| eu.object(method, "carts", key);
+    let line = |line: &Value| request("POST", &eu.url("/v1/batch")).body(line.to_string()).send().expect(200).text();
+    let names = |answer: String, parts: &[&str]| {
+        let is_explained = answer.contains("quorum-unavailable") && answer.contains("3 of the key's 4 owners");
+        assert!(is_explained && parts.iter().all(|part| answer.contains(part)), "{answer}");
+    };
+    let etags = ["ann", "bob"].map(|key| format!("{:?}", cart("PUT", key).body("tea").send().expect(204).etag()));
+    cut(&cluster);
+
+    let conditional = || {
+        [
+            cart("PUT", "ann").header("If-Match", &etags[0]),
+            cart("PUT", "ann").header("If-Match", "*"),
+            cart("PUT", "ann").header("If-Unmodified-Since", "Fri, 01 Jan 2100 00:00:00 GMT"),
+            cart("PUT", "new").header("If-None-Match", "*"),
+            cart("DELETE", "bob").header("If-Match", &etags[1]),
+        ]
+    };
+    let advice = ["the condition needs", "only 2 can be reached", "without the condition", "conditions=regional"];
+    for write in conditional() {
+        names(write.send().expect(503).text(), &advice);
+    }
+    let create = json!({"op": "put", "bucket": "carts", "key": "line", "text": "tea", "if_none_match": "*"});
+    names(line(&create), &advice);
+    let expired =
+        json!({"op": "put", "bucket": "carts", "key": "old", "text": "tea", "expires": "2001-01-01T00:00:00Z"});
+    names(line(&expired), &["expires has passed"]);
+    names(cart("PATCH", "ann").w(1).header("Rondo-Ttl", "1h").send().expect(503).text(), &["with the new TTL"]);
+    let strong = cart("PUT", "new").w("quorum").header("If-None-Match", "*").send().expect(503).text();
+    assert!(!strong.contains("condition"), "{strong}");
+
+    cart("PUT", "plain").send().expect(204);
+    cart("PUT", "plain").w(1).header("Rondo-Ttl", "1h").send().expect(204);
+    eu.set_bucket("carts", &json!({"conditions": "regional"})).expect(200);
+    for write in conditional() {
+        write.send().expect(204);
+    }
+    assert!(line(&create).contains(r#""status":204"#));
+}

@@ -12,6 +12,7 @@ use rondo_storage::store::Condition;
 use crate::problem::Problem;
 use crate::request::params::RequestKind;
 use crate::routes::kv::get;
+use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -33,7 +34,8 @@ pub(crate) async fn condition(
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
     // Boxed, so that the future of every other write stays small.
     let read = Box::pin(get::fetch(state, asked, timing)).await;
-    let object = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write))?.object;
+    let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write));
+    let object = read.map_err(|problem| Need::Condition.explain(state, asked, problem))?.object;
     let is_modified = object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since.as_secs());
     Ok(Some(match object.etag(state.service().wall_us(), asked.bucket.conflict) {
         // This never holds. The owner answers, because it recognises a repeated write by its Idempotency-Key.

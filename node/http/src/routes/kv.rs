@@ -4,6 +4,7 @@ pub(crate) mod absence;
 pub(crate) mod change;
 pub(crate) mod documents;
 pub(crate) mod get;
+pub(crate) mod majority;
 pub(crate) mod multipart;
 pub(crate) mod objects;
 pub(crate) mod operation;

@@ -21,6 +21,7 @@ use crate::request::params::{RequestKind, refuse_metadata};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{path, unmodified_since};
 use crate::router::OBJECTS;
+use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{ObjectRequest, failed, header_text};
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::{get, write};
@@ -118,7 +119,8 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
-        Box::pin(note_repetition(state, &mut asked, context, timing)).await?;
+        let noted = Box::pin(note_repetition(state, &mut asked, context, timing)).await;
+        noted.map_err(|problem| Need::Repetition.explain(state, &asked, problem))?;
     }
     write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await
 }

@@ -266,6 +266,11 @@ fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalConte
 pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest, kind: RequestKind) -> Problem {
     let telling =
         |problem: Problem, outcome| if kind == RequestKind::Write { problem.outcome(outcome) } else { problem };
+    let rule = if asked.bucket.is_linearizable() {
+        "; a linearizable bucket always needs a majority of all owners"
+    } else {
+        ""
+    };
     match failure {
         Failure::Unavailable { required, acked, n, outcome } => {
             let why = missing_owners(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
@@ -276,11 +281,11 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
                     acked = counted(acked, "owner has", "owners have")
                 ),
             };
-            telling(Problem::new(Kind::Unavailable, detail).counting(required, acked, n), outcome)
+            telling(Problem::new(Kind::Unavailable, detail + rule).counting(required, acked, n), outcome)
         }
         Failure::TimedOut { required, acked, n, outcome } => {
             let shown = format_duration(asked.options.timeout);
-            let why = missing_owners(state, asked, kind).map(|why| format!(": {why}")).unwrap_or_default();
+            let why = missing_owners(state, asked, kind).map(|why| format!(": {why}{rule}")).unwrap_or_default();
             let detail = format!("after {shown}, {}{why}", answered(acked, required));
             telling(Problem::new(Kind::TimedOut, detail).counting(required, acked, n), outcome)
         }
@@ -373,7 +378,7 @@ impl From<DocumentError> for Problem {
 }
 
 /// Names the owners that are missing at the moment, if this node misses any.
-fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
+pub(super) fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let (view, service) = (state.view().ok()?, state.service());
     let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
     let missing = absence::of_owners(&view, asked.key.token(), n, kind, |node| service.is_failing(node));

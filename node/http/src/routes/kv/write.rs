@@ -22,6 +22,7 @@ use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::HandlerResult;
 use crate::routes::kv::documents::sight_version;
+use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, HINTED, ObjectRequest, SIBLINGS, failed, header_text};
 use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
@@ -100,9 +101,15 @@ pub(crate) async fn carry_out(
     let asked = write.asked;
     if write.kind == WriteKind::Renew {
         // Boxed, so that the future of every other write stays small.
-        return Box::pin(renew(state, write, timing)).await;
+        return Box::pin(renew(state, write, timing))
+            .await
+            .map_err(|problem| Need::Renewal.explain(state, asked, problem));
     }
-    attempt(state, write, timing).await?.map_err(|failure| failed(state, failure, asked, RequestKind::Write))
+    let is_conditional = write.change.condition.is_some();
+    attempt(state, write, timing).await?.map_err(|failure| {
+        let problem = failed(state, failure, asked, RequestKind::Write);
+        if is_conditional { Need::Condition.explain(state, asked, problem) } else { problem }
+    })
 }
 
 /// Passes a write to the coordinator, and returns its answer. A 429 if too many wait already.

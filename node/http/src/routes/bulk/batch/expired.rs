@@ -7,6 +7,7 @@ use rondo_storage::store::Condition;
 
 use crate::problem::{Kind, Problem};
 use crate::routes::HandlerResult;
+use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::write;
@@ -65,7 +66,7 @@ impl ExpiredPuts {
                 };
                 Err(problem.with_detail(detail).naming("expires", ""))
             }
-            answer => answer,
+            answer => answer.map_err(|problem| Need::ExpiredPut.explain(state, asked, problem)),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::problem::Problem;
 use crate::request::params::RequestKind;
 use crate::routes::HandlerResult;
 use crate::routes::kv::get;
+use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{CONTEXT, ObjectRequest, SIBLINGS, failed, header_text, quoted};
 use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::write::{self, answer_citations, carry_out, empty};
@@ -110,7 +111,8 @@ impl Found {
         }
         asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.bucket.w);
         let read = get::fetch(state, asked, timing).await;
-        let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write))?;
+        let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write));
+        let read = read.map_err(|problem| Need::Replacement.explain(state, asked, problem))?;
         asked.document.sight = read.citations(line.now_us).0.into();
         Ok(Self { read, ids })
     }

@@ -1,0 +1,199 @@
+//! Explains the failure of a request that needs a majority of all owners, although its W asks for fewer. The counts of such a
+//! failure are those of W, so they do not show the cause (docs/start/consistency.md, "Local quorums").
+
+use rondo_coordinator::sites::site;
+use rondo_coordinator::{Conditions, ConsistencyLevel, QuorumKind};
+use rondo_ring::{Liveness, NodeId};
+
+use crate::problem::{Kind, Problem};
+use crate::request::params::RequestKind;
+use crate::routes::kv::objects::{ObjectRequest, missing_owners};
+use crate::state::HttpState;
+
+/// The part of a request that needs the majority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Need {
+    Condition,
+    /// A put whose `expires` has passed, which checks that the key has no value.
+    ExpiredPut,
+    Renewal,
+    /// The parameter `repeats` of an addition.
+    Repetition,
+    /// A batch line that reads the versions which it replaces.
+    Replacement,
+}
+
+impl Need {
+    /// The cause, and a request that needs only W.
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Condition => ("the condition", "write without the condition"),
+            Self::ExpiredPut => {
+                ("a put whose expires has passed is conditional, and", "omit the line, or delete the key")
+            }
+            Self::Renewal => ("a change of the TTL is conditional, and", "put the value again with the new TTL"),
+            Self::Repetition => ("repeats", "add without repeats, which may count twice"),
+            Self::Replacement => ("replacing all versions", "use a plain put"),
+        }
+    }
+
+    /// Whether a majority of the client's site is enough if W is `local-quorum`.
+    fn can_stay_in_site(self, conditions: Conditions) -> bool {
+        match self {
+            Self::Condition | Self::ExpiredPut => conditions == Conditions::Regional,
+            Self::Renewal | Self::Replacement => true,
+            Self::Repetition => false,
+        }
+    }
+
+    /// Names this need as the cause of a problem, if it is. Only the detail changes.
+    pub(crate) fn explain(self, state: &HttpState, asked: &ObjectRequest, problem: Problem) -> Problem {
+        if !matches!(problem.kind(), Kind::Unavailable | Kind::TimedOut) || asked.bucket.is_linearizable() {
+            return problem;
+        }
+        match Situation::of(state, asked).and_then(|situation| situation.detail(self, problem.detail())) {
+            Some(detail) => problem.with_detail(&detail),
+            None => problem,
+        }
+    }
+}
+
+/// A set of nodes, and how many of them this node can reach.
+#[derive(Clone, Copy, Debug)]
+struct Count {
+    reachable: usize,
+    all: usize,
+}
+
+impl Count {
+    fn majority(self) -> usize {
+        self.all / 2 + 1
+    }
+
+    fn has_majority(self) -> bool {
+        self.reachable >= self.majority()
+    }
+}
+
+/// What a request has asked for, and what this node knows about the owners of its key.
+struct Situation {
+    w: ConsistencyLevel,
+    quorum: QuorumKind,
+    conditions: Conditions,
+    owners: Count,
+    /// The owners in this node's site.
+    local: Count,
+    voters: Count,
+    /// Such as `n4 is down, n5 is down`.
+    missing: String,
+}
+
+impl Situation {
+    fn of(state: &HttpState, asked: &ObjectRequest) -> Option<Self> {
+        let view = state.view().ok()?;
+        let topology = view.topology();
+        let is_reachable =
+            |node: &&NodeId| view.liveness(**node) != Liveness::Down && !state.service().is_failing(**node);
+        let count = |nodes: &[NodeId]| Count { reachable: nodes.iter().filter(is_reachable).count(), all: nodes.len() };
+        let placement = view.placement(asked.key.token(), view.replication(asked.key.bucket(), asked.bucket.first_n()));
+        let mut local = placement.read_set().to_vec();
+        local.retain(|node| site(topology, *node) == site(topology, view.this()));
+        Some(Self {
+            w: asked.options.w,
+            quorum: asked.options.quorum,
+            conditions: asked.bucket.conditions,
+            owners: count(placement.read_set()),
+            local: count(&local),
+            voters: count(topology.voters()),
+            missing: missing_owners(state, asked, RequestKind::Read).unwrap_or_default(),
+        })
+    }
+
+    /// `None` if the request would have failed without this need too.
+    fn detail(&self, need: Need, plain: &str) -> Option<String> {
+        let stays_in_site = self.w == ConsistencyLevel::LocalQuorum && need.can_stay_in_site(self.conditions);
+        if stays_in_site || !self.meets_w_without_majority() {
+            return None;
+        }
+        let (cause, alternative) = need.words();
+        let Count { reachable, all } = self.owners;
+        let rule = format!("{cause} needs {} of the key's {all} owners even with w={}", self.owners.majority(), self.w);
+        if self.owners.has_majority() {
+            // The coordinator may miss owners that this node does not miss yet, or the cause is another one.
+            return (need == Need::Condition).then(|| format!("{plain}; {rule}, unlike a write without a condition"));
+        }
+        let regional = self.regional_advice(need).unwrap_or_default();
+        Some(format!(
+            "{rule}, but only {reachable} can be reached: {}; retry later, or {alternative}{regional}",
+            self.missing
+        ))
+    }
+
+    fn meets_w_without_majority(&self) -> bool {
+        let (needed, reachable) = match self.w {
+            _ if self.quorum == QuorumKind::Sloppy => return true,
+            ConsistencyLevel::One => (1, self.owners.reachable),
+            ConsistencyLevel::Count(count) => (count.into(), self.owners.reachable),
+            ConsistencyLevel::LocalQuorum => (self.local.majority(), self.local.reachable),
+            ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
+        };
+        needed <= reachable && needed < self.owners.majority()
+    }
+
+    /// How this site could check the condition by itself.
+    fn regional_advice(&self, need: Need) -> Option<String> {
+        if need != Need::Condition || !self.local.has_majority() {
+            return None;
+        }
+        let advice = "; with w=local-quorum and the bucket property conditions=regional, each site checks conditions by itself, so \
+                      writes in two sites can both succeed";
+        let is_possible = self.conditions == Conditions::Regional || self.voters.has_majority();
+        let obstacle =
+            if is_possible { "" } else { "; the property cannot be set here until most voters are reachable" };
+        Some(format!("{advice}{obstacle}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Two regions with three owners each, seen from the first one while the second one is down.
+    fn outage() -> Situation {
+        Situation {
+            w: ConsistencyLevel::LocalQuorum,
+            quorum: QuorumKind::Strict,
+            conditions: Conditions::Global,
+            owners: Count { reachable: 3, all: 6 },
+            local: Count { reachable: 3, all: 3 },
+            voters: Count { reachable: 3, all: 3 },
+            missing: "n4 is down".into(),
+        }
+    }
+
+    #[test]
+    fn a_condition_is_not_blamed_if_a_plain_write_needs_the_same_owners() {
+        for situation in [
+            Situation { w: ConsistencyLevel::Quorum, ..outage() },
+            Situation { w: ConsistencyLevel::EachQuorum, ..outage() },
+            Situation { w: ConsistencyLevel::Count(4), ..outage() },
+            Situation { conditions: Conditions::Regional, ..outage() },
+            Situation { local: Count { reachable: 1, all: 3 }, ..outage() },
+            Situation { local: Count { reachable: 0, all: 0 }, ..outage() },
+        ] {
+            assert_eq!(situation.detail(Need::Condition, ""), None);
+        }
+    }
+
+    #[test]
+    fn the_advice_fits_the_nodes_that_are_left() {
+        let detail = |situation: Situation| situation.detail(Need::Condition, "too few").unwrap();
+        let one = Count { reachable: 1, all: 3 };
+        assert!(detail(outage()).ends_with("can both succeed"));
+        assert!(detail(Situation { voters: one, ..outage() }).ends_with("until most voters are reachable"));
+        let single_site = Situation { w: ConsistencyLevel::One, owners: one, local: one, ..outage() };
+        assert!(detail(single_site).ends_with("or write without the condition"));
+        let unnoticed = Situation { owners: Count { reachable: 6, all: 6 }, ..outage() };
+        assert!(detail(unnoticed).starts_with("too few; the condition needs 4 of the key's 6 owners"));
+    }
+}
