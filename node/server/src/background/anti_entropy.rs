@@ -4,6 +4,7 @@
 mod metrics;
 mod regions;
 mod registers;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -58,6 +59,7 @@ pub struct AntiEntropy {
     /// Notified when an exchange becomes due earlier than planned.
     sooner: Notify,
     totals: ExchangeTotals,
+    pub(super) turns: turns::Turns,
     /// Rounds that are moving data.
     moving: AtomicUsize,
     /// What the last complete round with each node found, and the configuration that it belongs to.
@@ -130,6 +132,7 @@ impl AntiEntropy {
             latencies,
             sooner: Notify::new(),
             totals: ExchangeTotals::default(),
+            turns: Default::default(),
             moving: AtomicUsize::new(0),
             complete_rounds: Mutex::default(),
             control: tokio::runtime::Handle::current(),
@@ -403,7 +406,9 @@ impl AntiEntropy {
         };
         let is_forgotten = matches!(question, Question::Keep(_)) && view.topology().is_stranger(from);
         let sender = if is_forgotten { Sender::Forgotten } else { Sender::Any };
-        let answer = match self.on_disk(view, from, move |pair| reply_installed(pair, installed, question)).await {
+        let turn = self.turns.answers.take(from).await;
+        let read = move |pair: &Pair<'_>| (reply_installed(pair, installed, question), turn).0;
+        let answer = match self.on_disk(view, from, read).await {
             Reply::Answer(Answer::StableContexts(all)) if mutant("tells nothing") => {
                 Answer::StableContexts(vec![Default::default(); all.len()])
             }
@@ -417,7 +422,7 @@ impl AntiEntropy {
             }
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
             Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,
-            Reply::CompleteRound(peer, partitions) => merged(self.complete_round(peer, partitions).await),
+            Reply::CompleteRound(peer, partitions) => merged(self.complete_round(from, peer, partitions).await),
             Reply::JoinStable(contexts, replication) => merged(self.join_stable(contexts, replication).await),
             Reply::StartExchange => {
                 self.schedule.lock().expedite(from, self.clock.now());

@@ -163,10 +163,18 @@ impl AntiEntropy {
 
     /// Completes a round with another owner. Returns whether this node now has all that the other one had. If the asking
     /// node gives up, the round goes on, and the next one has less to do.
-    pub(crate) async fn complete_round(self: &Arc<Self>, peer: NodeId, partitions: Vec<PartitionId>) -> bool {
+    pub(crate) async fn complete_round(
+        self: &Arc<Self>,
+        from: NodeId,
+        peer: NodeId,
+        partitions: Vec<PartitionId>,
+    ) -> bool {
         let anti_entropy = self.clone();
-        let round =
-            self.control.spawn(rondo_host::task(async move { anti_entropy.round_about(peer, partitions).await }));
+        let turn = self.turns.rounds.take((from, peer)).await;
+        let round = self.control.spawn(rondo_host::task(async move {
+            let _turn = turn;
+            anti_entropy.round_about(peer, partitions).await
+        }));
         let outcome = round.await.ok().flatten();
         outcome.is_some_and(|outcome| outcome.succeeded && outcome.sync_status == PartitionSyncStatus::Complete)
     }
