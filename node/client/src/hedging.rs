@@ -51,13 +51,13 @@ pub(crate) struct Hedging {
     latencies: HashMap<Kind, VecDeque<Duration>>,
     nodes: HashMap<Endpoint, Standing>,
     budget: i32,
-    overdrawn_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Standing {
     answered_at: Option<Instant>,
     lost_at: Option<Instant>,
+    overdrawn_at: Option<Instant>,
 }
 
 /// An attempt that has been silent for its delay.
@@ -69,7 +69,7 @@ pub(crate) struct Late<'a> {
 
 impl Default for Hedging {
     fn default() -> Self {
-        Self { latencies: HashMap::new(), nodes: HashMap::new(), budget: BUDGET_MAX, overdrawn_at: None }
+        Self { latencies: HashMap::new(), nodes: HashMap::new(), budget: BUDGET_MAX }
     }
 }
 
@@ -105,8 +105,8 @@ impl Hedging {
 
     /// Whether a late request may also go to a spare node. Charges the budget if so.
     pub(crate) fn admit(&mut self, late: &Late<'_>, spare: &Endpoint, now: Instant) -> bool {
-        let answered_at = self.nodes.get(late.node).and_then(|node| node.answered_at);
-        let is_silent = answered_at.is_none_or(|at| now - at >= late.delay);
+        let standing = self.nodes.get(late.node).copied().unwrap_or_default();
+        let is_silent = standing.answered_at.is_none_or(|at| now - at >= late.delay);
         // Another hedge has shown that the node is at fault. It does no work, so replacing it adds no load.
         if is_silent && self.is_avoided(late.node, now) && !self.is_avoided(spare, now) {
             return true;
@@ -114,10 +114,10 @@ impl Hedging {
         if self.budget < HEDGE_COST {
             // If all callers wait for a frozen node, no response refills the budget.
             let is_stuck = is_silent && now - late.began >= 2 * late.delay;
-            if !is_stuck || self.overdrawn_at.is_some_and(|at| now - at < OVERDRAFT_INTERVAL) {
+            if !is_stuck || standing.overdrawn_at.is_some_and(|at| now - at < OVERDRAFT_INTERVAL) {
                 return false;
             }
-            self.overdrawn_at = Some(now);
+            entry(&mut self.nodes, late.node).overdrawn_at = Some(now);
         }
         self.budget = (self.budget - HEDGE_COST).max(-BUDGET_MAX);
         true
@@ -197,6 +197,7 @@ mod tests {
         let now = late.began + 2 * DELAY_MIN;
         let mut hedging = Hedging { budget: 0, ..Hedging::default() };
         let admitted = |hedging: &mut Hedging| (0..64).filter(|_| hedging.admit(&late, &spare, now)).count();
+        assert!(hedging.admit(&Late { node: &spare, ..late }, &node, now), "each node has its own overdraft");
         assert_eq!(admitted(&mut hedging), 1);
         hedging.avoid(&node, now);
         assert_eq!(admitted(&mut hedging), 64);

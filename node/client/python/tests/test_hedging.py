@@ -127,6 +127,7 @@ def test_a_slow_node_that_answers_causes_under_two_percent_of_hedges() -> None:
 def test_without_a_budget_one_hedge_frees_all_callers_of_a_frozen_node() -> None:
     hedging = Hedging()
     hedging.budget = 0
+    assert hedging.admit("b", "a", 0.05, 0, 1), "each node has its own overdraft"
     for loser, admitted in [("a", 1), ("b", 64), ("c", 0)]:
         assert sum(hedging.admit("a", "b", 0.05, 0, 1) for _ in range(64)) == admitted
         hedging.avoid(loser, 1)

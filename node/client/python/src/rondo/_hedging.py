@@ -52,6 +52,7 @@ def entry_of(table: dict[Hashable, V], key: Hashable, default: Callable[[], V]) 
 class Standing:
     answered_at: float = -math.inf
     avoided_until: float = -math.inf
+    overdraft_at: float = -math.inf
 
 
 class Hedging:
@@ -61,7 +62,6 @@ class Hedging:
         self.latencies: dict[Hashable, deque[float]] = {}
         self.nodes: dict[Hashable, Standing] = {}
         self.budget = BUDGET_MAX
-        self.overdraft_at = -math.inf
 
     def delay(self, kind: Hashable) -> float:
         """The silence after which a request is late: twice the 90th percentile of its kind."""
@@ -82,16 +82,17 @@ class Hedging:
 
     def admit(self, late: Hashable, spare: Hashable, delay: float, began: float, now: float) -> bool:
         """Whether a request that is late at one node may also go to a spare one. Charges the budget if so."""
-        is_silent = now - self.standing(late).answered_at >= delay
+        standing = self.standing(late)
+        is_silent = now - standing.answered_at >= delay
         # Another hedge has shown that the node is at fault. It does no work, so replacing it adds no load.
         if is_silent and self.is_avoided(late, now) and not self.is_avoided(spare, now):
             return True
         if self.budget < HEDGE_COST:
             # If all callers wait for a frozen node, no response refills the budget.
             is_stuck = is_silent and now - began >= 2 * delay
-            if not is_stuck or now < self.overdraft_at:
+            if not is_stuck or now < standing.overdraft_at:
                 return False
-            self.overdraft_at = now + OVERDRAFT_INTERVAL_SECONDS
+            standing.overdraft_at = now + OVERDRAFT_INTERVAL_SECONDS
         self.budget = max(-BUDGET_MAX, self.budget - HEDGE_COST)
         return True
 
