@@ -78,7 +78,8 @@ impl Count {
 /// What a request has asked for, and what this node knows about the owners of its key.
 struct Situation {
     w: ConsistencyLevel,
-    quorum: QuorumKind,
+    /// The reachable nodes that can stand in for owners. None in a strict quorum.
+    fallbacks: usize,
     conditions: Conditions,
     owners: Count,
     /// The owners in this node's site.
@@ -95,12 +96,14 @@ impl Situation {
         let is_reachable =
             |node: &&NodeId| view.liveness(**node) != Liveness::Down && !state.service().is_failing(**node);
         let count = |nodes: &[NodeId]| Count { reachable: nodes.iter().filter(is_reachable).count(), all: nodes.len() };
-        let placement = view.placement(asked.key.token(), view.replication(asked.key.bucket(), asked.bucket.first_n()));
+        let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
+        let placement = view.placement(asked.key.token(), n);
         let mut local = placement.read_set().to_vec();
         local.retain(|node| site(topology, *node) == site(topology, view.this()));
+        let fallbacks = count(&view.fallbacks(asked.key.token(), n)).reachable;
         Some(Self {
             w: asked.options.w,
-            quorum: asked.options.quorum,
+            fallbacks: if asked.options.quorum == QuorumKind::Sloppy { fallbacks } else { 0 },
             conditions: asked.bucket.conditions,
             owners: count(placement.read_set()),
             local: count(&local),
@@ -131,13 +134,13 @@ impl Situation {
 
     fn meets_w_without_majority(&self) -> bool {
         let (needed, reachable) = match self.w {
-            _ if self.quorum == QuorumKind::Sloppy => return true,
             ConsistencyLevel::One => (1, self.owners.reachable),
-            ConsistencyLevel::Count(count) => (count.into(), self.owners.reachable),
+            ConsistencyLevel::Count(count) => (count.into(), self.owners.reachable + self.fallbacks),
+            ConsistencyLevel::Quorum => (self.owners.majority(), self.owners.reachable + self.fallbacks),
             ConsistencyLevel::LocalQuorum => (self.local.majority(), self.local.reachable),
-            ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
+            ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
         };
-        needed <= reachable && needed < self.owners.majority()
+        needed <= reachable && needed < self.owners.majority() + self.fallbacks
     }
 
     /// How this site could check the condition by itself.
@@ -162,7 +165,7 @@ mod tests {
     fn outage() -> Situation {
         Situation {
             w: ConsistencyLevel::LocalQuorum,
-            quorum: QuorumKind::Strict,
+            fallbacks: 0,
             conditions: Conditions::Global,
             owners: Count { reachable: 3, all: 6 },
             local: Count { reachable: 3, all: 3 },
@@ -191,8 +194,10 @@ mod tests {
         let one = Count { reachable: 1, all: 3 };
         assert!(detail(outage()).ends_with("can both succeed"));
         assert!(detail(Situation { voters: one, ..outage() }).ends_with("until most voters are reachable"));
-        let single_site = Situation { w: ConsistencyLevel::One, owners: one, local: one, ..outage() };
-        assert!(detail(single_site).ends_with("or write without the condition"));
+        let single_site = || Situation { w: ConsistencyLevel::One, owners: one, local: one, ..outage() };
+        assert!(detail(single_site()).ends_with("or write without the condition"));
+        let sloppy = Situation { w: ConsistencyLevel::Quorum, fallbacks: 1, ..single_site() };
+        assert!(detail(sloppy).ends_with("or write without the condition"));
         let unnoticed = Situation { owners: Count { reachable: 6, all: 6 }, ..outage() };
         assert!(detail(unnoticed).starts_with("too few; the condition needs 4 of the key's 6 owners"));
     }
