@@ -12,7 +12,7 @@ mod servers;
 mod workload;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio::runtime::{Builder, Runtime};
 
@@ -49,7 +49,7 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     for &nodes in &options.nodes {
         let mut trials = Vec::new();
         for &system in &options.systems {
-            trials.extend(measure(&runtime, &options, Servers::start(sizes, system, nodes)?)?);
+            trials.extend(measure(&runtime, &options, || Servers::start(sizes, system, nodes))?);
         }
         let path = options.charts.join(format!("faults-{nodes}.svg"));
         std::fs::write(&path, chart::draw(nodes, &options, &trials))?;
@@ -58,45 +58,34 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     Ok(sections.join("\n\n"))
 }
 
-/// Injects one fault after the other into the same cluster.
-fn measure(runtime: &Runtime, options: &Options, mut servers: Servers) -> Result<Vec<Trial>> {
-    let system = servers.system;
-    if system == System::Rondo {
-        runtime.block_on(workload::preload(&servers.endpoints()))?;
-    }
-    let trial = |servers: &mut Servers, fault, schedule| {
-        servers.settle()?;
-        match system {
-            System::Rondo => try_rondo(runtime, options, servers, fault, schedule),
-            System::Etcd => try_etcd(runtime, servers, fault, schedule),
-        }
-    };
-    // A warm-up, in which the nodes connect to each other and measure their latencies.
-    trial(&mut servers, Fault::None, Schedule { fault: Duration::ZERO, ..options.schedule })?;
+/// Injects one fault after the other.
+fn measure(runtime: &Runtime, options: &Options, start: impl Fn() -> Result<Servers>) -> Result<Vec<Trial>> {
     let mut trials = Vec::new();
+    let mut reusable = None;
     for &fault in &options.faults {
-        let trial = match fault.obstacle(&servers) {
-            Some(reason) => {
+        let mut servers = reusable.take().map_or_else(&start, Ok)?;
+        servers.settle()?;
+        let trial = match (fault.obstacle(&servers), servers.system) {
+            (Some(reason), system) => {
                 Trial { system, fault, clients: Vec::new(), note: Some(format!("not injected, because {reason}.")) }
             }
-            None => trial(&mut servers, fault, options.schedule)?,
+            (None, System::Rondo) => try_rondo(runtime, options, &mut servers, fault)?,
+            (None, System::Etcd) => try_etcd(runtime, &mut servers, fault, options.schedule)?,
         };
         eprintln!("{} nodes, {}", servers.clients.len(), report::progress(&trial));
         trials.push(trial);
+        // Rondo needs a new cluster: the next fault would hurt less on a node that the others have learnt to do without.
+        // In etcd, it hits whichever member leads by then.
+        reusable = (servers.system == System::Etcd).then_some(servers);
     }
     Ok(trials)
 }
 
-/// Each trial has new clients, which do not avoid the sick node yet.
-fn try_rondo(
-    runtime: &Runtime,
-    options: &Options,
-    servers: &mut Servers,
-    fault: Fault,
-    schedule: Schedule,
-) -> Result<Trial> {
+fn try_rondo(runtime: &Runtime, options: &Options, servers: &mut Servers, fault: Fault) -> Result<Trial> {
+    let schedule = options.schedule;
     let endpoints = servers.endpoints();
     let balancer = Balancer::new(&servers.clients);
+    runtime.block_on(workload::preload(&endpoints))?;
     let mut python = Python::start(options, &endpoints, schedule)?;
     let (plain, library) = runtime.block_on(async {
         tokio::try_join!(

@@ -55,7 +55,7 @@ impl Schedule {
     /// The time with requests before the fault.
     pub(super) const LEAD: Duration = Duration::from_millis(500);
     /// The time with requests after the fault, because the return of a node can hurt too.
-    const RECOVERY: Duration = Duration::from_millis(3_500);
+    const RECOVERY: Duration = Duration::from_millis(2_500);
     /// A request that takes this long has failed.
     pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 

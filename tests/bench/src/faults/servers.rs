@@ -83,7 +83,7 @@ impl Servers {
         };
         servers.fronts = (0..nodes.into()).map(|node| servers.front(node)).collect::<Result<_>>()?;
         servers.processes = (0..nodes.into()).map(|node| servers.spawn(node)).collect::<Result<_>>()?;
-        servers.settle().map(|()| servers)
+        Ok(servers)
     }
 
     fn front(&self, node: usize) -> Result<SocketAddr> {
