@@ -5,16 +5,19 @@
 //!
 //! A leader, and the judge of a condition, must be the same for all nodes. Such a *common* node keeps its turn for as long as the
 //! [pace](crate::pace) of the other owners explains its delay. If its time to begin was too short, it is asked again.
+//!
+//! The first attempt is *brief*: its node has only the failover delay to begin. So the next node can be asked that early if the first
+//! one has stalled (C20). A node that is merely late refuses the brief attempt, and is asked again with the full time.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Liveness, NodeId, View};
-use rondo_simulation::mutant;
+use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use smallvec::SmallVec;
 
 use crate::Now;
 use crate::message::{ReplicaError, ReplicaReply};
-use crate::pace::{Awaited, Measure};
+use crate::pace::{Awaited, Measure, STALL_CHECK_INTERVAL};
 use crate::plan::Plan;
 use crate::timers::{CLIENT_PATIENCE_MIN, Timers};
 
@@ -40,6 +43,19 @@ pub(crate) struct Forwarder {
     pub(crate) seeks_common_node: bool,
     /// The common node that was asked last.
     turn: Option<Turn>,
+    /// Whether the next attempt may be brief.
+    pub(crate) may_be_brief: bool,
+    /// Set while the last attempt is a brief one.
+    brief: Option<BriefAttempt>,
+}
+
+/// An attempt whose node has only the failover delay to begin.
+#[derive(Clone, Copy, Debug)]
+struct BriefAttempt {
+    node: NodeId,
+    begin_until: Now,
+    /// When to check next whether the node has stalled.
+    check_at: Now,
 }
 
 /// The time in which one common node has the request.
@@ -88,7 +104,11 @@ impl Forwarder {
 
     /// Notes that the request is sent to a node now, and gives it time according to its distance.
     pub(crate) fn ask(&mut self, to: NodeId, view: &View, timers: &Timers, now: Now, deadline: Now) -> Limits {
-        let mut patience = timers.reaching(view.distance(to)).forward_patience();
+        let timers = timers.reaching(view.distance(to));
+        let mut patience = timers.forward_patience();
+        let is_brief = std::mem::take(&mut self.may_be_brief) && !self.candidates.is_empty();
+        let delay = timers.failover_delay(view).filter(|_| is_brief);
+        self.brief = delay.map(|delay| BriefAttempt { node: to, begin_until: now + delay, check_at: now + delay });
         if self.seeks_common_node {
             let (compare_at, interval) = (now + patience / 2, timers.comparison_interval());
             let new = Turn { node: to, began: now, asks: 0, patience, excused: Now::ZERO, compare_at, interval };
@@ -102,7 +122,7 @@ impl Forwarder {
         (self.may_begin, self.due_at, self.next_ask_at) = (Some(to), now + patience, now + patience);
         let remaining = deadline.saturating_sub(now);
         let ms = |time: Now| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        Limits { remaining_ms: ms(remaining), start_within_ms: ms(remaining.min(patience)) }
+        Limits { remaining_ms: ms(remaining), start_within_ms: ms(remaining.min(delay.unwrap_or(patience))) }
     }
 
     /// Notes a reply. Returns false if none was expected of the node. A request that was lost on its way may still arrive.
@@ -110,6 +130,9 @@ impl Forwarder {
         let Some(index) = self.waiting.iter().position(|&node| node == from) else { return false };
         self.waiting.remove(index);
         if self.may_begin == Some(from) {
+            if let (Some(brief), Err(_)) = (self.brief, result) {
+                self.due_at = brief.begin_until;
+            }
             self.next_ask_at = self.due_at;
         }
         self.may_begin.take_if(|node| *node == from && matches!(result, Ok(_) | Err(ReplicaError::NotSent)));
@@ -127,14 +150,36 @@ impl Forwarder {
         self.turn.filter(|turn| self.may_begin == Some(turn.node) && self.waiting.contains(&turn.node))
     }
 
-    /// When [`compare`](Self::compare) is to be called next. [`Now::MAX`] if there is no need.
+    /// The brief attempt, while its reply is outstanding and its node was not passed over.
+    fn open_brief(&self) -> Option<BriefAttempt> {
+        self.brief.filter(|brief| self.may_begin == Some(brief.node) && self.waiting.contains(&brief.node))
+    }
+
+    /// Ends the time of a node that has stalled and can no longer begin. `view` is the newest one.
+    pub(crate) fn pass_over_stalled(&mut self, view: &View, now: Now) {
+        let Some(brief) = self.open_brief().filter(|brief| now >= brief.check_at) else { return };
+        assert!(now >= brief.begin_until, "C20: only one node at a time may begin a request");
+        if view.is_stalled(brief.node) {
+            reached("stalled nodes passed over");
+            self.turn = None;
+            self.due_at = now;
+            self.next_ask_at = now;
+        }
+    }
+
+    /// When [`compare`](Self::compare) and [`pass_over_stalled`](Self::pass_over_stalled) are to be called next. [`Now::MAX`] if there is no need.
     pub(crate) fn compare_at(&self) -> Now {
-        self.open_turn().map_or(Now::MAX, |turn| turn.compare_at)
+        let check_at = self.open_brief().map_or(Now::MAX, |brief| brief.check_at);
+        self.open_turn().map_or(check_at, |turn| turn.compare_at.min(check_at))
     }
 
     /// Lets a late common node keep its turn if the other owners are slow too. Call it before [`advance`](Self::advance).
     pub(crate) fn compare(&mut self, key: &Key, plan: &Plan, measure: Measure<'_>, now: Now) {
         let Some(turn) = self.open_turn() else { return };
+        // A comparison costs probes and syncs, which the early wake-ups of a brief attempt must not cause.
+        if self.brief.is_some() && now < turn.compare_at.min(self.next_ask_at) {
+            return;
+        }
         let owners = plan.read_set.iter().filter(|owner| owner.liveness != Liveness::Down).map(|owner| owner.node);
         let others: NodeList = owners.filter(|node| ![turn.node, plan.this].contains(node)).collect();
         let excused = Awaited::Request.limit(measure(key, turn.node, &others));
@@ -142,9 +187,24 @@ impl Forwarder {
         self.next_ask_at = self.due_at.max(turn.began + excused).max(now.min(self.next_ask_at));
     }
 
+    /// Makes a node that has just failed a brief attempt the next candidate again, because it may have lacked only the time. Returns
+    /// whether it has.
+    pub(crate) fn repeat_brief(&mut self, from: NodeId) -> bool {
+        let is_again = self.brief.take_if(|brief| brief.node == from).is_some();
+        if is_again {
+            reached("brief attempts repeated");
+            self.asked.pop();
+            self.candidates.push(from);
+        }
+        is_again
+    }
+
     /// Makes a common node that has just replied the next candidate again, if another owner would do no better. Returns whether
     /// it has.
     pub(crate) fn ask_again(&mut self, from: NodeId, setback: Setback, now: Now) -> bool {
+        if self.repeat_brief(from) {
+            return true;
+        }
         let is_due = |turn: &Turn| match setback {
             Setback::Expired => now < turn.began + turn.patience.max(turn.excused) && !mutant("takes slow for silent"),
             Setback::Unfinished => turn.excused > turn.patience && now < turn.began + turn.excused,
@@ -158,6 +218,9 @@ impl Forwarder {
     pub(crate) fn advance(&mut self, now: Now) -> bool {
         if let Some(turn) = self.turn.as_mut().filter(|turn| now >= turn.compare_at) {
             turn.compare_at = now + turn.interval;
+        }
+        if let Some(brief) = self.brief.as_mut().filter(|brief| now >= brief.check_at) {
+            brief.check_at = now + STALL_CHECK_INTERVAL;
         }
         let is_over = now >= self.next_ask_at;
         self.may_begin.take_if(|_| is_over);

@@ -314,12 +314,11 @@ impl Read {
     }
 
     /// Asks for permission to hedge if an owner is late and another one can be asked. The same owner counts as late
-    /// again after `hedge_after_ms`.
+    /// again after the failover delay.
     fn check_late_replicas(&mut self, now: Now, actions: &mut Actions) {
-        let next = now + self.timers.hedge_after();
+        let next = now + self.timers.late_after(&self.plan.scope.view);
         let mut late = None;
-        let this = self.plan.this;
-        for replica in self.replicas.iter_mut().filter(|r| r.node != this && r.is_waiting() && now >= r.late_at) {
+        for replica in self.replicas.iter_mut().filter(|r| r.is_waiting() && now >= r.late_at) {
             replica.late_at = next;
             late = late.or(Some(replica.node));
         }
@@ -408,6 +407,8 @@ impl Read {
         replica.late_at = late_at;
         if to == self.plan.this {
             replica.pending = Pending::Object;
+            // A read from a healthy disk may well take longer than the peers' reads from memory.
+            replica.late_at = self.timers.failover_delay(&self.plan.scope.view).map_or(Now::MAX, |delay| now + delay);
             let action = if replica.is_fallback { Action::ReadHintsHere { key } } else { Action::ReadHere { key } };
             return actions.push(action);
         }
@@ -461,7 +462,7 @@ impl Read {
     /// Requests a wake-up for the next time at which an owner is late or is asked again, or the read gives up. An earlier
     /// wake-up that was already requested is kept.
     fn schedule_wake(&mut self, actions: &mut Actions) {
-        let late = self.replicas.iter().filter(|r| r.node != self.plan.this && r.is_waiting()).map(|r| r.late_at);
+        let late = self.replicas.iter().filter(|r| r.is_waiting()).map(|r| r.late_at);
         let next = late
             .chain(self.give_up_at)
             .chain(self.retry_at)

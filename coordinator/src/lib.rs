@@ -45,6 +45,10 @@
 //!   believed to be up. The limit of C9 does not hold it back.
 //! - **C19** `local-quorum` counts in the [site](sites) of the node that the client asked, whichever owner coordinates. For the
 //!   clients of one site, it is the majority of C12, C16 and C17. Only a condition makes it wait for another site.
+//! - **C20** A request turns away from a [stalled](rondo_ring::Responsiveness) node after the failover delay, but never while that
+//!   node may still begin it. A node that is only late keeps the request.
+//! - **C21** A node that [cannot write](rondo_ring::View::can_write) leaves its clients' writes, conditions and the lead to the
+//!   other owners, if those make a quorum. The last of the owners that are up never declines.
 
 pub mod answer;
 pub mod bucket;
@@ -289,6 +293,9 @@ pub trait Replicas {
 
     /// Returns the [pace] of this node and of its peers.
     fn pace(&self) -> Duration;
+
+    /// Notes that a peer has asked this node to [step down](register::RegisterMessage::StepDown).
+    fn step_down(&self);
 }
 
 /// The callback that takes a reply.

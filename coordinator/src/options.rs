@@ -1,5 +1,7 @@
 //! Settings of the coordinator.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// Settings of the coordinator. All times are in milliseconds, and grow by themselves for owners that are far away.
@@ -7,14 +9,13 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields, default)]
 pub struct CoordinatorOptions {
     /// How long a forwarded write waits for one owner before another is asked too, 10 to 5,000. It should be above the
-    /// latency of a slow but healthy owner, and far enough below 1,000 that a hung owner causes no visible stall.
+    /// latency of a slow but healthy owner. One that answers nothing is passed over after as little as an eighth of it.
     pub forward_patience_ms: u32,
     /// How long a read waits at most before it asks one more owner, 1 to 5,000. It waits less if the owners are known
     /// to answer faster.
     pub hedge_after_ms: u32,
     /// How long a listing waits for a page from one owner before other owners are asked too, 10 to 5,000. It should be
-    /// above the time for a page from a busy disk, and far enough below 1,000 that a hung owner causes no visible
-    /// stall.
+    /// above the time for a page from a busy disk. An owner that answers nothing is passed over earlier.
     pub page_patience_ms: u32,
     /// How long a read waits for an owner that is believed to be down, 1 to 5,000.
     pub down_patience_ms: u32,
@@ -49,6 +50,11 @@ pub struct OptionError {
 }
 
 impl CoordinatorOptions {
+    /// The shortest time after which a request turns away from a stalled node.
+    pub fn failover_delay_min(&self) -> Duration {
+        Duration::from_millis(self.forward_patience_ms.into()) / 8
+    }
+
     /// Returns an error for the first setting that is out of range.
     pub fn validate(&self) -> Result<(), OptionError> {
         let ranges = [

@@ -13,6 +13,9 @@ use rondo_storage::Key;
 /// A slower pace is a fault. It must not stretch the time limits without end.
 const PACE_MAX: Duration = Duration::from_secs(1);
 
+/// How often a request that has waited for the failover delay checks whether its node has stalled.
+pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
 /// What a node waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {

@@ -4,11 +4,12 @@
 //! give the partition up. So they never coordinate a write or judge a condition.
 
 mod fallbacks;
+mod leaders;
 
 use std::sync::Arc;
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{Epoch, Liveness, NodeId, Phase, Replication, ReplicationFactor, Token, View};
+use rondo_ring::{Epoch, Liveness, NodeId, Phase, Replication, ReplicationFactor, Responsiveness, Token, View};
 use smallvec::SmallVec;
 
 use crate::consistency_level::ConsistencyLevel;
@@ -59,7 +60,8 @@ pub(crate) struct Plan {
     /// The epoch that last changed who serves the partition. Replicas that know other owners refuse operations with it.
     pub(crate) epoch: Epoch,
     /// The owners that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
-    /// node's zone come first, then those of its site. A local quorum puts other sites last.
+    /// node's zone come first, then those of its site. A local quorum puts other sites last. A node that has stalled lately comes
+    /// after the others at its distance.
     pub(crate) read_set: SmallVec<[Owner; 3]>,
     /// The owners that only take writes. Mostly none.
     pub(crate) write_only: SmallVec<[Owner; 1]>,
@@ -134,8 +136,9 @@ impl Plan {
         let order = |owner: &Owner| {
             let zone = zone_of(owner.node);
             let is_far = zone != own_zone && site_of_zone(zone) != own_site;
-            let remoteness = (is_far, view.distance(owner.node), zone != own_zone);
-            (is_local && !quorum.counts(owner.node), owner.liveness, remoteness)
+            let is_lagging = view.responsiveness(owner.node) != Responsiveness::Prompt;
+            let remoteness = (is_far, view.distance(owner.node), is_lagging, zone != own_zone);
+            (is_local && !quorum.counts(owner.node), owner.liveness, view.is_stalled(owner.node), remoteness)
         };
         let (mut read_set, mut others) = (SmallVec::<[Owner; 3]>::new(), SmallVec::<[_; 3]>::new());
         for owner in read.iter().enumerate().map(owner) {

@@ -17,6 +17,7 @@
 //!
 //! A silent coordinator is replaced by the next one, except for an increment without an `Idempotency-Key`, which would count twice.
 //! In a sloppy quorum a fallback coordinates if no owner can be reached. `locality.rs` has the rules of `local-quorum`.
+//! An owner whose disk is full or slow lets another one coordinate (`own_disk.rs`).
 //!
 //! # Phases
 //!
@@ -48,6 +49,7 @@ mod hints;
 mod kind;
 mod locality;
 mod moves;
+mod own_disk;
 mod phase;
 mod reading;
 mod request;
@@ -71,9 +73,10 @@ pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now, StepNumber};
 use additions::{Identity, Instructions};
-use forward::Stall;
+use forward::{EarlierAttempts, Stall};
 use kind::{FirstRead, Kind};
 pub use locality::Locality;
+use own_disk::OwnDisk;
 use phase::Phase;
 pub use request::WriteRequest;
 use steps::{Step, Steps, Task};
@@ -99,6 +102,8 @@ pub struct Write {
     exclusive_until: Now,
     /// Whether a node may have the write that was asked before this one began to coordinate it.
     elsewhere: Outcome,
+    earlier_attempts: Option<EarlierAttempts>,
+    own_disk: OwnDisk,
     /// How often the pause before a retry has doubled. `None` until a node has to be asked again.
     pause_doublings: Option<u8>,
     has_probed: bool,
@@ -130,6 +135,8 @@ impl Write {
                 Origin::Client { .. } => now + CLIENT_PATIENCE_MIN,
             },
             elsewhere: Outcome::NotApplied,
+            earlier_attempts: None,
+            own_disk: OwnDisk::Usable,
             pause_doublings: None,
             has_probed: false,
             is_answered: false,
@@ -152,7 +159,9 @@ impl Write {
 
     /// Coordinates the write, or hands it to a node that may.
     fn begin(&mut self, now: Now, actions: &mut Actions) {
-        if self.plan.owns() && !self.is_judged_elsewhere() {
+        if self.avoids_own_disk(&self.plan.scope.view) {
+            self.hand_over(now, actions);
+        } else if self.plan.owns() && !self.is_judged_elsewhere() {
             self.coordinate(now, actions);
         } else if self.is_sent_to_fallback() {
             self.coordinate_as_fallback(actions);
@@ -220,6 +229,8 @@ impl Write {
             self.give_up_retries(now, actions);
         } else if matches!(self.phase, Phase::Forwarding(_)) {
             self.on_forward_wake(now, actions);
+        } else if self.awaits_own_sync() {
+            self.check_own_sync(now, actions);
         } else {
             self.replace_silent_owners(now, actions);
             self.retry(now, actions);

@@ -24,10 +24,12 @@
 //! - **L7** An owner follows one leader in each round. Owners with old disks can elect a second one, whose versions may be lower
 //!   than those of the first. An owner that served both would acknowledge such a version, and not keep it.
 //! - **L8** A leader is replaced if it is silent or far slower than the other owners, and not if all are slow ([`pace`](crate::pace)).
+//! - **L9** Full disks refuse new values, but a write that has begun can be completed, so its key stays readable (`full_disks.rs`).
 
 mod agreement;
 mod election;
 mod forwarding;
+mod full_disks;
 mod leading;
 mod lease;
 mod witnesses;
@@ -35,6 +37,7 @@ mod witnesses;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, StoreError, Stored};
@@ -206,6 +209,8 @@ pub struct Register {
     moved_at: Option<Now>,
     /// Whether this node has written a version for the request.
     has_proposed: bool,
+    /// The owners that have refused the present version for lack of disk space.
+    full_owners: NodeList,
     /// How often the request has begun again.
     retries: u32,
     /// The nodes that were asked to lead. One of them may still begin when the request has gone on to other steps.
@@ -252,9 +257,11 @@ impl Register {
             has_moved: false,
             moved_at: None,
             has_proposed: false,
+            full_owners: NodeList::new(),
             retries: 0,
             leaders: Forwarder::default(),
         };
+        register.leaders.may_be_brief = true;
         let mut actions = RegisterActions::new();
         match (&register.request.operation, register.request.origin) {
             (Operation::Read, Origin::Client { .. }) if !register.request.is_leased => {
@@ -277,6 +284,9 @@ impl Register {
 
     /// Handles a wake-up. `view` is the newest view of this node.
     pub fn on_wake(&mut self, view: &Arc<View>, now: Now) -> RegisterActions {
+        if matches!(self.step, Step::Forwarding(_)) {
+            self.leaders.pass_over_stalled(view, now);
+        }
         self.on_event(self.number, RegisterEvent::Wake, view, now)
     }
 
@@ -310,14 +320,17 @@ impl Register {
 
     /// Leads here, or hands the request to the leader.
     fn find_leader(&mut self, now: Now, actions: &mut RegisterActions) {
+        let steps_down = self.plan.steps_down(&self.plan.scope.view);
+        let may_lead = self.plan.owns() && !self.is_behind(now) && !steps_down;
         match self.request.origin {
             Origin::Client { .. } => self.forward(now, actions),
-            Origin::Peer { .. } if self.plan.owns() && !self.is_behind(now) => self.lead(actions),
+            Origin::Peer { .. } if may_lead => self.lead(actions),
             Origin::Peer { .. } if self.has_proposed => {
                 let (required, acked, n) = self.votes();
                 let failure = Failure::Unavailable { required, acked, n, outcome: Outcome::Unknown };
                 self.answer(Err(failure), actions);
             }
+            Origin::Peer { .. } if steps_down => self.answer(Err(Failure::Busy), actions),
             Origin::Peer { .. } => self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions),
         }
     }
@@ -424,12 +437,6 @@ fn plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
 /// Whether no owner that has yet to vote seems to be up in the newest view. One that is only slow is worth waiting for: each
 /// new round outvotes the requests of a rival.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
-    plan.write_set().all(|owner| !votes.is_asked(owner.node) || view.liveness(owner.node) != Liveness::Up)
-}
-
-/// The owners that may lead, in the order in which they are asked.
-fn candidates(plan: &Plan) -> SmallVec<[NodeId; 7]> {
-    let mut owners: SmallVec<[_; 7]> = plan.read_set.iter().filter(|owner| owner.liveness != Liveness::Down).collect();
-    owners.sort_by_key(|owner| (owner.liveness, owner.rank));
-    owners.iter().map(|owner| owner.node).collect()
+    let is_suspect = |node| view.liveness(node) != Liveness::Up || view.is_stalled(node);
+    plan.write_set().all(|owner| !votes.is_asked(owner.node) || is_suspect(owner.node))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rondo_ring::Liveness;
+use rondo_ring::{Liveness, View};
 
 use crate::options::CoordinatorOptions;
 use crate::plan::Plan;
@@ -62,6 +62,17 @@ impl Timers {
 
     pub(crate) fn hedge_after(&self) -> Duration {
         ms(self.options.hedge_after_ms) + 2 * self.reach
+    }
+
+    /// The measured failover delay (C20). `None` if the request leaves the data centre, or if the nodes are too slow for it to
+    /// shorten the wait.
+    pub(crate) fn failover_delay(&self, view: &View) -> Option<Duration> {
+        view.failover_delay().filter(|delay| self.reach.is_zero() && *delay < self.forward_patience())
+    }
+
+    /// Returns how long one step of an owner may take before the request looks for a way around it.
+    pub(crate) fn late_after(&self, view: &View) -> Duration {
+        self.failover_delay(view).unwrap_or(Duration::MAX).min(self.hedge_after())
     }
 
     pub(crate) fn page_patience(&self) -> Duration {

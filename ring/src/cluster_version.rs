@@ -64,6 +64,10 @@ impl ClusterVersion {
     /// Release 0.4.0: owners confirm a version of a register without getting it again, and show how quick their disks are. A
     /// forwarded request on a register says when it began.
     pub const CONFIRMATIONS: Self = Self(9);
+    /// A leader can ask replicas with full disks to store a version in their reserve.
+    pub const RESERVE_WRITES: Self = Self(10);
+    /// A node that keeps stalling is asked to step down.
+    pub const STEPPING_DOWN: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
     pub const RICH_UPDATES: Self = Self(9);
     /// Release 0.4.0: a key can have nine owners, and the regions nine places.

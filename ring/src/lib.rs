@@ -93,4 +93,4 @@ pub use partition_set::PartitionSet;
 pub use regions::Places;
 pub use rondo_simulation::{self as simulation, Random};
 pub use topology::{FirstN, Phase, Placement, Replication, Topology, TopologyMember};
-pub use view::{Liveness, View};
+pub use view::{Liveness, Measurements, Responsiveness, View};

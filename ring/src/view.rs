@@ -22,6 +22,28 @@ pub enum Liveness {
     Down,
 }
 
+/// Whether a node keeps up with the others. Unlike [`Liveness`], this changes within milliseconds, and decides only in which order
+/// requests ask the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Responsiveness {
+    /// The node keeps up.
+    Prompt,
+    /// The node has stalled within the last seconds, and may do so again.
+    Recovering,
+    /// The node answers nothing while others do, or keeps pausing. This node itself also counts as stalled if its disk is full, or far
+    /// slower than those of its peers.
+    Stalled,
+}
+
+/// What a node has measured of itself and of the peers in its data centre.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Measurements {
+    /// How long a request waits before it turns away from a stalled node. `None` before the first measurement.
+    pub failover_delay: Option<Duration>,
+    /// The nodes that are not [prompt](Responsiveness::Prompt).
+    pub lagging: BTreeMap<NodeId, Responsiveness>,
+}
+
 /// A topology and the liveness of its members, as seen by the node `this`.
 #[derive(Clone, Debug)]
 pub struct View {
@@ -30,6 +52,7 @@ pub struct View {
     /// The liveness of each member, in the order of `topology.members()`.
     liveness: Vec<Liveness>,
     distances: Distances,
+    measurements: Measurements,
 }
 
 /// The measured round trip to each member that is far away. Empty within a data centre.
@@ -43,13 +66,39 @@ impl View {
     pub fn new(this: NodeId, topology: Arc<Topology>, liveness: impl Fn(NodeId) -> Liveness) -> Self {
         let liveness =
             topology.members().iter().map(|m| if m.id == this { Liveness::Up } else { liveness(m.id) }).collect();
-        Self { this, topology, liveness, distances: Distances::new() }
+        Self { this, topology, liveness, distances: Distances::new(), measurements: Measurements::default() }
     }
 
     /// Sets which members are far away.
     #[must_use]
     pub fn with_distances(self, distances: Distances) -> Self {
         Self { distances, ..self }
+    }
+
+    /// Sets which nodes keep up with the others.
+    #[must_use]
+    pub fn with_measurements(self, measurements: Measurements) -> Self {
+        Self { measurements, ..self }
+    }
+
+    /// See [`Measurements::failover_delay`].
+    pub fn failover_delay(&self) -> Option<Duration> {
+        self.measurements.failover_delay
+    }
+
+    /// Whether a node keeps up with the others.
+    pub fn responsiveness(&self, node: NodeId) -> Responsiveness {
+        self.measurements.lagging.get(&node).copied().unwrap_or(Responsiveness::Prompt)
+    }
+
+    /// Whether a node is [stalled](Responsiveness::Stalled).
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        self.responsiveness(node) == Responsiveness::Stalled
+    }
+
+    /// Whether this node is fit to coordinate writes now. If not, it leaves them to other replicas.
+    pub fn can_write(&self) -> bool {
+        !self.is_stalled(self.this)
     }
 
     /// The members that are far away.

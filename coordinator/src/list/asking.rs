@@ -25,6 +25,17 @@ impl List {
         }
     }
 
+    /// Makes the pages of stalled nodes late (C20). `view` is the newest one. Returns true if the listing needs a wake-up for that.
+    pub fn notice_stalls(&mut self, view: &View, now: Now) -> bool {
+        let stalled = self.streams.iter_mut().filter(|stream| view.is_stalled(stream.node));
+        let mut has_stalled = false;
+        for late_at in stalled.filter_map(|stream| stream.pending.as_mut()?.late_at.as_mut()) {
+            *late_at = now;
+            has_stalled = true;
+        }
+        has_stalled
+    }
+
     /// Asks another owner for each one that is late.
     pub(super) fn hedge(&mut self, now: Now) {
         self.wait_for_no_page();

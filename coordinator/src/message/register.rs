@@ -75,6 +75,21 @@ pub enum RegisterMessage {
     },
     /// Sync your disk, so that the sender learns its [pace](crate::pace). Answered with `Merged`. From cluster version 9 on.
     Sync,
+    /// You keep stalling while other nodes answer, so leave the lead to them for a while. Answered with `Merged`. From cluster
+    /// version 10 on.
+    StepDown,
+    /// Like `Accept`, even if the free space is below the reserve. The leader sends it only after a refusal, if the key would
+    /// otherwise stay unreadable. From cluster version 10 on.
+    AcceptIntoReserve {
+        /// The key.
+        key: Key,
+        /// N of the bucket.
+        n: ReplicationFactor,
+        /// The leader's round.
+        round: Round,
+        /// The version, as an envelope.
+        object: Bytes,
+    },
 }
 
 /// A client's request on its way to the leader.
@@ -128,9 +143,10 @@ impl RegisterMessage {
     /// Returns the bucket and the key that the message is about. Promises and leases are about many keys.
     pub fn subject(&self) -> (&str, &str) {
         match self {
-            Self::Promise { .. } | Self::Lease { .. } | Self::Sync => ("", ""),
+            Self::Promise { .. } | Self::Lease { .. } | Self::Sync | Self::StepDown => ("", ""),
             Self::Consult { key, .. }
             | Self::Accept { key, .. }
+            | Self::AcceptIntoReserve { key, .. }
             | Self::Confirm { key, .. }
             | Self::Learn { key, .. }
             | Self::Propose(ForwardedProposal { key, .. }) => (key.bucket(), key.key()),

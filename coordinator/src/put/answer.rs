@@ -100,12 +100,16 @@ impl Write {
         if self.is_answered {
             return;
         }
+        let refused = Refused::of(refused);
         if self.outcome() == Outcome::Unknown {
-            // The first round is stored, or a node that was asked before has carried out the write. A failed condition, for example,
-            // may be the work of that very attempt, and the client would take it for a rival's.
-            return self.answer_unavailable(actions);
+            // The first round is stored, or a node that was asked before may have carried out the write.
+            return match (refused, &self.phase) {
+                (Refused::Finally(failure), Phase::Unwritten) => self.await_earlier_attempts(failure, now, actions),
+                _ => self.answer_unavailable(actions),
+            };
         }
-        match (Refused::of(refused), self.request.origin) {
+        match (refused, self.request.origin) {
+            (Refused::Finally(Failure::LowDisk), _) if self.may_hand_over() => self.hand_over(now, actions),
             (Refused::Finally(failure), _) => self.answer(Err(failure), actions),
             // The sender of a forwarded write asks the next owner. A time-out tells it that it may also ask again.
             (Refused::OnlyHere, Origin::Peer { .. }) => self.answer_unavailable(actions),
@@ -148,7 +152,7 @@ impl Refused {
             StoreError::OutcomeForgotten => Failure::OutcomeForgotten,
             StoreError::Overtaken => Failure::Overtaken,
             StoreError::Document(error) => Failure::Document(error),
-            // These two concern the node that the client has asked, so the client should know.
+            // These two concern the node that the client has asked, so the client should know if no other owner steps in.
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Failure::LowDisk,
             StoreError::Engine(EngineError::Busy) => Failure::Busy,
             StoreError::GivenUp | StoreError::OtherGeneration => return Self::ForTheMoment,

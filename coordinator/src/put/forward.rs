@@ -28,7 +28,7 @@ mod probes;
 mod report;
 
 use rondo_ring::view::NodeList;
-use rondo_ring::{ClusterVersion, NodeId};
+use rondo_ring::{ClusterVersion, NodeId, View};
 
 use super::{Origin, Phase, Task, Write, WriteRequest};
 use crate::answer::{Failure, Outcome};
@@ -38,6 +38,14 @@ use crate::pace::Measure;
 use crate::{Action, Actions, Now};
 use attempts::{Context, Next};
 pub(super) use attempts::{Forwarding, Stall};
+
+/// The attempts of other nodes, after this node has taken over from them.
+#[derive(Debug)]
+pub(super) struct EarlierAttempts {
+    forwarding: Box<Forwarding>,
+    /// The replies that have arrived since.
+    replies: Vec<(NodeId, Result<ReplicaReply, ReplicaError>)>,
+}
 
 impl Write {
     /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused with the
@@ -51,6 +59,7 @@ impl Write {
         self.pause_doublings = None;
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
         forwarding.nodes.seeks_common_node = self.kind.is_conditional();
+        forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_repetitions();
         self.phase = Phase::Forwarding(forwarding);
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
@@ -60,6 +69,15 @@ impl Write {
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if let (Phase::Forwarding(forwarding), false) = (&mut self.phase, self.is_answered) {
             forwarding.nodes.compare(&self.request.key, &self.plan, measure, now);
+        }
+    }
+
+    /// Takes from the newest view which nodes have stalled. The driver calls this before each wake-up.
+    pub fn notice_stalls(&mut self, view: &View, now: Now) {
+        match &mut self.phase {
+            Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(view, now),
+            Phase::Reading => self.notice_own_stall(view),
+            _ => {}
         }
     }
 
@@ -81,7 +99,10 @@ impl Write {
         actions: &mut Actions,
     ) {
         if !matches!(self.phase, Phase::Forwarding(_)) {
-            // This node has taken over. It counts the other one as one that may have the write, whatever that reports.
+            // This node has taken over. It counts the other one as one that may have the write, unless it rejects the write itself.
+            if let Some(earlier) = &mut self.earlier_attempts {
+                earlier.replies.push((from, result));
+            }
             return;
         }
         if let Ok(ReplicaReply::Forwarded(Err(Failure::Moved(owners)))) = &result {
@@ -159,13 +180,29 @@ impl Write {
 
     /// Coordinates the write here, because no node that was asked has done so. Some of them may have begun it.
     fn coordinate_here(&mut self, now: Now, actions: &mut Actions) {
-        let Phase::Forwarding(forwarding) = &self.phase else { return };
+        let Phase::Forwarding(forwarding) = std::mem::replace(&mut self.phase, Phase::Unwritten) else {
+            unreachable!("invariant: only a forwarded write comes back")
+        };
         self.fallbacks.exclude(&forwarding.nodes.asked);
         self.elsewhere = forwarding.outcome();
         self.identity.is_repeated |= self.elsewhere == Outcome::Unknown && self.marks_repetitions();
-        self.phase = Phase::Unwritten;
+        self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
         self.decide_kind();
         if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(actions) }
+    }
+
+    /// Handles a rejection by this node's store while a node that was asked before may have the write. A failed condition may be the
+    /// work of that very attempt. But a node that has only paused soon reports that it has not begun, and then the rejection holds.
+    pub(super) fn await_earlier_attempts(&mut self, rejection: Failure, now: Now, actions: &mut Actions) {
+        let Some(EarlierAttempts { forwarding, replies }) = self.earlier_attempts.take() else {
+            return self.answer_unavailable(actions);
+        };
+        assert!(self.phase.round().is_none(), "C1: a write that has a version keeps it");
+        self.phase = Phase::Forwarding(forwarding);
+        self.advance_forwarding(now, actions, |forwarding, context| forwarding.on_rejected_here(rejection, context));
+        for (from, result) in replies {
+            self.on_forward_reply(from, result, now, actions);
+        }
     }
 
     /// Whether the owners understand the mark of a repetition.

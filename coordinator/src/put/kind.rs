@@ -101,6 +101,11 @@ impl Kind {
         Self { reach, needs_majority, first_read, rivals, mark, is_repeatable: is_repeatable(change), may_begin_late }
     }
 
+    /// Whether a short time to begin does no harm. Without a majority, a late write would skip its second round and leave siblings.
+    pub(super) fn suits_brief_attempt(&self) -> bool {
+        self.is_repeatable && (self.needs_majority || self.rivals != Rivals::ReplacedInSecondRound)
+    }
+
     pub(super) fn is_conditional(&self) -> bool {
         self.first_read == FirstRead::ForCondition
     }

@@ -145,15 +145,20 @@ impl Write {
         }
     }
 
+    /// Forgets which fallbacks were chosen.
+    pub(super) fn renew_fallbacks(&mut self) {
+        let scope = &self.plan.scope;
+        self.fallbacks = Fallbacks::new(&scope.view, self.request.key.token(), scope.n, self.request.quorum);
+        self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<NodeList>());
+    }
+
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.
     pub(super) fn begin_anew(&mut self, now: Now, actions: &mut Actions) {
         assert!(self.phase.round().is_none(), "C1: a write that has a dot does not begin anew");
         self.phase = Phase::Unwritten;
         self.plan = self.plan.anew(self.plan.scope.purpose);
         self.decide_kind();
-        let (view, key) = (&self.plan.scope.view, &self.request.key);
-        self.fallbacks = Fallbacks::new(view, key.token(), self.plan.scope.n, self.request.quorum);
-        self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<NodeList>());
+        self.renew_fallbacks();
         match self.elsewhere {
             Outcome::NotApplied => self.begin(now, actions),
             Outcome::Unknown if self.plan.owns() => self.coordinate(now, actions),

@@ -102,7 +102,7 @@ impl Write {
             self.instructions.findings.is_local = self.reads_only_its_site();
         }
         match (read, self.kind.is_conditional()) {
-            (Ok(answer), true) => self.merge_read(&answer.object, actions),
+            (Ok(answer), true) => self.merge_read(&answer.object, now, actions),
             (Ok(answer), false) => {
                 self.note_learnt(*answer.object);
                 self.update(actions);
@@ -131,12 +131,13 @@ impl Write {
     }
 
     /// Merges what the quorum holds into this node's store.
-    fn merge_read(&mut self, theirs: &Object, actions: &mut Actions) {
+    fn merge_read(&mut self, theirs: &Object, now: Now, actions: &mut Actions) {
         if theirs.context.is_empty() {
             return self.update(actions);
         }
         let (step, key) = (self.steps.open(self.plan.this, Task::MergeRead), self.request.key.clone());
         actions.push(Action::MergeHere { step, key, object: theirs.encode(), durability: Durability::Fsync });
+        self.check_own_sync(now, actions);
     }
 
     /// Lets the store judge the condition, now that it holds what the quorum holds.

@@ -85,8 +85,9 @@ impl Register {
         self.wake_for_late(now, actions);
     }
 
-    fn wake_for_late(&self, now: Now, actions: &mut RegisterActions) {
-        actions.push(RegisterAction::WakeAt((now + self.timers.hedge_after()).min(self.request.deadline)));
+    pub(super) fn wake_for_late(&self, now: Now, actions: &mut RegisterActions) {
+        let late_at = now + self.timers.late_after(&self.plan.scope.view);
+        actions.push(RegisterAction::WakeAt(late_at.min(self.request.deadline)));
     }
 
     /// Asks the owners that are chosen, nearest first. The first of all is asked for the object, the others for digests.

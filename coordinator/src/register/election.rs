@@ -12,7 +12,7 @@ use rondo_storage::store::{Group, StoreError};
 use rondo_storage::versions::Round;
 use smallvec::SmallVec;
 
-use super::{RegisterMessage, RegisterReply, awaits_only_suspects, candidates};
+use super::{RegisterMessage, RegisterReply, awaits_only_suspects};
 use crate::Now;
 use crate::answer::{Failure, Outcome};
 use crate::consistency_level::ConsistencyLevel;
@@ -96,7 +96,7 @@ impl Election {
     /// How long this node asks for no round after another one has asked it for a promise (L6). Each owner waits a round trip
     /// longer than the one before it, so that they do not all begin again at the same moment.
     pub fn restraint(&self) -> Now {
-        let place = candidates(&self.plan).iter().take_while(|node| **node != self.plan.this).count();
+        let place = self.plan.leaders().iter().take_while(|node| **node != self.plan.this).count();
         if mutant("deposes new leaders") { Now::ZERO } else { (LEADER_STEPS + place as u32) * self.plan.farthest() }
     }
 
@@ -175,6 +175,10 @@ impl Election {
                 self.fail(&mut actions);
                 return actions;
             }
+            ElectionEvent::Late(view) if self.has_disk_stalled(&view) => {
+                self.fail(&mut actions);
+                return actions;
+            }
             ElectionEvent::Late(view) => {
                 let is_stuck = awaits_only_suspects(&self.plan, &self.plan.quorum, &view);
                 if is_stuck && self.outvoted_by >= self.round && self.rounds < ROUNDS_MAX {
@@ -208,6 +212,12 @@ impl Election {
             Decision::Impossible => self.fail(&mut actions),
         }
         actions
+    }
+
+    /// Whether this node's disk has stalled since the election began, and another owner can lead. If it had stalled before, the
+    /// others were asked already.
+    fn has_disk_stalled(&self, view: &View) -> bool {
+        !self.is_after_refill() && self.plan.scope.view.can_write() && self.plan.steps_down(view)
     }
 
     fn fail(&self, actions: &mut ElectionActions) {

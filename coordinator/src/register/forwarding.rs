@@ -11,7 +11,7 @@ use rondo_storage::versions::Round;
 
 use super::{
     ForwardedProposal, Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage,
-    RegisterReply, Step, candidates,
+    RegisterReply, Step,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome};
@@ -31,7 +31,7 @@ pub(super) struct Forwarding {
 impl Register {
     /// Hands the request to the leader, which can be this node.
     pub(super) fn forward(&mut self, now: Now, actions: &mut RegisterActions) {
-        let mut candidates = candidates(&self.plan);
+        let mut candidates = self.plan.leaders();
         candidates.retain(|node| *node != self.plan.this || !self.cannot_lead);
         if self.is_behind(now) {
             let others = self.plan.write_only.iter().filter(|owner| owner.liveness == Liveness::Up);

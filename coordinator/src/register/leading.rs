@@ -14,10 +14,10 @@ use rondo_storage::versions::{Object, Round};
 use super::witnesses::Witnesses;
 use super::{
     Register, RegisterAction, RegisterActions, RegisterAnswer, RegisterEvent, RegisterMessage, RegisterReply, Step,
-    awaits_only_suspects, candidates, plan,
+    awaits_only_suspects, plan,
 };
 use crate::Now;
-use crate::answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
+use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 use crate::message::{Origin, Refusal, ReplicaError, ReplicaReply, ReplicaValue};
 use crate::quorum::{Decision, Quorum};
 
@@ -43,6 +43,8 @@ pub(super) enum Leading {
         quorum: Quorum,
         /// The owners that were only asked to confirm that they have it.
         confirming: NodeList,
+        /// Whether owners with full disks can still be asked to use their reserve (L9).
+        may_use_reserve: bool,
     },
 }
 
@@ -143,13 +145,16 @@ impl Register {
                     Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => quorum.ack(from),
                     _ => quorum.fail(from),
                 }
+                if matches!(result, Ok(ReplicaReply::Refused(Refusal::LowDisk))) {
+                    self.full_owners.push(from);
+                }
                 self.note_round(&result);
                 self.count_votes(now, actions);
             }
             _ => {}
         }
         if self.overtaken_votes(now).is_some() {
-            actions.push(RegisterAction::WakeAt((now + self.timers.hedge_after()).min(self.request.deadline)));
+            self.wake_for_late(now, actions);
         }
     }
 
@@ -163,7 +168,9 @@ impl Register {
         };
         let is_overtaken =
             (self.outvoted_by > round || self.has_moved) && !mutant("awaits silent owners when outvoted");
-        (is_overtaken && now < self.begin_until()).then_some(votes)
+        // The sender of a brief attempt waits for longer than its time to begin, and asks again.
+        let waits_on = self.timers.failover_delay(&self.plan.scope.view).map(|_| self.timers.forward_patience());
+        (is_overtaken && now < self.begin_until().saturating_add(waits_on.unwrap_or_default())).then_some(votes)
     }
 
     /// The latest time at which this node may decide on the request.
@@ -190,7 +197,7 @@ impl Register {
             StoreError::OutcomeForgotten if self.request.operation.is_marked() || self.is_dated() => {
                 self.answer_forgotten(actions);
             }
-            StoreError::LowDisk if self.outcome == Outcome::NotApplied => self.answer(Err(Failure::LowDisk), actions),
+            StoreError::LowDisk if self.reports_full_disk() => self.answer(Err(Failure::LowDisk), actions),
             _ => match self.request.origin {
                 // Another owner can lead.
                 Origin::Client { .. } if !self.cannot_lead => {
@@ -302,6 +309,7 @@ impl Register {
     fn on_proposed(&mut self, proposed: Proposed, now: Now, actions: &mut RegisterActions) {
         let Step::Leading(Leading::Proposing { durable }) = &self.step else { return };
         let durable = *durable;
+        self.full_owners.clear();
         if proposed.is_decided {
             let acks = self.plan.quorum.required();
             return self.conclude(&proposed, acks, now, actions);
@@ -329,7 +337,9 @@ impl Register {
             Some(false) => quorum.fail(self.plan.this),
             None => quorum.ask(self.plan.this),
         }
-        self.step = Step::Leading(Leading::Accepting { proposed: Box::new(proposed), quorum, confirming });
+        let may_use_reserve = self.may_use_reserve();
+        self.step =
+            Step::Leading(Leading::Accepting { proposed: Box::new(proposed), quorum, confirming, may_use_reserve });
         self.count_votes(now, actions);
     }
 
@@ -359,6 +369,7 @@ impl Register {
                 let (proposed, acks) = (proposed.clone(), quorum.acked());
                 self.conclude(&proposed, acks, now, actions);
             }
+            Decision::Impossible if self.lacks_only_space() => self.on_full_owners(now, actions),
             // Too many owners have refused or failed. If another node has taken over, this one may do so again.
             Decision::Impossible => {
                 self.outvoted_by = self.outvoted_by.max(proposed.round);
@@ -370,7 +381,7 @@ impl Register {
     /// Takes over. If another node leads, the first owner does so at once, and the others only after a while: by then the
     /// request may find the leader.
     fn elect(&mut self, now: Now, actions: &mut RegisterActions) {
-        let place = candidates(&self.plan).iter().position(|node| *node == self.plan.this).unwrap_or_default();
+        let place = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
         let is_patient = self.outvoted_by > self.yielded_to && place > 0;
         if self.has_moved || is_patient {
             self.yielded_to = self.outvoted_by;

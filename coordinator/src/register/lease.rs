@@ -6,7 +6,7 @@ use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::store::Group;
 use rondo_storage::versions::Round;
 
-use super::{RegisterMessage, RegisterReply, candidates};
+use super::{RegisterMessage, RegisterReply};
 use crate::consistency_level::ConsistencyLevel;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::plan::{Plan, Purpose};
@@ -16,7 +16,7 @@ use crate::quorum::Decision;
 pub fn is_first(group: Group, view: &Arc<View>) -> bool {
     let (token, _) = view.partitions().tokens(group.partition);
     let plan = Plan::new(view, token, group.n, Purpose::Write(ConsistencyLevel::Quorum));
-    candidates(&plan).first() == Some(&plan.this)
+    plan.leaders().first() == Some(&plan.this)
 }
 
 /// The votes for one lease. Together with the leader, those who grant it are in every majority that could elect another

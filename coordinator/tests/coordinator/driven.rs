@@ -40,6 +40,12 @@ impl DrivenWrite {
         self.answer(open.step(), event, now)
     }
 
+    /// Wakes the write while this is the newest view.
+    pub(crate) fn wake_in(&mut self, view: &View, now: Now) -> Actions {
+        self.write.notice_stalls(view, now);
+        self.on_event(Event::Wake, now)
+    }
+
     /// Answers this action, even if older ones are open.
     pub(crate) fn answer(&mut self, step: StepNumber, event: Event, now: Now) -> Actions {
         self.open.retain(|open| open.step() != step);

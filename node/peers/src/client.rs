@@ -33,7 +33,7 @@ use super::traffic_class::{ClassQueue, TrafficClass};
 /// A write that is unanswered for this long is a reason to measure this node's own disk. Its peer is not suspect yet by then.
 const LATE_AFTER: Duration = Duration::from_millis(100);
 /// The deadline of a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State that all workers of this node share.
 pub struct Network {
@@ -43,10 +43,12 @@ pub struct Network {
     own_ip: ArcSwapOption<IpAddr>,
     options: PeerOptions,
     health: Health,
-    own_pace: Arc<OwnPace>,
+    pub(super) own_pace: Arc<OwnPace>,
+    /// When a peer last asked this node to step down.
+    pub(super) asked_to_step_down_at: Mutex<Option<Now>>,
     refusals: RefusalLog,
     origin: Instant,
-    store: OnceLock<Arc<Store>>,
+    pub(super) store: OnceLock<Arc<Store>>,
     /// Tells the workers that nodes were forgotten.
     forgotten: watch::Sender<()>,
     pub(super) further_connections: Allowance,
@@ -71,6 +73,7 @@ impl Network {
             options,
             health,
             own_pace: OwnPace::new(origin.into()),
+            asked_to_step_down_at: Mutex::default(),
             refusals,
             origin,
             store,
@@ -168,7 +171,7 @@ impl Network {
     }
 
     /// The pace of this node or of most of the chosen peers, whichever is slower.
-    fn pace(&self, works: &[Work], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
+    pub(super) fn pace(&self, works: &[Work], is_chosen: impl Fn(NodeId) -> bool) -> Duration {
         let peers = self.health.all();
         let chosen = || peers.iter().filter(|(node, _)| is_chosen(**node));
         let of_peers = |work| pace::of_most(chosen().filter_map(|(_, peer)| peer.pace(work)));
@@ -185,7 +188,16 @@ impl Network {
         }
     }
 
-    fn probe_own_disk(&self) {
+    /// For how long this process has recently been kept from running.
+    pub fn own_stall(&self) -> Duration {
+        self.own_pace.of(Work::Answer)
+    }
+
+    pub(super) fn now(&self) -> Now {
+        tokio::time::Instant::from_std(self.origin).elapsed()
+    }
+
+    pub(super) fn probe_own_disk(&self) {
         self.store.get().into_iter().for_each(|store| self.own_pace.probe(store));
     }
 
@@ -318,17 +330,21 @@ impl Peers {
 
     /// Gives a peer some work, unless it was measured lately. Only the time of its answer matters.
     fn probe(&self, node: NodeId, work: Work, key: &Key) {
-        let is_understood =
-            work == Work::Answer || self.network.identity.cluster_version() >= ClusterVersion::CONFIRMATIONS;
-        let peer = self.network.health.entry(node);
-        if !is_understood || !peer.claim_probe(work) {
+        if self.network.health.entry(node).claim_probe(work) {
+            self.send_probe(node, work, key, Box::new(drop));
+        }
+    }
+
+    /// `reply` is dropped if the peer would not understand the probe.
+    pub(super) fn send_probe(&self, node: NodeId, work: Work, key: &Key, reply: ReplyTo) {
+        if work == Work::Sync && self.network.identity.cluster_version() < ClusterVersion::CONFIRMATIONS {
             return;
         }
         let request = match work {
             Work::Answer => ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
             Work::Sync => ReplicaRequest::Register(Box::new(RegisterMessage::Sync)),
         };
-        self.send_on(work.class(), node, &request, Epoch::ANY, None, peer.now() + PROBE_TIMEOUT, Box::new(drop));
+        self.send_on(work.class(), node, &request, Epoch::ANY, None, self.network.now() + PROBE_TIMEOUT, reply);
     }
 
     fn channels_to(&self, node: NodeId) -> Arc<PeerChannels> {
@@ -399,6 +415,10 @@ impl Replicas for Peers {
         } else {
             self.network.pace(&Work::ALL, |node| others.contains(&node))
         }
+    }
+
+    fn step_down(&self) {
+        *self.network.asked_to_step_down_at.lock() = Some(self.network.now());
     }
 
     fn pace(&self) -> Duration {

@@ -65,6 +65,8 @@ pub struct PeerOptions {
     pub connect_timeout: Duration,
     /// A control message may take this long, even if its sender names a shorter limit.
     pub control_timeout_min: Duration,
+    /// The shortest failover delay. A healthy process on a busy machine can be silent for nearly this long.
+    pub failover_delay_min: Duration,
     /// How long operations wait for a connection after a failed attempt. Then they fail with `NotSent`.
     pub reconnect_patience: Duration,
     /// Shortest pause after a failed connection attempt. Each further failure doubles it, with jitter.
@@ -158,6 +160,7 @@ impl Default for PeerOptions {
             hint,
             connect_timeout: Duration::from_secs(1),
             control_timeout_min: Duration::ZERO,
+            failover_delay_min: Duration::from_millis(50),
             reconnect_patience: Duration::from_millis(100),
             backoff_min: Duration::from_millis(50),
             backoff_max: Duration::from_secs(1),

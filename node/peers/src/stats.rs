@@ -177,6 +177,16 @@ impl PeerStats {
         self.paces[work as usize].at(self.now()).max(self.lateness(work.class()).filter(|_| is_there))
     }
 
+    /// See [`Pace::sustained`]. Writes go to every replica, so they also measure a peer that reads avoid.
+    pub(super) fn sustained_write_time(&self) -> Option<Duration> {
+        self.paces[Work::Sync as usize].sustained(self.now())
+    }
+
+    /// The time that the last batch of this work took.
+    pub(super) fn latest_time(&self, work: Work) -> Option<Duration> {
+        self.paces[work as usize].latest()
+    }
+
     /// Notes the time from the departure of a batch to its answer.
     pub(super) fn note_pace(&self, class: TrafficClass, took: Duration) {
         if let Some(work) = Work::ALL.into_iter().find(|work| work.class() == class) {
@@ -192,7 +202,16 @@ impl PeerStats {
     /// 95th percentile of the answer times of read batches, queueing included. `None` with too few samples. Costs one
     /// load.
     pub(crate) fn read_p95(&self) -> Option<Duration> {
-        self.classes[TrafficClass::Read as usize].latency.p95()
+        self.p95(TrafficClass::Read)
+    }
+
+    pub(super) fn p95(&self, class: TrafficClass) -> Option<Duration> {
+        self.classes[class as usize].latency.p95()
+    }
+
+    /// When the peer last answered, on any connection.
+    pub(super) fn answered_at(&self) -> Now {
+        time(self.last_success.load(Relaxed)).unwrap_or_default()
     }
 
     /// Whether the peer has answered on any connection, or connected to this node, after `since`.

@@ -54,9 +54,12 @@ impl TrafficClass {
             ReplicaRequest::List(_) => Self::List,
             ReplicaRequest::Deliver { .. } => Self::Hint,
             ReplicaRequest::Register(message) => match &**message {
-                RegisterMessage::Consult { .. } | RegisterMessage::Lease { .. } => Self::Read,
+                RegisterMessage::Consult { .. } | RegisterMessage::Lease { .. } | RegisterMessage::StepDown => {
+                    Self::Read
+                }
                 RegisterMessage::Promise { .. }
                 | RegisterMessage::Accept { .. }
+                | RegisterMessage::AcceptIntoReserve { .. }
                 | RegisterMessage::Confirm { .. }
                 | RegisterMessage::Sync => Self::Write,
                 RegisterMessage::Learn { .. } => Self::Background,

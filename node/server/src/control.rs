@@ -242,6 +242,10 @@ impl Network for PeerControl {
         self.network.is_as_slow_as_others(node)
     }
 
+    fn monitor(&self) -> rondo_peers::Monitor {
+        rondo_peers::Monitor::new(&self.network)
+    }
+
     fn measure_own_pace(&self) {
         self.network.measure_own_pace();
     }

@@ -13,6 +13,7 @@ mod leave;
 mod member;
 pub(crate) mod refusals;
 mod registry;
+mod stalls;
 pub(crate) mod successor;
 mod task;
 mod topology;
@@ -68,6 +69,9 @@ pub(crate) trait Network: Send + Sync + 'static {
 
     /// Called at each tick, so that this node knows when it is slow itself.
     fn measure_own_pace(&self);
+
+    /// Creates the monitor that finds stalled nodes.
+    fn monitor(&self) -> rondo_peers::Monitor;
 
     /// The nodes that are far away.
     fn distances(&self) -> Distances;

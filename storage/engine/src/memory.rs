@@ -33,6 +33,7 @@ pub struct MemoryEngine {
 
 #[derive(Default)]
 struct State {
+    is_short_of_space: bool,
     maps: [BTreeMap<Bytes, Bytes>; 4],
     queue: VecDeque<WaitingBatch>,
     held: bool,
@@ -103,6 +104,11 @@ impl MemoryEngine {
     /// Makes the next batch fail with `error`. Several calls make several batches fail.
     pub fn fail_next(&self, error: EngineError) {
         self.state.lock().failures.push_back(error);
+    }
+
+    /// Pretends that the free space is below the reserve, or no longer is.
+    pub fn set_short_of_space(&self, is_short: bool) {
+        self.state.lock().is_short_of_space = is_short;
     }
 
     /// Makes a row unreadable until it is written again or given up.
@@ -234,6 +240,10 @@ fn restore(map: &mut BTreeMap<Bytes, Bytes>, key: &Bytes, value: Option<Bytes>) 
 }
 
 impl Engine for MemoryEngine {
+    fn is_short_of_space(&self) -> bool {
+        self.state.lock().is_short_of_space
+    }
+
     fn get_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<Result<Option<Bytes>, EngineError>> {
         Some(self.get(keyspace, key)).filter(|found| !matches!(found, Err(EngineError::Read(_))))
     }

@@ -25,6 +25,15 @@ use crate::versions::register::Appearance;
 use crate::versions::row::{self, Merged, Row, Sender};
 use crate::versions::{ConcurrentDots, Object};
 
+/// The disk space that a merge may use.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Space {
+    /// What the disk guard allows.
+    Free,
+    /// The reserve too.
+    Reserve,
+}
+
 impl Store {
     /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
     /// this owner has seen and that were replaced since are dropped (S7). A new version of a register is refused as
@@ -39,7 +48,7 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        self.inner.merge(key, incoming, (Sender::Any, Cause::Write), durability, planned, mode, claim)
+        self.inner.merge(key, incoming, (Sender::Any, Cause::Write, Space::Free), durability, planned, mode, claim)
     }
 
     /// Like [`merge`](Self::merge), for a node that copies the row from an owner because it lacks some: what it has not
@@ -63,7 +72,7 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = (Sender::Source, Cause::Copy(origin));
+        let from = (Sender::Source, Cause::Copy(origin), Space::Free);
         self.inner.merge(key, incoming, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
@@ -76,7 +85,8 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        self.inner.merge(key, incoming, (Sender::Witness, Cause::Write), Durability::Fsync, planned, mode, |_| claim())
+        let from = (Sender::Witness, Cause::Write, Space::Free);
+        self.inner.merge(key, incoming, from, Durability::Fsync, planned, mode, |_| claim())
     }
 }
 
@@ -101,7 +111,7 @@ impl Inner {
         self: &Arc<Self>,
         key: &Key,
         incoming: &Bytes,
-        (sender, cause): (Sender, Cause),
+        (sender, cause, space): (Sender, Cause, Space),
         durability: Durability,
         planned: Epoch,
         mode: IoMode,
@@ -110,7 +120,10 @@ impl Inner {
         let (inner, mut object) = (self, Object::decode(incoming)?);
         // Another replica may drop an expired value later than this one. Here it would be dropped again.
         let has_dropped_values = object.drop_expired(inner.dropped_until_us());
-        let needed = AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value));
+        let needed = match space {
+            Space::Free => AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)),
+            Space::Reserve => AllowedWrites::Nothing,
+        };
         let is_short = object.register().is_some() && inner.check_space(needed).is_err();
         inner.check_space(if is_short { AllowedWrites::Deletes } else { needed })?;
         let (access, state) = inner.admit(key, writer(sender, planned), Some(object.generation), planned, mode)?;

@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
+use super::merge::Space;
 use super::partitions::merkle::ReplacedRow;
 use super::rows::index::{IndexChange, IndexEntries};
 use super::rows::large_json::Sent;
@@ -82,6 +83,8 @@ impl Proposal {
     fn room(&self) -> AllowedWrites {
         match self.operation {
             Operation::Prepare(_) => AllowedWrites::Everything,
+            // These only finish what was admitted before. Refusing them would leave the key unreadable.
+            Operation::Read | Operation::Resolve(_) => AllowedWrites::Nothing,
             _ => AllowedWrites::for_values(self.change().map(|change| &change.value)),
         }
     }
@@ -174,8 +177,24 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let from = (Sender::Leader { n, round }, Cause::Write);
+        let from = (Sender::Leader { n, round }, Cause::Write, Space::Free);
         self.inner.merge(key, object, from, durability, planned, mode, |_| claim()).map(drop)
+    }
+
+    /// Like [`accept`](Self::accept), even if the free space is below the reserve.
+    #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
+    pub fn accept_into_reserve(
+        &self,
+        key: &Key,
+        n: ReplicationFactor,
+        round: Round,
+        object: &Bytes,
+        planned: Epoch,
+        mode: IoMode,
+        claim: impl FnOnce() -> Option<WriteCallback>,
+    ) -> Result<(), StoreError> {
+        let from = (Sender::Leader { n, round }, Cause::Write, Space::Reserve);
+        self.inner.merge(key, object, from, Durability::Fsync, planned, mode, |_| claim()).map(drop)
     }
 
     /// Like [`accept`](Self::accept), for a version that is here already, or was replaced by a later one.

@@ -110,6 +110,11 @@ struct WriteInFlight {
 type Decode = fn(&Bytes) -> Result<Object, EnvelopeError>;
 
 impl Store {
+    /// Whether new values are refused for lack of disk space.
+    pub fn is_full(&self) -> bool {
+        self.inner.check_space(AllowedWrites::Everything) == Err(StoreError::LowDisk)
+    }
+
     /// Performs a client's write as its coordinating owner: an atomic read-modify-write (S1, S2).
     ///
     /// `claim` is called once the stored state is known. After that nothing waits for the disk. The write is queued

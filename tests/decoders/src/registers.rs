@@ -36,6 +36,10 @@ pub(crate) fn serve(store: &Store, message: RegisterMessage) {
             }
             drop(store.registers().confirm(&key, n, dot, durability, Epoch::ANY, IoMode::Blocking, done));
         }
+        RegisterMessage::AcceptIntoReserve { key, n, round, object } => {
+            drop(store.registers().accept_into_reserve(&key, n, round, &object, Epoch::ANY, IoMode::Blocking, done));
+        }
+        RegisterMessage::StepDown => {}
         RegisterMessage::Sync => drop(store.sync(callback())),
         RegisterMessage::Learn { key, object } => {
             drop(store.merge_decided(&key, &object, Epoch::ANY, IoMode::Blocking, done));

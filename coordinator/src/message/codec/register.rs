@@ -60,6 +60,13 @@ pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
             put_key(out, key);
         }
         RegisterMessage::Sync => out.push(8),
+        RegisterMessage::StepDown => out.push(10),
+        RegisterMessage::AcceptIntoReserve { key, n, round, object } => {
+            out.push(9);
+            put_round(out, *n, *round);
+            put_key(out, key);
+            put_bytes(out, object);
+        }
     }
 }
 
@@ -96,6 +103,13 @@ pub(super) fn take_message(input: &mut Bytes) -> Result<RegisterMessage, WireErr
             Ok(RegisterMessage::Confirm { key: take_key(input)?, n, dot, durability })
         }
         8 => Ok(RegisterMessage::Sync),
+        9 => {
+            let (n, round) = take_round(input)?;
+            let key = take_key(input)?;
+            let object = take_bytes(input, "object", OBJECT_BYTES_MAX)?;
+            Ok(RegisterMessage::AcceptIntoReserve { key, n, round, object })
+        }
+        10 => Ok(RegisterMessage::StepDown),
         _ => Err(WireError::Value("kind of message about a register")),
     }
 }
@@ -107,8 +121,11 @@ pub(super) fn bytes_expected(message: &RegisterMessage) -> usize {
         | RegisterMessage::Consult { .. }
         | RegisterMessage::Lease { .. }
         | RegisterMessage::Confirm { .. }
-        | RegisterMessage::Sync => 0,
-        RegisterMessage::Accept { object, .. } | RegisterMessage::Learn { object, .. } => object.len(),
+        | RegisterMessage::Sync
+        | RegisterMessage::StepDown => 0,
+        RegisterMessage::Accept { object, .. }
+        | RegisterMessage::AcceptIntoReserve { object, .. }
+        | RegisterMessage::Learn { object, .. } => object.len(),
         RegisterMessage::Propose(proposal) => match &proposal.operation {
             Operation::Resolve(step) => match &**step {
                 Step { action: Action::Commit(members), .. } => members.iter().map(|it| it.key.row().len() + 16).sum(),

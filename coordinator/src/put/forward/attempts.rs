@@ -177,6 +177,8 @@ impl Forwarding {
             Report::Written(answer) => self.written = Some(answer),
             Report::Declined(reason) => self.note_declined(from, reason, context),
             Report::Rejected(failure) => self.final_failure = Some(failure),
+            // The time for a second round ends with the time to begin. A repetition completes such a write.
+            Report::Failed(Failure::Unavailable { .. }) if self.nodes.repeat_brief(from) => self.in_doubt += 1,
             Report::Failed(failure) => {
                 self.in_doubt += 1;
                 self.final_failure = Some(failure);
@@ -184,6 +186,12 @@ impl Forwarding {
             Report::Unknown => self.in_doubt += 1,
         }
         if self.written.is_some() { self.succeed() } else { self.go_on(context) }
+    }
+
+    /// Handles the rejection by this node's own store, as that of any other owner.
+    pub(super) fn on_rejected_here(&mut self, failure: Failure, context: &Context<'_>) -> Next {
+        self.final_failure = Some(failure);
+        self.go_on(context)
     }
 
     fn note_declined(&mut self, from: NodeId, reason: Reason, context: &Context<'_>) {

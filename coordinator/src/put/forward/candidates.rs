@@ -1,7 +1,7 @@
 //! The nodes that may coordinate a write, in the order in which they are asked.
 
+use rondo_ring::NodeId;
 use rondo_ring::view::NodeList;
-use rondo_ring::{Liveness, NodeId};
 
 use crate::bucket::QuorumKind;
 use crate::put::{Origin, Write};
@@ -45,10 +45,9 @@ impl Write {
 
     /// The owners that may judge a condition, in an order that is the same on every node (C13).
     fn judges(&self) -> NodeList {
-        let mut owners = self.plan.read_set.clone();
-        owners.retain(|owner| owner.liveness != Liveness::Down && self.may_coordinate(owner.node));
-        owners.sort_by_key(|owner| (owner.liveness, owner.rank));
-        owners.iter().map(|owner| owner.node).collect()
+        let mut owners = self.plan.leaders();
+        owners.retain(|owner| self.may_coordinate(*owner));
+        owners
     }
 
     /// The other owners that may coordinate the write, nearest first, without those that are down.

@@ -41,6 +41,8 @@ impl Reason {
     pub(super) fn setback(&self) -> Option<Setback> {
         match self {
             Self::Expired => Some(Setback::Expired),
+            // Asking again would add to its load.
+            Self::Told(Failure::Busy) => None,
             Self::Stalled | Self::Told(_) => Some(Setback::Unfinished),
             Self::BadMoment | Self::Unavailable => None,
         }

@@ -15,6 +15,7 @@ mod repetitions;
 mod retry;
 mod settled;
 mod sites;
+mod stalls;
 mod writes;
 
 use std::num::NonZeroU64;

@@ -70,6 +70,13 @@ pub(super) fn register_message() -> impl Strategy<Value = RegisterMessage> {
             RegisterMessage::Confirm { key, n, dot: round.dot(sequence), durability }
         }),
         Just(RegisterMessage::Sync),
+        Just(RegisterMessage::StepDown),
+        (key(), factor(), round(), bytes(300)).prop_map(|(key, n, round, object)| RegisterMessage::AcceptIntoReserve {
+            key,
+            n,
+            round,
+            object
+        }),
         proposal.prop_map(
             |(key, n, mut operation, (reached, was_attempted, asked_us), (remaining_ms, start_within_ms))| {
                 if let Some(change) = operation.change_mut() {

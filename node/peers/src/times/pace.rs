@@ -74,6 +74,21 @@ impl Pace {
         Some(of_late.fold(latest.max(times[PERIODS - 2]), Duration::max))
     }
 
+    /// The time that some work has taken in each of the last three periods. `None` if one of them has no sample.
+    pub(crate) fn sustained(&self, now: Now) -> Option<Duration> {
+        let samples = self.0.lock();
+        let slowest_before = |periods| {
+            let number = period(now).checked_sub(periods)?;
+            let (stored, took) = samples.slowest[number as usize % PERIODS];
+            (stored == number).then_some(took)
+        };
+        (0..3).map(slowest_before).min().flatten()
+    }
+
+    pub(crate) fn latest(&self) -> Option<Duration> {
+        self.0.lock().latest.map(|(_, took)| took)
+    }
+
     /// Whether the caller is to send a probe.
     pub(crate) fn claim_probe(&self, now: Now) -> bool {
         let mut samples = self.0.lock();
@@ -174,6 +189,17 @@ mod tests {
         pace.note(ms(300), ms(2_000));
         pace.note(ms(1), ms(2_001));
         assert_eq!([3_000, 5_000, 6_000].map(|at| pace.at(ms(at))), [Some(ms(300)), Some(ms(1)), None]);
+    }
+
+    #[test]
+    fn a_time_is_sustained_only_if_it_recurs_in_each_period() {
+        let pace = Pace::default();
+        let sustained =
+            [(40, 1_000), (900, 1_200), (45, 1_400), (1, 1_401), (2, 1_600), (50, 2_000)].map(|(took, at)| {
+                pace.note(ms(took), ms(at));
+                pace.sustained(ms(at))
+            });
+        assert_eq!(sustained, [None, None, Some(ms(40)), Some(ms(40)), Some(ms(2)), None]);
     }
 
     #[test]

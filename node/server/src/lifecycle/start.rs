@@ -141,7 +141,8 @@ impl Server {
         let directory = store.directory().expect("invariant: a server's store has a directory").clone();
         let access = Arc::new(AccessTokens::new(&credentials.access_tokens()));
         let identity = Arc::new(credentials.identity(directory.node()));
-        let options = PeerOptions::default()
+        let failover_delay_min = settings.coordinator.failover_delay_min().max(settings.peer_timeout_min() / 20);
+        let options = PeerOptions { failover_delay_min, ..PeerOptions::default() }
             .with_queues_of(settings.engine.queue_bytes as usize)
             .with_timeouts_of_at_least(settings.peer_timeout_min());
         let network = Network::new(identity, Arc::new(AddressBook::new()), options, clock.origin());
@@ -233,6 +234,7 @@ impl Server {
             Watches::start(changes.clone(), store.clone(), peers.clone(), membership.clone(), buckets.clone())?;
         let disk = Disk::start(store.clone(), clock, settings.peer_timeout_min(), tokio::runtime::Handle::current())?;
         metrics::register_disk(registry, &disk);
+        registry.register(metrics::StallMetrics(reporter.stalls()));
         let access = Access {
             tokens: access,
             requires_tokens: settings.requires_tokens(),

@@ -9,6 +9,7 @@ use rondo_gossip::{Founding, Gossip, GossipOptions, Message, NodeInfo, Registry}
 use super::durable::Owner;
 use super::member::Member;
 use super::registry::Properties;
+use super::stalls::Stalls;
 use super::task::{Task, random_id};
 use super::topology::{TopologyChain, Votes};
 use super::upgrade::UpgradeDriver;
@@ -83,6 +84,7 @@ impl Forming {
             end: None,
             states: HashMap::new(),
             unheard_since: HashMap::new(),
+            stalls: Stalls::default(),
             members_unsaved: false,
             next_save: Duration::ZERO,
             next_invitation: Duration::ZERO,

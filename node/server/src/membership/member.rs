@@ -17,6 +17,7 @@ use super::clocks::MemberClocks;
 use super::durable::Owner;
 use super::leave::Departure;
 use super::registry::{Properties, RegistryChanges};
+use super::stalls::Stalls;
 use super::task::Task;
 use super::topology::TopologyChain;
 use super::upgrade::UpgradeDriver;
@@ -49,6 +50,7 @@ pub(super) struct Member {
     /// Whether this node takes requests.
     pub(super) serving: bool,
     pub(super) clocks: MemberClocks,
+    pub(super) stalls: Stalls,
     pub(super) departure: Departure,
     pub(super) end: Option<ProcessEnd>,
     /// As last published.
@@ -144,6 +146,7 @@ impl Member {
         self.store::<RegistryChanges>();
         self.save_members();
         self.publish_view();
+        self.check_for_stalls();
     }
 
     /// Invites one of the members that do not answer (G3).
@@ -276,7 +279,9 @@ impl Member {
             let unknown = |id| if is_lost(id) { Liveness::Down } else { Liveness::Suspect };
             let state = |id| self.states.get(&id).copied().unwrap_or_else(|| unknown(id));
             Arc::new(
-                View::new(self.task.this.id, topology.clone(), state).with_distances(self.gossip.distances().clone()),
+                View::new(self.task.this.id, topology.clone(), state)
+                    .with_distances(self.gossip.distances().clone())
+                    .with_measurements(self.stalls.measurements.clone()),
             )
         });
         let mut members = self.gossip.members().infos();

@@ -157,7 +157,8 @@ impl Driver {
     /// because it adds no load to the other owners.
     fn may_hedge(&self, late: NodeId) -> bool {
         reached("hedges");
-        let may = self.replicas.is_silent(late) || self.hedges.spend();
+        let has_stalled = (self.newest_view)().is_some_and(|view| view.is_stalled(late));
+        let may = has_stalled || self.replicas.is_silent(late) || self.hedges.spend();
         self.hedged_total.fetch_add(u64::from(may), Ordering::Relaxed);
         may
     }
@@ -268,6 +269,9 @@ impl<M: Machine> RunningMachine<M> {
     fn on_wake(&mut self) {
         self.now = self.driver.clock.now();
         self.compare();
+        if let Some(view) = (self.driver.newest_view)() {
+            self.machine.notice_stalls(&view, self.now);
+        }
         let actions = self.machine.on_event(StepNumber::default(), Event::Wake, self.now);
         if !matches!(actions[..], [Action::WakeAt(_)]) {
             self.steps.note(self.now.saturating_sub(self.began), &Event::Wake);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rondo_coordinator::pace::STALL_CHECK_INTERVAL;
 use rondo_coordinator::{
     Failure, List, ListAction, ListAnswer, ListEvent, ListQuery, ListRequest, Now, ReplicaReply, ReplicaRequest,
     ReplicaValue, Trace, Want,
@@ -35,6 +36,7 @@ impl Driver {
     ) -> Result<ListAnswer, Failure> {
         let (mut wake_at, is_search, mut json_bytes) = (request.deadline, request.selection.search.is_some(), 0);
         let (mut list, mut actions) = List::start(request, view, &self.options, self.clock.now());
+        let mut check_at = view.failover_delay().map_or(Now::MAX, |delay| self.clock.now() + delay);
         // Bounded by the number of open requests, which is one per stream.
         let (events, mut received) = unbounded_channel();
         loop {
@@ -51,9 +53,16 @@ impl Driver {
                     }
                 }
             }
-            let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
-            let event =
-                event.map_or(ListEvent::Wake, |event| event.expect("invariant: `events` keeps the channel open"));
+            let event = loop {
+                if let Ok(event) = timeout_at(self.clock.instant(wake_at.min(check_at)), received.recv()).await {
+                    break event.expect("invariant: `events` keeps the channel open");
+                }
+                let now = self.clock.now();
+                check_at = check_at.max(now + STALL_CHECK_INTERVAL);
+                if now >= wake_at || (self.newest_view)().is_some_and(|view| list.notice_stalls(&view, now)) {
+                    break ListEvent::Wake;
+                }
+            };
             // A query judges whole documents. Any later event can decide those that have arrived.
             json_bytes += if is_search { document_bytes(&event) } else { 0 };
             let clock = self.clock;

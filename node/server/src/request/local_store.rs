@@ -166,6 +166,21 @@ impl LocalStore {
         });
     }
 
+    /// Like [`accept`](Self::accept), even if the free space is below the reserve.
+    pub(crate) fn accept_into_reserve(
+        &self,
+        key: Key,
+        n: ReplicationFactor,
+        round: Round,
+        object: Bytes,
+        planned: Epoch,
+        accepted: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) {
+        self.write_version(key.clone(), accepted, move |store, mode, claim| {
+            store.registers().accept_into_reserve(&key, n, round, &object, planned, mode, claim)
+        });
+    }
+
     /// Like [`accept`](Self::accept), for a version that should be here ([`Registers::confirm`]).
     pub(crate) fn confirm(
         &self,

@@ -1,4 +1,4 @@
-//! A node whose disk is nearly full refuses writes. Everything else still works.
+//! A node whose disk is nearly full stores no writes. Everything else still works.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -10,7 +10,7 @@ use rondo_tests::{Cluster, eventually, holds};
 const NOTICED: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_full_disk_refuses_writes_and_nothing_else() {
+fn a_full_disk_fails_only_writes_that_need_it() {
     let mut cluster = Cluster::for_faults(3).start();
     cluster[0].object("PUT", "b", "k").w(3).body("before").send().expect(204);
     // No disk has an exbibyte of free space.
@@ -23,10 +23,13 @@ fn a_full_disk_refuses_writes_and_nothing_else() {
     assert_eq!(node.metric("rondo_store_low_disk"), 1.0);
     node.get("/readyz").expect(200);
 
-    for (method, path) in [("PUT", "/v1/kv/b/k"), ("DELETE", "/v1/kv/b/k"), ("POST", "/v1/kv/b")] {
-        let request = rondo_tests::request(method, &node.url(path));
-        let request = if method == "DELETE" { request } else { request.body("x") };
-        let refused = request.send().problem(507);
+    for (method, path) in [("PUT", "/v1/kv/b/other"), ("DELETE", "/v1/kv/b/other"), ("POST", "/v1/kv/b")] {
+        let request = || {
+            let request = rondo_tests::request(method, &node.url(path));
+            if method == "DELETE" { request } else { request.body("x") }
+        };
+        request().send().expect(if method == "POST" { 201 } else { 204 });
+        let refused = request().w(3).send().problem(507);
         assert!(refused["type"].as_str().unwrap().ends_with(":low-disk"), "{refused}");
         assert_eq!((&refused["outcome"], &refused["retryable"]), (&"not-applied".into(), &true.into()), "{method}");
     }

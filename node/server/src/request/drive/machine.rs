@@ -4,7 +4,7 @@ use rondo_coordinator::get::{Read, SettledRead};
 use rondo_coordinator::pace::Measure;
 use rondo_coordinator::put::Write;
 use rondo_coordinator::{Action, Actions, Event, Failure, Now, ReadAnswer, StepNumber, WriteAnswer};
-use rondo_ring::Epoch;
+use rondo_ring::{Epoch, View};
 use rondo_simulation::{reached, tell};
 
 /// What the driver needs of a read or write machine.
@@ -20,6 +20,8 @@ pub(super) trait Machine: Send + 'static {
     fn abandon(&mut self);
     /// Precedes each wake-up and each setback.
     fn compare(&mut self, _: Measure<'_>, _: Now) {}
+    /// Precedes each wake-up, with the newest view.
+    fn notice_stalls(&mut self, _: &View, _: Now) {}
     #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
     /// Takes the action that answers this kind of request. Returns any other action as the error.
     fn answer(action: Action) -> Result<Result<Self::Answer, Failure>, Action>;
@@ -42,6 +44,10 @@ impl Machine for Write {
 
     fn abandon(&mut self) {
         Self::abandon(self);
+    }
+
+    fn notice_stalls(&mut self, view: &View, now: Now) {
+        Self::notice_stalls(self, view, now);
     }
 
     fn compare(&mut self, measure: Measure<'_>, now: Now) {

@@ -29,6 +29,8 @@ impl Replicas for NoReplicas {
         Duration::ZERO
     }
 
+    fn step_down(&self) {}
+
     fn pace(&self) -> Duration {
         Duration::ZERO
     }

@@ -76,6 +76,13 @@ pub(crate) fn serve(
                 });
             });
         }
+        RegisterMessage::AcceptIntoReserve { key, n, round, object } => {
+            let token = key.token();
+            driver.local.clone().accept_into_reserve(key, n, round, object, planned, move |accepted| {
+                let accepted = accepted.map(|()| ReplicaReply::Merged);
+                reply(Ok(driver.reply_about_register(accepted, token, planned)));
+            });
+        }
         RegisterMessage::Confirm { key, n, dot, durability } => {
             let (local, token) = (driver.local.clone(), key.token());
             local.confirm(key, n, dot, durability, planned, move |confirmed| {
@@ -87,6 +94,10 @@ pub(crate) fn serve(
                 };
                 reply(Ok(driver.reply_about_register(confirmed, token, planned)));
             });
+        }
+        RegisterMessage::StepDown => {
+            driver.replicas.step_down();
+            reply(Ok(ReplicaReply::Merged));
         }
         RegisterMessage::Sync => drop(rondo_host::spawn(async move {
             reply(Ok(ReplicaReply::to_merge(driver.sync().await)));
@@ -114,14 +125,17 @@ fn note_leader(driver: &Driver, from: NodeId, message: &RegisterMessage) -> Resu
     let group = |key: &Key, n| registers.group(key.token(), n).ok_or(StoreError::NotBegun);
     match message {
         RegisterMessage::Lease { group, round } => registers.note_leader(*group, *round, from),
-        RegisterMessage::Consult { key, n, round, .. } | RegisterMessage::Accept { key, n, round, .. } => {
+        RegisterMessage::Consult { key, n, round, .. }
+        | RegisterMessage::Accept { key, n, round, .. }
+        | RegisterMessage::AcceptIntoReserve { key, n, round, .. } => {
             registers.note_leader(group(key, *n)?, *round, from)
         }
         RegisterMessage::Confirm { key, n, dot, .. } => registers.note_leader(group(key, *n)?, Round::of(*dot), from),
         RegisterMessage::Promise { .. }
         | RegisterMessage::Learn { .. }
         | RegisterMessage::Propose(_)
-        | RegisterMessage::Sync => Ok(()),
+        | RegisterMessage::Sync
+        | RegisterMessage::StepDown => Ok(()),
     }
 }
 

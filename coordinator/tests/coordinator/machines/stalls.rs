@@ -1,0 +1,89 @@
+//! Writes beside a node that has stalled, or that cannot write (C20, C21).
+
+use rondo_ring::{Measurements, Responsiveness};
+
+use super::*;
+
+/// The view of the node `this`, with a failover delay of 50 ms.
+fn measured(this: NodeId, stalled: &[NodeId]) -> Arc<View> {
+    let lagging = stalled.iter().map(|node| (*node, Responsiveness::Stalled)).collect();
+    let view = View::new(this, views(0).0.topology().clone(), |_| Liveness::Up);
+    Arc::new(view.with_measurements(Measurements { failover_delay: Some(ms(50)), lagging }))
+}
+
+/// The node that is asked to coordinate, and its time to begin.
+fn asked(actions: &Actions) -> Option<(NodeId, u32)> {
+    forwards(actions).pop().map(|(to, write)| (to, write.start_within_ms))
+}
+
+#[test]
+fn a_stalled_owner_is_passed_over_once_it_can_no_longer_begin() {
+    let (_, other, owners) = views(0);
+    let healthy = measured(other.this(), &[]);
+    let stalled = measured(other.this(), &owners[..1]);
+    let (mut write, actions) = put(&healthy, 2, client());
+    assert_eq!(asked(&actions), Some((owners[0], 50)));
+    assert_eq!(asked(&write.wake_in(&stalled, ms(49))), None);
+    assert_eq!(asked(&write.wake_in(&healthy, ms(50))), None, "an owner that is only late keeps the write");
+    assert_eq!(asked(&write.wake_in(&stalled, ms(60))), Some((owners[1], 400)));
+    assert_eq!(asked(&put(&stalled, 2, client()).1), Some((owners[1], 50)));
+}
+
+#[test]
+fn an_owner_that_needed_more_time_is_asked_again() {
+    let (_, other, owners) = views(0);
+    let without_second_round = ReplicaReply::Forwarded(unavailable(2, Outcome::Unknown).unwrap());
+    for (late, is_repeated) in [(ReplicaReply::Refused(Refusal::Expired), false), (without_second_round, true)] {
+        let (mut write, _) = put(&measured(other.this(), &[]), 2, client());
+        let actions = write.on_event(reply(owners[0], late), ms(70));
+        assert_eq!(asked(&actions), Some((owners[0], 400)));
+        assert_eq!(forwards(&actions)[0].1.change.attempt.is_repeated, is_repeated);
+    }
+}
+
+#[test]
+fn a_failed_condition_is_reported_once_the_stalled_judge_has_declined() {
+    let (_, _, owners) = views(0);
+    let (mut write, _) = put_if(&measured(owners[1], &[]), 2, client(), Some(Condition::Present));
+    write.wake_in(&measured(owners[1], &owners[..1]), ms(50));
+    write.on_event(found(Object::default()), ms(51));
+    let failed = StoreError::ConditionFailed { etag: None, context: Default::default(), citations: Default::default() };
+    assert_eq!(write_answer(&write.on_event(Event::Updated(Err(failed)), ms(52))), None);
+    let actions = write.on_event(reply(owners[0], ReplicaReply::Refused(Refusal::Expired)), ms(300));
+    assert!(matches!(write_answer(&actions), Some(Err(Failure::ConditionFailed { .. }))), "{actions:?}");
+}
+
+#[test]
+fn a_judge_stops_waiting_for_its_hung_disk() {
+    let (_, _, owners) = views(0);
+    let (mut write, _) = put_if(&measured(owners[0], &[]), 2, client(), Some(Condition::Present));
+    let actions = write.on_event(found(written(&Object::default(), 1, 1)), ms(1));
+    assert_eq!(wakes_at(&actions), Some(ms(51)));
+    assert_eq!(asked(&write.wake_in(&measured(owners[0], &owners[..1]), ms(51))), Some((owners[1], 50)));
+    assert!(write.on_event(Event::MergedHere(Ok(())), ms(52)).is_empty(), "it must not judge as well");
+}
+
+/// Tries every set of owners that cannot write, with a client at each node.
+#[test]
+fn all_nodes_arrive_at_the_same_judge() {
+    let (_, other, owners) = views(0);
+    let from_peer = Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE };
+    for sick in 0..8 {
+        let is_sick = |node| owners.iter().position(|owner| *owner == node).is_some_and(|rank| sick >> rank & 1 == 1);
+        let start = |node, origin| {
+            let view = measured(node, is_sick(node).then_some(node).as_slice());
+            put_if(&view, 2, origin, Some(Condition::Absent))
+        };
+        let judge_for = |entry| {
+            let (mut write, mut actions) = start(entry, client());
+            while let Some((to, _)) = asked(&actions) {
+                let Some(declined) = write_answer(&start(to, from_peer).1) else { return to };
+                actions = write.on_event(reply(to, ReplicaReply::Forwarded(declined)), ms(1));
+            }
+            assert_eq!(write_answer(&actions), None);
+            entry
+        };
+        let expected = owners.iter().copied().find(|owner| !is_sick(*owner)).unwrap_or(owners[2]);
+        assert_eq!([owners[0], owners[1], owners[2], other.this()].map(judge_for), [expected; 4], "{sick:03b}");
+    }
+}
