@@ -6,6 +6,7 @@ mod coverage;
 pub mod deaths;
 pub mod groups;
 pub mod many;
+pub mod sickness;
 pub mod sizes;
 pub mod slowness;
 pub mod starvation;
@@ -60,6 +61,8 @@ pub struct Report {
 pub fn run(setup: Setup) -> Report {
     match setup.kind {
         deaths::KIND => run_with(setup, World::live_through_deaths),
+        sickness::KIND => run_with(setup, World::live_beside_sick_node),
+        sickness::FULL_KIND => run_with(setup, World::live_with_full_disks),
         slowness::KIND => run_with(setup, World::live_slowly),
         _ if setup.incidents.is_empty() => run_with(setup, World::live),
         _ => run_with(setup, World::live_on_advice),

@@ -1,5 +1,6 @@
 //! The simulated world: virtual time, and the queue of events.
 
+mod ailments;
 pub(crate) mod clock;
 pub(crate) mod disk;
 pub(crate) mod facts;
@@ -62,6 +63,8 @@ pub(crate) struct World {
     /// Current rates of faults.
     pub(crate) rates: Rates,
     pub(crate) slow_disks: Arc<Mutex<SlowDisks>>,
+    /// The node whose syncs are slow, how long each takes, and until when.
+    pub(crate) sick_disk: Option<(usize, Duration, At)>,
     /// Faults that have not been possible so far, by their index in the plan.
     pub(crate) waiting_faults: BTreeSet<usize>,
     /// The incidents so far, each with its node.
@@ -119,6 +122,7 @@ impl World {
             has_faults: false,
             rates: Rates::default(),
             slow_disks: Arc::default(),
+            sick_disk: None,
             waiting_faults: BTreeSet::new(),
             incidents: Vec::new(),
             cuts: BTreeSet::new(),

@@ -30,6 +30,31 @@ pub struct Rates {
     pub slow_syncs: Option<(Duration, Duration)>,
     /// If all nodes are short of CPU: the longest time for which each has to wait, again and again.
     pub starved_for: Option<Duration>,
+    /// From time to time, one node has this for a few seconds.
+    pub ailment: Option<Ailment>,
+}
+
+/// What is wrong with a single node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ailment {
+    /// It stops in order, and starts again later.
+    Restarted,
+    /// Its process dies.
+    Killed,
+    /// Its process stands still.
+    Frozen,
+    /// Its process stands still for 300 ms of each second.
+    Stuttering,
+    /// Its messages are lost, in both directions.
+    CutOff,
+    /// Its process runs for 20 ms of each 100, as under a CPU limit.
+    Starved,
+    /// Its syncs take 250 ms.
+    SlowDisk,
+    /// Its syncs do not end.
+    HungDisk,
+    /// Its free space is below the reserve.
+    FullDisk,
 }
 
 impl Rates {
@@ -143,6 +168,7 @@ impl FaultPlan {
             broken: often(random, 50, 30),
             disk: often(random, 30, 15),
             slow_syncs: None,
+            ailment: None,
             starved_for: None,
         };
         let mut faults = Vec::new();
@@ -188,6 +214,7 @@ impl FaultPlan {
         let Rates { loss, slow, slow_requests, late, late_requests, slow_commits, broken, disk, .. } = self.rates;
         self.faults.is_empty()
             && !self.rates.slows_all()
+            && self.rates.ailment.is_none()
             && loss + slow + slow_requests + late + late_requests + slow_commits + broken + disk == 0
     }
 

@@ -19,6 +19,7 @@ pub use crate::plan::resizing::{defaults, resizing};
 use crate::plan::setup::{BucketPlan, Setup};
 pub use crate::plan::transactions::transactions;
 pub use crate::run::deaths::deaths;
+pub use crate::run::sickness::{ailing, full, sick};
 pub use crate::run::slowness::slow;
 
 /// A kind of run.
@@ -26,10 +27,10 @@ pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
 #[rustfmt::skip]
-pub const ALL: [Kind; 31] = [
+pub const ALL: [Kind; 34] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
     racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating, querying, following,
-    batches, interrupted, slow, defaults, transactions, deaths,
+    batches, interrupted, slow, defaults, transactions, deaths, sick, ailing, full,
 ];
 
 pub(crate) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {

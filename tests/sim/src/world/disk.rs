@@ -92,6 +92,7 @@ impl World {
             Some((shortest, longest)) => self.random.duration(shortest, longest),
             None => Duration::from_millis(1 + self.random.below(most_ms)),
         };
+        let takes = takes + self.delay_of_sync(node);
         if self.random.chance(self.rates.disk) {
             self.history.count("failed commits");
             let is_full = self.random.chance(300);

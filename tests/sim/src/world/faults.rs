@@ -52,6 +52,7 @@ impl World {
             self.copy_disks();
         }
         (0..self.nodes.len()).for_each(|node| self.starve(node));
+        self.pass_ailment_on();
         self.at(self.setup.heals_at, Self::heal);
     }
 

@@ -11,6 +11,7 @@ mod growth;
 mod mutants;
 mod scenes;
 mod seeds;
+mod sick_nodes;
 mod transactions;
 
 #[global_allocator]

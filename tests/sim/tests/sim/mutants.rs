@@ -21,7 +21,7 @@ use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, 
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, long_cuts, recovery, upgrades};
-use rondo_sim::{Setup, advised, run, slowness};
+use rondo_sim::{Setup, advised, run, sickness, slowness};
 
 use crate::{scenes, seeds};
 
@@ -127,6 +127,9 @@ scripted! {
     keeps_deleted_registers: "keeps deleted registers", deleted_registers, reaping::NAME;
     begins_each_round_at_zero: "begins each round at zero", restored_registers, registers::UNIQUE_ETAGS;
     keeps_no_order_in_a_batch: "keeps no order in a batch", batches, contract::NAME;
+    waits_for_stalled_nodes: "waits for stalled nodes", stutter, sickness::PROMPT;
+    leads_with_a_sick_disk: "leads with a sick disk", hung_disk, sickness::PROMPT;
+    spares_the_reserve: "spares the reserve", full, sickness::READABLE;
     fails_slow_leaders: "takes slow for silent", slow, slowness::SERVED;
     passes_over_slow_judges: "takes slow for silent", slow, slowness::ONE_JUDGE;
     drops_without_asking_on_lists: "drops without asking", contended_lists, transactions::SERIALIZABLE;

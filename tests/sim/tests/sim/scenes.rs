@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_model::{Bucket, Kind, Usage, Workload};
-pub(crate) use rondo_sim::kinds::{batches, deaths, forks, links, racing, slow, split};
+pub(crate) use rondo_sim::kinds::{batches, deaths, forks, full, links, racing, slow, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
@@ -13,6 +13,7 @@ use rondo_sim::{BucketPlan, Setup, kinds};
 pub(crate) use crate::advice::death_at_the_admission;
 pub(crate) use crate::distance::{far_rivals, far_zones, replaced_in_a_cut};
 pub(crate) use crate::followers::scenes::*;
+pub(crate) use crate::sick_nodes::{hung_disk, stutter};
 pub(crate) use crate::transactions::{contended_accounts, contended_lists, delayed_lists};
 
 pub(crate) fn ms(millis: u64) -> Duration {
