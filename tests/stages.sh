@@ -116,7 +116,7 @@ disk_faults() {
 console() {
     lacks hash python3 chromium nginx || CONSOLE_IMAGES=$work tests/console/run.sh \
         first_load types writing editing hostile_pages siblings merges documents previews queries \
-        columns indexes defaults groups page_in_pieces under_a_path caching
+        columns indexes defaults groups page_in_pieces under_a_path caching sick_member
 }
 
 python_client() {

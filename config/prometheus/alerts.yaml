@@ -49,6 +49,31 @@ groups:
           summary: "{{ $labels.instance }} refuses writes: its disk is full"
           description: "The file system has less than `disk.reserve_bytes` left. Writes that need this node fail with a 507. Reads and deletes work."
           runbook: docs/guides/alerts.md#rondodiskfull
+      - alert: RondoDiskSlow
+        # The average bridges scrapes at which the check passes, such as those between rare writes.
+        expr: 'avg_over_time(rondo_check_failing{check="slow_disk"}[2m]) > 0.5'
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is slow"
+          description: "Syncs of its commit log take 100 ms or more. Writes that need this node wait for them."
+          runbook: docs/guides/alerts.md#rondodiskslow
+      - alert: RondoDiskHung
+        expr: 'rondo_check_failing{check="hung_disk"} == 1'
+        for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs"
+          description: "A write or sync of its commit log does not return. Only the other replicas store new writes."
+          runbook: docs/guides/alerts.md#rondodiskhung
+      - alert: RondoProcessStalls
+        expr: 'avg_over_time(rondo_check_failing{check="stalls"}[2m]) > 0.5'
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The process on {{ $labels.instance }} keeps stalling"
+          description: "It is starved of CPU, swapped out or paused. Requests that are sent to this node are slow."
+          runbook: docs/guides/alerts.md#rondoprocessstalls
       - alert: RondoDiskFillsUp
         expr: predict_linear(rondo_disk_available_bytes[6h], 4 * 86400) < 0 and rondo_disk_available_bytes < 4 * rondo_disk_used_bytes
         for: 1h

@@ -32,7 +32,8 @@ OPEN = [
     of_proxy.page_in_pieces, of_proxy.under_a_path, of_proxy.caching,
     of_pages.ring, of_pages.backups, of_pages.live_numbers, of_pages.tradeoffs, of_pages.properties, of_pages.keyboard,
     of_pages.narrow_screen, of_pages.backup_progress, of_large_cluster.speed,
-    of_pages.regions, of_pages.far_regions, of_members.drain, of_members.weight, of_members.failure,
+    of_pages.regions, of_pages.far_regions, of_members.sick_member,
+    of_members.drain, of_members.weight, of_members.failure,
 ]
 SECURE = [of_tokens.tokens, of_tokens.failure_with_tls, of_members.lost_quorum]
 

@@ -5,7 +5,8 @@ import time
 
 from playwright.sync_api import expect
 
-from cluster import ADMIN_TOKEN, eventually
+from browser import Tab
+from cluster import ADMIN_TOKEN, Cluster, eventually
 
 SHOWN_AS_DOWN_SECONDS = 5
 
@@ -40,6 +41,26 @@ def kill_and_watch(tab, cluster, name):
     took = time.monotonic() - killed
     print(f"a killed node is shown as down after {took:.1f} s")
     assert took <= SHOWN_AS_DOWN_SECONDS
+
+
+def sick_member(tab: Tab, cluster: Cluster) -> None:
+    """The answers of a healthy cluster are edited so that n2 has a slow disk and n3 has no history."""
+    path = "/v1/nodes?node_history=true"
+    eventually("a step on every member", lambda: all(node["history"] for node in cluster.get(path)["nodes"]))
+    past = cluster.get(path)
+    past["nodes"][1]["history"][-1]["sync_ms"] = 30_000
+    past["nodes"][2]["history"] = []
+    state = cluster.get("/v1/cluster")
+    next(member for member in state["members"] if member["name"] == "n2")["failing_checks"] = ["slow_disk"]
+    tab.page.route(re.compile("node_history"), lambda route: route.fulfill(json=past))
+    tab.page.route("**/v1/cluster", lambda route: route.fulfill(json=state))
+
+    tab.visit("nodes")
+    expect(row(tab, "n2")).to_contain_text("slow disk")
+    expect(tab.page.get_by_role("region", name="Sync time").locator("p")).to_have_text(["30 s", "highest: n2"])
+    for title in ["CPU", "Errors per second", "Time stalled"]:
+        lines = tab.page.get_by_role("region", name=title).locator(".series[d^=M]")
+        expect(lines).to_have_text(["n1", "n2", "n4", "n5"])
 
 
 def drain(tab, cluster):

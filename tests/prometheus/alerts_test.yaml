@@ -37,6 +37,22 @@ tests:
           - {labels: '{alertname="RondoDiskFull", instance="n2"}', value: 1}
           - {labels: '{alertname="RondoDamage", instance="n3"}', value: 1}
           - {labels: '{alertname="RondoHintsRefused", instance="n1"}', value: 1}
+  - name: a disk is slow with rare writes, another one hangs, a process stalls, and a fourth node has only a hiccup
+    interval: 30s
+    input_series:
+      - {series: 'rondo_check_failing{instance="n1", check="slow_disk"}', values: "1x19 0 1 1 0x6"}
+      - {series: 'rondo_check_failing{instance="n2", check="hung_disk"}', values: "1x22 0x6"}
+      - {series: 'rondo_check_failing{instance="n3", check="stalls"}', values: "1x22 0x6"}
+      - {series: 'rondo_check_failing{instance="n4", check="slow_disk"}', values: "0x17 1 1 0x9"}
+      - {series: 'rondo_ready{instance="n1"}', values: "1x30"}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 11m
+        exp_samples:
+          - {labels: '{alertname="RondoDiskSlow", instance="n1"}', value: 1}
+          - {labels: '{alertname="RondoDiskHung", instance="n2"}', value: 1}
+          - {labels: '{alertname="RondoProcessStalls", instance="n3"}', value: 1}
+      - {expr: ALERTS, eval_time: 13m, exp_samples: []}
   - name: Prometheus loses all nodes
     interval: 30s
     input_series:

@@ -33,6 +33,12 @@ checks! {
     Space = "space", "warning";
     /// A disk fails, or its data is incomplete.
     Disk = "disk", "warning";
+    /// The syncs of a disk are slow.
+    SlowDisk = "slow_disk", "warning";
+    /// A write or a sync does not return.
+    HungDisk = "hung_disk", "warning";
+    /// A process keeps stalling: it is starved of CPU, swapped out or paused.
+    Stalls = "stalls", "warning";
     /// The name of another node does not resolve.
     Names = "names", "warning";
     /// Partitions should move, and do not.
@@ -68,6 +74,11 @@ checks! {
 }
 
 impl Check {
+    /// The name of this check, as in [`Advice::check`].
+    pub fn name(self) -> &'static str {
+        Self::ALL[self as usize].0
+    }
+
     /// A finding of this check. Both texts are sentences without a full stop.
     pub fn advice(self, problem: impl Into<String>, remedy: impl Into<String>) -> Advice {
         let (name, severity) = Self::ALL[self as usize];
@@ -109,7 +120,7 @@ impl Advice {
             (Check::Index, Subject::Index { bucket }),
             (Check::Group, Subject::Group { bucket }),
         ];
-        subjects.into_iter().find(|(check, _)| self.check == Check::ALL[*check as usize].0).map(|(_, subject)| subject)
+        subjects.into_iter().find(|(check, _)| self.check == check.name()).map(|(_, subject)| subject)
     }
 }
 

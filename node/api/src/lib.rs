@@ -226,6 +226,9 @@ pub struct Member {
     pub version: String,
     /// Usage of the member's disk.
     pub disk: Disk,
+    /// The checks that this member reports as failing, such as `slow_disk`. The cluster's `advice` has the details.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_checks: Vec<String>,
 }
 
 /// The disk of a member.

@@ -114,6 +114,28 @@ pub struct NodeActivity {
     pub seen_down_by: Vec<String>,
     /// `null` if it did not answer within a second.
     pub report: Option<Activity>,
+    /// Its recent steps of ten seconds, the oldest one first: an hour with up to ten members, and less with more. Empty if
+    /// it did not answer. Only with `node_history=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<Vec<NodePoint>>,
+}
+
+/// One step at one member.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct NodePoint {
+    /// The requests of its clients.
+    #[serde(flatten)]
+    pub requests: Point,
+    /// CPU time per second: 1 is one core. `null` from releases up to 0.4.0.
+    #[schemars(range(min = 0))]
+    pub cpu: Option<f64>,
+    /// The share of the time in which its process was stalled. `null` from releases up to 0.4.0.
+    #[schemars(range(min = 0))]
+    pub stalled: Option<f64>,
+    /// The mean time of a sync of its commit log, or the age of an unfinished one if that is greater. `null` without syncs,
+    /// and from releases up to 0.4.0.
+    #[schemars(range(min = 0))]
+    pub sync_ms: Option<f64>,
 }
 
 /// What a member says about itself.

@@ -36,6 +36,25 @@ pub enum Question {
     Holdings,
     /// Asks how it gets on without other regions. The answer is its [`Reach`]. Only in a cluster with regions.
     Reach,
+    /// Asks for its [`Vitals`] of the last hour, in the steps of [`Question::History`]. Releases up to 0.4.0 send an empty answer.
+    Vitals,
+}
+
+/// How the process and the disk of a member have performed over some time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vitals {
+    /// The time that the other fields cover.
+    pub window: Duration,
+    /// CPU time of the process.
+    pub cpu: Duration,
+    /// The time for which the process did not run although it had work.
+    pub stalled: Duration,
+    /// Completed syncs of the commit log.
+    pub syncs: u64,
+    /// Their total duration.
+    pub sync_time: Duration,
+    /// The age of the log's write or sync that was in progress at the end, or zero.
+    pub log_wait: Duration,
 }
 
 /// The buckets that have values on a member's disk.

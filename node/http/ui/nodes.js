@@ -1,26 +1,38 @@
 // The members: how they are, how far they are from each other, and what can be done with them.
 
 import { changeButtons } from "./changes.js";
-import { bar, el, patch, table } from "./dom.js";
+import { badge, bar, el, patch, table } from "./dom.js";
 import { bytes, count, duration, latency, number, percent, some } from "./format.js";
 import { HeatMap } from "./heat-map.js";
 import { colour, fullZone, nameTag, regionBadge, stateBadge } from "./members.js";
+import { nodeCharts } from "./node-charts.js";
 
 const COLUMNS = { Member: 8, State: 10, Zone: 6, Weight: 6, Disk: 7.5, Requests: 7.5, Load: 7, Changes: 16 };
+/** The failing checks that are shown in place of a member's state, the most serious one first. */
+const CAUSES = { hung_disk: "hung disk", slow_disk: "slow disk", stalls: "stalling", disk: "disk problem" };
 
 export async function nodes(page) {
   const list = el("div", { class: "card members" });
+  const charts = el("div", { class: "tiles by-member" }, nodeCharts([]));
   const heatMap = new HeatMap();
   const joining = "A new node joins by itself: start it with --seeds and the address of any member.";
   page.place.append(
     el("div", { class: "title" }, el("h1", {}, "Nodes"), el("p", { class: "note" }, joining)),
+    charts,
     list,
     heatMap.element,
   );
   let drawn = {};
-  await page.follow({ nodes: { path: "/v1/nodes", ms: 2000 } }, ({ cluster, nodes }) => {
+  let charted;
+  const sources = {
+    nodes: { path: "/v1/nodes", ms: 2000 },
+    past: { path: "/v1/nodes?node_history=true", ms: 10_000, late: true },
+  };
+  await page.follow(sources, ({ cluster, nodes, past }) => {
+    if (past !== charted) patch(charts, nodeCharts(past.nodes));
+    charted = past;
     // A new state is shown at once. The disks change all the time, and can wait for the other numbers.
-    const states = cluster.members.map(({ name, state, weight }) => [name, state, weight]).join();
+    const states = cluster.members.map((it) => [it.name, it.state, it.weight, it.failing_checks]).join();
     if (nodes === drawn.nodes && states === drawn.states) return;
     drawn = { nodes, states };
     const activities = new Map(nodes.nodes.map((node) => [node.name, node]));
@@ -65,7 +77,7 @@ function cells(member, activity, page) {
   const fullness = disk.used_bytes / (disk.used_bytes + disk.available_bytes);
   return [
     twoLines(nameTag(name), report ? `${version}, up ${duration(report.uptime_seconds)}` : version),
-    twoLines(stateBadge(shown), activity ? seen(activity) : "–"),
+    twoLines(stateOrCause(shown, member), activity ? seen(activity) : "–"),
     fullZone(member),
     twoLines(weight, `${percent(share)} share`),
     [twoLines(bytes(disk.used_bytes), `${bytes(disk.available_bytes)} free`), bar(fullness, colour(name))],
@@ -73,6 +85,11 @@ function cells(member, activity, page) {
     twoLines(report ? `${percent(report.cpu, 0)} CPU` : "–", report ? `${bytes(report.memory_bytes)} memory` : "–"),
     el("div", { class: "changes" }, changeButtons(member, shown, page)),
   ];
+}
+
+function stateOrCause(state, { failing_checks: failing = [] }) {
+  const check = Object.keys(CAUSES).find((name) => failing.includes(name));
+  return check && ["up", "suspect"].includes(state) ? badge(CAUSES[check], "warn") : stateBadge(state);
 }
 
 /** The state of a member as the others see it. */

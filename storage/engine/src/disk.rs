@@ -17,6 +17,7 @@
 //!   the data. Only a block that cannot be read for minutes counts as damaged (`damage`).
 
 mod background;
+mod call_timer;
 mod catalogue;
 mod checkpoint;
 mod contents;
@@ -337,11 +338,14 @@ impl Engine for DiskEngine {
     fn status(&self) -> EngineStatus {
         let (counters, contents, trouble) = (&self.core.counters, self.core.catalogue.now(), self.core.trouble());
         let of = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
+        let syncs = self.core.log.syncs.read();
         EngineStatus {
             batches_total: of(&counters.batches),
             groups_total: of(&counters.groups),
             log_bytes_total: of(&self.core.log.bytes_total),
-            fsyncs_total: of(&self.core.log.fsyncs_total),
+            fsyncs_total: syncs.calls,
+            fsync_time_total: syncs.total,
+            log_wait: syncs.pending.max(self.core.log.writes.read().pending),
             flushes_total: of(&counters.flushes),
             compactions_total: of(&counters.compactions),
             stall_ms_total: of(&counters.stall_us) / 1_000,

@@ -120,6 +120,10 @@ pub struct EngineStatus {
     pub groups_total: u64,
     pub log_bytes_total: u64,
     pub fsyncs_total: u64,
+    /// The total duration of these syncs of the commit log.
+    pub fsync_time_total: std::time::Duration,
+    /// The age of the commit log's write or sync in progress, or zero. It grows while the disk hangs.
+    pub log_wait: std::time::Duration,
     pub flushes_total: u64,
     pub compactions_total: u64,
     pub stall_ms_total: u64,

@@ -22,9 +22,9 @@ macro_rules! embedded {
 const FILES: &[(&str, &str)] = embedded! {
     "index.html" "style.css" "pages.css" "admin.js" "api.js" "app.js" "backups.js" "buckets.js" "changes.js"
     "chart.js" "columns.js" "data.js" "defaults.js" "dialog.js" "dom.js" "editor.js" "format.js" "heat-map.js"
-    "home.js" "indexes.js" "json.js" "key.js" "measured.js" "members.js" "merge.js" "nodes.js" "page.js"
-    "previews.js" "properties.js" "query.js" "replicas.js" "ring-drawing.js" "ring.js" "tokens.js" "tradeoffs.js"
-    "value.js" "versions.js" "work.js"
+    "home.js" "indexes.js" "json.js" "key.js" "measured.js" "members.js" "merge.js" "node-charts.js" "nodes.js"
+    "page.js" "previews.js" "properties.js" "query.js" "replicas.js" "ring-drawing.js" "ring.js" "tokens.js"
+    "tradeoffs.js" "value.js" "versions.js" "work.js"
 };
 
 /// `GET /ui/`

@@ -125,7 +125,7 @@ impl Observer<'_> {
             upgrade: Some(self.upgrade(&view)),
             partitions,
             regions: regions::shown(&view, &findings),
-            members: self.members(&view),
+            members: with_checks(self.members(&view), &findings),
         };
         let way_out = WayOut::of(&view, &Writes::of(self, &view), &findings);
         let of_members = findings.values().flat_map(|found| &found.advice);
@@ -229,8 +229,19 @@ fn members(infos: &[NodeInfo], view: &View, is_failing: impl Fn(NodeId) -> bool)
         peer_addr: info.peer_addr.clone(),
         version: info.version.clone(),
         disk: Disk { used_bytes: info.disk_used_bytes, available_bytes: info.disk_available_bytes },
+        failing_checks: Vec::new(),
     });
     shown.collect()
+}
+
+/// Adds the checks that fail on each member.
+fn with_checks(mut members: Vec<Member>, findings: &BTreeMap<NodeId, Findings>) -> Vec<Member> {
+    let by_id = BTreeMap::from_iter(findings.iter().map(|(node, found)| (node.to_string(), &found.advice)));
+    for member in &mut members {
+        let checks = by_id.get(&member.id).copied().into_iter().flatten().map(|advice| advice.check.clone());
+        member.failing_checks = BTreeSet::from_iter(checks).into_iter().collect();
+    }
+    members
 }
 
 /// The state of a member. One that is down cannot join or leave at the moment, so `down` comes first.

@@ -3,6 +3,7 @@
 use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
@@ -15,6 +16,7 @@ use rondo_storage::engine::EngineStatus;
 use rondo_storage::store::{Store, StoreStatus};
 
 use crate::membership::Membership;
+use crate::observe::overview::Stalls;
 use crate::request::disk::Disk;
 
 /// Name, help and value of a counter of the store.
@@ -71,6 +73,11 @@ const CLASS_COUNTERS: [ClassCounter; 7] = [
 pub(crate) fn register(metrics: &Metrics, store: &Arc<Store>, network: &Arc<Network>, membership: &Membership) {
     metrics.register(StoreMetrics(store.clone()));
     metrics.register(PeerMetrics { network: network.clone(), membership: membership.clone() });
+    let membership = membership.clone();
+    let help = "0 while this node hands writes to other replicas because of its disk";
+    metrics.register_gauge("can_write", help, None, move || {
+        f64::from(u8::from(membership.now().view.as_ref().is_none_or(|view| view.can_write())))
+    });
 }
 
 /// Registers the counter of hedged reads. The drivers increment it.
@@ -126,9 +133,11 @@ fn encode_engine(encoder: &mut DescriptorEncoder<'_>, status: &EngineStatus) -> 
     ] {
         total(encoder, name, help, value)?;
     }
-    let stalled = ConstCounter::new(status.stall_ms_total as f64 / 1e3);
-    let (name, help) = ("engine_stall", "Time the writer waited for flushes and compactions");
-    stalled.encode(encoder.encode_descriptor(name, help, Some(&Unit::Seconds), stalled.metric_type())?)?;
+    let stalled = Duration::from_millis(status.stall_ms_total);
+    total_time(encoder, "engine_stall", "Time the writer waited for flushes and compactions", stalled)?;
+    total_time(encoder, "engine_fsync", "Time spent in completed syncs of the commit log", status.fsync_time_total)?;
+    let help = "Age of the commit log's write or sync in progress, or 0";
+    gauge(encoder, "engine_log_wait", help, Some(&Unit::Seconds), status.log_wait.as_secs_f64())?;
     let bytes = Some(&Unit::Bytes);
     for (name, help, unit, value) in [
         ("engine_memtable", "Size of the memtables", bytes, status.memtable_bytes),
@@ -140,6 +149,23 @@ fn encode_engine(encoder: &mut DescriptorEncoder<'_>, status: &EngineStatus) -> 
         gauge(encoder, name, help, unit, value as f64)?;
     }
     Ok(())
+}
+
+/// The metric of the stalls of this process.
+#[derive(Debug)]
+pub(crate) struct StallMetrics(pub(crate) Arc<Stalls>);
+
+impl Collector for StallMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Time for which the process did not run because it was starved of CPU, swapped out or paused";
+        total_time(&mut encoder, "process_stall", help, self.0.total())
+    }
+}
+
+/// Writes a counter of seconds.
+fn total_time(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, time: Duration) -> fmt::Result {
+    let counter = ConstCounter::new(time.as_secs_f64());
+    counter.encode(encoder.encode_descriptor(name, help, Some(&Unit::Seconds), counter.metric_type())?)
 }
 
 /// Metrics of the peer connections, by the peer's name and traffic class.

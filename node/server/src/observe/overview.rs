@@ -6,7 +6,9 @@ mod history;
 mod hot_buckets;
 mod lag;
 mod samples;
+mod stalls;
 mod summary;
+mod vitals;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +17,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_api::backup::{decode, encode};
-use rondo_api::nodes::{Nodes, Point};
-use rondo_api::reports::{Drain, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen};
+use rondo_api::nodes::{NodePoint, Nodes, Point};
+use rondo_api::reports::{Drain, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen, Vitals};
 use rondo_coordinator::Now;
 use rondo_host::spawn_blocking;
 use rondo_ring::topology::Role;
@@ -25,6 +27,7 @@ use rondo_storage::Key;
 use rondo_storage::store::{Store, Stored};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
 
 use crate::background::anti_entropy::AntiEntropy;
 use crate::background::backup::Backups;
@@ -43,6 +46,8 @@ use crate::request::transaction::Transactions;
 use crate::time::Clock;
 pub(crate) use hot_buckets::BucketTally;
 use samples::{Sample, Samples};
+pub(crate) use stalls::Stalls;
+use vitals::RecentVitals;
 
 /// Time between two samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,6 +97,8 @@ pub(crate) struct Reporter {
     /// One tally for each worker.
     tallies: Mutex<Vec<Arc<BucketTally>>>,
     samples: Mutex<Samples>,
+    vitals: Mutex<RecentVitals>,
+    stalls: Arc<Stalls>,
     history: Mutex<history::History>,
     is_drained: AtomicBool,
     /// The last reports of all members, and when they were complete. Locked while new ones are collected.
@@ -107,9 +114,11 @@ impl Reporter {
     /// Creates a reporter that has no samples until it [runs](Self::run).
     pub(crate) fn new(parts: ReporterParts) -> Arc<Self> {
         Arc::new(Self {
+            vitals: Mutex::new(RecentVitals::new(parts.peers.network.options().control_timeout_min)),
             parts,
             tallies: Mutex::default(),
             samples: Mutex::default(),
+            stalls: Arc::default(),
             history: Mutex::default(),
             is_drained: AtomicBool::new(false),
             collected: tokio::sync::Mutex::default(),
@@ -129,14 +138,29 @@ impl Reporter {
         tally
     }
 
+    /// The stalls of this process.
+    pub(crate) fn stalls(&self) -> Arc<Stalls> {
+        self.stalls.clone()
+    }
+
     /// Takes samples for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
+        // After a pause, the stall is counted before the next sample. Otherwise that would blame the disk.
+        tokio::join!(biased; self.stalls.measure(), self.take_samples(worker));
+    }
+
+    async fn take_samples(self: &Arc<Self>, worker: Worker) {
         loop {
             self.parts.usage.survey_if_due();
             let reporter = self.clone();
             // The status of the store may wait for a slow disk, which must not block the control thread.
             if let Ok(sample) = worker.work(spawn_blocking(move || reporter.sample())).await {
-                self.history.lock().push(self.parts.store.clock().now_us() / 1_000_000, &sample.requests);
+                self.history.lock().push(
+                    self.parts.store.clock().now_us() / 1_000_000,
+                    &sample.requests,
+                    sample.vitals,
+                );
+                self.vitals.lock().push(sample.vitals);
                 self.samples.lock().push(sample);
             }
             tokio::time::sleep(SAMPLE_INTERVAL).await;
@@ -147,10 +171,16 @@ impl Reporter {
         self.findings();
         let (store, repair) = (self.parts.store.status(), self.parts.anti_entropy.status());
         Sample {
-            at: self.parts.clock.now(),
             requests: (self.parts.requests)(),
             buckets: self.tallies.lock().iter().flat_map(|tally| tally.take()).collect(),
-            cpu: rondo_metrics::cpu_time(),
+            vitals: Vitals {
+                window: self.parts.clock.now(),
+                cpu: rondo_metrics::cpu_time(),
+                stalled: self.stalls.total(),
+                syncs: store.engine.fsyncs_total,
+                sync_time: store.engine.fsync_time_total,
+                log_wait: store.engine.log_wait,
+            },
             memory_bytes: rondo_metrics::resident_bytes(),
             hints: store.hints,
             untrusted: store.untrusted_partitions as u64,
@@ -207,6 +237,7 @@ impl Reporter {
         match decode(question) {
             Some(Question::Report) => encode(&self.report()),
             Some(Question::History) => encode(&self.history.lock().steps()),
+            Some(Question::Vitals) => encode(&self.history.lock().vitals()),
             // A node that is starting has not judged its disk yet. With an answer it would count as a sound owner.
             Some(Question::Checks) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings()),
@@ -266,10 +297,27 @@ impl Overview<'_> {
 
     /// The requests of the last hour, at the members that answer within a second. During an upgrade, only at this one.
     pub async fn history(&self, view: &View) -> Vec<Point> {
+        summary::history(self.steps(view, &Question::History, history::History::steps).await.into_values().flatten())
+    }
+
+    /// The recent requests and vitals of each member, by its name.
+    pub async fn node_histories(&self, view: &View) -> BTreeMap<String, Vec<NodePoint>> {
+        let (requests, vitals) = tokio::join!(
+            self.steps(view, &Question::History, history::History::steps),
+            self.steps(view, &Question::Vitals, history::History::vitals),
+        );
+        summary::node_histories(view, requests, vitals)
+    }
+
+    /// Asks the members for a part of their history. `own` reads that part on this node.
+    async fn steps<T>(&self, view: &View, question: &Question, own: fn(&history::History) -> T) -> BTreeMap<NodeId, T>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
         let asked = others(view).filter(|_| view.cluster_version() >= ClusterVersion::UPGRADES);
-        let steps = self.ask::<Vec<history::Step>>(view, asked, &Question::History).await;
-        let own = self.reporter.history.lock().steps();
-        summary::history(steps.into_values().flatten().chain(own))
+        let mut steps = self.ask(view, asked, question).await;
+        steps.insert(view.this(), own(&self.reporter.history.lock()));
+        steps
     }
 
     async fn reports(&self, view: &View) -> Arc<Reports> {
@@ -287,12 +335,23 @@ impl Overview<'_> {
     where
         T: DeserializeOwned + Send + 'static,
     {
+        self.ask_each(view, nodes, question).join_all().await.into_iter().flatten().collect()
+    }
+
+    fn ask_each<T>(
+        &self,
+        view: &View,
+        nodes: impl Iterator<Item = NodeId>,
+        question: &Question,
+    ) -> JoinSet<Option<(NodeId, T)>>
+    where
+        T: DeserializeOwned + Send + 'static,
+    {
         let nodes = nodes.filter(|node| view.liveness(*node) != Liveness::Down);
-        let asked = self.reporter.parts.peers.ask_each(nodes, |peers, node| {
+        self.reporter.parts.peers.ask_each(nodes, |peers, node| {
             let question = encode(question);
             async move { Some((node, decode(&peers.overview(node, &question).await?)?)) }
-        });
-        asked.join_all().await.into_iter().flatten().collect()
+        })
     }
 
     /// Reads what this node's disk holds of a key. `None` if the disk is too slow.

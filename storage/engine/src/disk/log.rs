@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 
+use super::call_timer::CallTimer;
 use super::catalogue::log_dir;
 use super::files::{end_process, retry_or_end};
 use super::record::{self, BatchNumbers, RecordPosition};
@@ -85,7 +86,9 @@ pub(super) struct LogShared {
     needs_zeros: AtomicBool,
     /// Held during a sync. If two syncs ran at the same time, only one of them would see a failure.
     one_sync: Mutex<()>,
-    pub(super) fsyncs_total: AtomicU64,
+    pub(super) syncs: CallTimer,
+    /// Times the writer's other calls, in which a disk can hang before any sync begins.
+    pub(super) writes: CallTimer,
     pub(super) bytes_total: AtomicU64,
 }
 
@@ -164,12 +167,11 @@ impl LogShared {
             let Some(file) = progress.file.clone().filter(|_| is_needed(&progress)) else { return };
             (file, progress.written)
         };
-        if let Err(error) = sync(&file) {
+        if let Err(error) = self.syncs.time(|| sync(&file)) {
             // `one_sync` is still held, so no other thread can mistake its own sync for a success.
             end_process(&format!("cannot sync the commit log: {error}"));
         }
         self.progress.lock().durable = written;
-        self.fsyncs_total.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Removes the segments whose batches are all in tables, which are the batches up to `flushed`. Their files stay as
@@ -216,7 +218,8 @@ impl Log {
             spares: Spares::open(dir),
             needs_zeros: AtomicBool::new(true),
             one_sync: Mutex::default(),
-            fsyncs_total: AtomicU64::new(0),
+            syncs: CallTimer::default(),
+            writes: CallTimer::default(),
             bytes_total: AtomicU64::new(0),
         };
         Self {
@@ -251,7 +254,7 @@ impl Log {
         record::seal(buffer, RecordPosition { salt: segment.header.salt, offset: self.offset }, numbers);
         let end = (self.offset + len).next_multiple_of(PAGE_BYTES);
         buffer.resize(usize::try_from(end - self.offset).expect("invariant: a group fits into memory"), 0);
-        if let Err(error) = segment.file.write_all_at(buffer, self.offset) {
+        if let Err(error) = self.shared.writes.time(|| segment.file.write_all_at(buffer, self.offset)) {
             self.remove_record(&segment.file);
             return Err(error);
         }
@@ -301,13 +304,13 @@ impl Log {
     /// # Errors
     /// The next segment could not be created. The log is unchanged.
     pub(super) fn rotate(&mut self) -> io::Result<Segment> {
-        let next = self.shared.take_next()?;
+        let next = self.shared.writes.time(|| self.shared.take_next())?;
         // Records in the next segment state that everything before them is on disk.
         self.shared.sync();
         if let Some(left) = self.current.replace(next.clone()) {
             let closed = ClosedSegment { id: left.header.id, last: self.last, bytes: self.offset };
             self.shared.closed.lock().push_back(closed);
-            let syncs_total = self.shared.fsyncs_total.load(Ordering::Relaxed);
+            let syncs_total = self.shared.syncs.read().calls;
             let syncs = syncs_total - std::mem::replace(&mut self.syncs_before, syncs_total);
             let batches = self.last - std::mem::replace(&mut self.last_before, self.last);
             let per_sync =

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use rondo_tests::advice::says;
 use rondo_tests::{Answer, Cluster, Disk, Hang, Node, Request, eventually, holds, ticks};
 
 /// All values together are much larger than what the nodes of this test keep in memory.
@@ -136,6 +137,27 @@ fn timed_a_hung_disk_delays_no_other_node() {
     let before = slow.metric("rondo_disk_jobs_refused_total");
     (0..KEYS).step_by(9).for_each(|number| drop(slow.object("GET", "b", &cold(number)).r(1).send().expect(200)));
     assert_eq!(slow.metric("rondo_disk_jobs_refused_total"), before, "the node reads from its own disk again");
+}
+
+#[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
+fn every_node_names_a_hung_disk() {
+    let disk = Disk::new();
+    let cluster = Cluster::for_faults(3).disk(2, &disk).start();
+    let sick = &cluster[2];
+    let hung = disk.hang(Hang::All);
+    eventually(SOON, "a write that hangs", || {
+        let answer = cluster[0].object("PUT", "b", "k").body("v").send();
+        holds(sick.metric("rondo_engine_log_wait_seconds") > 0.0, || answer.text())
+    });
+    cluster.nodes().iter().for_each(|node| says(node, "the disk of n3 hangs"));
+    let failing = || sick.metric(r#"rondo_check_failing{check="hung_disk"}"#);
+    assert_eq!(failing(), 1.0);
+    drop(hung);
+    eventually(SOON, "a completed sync, and the end of the finding", || {
+        let seconds = sick.metric("rondo_engine_fsync_seconds_total");
+        holds(seconds > 0.0 && failing() == 0.0, || format!("{seconds} s of syncs"))
+    });
 }
 
 /// Network storage pauses for all nodes at once. Every owner refuses, and is asked again.

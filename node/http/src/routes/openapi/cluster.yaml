@@ -263,6 +263,10 @@ operations:
         in: query
         description: Adds the requests of the last hour.
         schema: {enum: ['true', 'false']}
+      - name: node_history
+        in: query
+        description: Adds the recent requests, CPU use, stalls and sync time of each member.
+        schema: {enum: ['true', 'false']}
     responses:
       200:
         description: Rates and latencies of the last five seconds, of the members that answer within a second.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rondo_api::{Advice, Check, Cluster, Subject};
+use rondo_api::{Advice, Check, Cluster, Member, Subject};
 
 use crate::observe::health::regions;
 use crate::observe::health::way_out::WayOut;
@@ -70,9 +70,30 @@ fn more_room(cluster: &Cluster, reason: &str) -> Option<String> {
     }
 }
 
+fn fails_any(member: &Member, checks: &[Check]) -> bool {
+    checks.iter().any(|check| member.failing_checks.iter().any(|name| name == check.name()))
+}
+
+/// Whether the reason is the silence of a member that has reported the cause itself.
+fn is_symptom(cluster: &Cluster, reason: &str) -> bool {
+    let causes = [Check::SlowDisk, Check::HungDisk, Check::Stalls];
+    let silent = reason.strip_suffix(" does not answer");
+    cluster.members.iter().any(|member| silent == Some(&member.name) && fails_any(member, &causes))
+}
+
+/// If every disk is slow, no replica can make up for another, and the cause is probably a common one.
+fn all_disks_slow(members: &[Member]) -> Option<Advice> {
+    let is_slow = |member| fails_any(member, &[Check::SlowDisk, Check::HungDisk]);
+    (members.len() > 1 && members.iter().all(is_slow)).then(|| {
+        let remedy = "Check the storage that they share, or reduce the write load";
+        Check::SlowDisk.advice("the disks of all members are slow, so writes are slow too", remedy)
+    })
+}
+
 /// A reason that is `explained` has its own remedy there.
 fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advice]) -> Vec<Advice> {
     let mut found = Vec::from_iter(cluster.regions.iter().filter_map(regions::advice));
+    found.extend(all_disks_slow(&cluster.members));
     let mut add = |check: Check, problem: String, remedy: String| found.push(check.advice(problem, remedy));
     let lost = down.join(",");
     for name in down.iter().filter(|name| !is_region_away(cluster, name)) {
@@ -89,6 +110,7 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advi
         let (check, remedy) = match more_room(cluster, reason) {
             Some(remedy) => (Check::Owners, remedy),
             None if explained.iter().any(|advice| advice.problem == *reason) => continue,
+            None if is_symptom(cluster, reason) => continue,
             None => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
         };
         add(check, reason.clone(), remedy);
@@ -119,7 +141,7 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondo_api::{Disk, Member, Partitions};
+    use rondo_api::{Disk, Partitions};
 
     fn cluster(health: &str, state: &str) -> Cluster {
         let member = Member {
@@ -135,6 +157,7 @@ mod tests {
             share: 1.0,
             version: "0.1.0".into(),
             disk: Disk { used_bytes: 10, available_bytes: 90 },
+            failing_checks: Vec::new(),
         };
         Cluster {
             cluster_id: "1".into(),
@@ -200,6 +223,20 @@ mod tests {
         let cut = Cluster { reasons: vec![link[0].problem.clone()], ..cluster("degraded", "up") };
         let text = advised(cut, WayOut::Remove, &link);
         assert!(text.ends_with("eu cannot reach us: Mend the link") && !text.contains("by itself"), "{text}");
+    }
+
+    #[test]
+    fn a_cause_replaces_its_symptom_and_a_common_cause_is_named() {
+        let mut two = Cluster { reasons: vec!["n1 does not answer".into()], ..cluster("degraded", "suspect") };
+        two.members.push(Member { name: "n2".into(), ..two.members[0].clone() });
+        let says = |cluster: &Cluster| {
+            let text = advised(cluster.clone(), WayOut::Remove, &[]);
+            ["n1 does not answer", "the disks of all members"].map(|part| text.contains(part))
+        };
+        two.members[1].failing_checks.push("slow_disk".into());
+        assert_eq!(says(&two), [true, false]);
+        two.members[0].failing_checks.push("hung_disk".into());
+        assert_eq!(says(&two), [false, true]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use rondo_ring::{ClusterVersion, Epoch, Liveness, NodeId, View};
 use rondo_storage::Key;
 use rondo_storage::store::{KeyTrouble, LARGE_ROW_BYTES, StoreStatus};
 use rondo_text::counted;
+use tokio::time::{Instant, timeout_at};
 
 use super::lag::Outages;
 use super::{Overview, REUSE_FOR, Reporter, others};
@@ -26,6 +27,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 const MOVE_STUCK_AFTER: Duration = Duration::from_secs(30 * 60);
 /// The number of troubled keys, and of unfinished indexes, that a node names at a time.
 const NAMED_MAX: usize = 5;
+/// The wait for the findings of a member that is suspect, or fails requests.
+const DOUBTFUL_LIMIT: Duration = Duration::from_millis(750);
 
 /// A check of something outside of the server.
 type AddedCheck = Box<dyn Fn() -> Option<Advice> + Send>;
@@ -79,6 +82,7 @@ impl Reporter {
         let mut advice = Vec::from_iter(store.trouble().map(|trouble| {
             Check::Disk.advice(format!("the disk of {this} has a problem: {trouble}"), "Its log has more: rondo log")
         }));
+        advice.extend(self.vitals.lock().advice(&this));
         for (name, why) in self.parts.peers.network.resolver().unresolved() {
             advice.push(Check::Names.advice(format!("{name} does not resolve: {why}"), "Look at the name server"));
         }
@@ -243,7 +247,7 @@ impl Overview<'_> {
         [(self.reporter.parts.node, self.reporter.findings())].into()
     }
 
-    /// What the members find wrong with themselves. Waits for a second at most, and not for members that seem to be away.
+    /// What the members find wrong with themselves. Waits for a second at most, and not for members that are down.
     pub async fn findings(&self, view: &View) -> BTreeMap<NodeId, Findings> {
         if view.cluster_version() < ClusterVersion::UPGRADES {
             return self.own_findings();
@@ -258,22 +262,42 @@ impl Overview<'_> {
 
     async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {
         let expected = Vec::from_iter(others(view).filter(|node| view.liveness(*node) != Liveness::Down));
-        let asked = expected.iter().copied().filter(|node| view.liveness(*node) == Liveness::Up);
-        let asked = asked.filter(|node| !self.driver.replicas.is_silent(*node));
+        let is_sound = |node: &NodeId| view.liveness(*node) == Liveness::Up && !self.driver.replicas.is_silent(*node);
+        let asked = expected.iter().copied().filter(is_sound);
+        let doubtful = expected.iter().copied().filter(|node| !is_sound(node));
         let in_regions = asked.clone().filter(|node| view.region(*node).is_some());
-        let (mut found, mut lags, mut reaches) = tokio::join!(
+        let (mut found, mut lags, mut reaches, of_doubtful) = tokio::join!(
             self.ask::<Findings>(view, asked, &Question::Checks),
             self.ask(view, in_regions.clone(), &Question::Lags),
             self.ask(view, in_regions, &Question::Reach),
+            self.findings_of_doubtful(view, doubtful),
         );
         for (node, found) in &mut found {
             (found.lags, found.reach) = (lags.remove(node).unwrap_or_default(), reaches.remove(node));
         }
+        found.extend(of_doubtful);
         for node in expected {
             let problem = format!("{} does not answer", name_of(view, node));
             let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];
             found.entry(node).or_insert(Findings { advice, is_silent: true, ..Findings::default() });
         }
+        found
+    }
+
+    /// A member that fails requests may still say why, for example that its disk hangs.
+    async fn findings_of_doubtful(
+        &self,
+        view: &View,
+        nodes: impl Iterator<Item = NodeId>,
+    ) -> BTreeMap<NodeId, Findings> {
+        let mut asked = self.ask_each(view, nodes, &Question::Checks);
+        let deadline = Instant::now() + DOUBTFUL_LIMIT;
+        let mut found = BTreeMap::new();
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.join_next()).await {
+            found.extend(answer.ok().flatten());
+        }
+        // Cancelling a late question would close its connection.
+        asked.detach_all();
         found
     }
 }

@@ -2,10 +2,8 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
-use rondo_api::reports::{Backlog, Histogram, NodeReport, RequestCounts};
-use rondo_coordinator::Now;
+use rondo_api::reports::{Backlog, Histogram, NodeReport, RequestCounts, Vitals};
 
 /// The number of samples that are kept. Five seconds lie between the first one and the last one.
 const SAMPLES_MAX: usize = 6;
@@ -15,13 +13,12 @@ const BUCKETS_MAX: usize = 32;
 /// The counters at one moment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sample {
-    pub(super) at: Now,
     /// Requests since the start.
     pub(super) requests: RequestCounts,
     /// Operations since the last sample. A bucket appears once for each worker.
     pub(super) buckets: Vec<(String, u64)>,
-    /// CPU time since the start.
-    pub(super) cpu: Duration,
+    /// Since the start.
+    pub(super) vitals: Vitals,
     pub(super) memory_bytes: Option<u64>,
     pub(super) hints: u64,
     /// Partitions that have to be refilled.
@@ -62,15 +59,16 @@ impl Samples {
             let most = self.kept.iter().map(left).max().unwrap_or_default();
             Backlog { left: left(last), total, fallen: most - left(last) }
         };
+        let Vitals { window, cpu, .. } = super::vitals::between(&first.vitals, &last.vitals);
         NodeReport {
-            window: last.at.saturating_sub(first.at),
+            window,
             requests: RequestCounts {
                 reads: since(&first.requests.reads, &last.requests.reads),
                 writes: since(&first.requests.writes, &last.requests.writes),
                 errors: last.requests.errors.saturating_sub(first.requests.errors),
             },
             buckets: self.busiest(),
-            cpu: last.cpu.saturating_sub(first.cpu),
+            cpu,
             memory_bytes: last.memory_bytes,
             hints: backlog(self.hints_peak, |sample| sample.hints),
             refill: backlog(self.untrusted_peak, |sample| sample.untrusted),
@@ -99,14 +97,17 @@ pub(super) fn since(earlier: &Histogram, later: &Histogram) -> Histogram {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn after(hints: &[u64]) -> NodeReport {
         let mut samples = Samples::default();
         for (second, hints) in (0..).zip(hints) {
             let requests = RequestCounts { errors: 10 * second, ..RequestCounts::default() };
-            let (at, buckets) = (Duration::from_secs(second), vec![("b".into(), 3), ("b".into(), 4)]);
-            samples.push(Sample { at, requests, buckets, hints: *hints, ..Sample::default() });
+            let vitals = Vitals { window: Duration::from_secs(second), ..Vitals::default() };
+            let buckets = vec![("b".into(), 3), ("b".into(), 4)];
+            samples.push(Sample { vitals, requests, buckets, hints: *hints, ..Sample::default() });
         }
         samples.report()
     }

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_api::nodes::{Activity, HotBucket, Job, NodeActivity, Nodes, Point, Requests, Traffic, Work};
-use rondo_api::reports::{BOUNDS_US, Backlog, Histogram, NodeReport, Seen};
+use rondo_api::nodes::{Activity, HotBucket, Job, NodeActivity, NodePoint, Nodes, Point, Requests, Traffic, Work};
+use rondo_api::reports::{BOUNDS_US, Backlog, Histogram, NodeReport, RequestCounts, Seen, Vitals};
 use rondo_ring::topology::Role;
-use rondo_ring::{TopologyMember, View};
+use rondo_ring::{NodeId, TopologyMember, View};
 
 use super::Reports;
 use super::history::{STEP_SECONDS, STEPS_MAX, Step};
+use super::vitals::sync_latency;
 
 /// The number of buckets that are named.
 const HOT_BUCKETS_MAX: usize = 10;
+/// The number of points in the histories of all members together.
+const NODE_POINTS_MAX: usize = 10 * STEPS_MAX;
 
 /// The overview of a cluster. `is_shown` selects the buckets that may be named.
 pub(super) fn of(view: &View, reports: &Reports, is_shown: impl Fn(&str) -> bool) -> Nodes {
@@ -25,6 +28,7 @@ pub(super) fn of(view: &View, reports: &Reports, is_shown: impl Fn(&str) -> bool
         suspected_by: Vec::new(),
         seen_down_by: Vec::new(),
         report: reports.get(&member.id).map(|report| activity(report, members.len())),
+        history: None,
     };
     let mut nodes: Vec<_> = members.iter().map(node).collect();
     add_pairs(&mut nodes, &members, reports);
@@ -40,16 +44,46 @@ pub(super) fn of(view: &View, reports: &Reports, is_shown: impl Fn(&str) -> bool
 
 /// Adds up the steps of the members, the oldest one first.
 pub(super) fn history(steps: impl Iterator<Item = Step>) -> Vec<Point> {
-    let mut by_end = BTreeMap::<u64, Vec<NodeReport>>::new();
+    let mut by_end = BTreeMap::<u64, Vec<RequestCounts>>::new();
     for (end, requests) in steps {
-        let window = Duration::from_secs(STEP_SECONDS);
-        by_end.entry(end).or_default().push(NodeReport { window, requests, ..NodeReport::default() });
+        by_end.entry(end).or_default().push(requests);
     }
-    let point = |(end, reports): (&u64, &Vec<NodeReport>)| {
-        let Traffic { all, errors_per_second, .. } = traffic(&Vec::from_iter(reports));
-        Point { at: rondo_api::rfc3339(end.saturating_mul(1_000_000)), all, errors_per_second }
+    let excess = by_end.len().saturating_sub(STEPS_MAX);
+    by_end.into_iter().skip(excess).map(|(end, requests)| point(end, requests)).collect()
+}
+
+/// Joins the requests and the vitals of each member. One that runs an earlier release has no vitals.
+pub(super) fn node_histories(
+    view: &View,
+    mut requests: BTreeMap<NodeId, Vec<Step>>,
+    mut vitals: BTreeMap<NodeId, Vec<(u64, Vitals)>>,
+) -> BTreeMap<String, Vec<NodePoint>> {
+    let members = view.topology().members();
+    let history = |member: &TopologyMember| {
+        let steps = requests.remove(&member.id)?;
+        let vitals = BTreeMap::from_iter(vitals.remove(&member.id).unwrap_or_default());
+        let excess = steps.len().saturating_sub(NODE_POINTS_MAX / members.len());
+        let points = steps.into_iter().skip(excess).map(|(end, counts)| node_point(end, counts, vitals.get(&end)));
+        Some((member.name.clone(), points.collect()))
     };
-    by_end.iter().skip(by_end.len().saturating_sub(STEPS_MAX)).map(point).collect()
+    members.iter().filter_map(history).collect()
+}
+
+fn point(end: u64, of_members: impl IntoIterator<Item = RequestCounts>) -> Point {
+    let report = |requests| NodeReport { window: Duration::from_secs(STEP_SECONDS), requests, ..NodeReport::default() };
+    let reports = Vec::from_iter(of_members.into_iter().map(report));
+    let Traffic { all, errors_per_second, .. } = traffic(&Vec::from_iter(&reports));
+    Point { at: rondo_api::rfc3339(end.saturating_mul(1_000_000)), all, errors_per_second }
+}
+
+fn node_point(end: u64, requests: RequestCounts, vitals: Option<&Vitals>) -> NodePoint {
+    let vitals = vitals.filter(|vitals| !vitals.window.is_zero());
+    NodePoint {
+        requests: point(end, [requests]),
+        cpu: vitals.map(|vitals| rounded(vitals.cpu.div_duration_f64(vitals.window))),
+        stalled: vitals.map(|vitals| rounded(vitals.stalled.div_duration_f64(vitals.window).min(1.0))),
+        sync_ms: vitals.and_then(sync_latency).map(|time| rounded(time.as_secs_f64() * 1e3)),
+    }
 }
 
 fn activity(report: &NodeReport, members: usize) -> Activity {

@@ -159,6 +159,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Lags => _ = recode::<reports::Lags>(answer),
             reports::Question::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
             reports::Question::Reach => _ = recode::<reports::Reach>(answer),
+            reports::Question::Vitals => _ = recode::<Vec<(u64, reports::Vitals)>>(answer),
         },
         _ => panic!("this release does not know messages of kind {kind}"),
     }
