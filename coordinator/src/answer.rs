@@ -174,7 +174,7 @@ pub enum Failure {
     Document(DocumentError),
     /// Too few owners have finished the index that a listing searches (503). The slowest one has built this percentage.
     IndexBuilding(u8),
-    /// This node's disk is nearly full (507). Nothing was written.
+    /// The coordinator's disk is nearly full (507). Nothing was written.
     LowDisk,
     /// Too many requests are in flight (429). Nothing was begun.
     Busy,

@@ -42,6 +42,8 @@ pub struct Measurements {
     pub failover_delay: Option<Duration>,
     /// The nodes that are not [prompt](Responsiveness::Prompt).
     pub lagging: BTreeMap<NodeId, Responsiveness>,
+    /// The nodes whose disks are full. A node asks its peers only while its own disk is.
+    pub full: Vec<NodeId>,
 }
 
 /// A topology and the liveness of its members, as seen by the node `this`.
@@ -94,6 +96,11 @@ impl View {
     /// Whether a node is [stalled](Responsiveness::Stalled).
     pub fn is_stalled(&self, node: NodeId) -> bool {
         self.responsiveness(node) == Responsiveness::Stalled
+    }
+
+    /// See [`Measurements::full`].
+    pub fn is_full(&self, node: NodeId) -> bool {
+        self.measurements.full.contains(&node)
     }
 
     /// Whether this node is fit to coordinate writes now. If not, it leaves them to other replicas.

@@ -73,7 +73,8 @@ pub enum RegisterMessage {
         /// The durability to wait for.
         durability: Durability,
     },
-    /// Sync your disk, so that the sender learns its [pace](crate::pace). Answered with `Merged`. From cluster version 9 on.
+    /// Sync your disk, so that the sender learns its [pace](crate::pace). Answered with `Merged`, or with `LowDisk` if the disk is
+    /// full. From cluster version 9 on.
     Sync,
     /// You keep stalling while other nodes answer, so leave the lead to them for a while. Answered with `Merged`. From cluster
     /// version 10 on.

@@ -28,28 +28,32 @@ impl Plan {
         if view.can_write() || mutant("leads with a sick disk") {
             return false;
         }
+        // A successor would store the write and then fail it. This node refuses it before anything is written.
+        if view.is_full(self.this) && !self.others_suffice(view) {
+            return false;
+        }
         let Some(own) = self.read_set.iter().find(|owner| owner.node == self.this) else { return false };
-        // The choice must not depend on W, or requests with different W would have different judges.
+        // Otherwise the choice must not depend on W, or requests with different W would have different judges.
         let majority = match self.scope.purpose {
             Purpose::Write(ConsistencyLevel::LocalQuorum) => self.anew(self.scope.purpose),
             _ => self.anew(Purpose::Write(ConsistencyLevel::Quorum)),
         };
-        // If all disks are full, one owner must still take deletes.
+        // If all owners declined, no request could succeed.
         let is_successor = |owner: &Owner| owner.rank > own.rank && majority.quorum.counts(owner.node);
-        let has_successor = self.read_set.iter().any(|owner| is_successor(owner) && answers(view, owner));
+        let has_successor = self.read_set.iter().any(|owner| is_successor(owner) && can_vote(view, owner));
         has_successor && majority.others_suffice(view)
     }
 
-    /// Whether the other owners that answer can meet the quorum without this node.
+    /// Whether the other owners can meet the quorum without this node.
     pub(crate) fn others_suffice(&self, view: &View) -> bool {
         let mut votes = self.anew(self.scope.purpose).quorum;
-        for owner in self.write_set().filter(|owner| owner.node != self.this && answers(view, owner)) {
+        for owner in self.write_set().filter(|owner| owner.node != self.this && can_vote(view, owner)) {
             votes.ack(owner.node);
         }
         votes.decision() == Decision::Satisfied
     }
 }
 
-fn answers(view: &View, owner: &Owner) -> bool {
-    owner.liveness == Liveness::Up && !view.is_stalled(owner.node)
+fn can_vote(view: &View, owner: &Owner) -> bool {
+    owner.liveness == Liveness::Up && !view.is_stalled(owner.node) && !view.is_full(owner.node)
 }

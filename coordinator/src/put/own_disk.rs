@@ -7,7 +7,6 @@ use rondo_simulation::reached;
 
 use super::{Origin, Phase, Stall, Task, Write};
 use crate::answer::{Failure, Outcome};
-use crate::bucket::QuorumKind;
 use crate::{Action, Actions, Now};
 
 /// What the write knows of this node's disk.
@@ -35,7 +34,7 @@ impl Write {
         if !is_from_client || !self.plan.owns() || self.own_disk == OwnDisk::Avoided {
             return false;
         }
-        self.request.quorum == QuorumKind::Sloppy || self.plan.others_suffice(&self.plan.scope.view)
+        !self.fallbacks.available().is_empty() || self.plan.others_suffice(&self.plan.scope.view)
     }
 
     /// Leaves the write to the other owners. The sender of a forwarded write asks them itself.

@@ -104,7 +104,16 @@ impl Monitor {
             let is_in_doubt = silence >= delay / 10 || lagging.contains_key(&node);
             self.is_alert |= is_in_doubt && !self.network.evidence(node).suspect();
         }
-        Measurements { failover_delay: Some(delay), lagging }
+        Measurements { failover_delay: Some(delay), lagging, full: self.full_nodes(&near) }
+    }
+
+    /// A node with a full disk must know whether enough of the others have room for its clients' writes.
+    fn full_nodes(&mut self, near: &Near<'_>) -> Vec<NodeId> {
+        if !self.network.store.get().is_some_and(|store| store.is_full()) {
+            return Vec::new();
+        }
+        let peers = near.iter().map(|(node, _)| *node).filter(|node| self.probes.is_full(*node));
+        peers.chain([self.network.identity().node()]).collect()
     }
 
     /// A peer that stalls again and again would take the lead back after each stall. If this node merely avoided it, the nodes

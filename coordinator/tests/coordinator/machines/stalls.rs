@@ -8,7 +8,7 @@ use super::*;
 fn measured(this: NodeId, stalled: &[NodeId]) -> Arc<View> {
     let lagging = stalled.iter().map(|node| (*node, Responsiveness::Stalled)).collect();
     let view = View::new(this, views(0).0.topology().clone(), |_| Liveness::Up);
-    Arc::new(view.with_measurements(Measurements { failover_delay: Some(ms(50)), lagging }))
+    Arc::new(view.with_measurements(Measurements { failover_delay: Some(ms(50)), lagging, full: Vec::new() }))
 }
 
 /// The node that is asked to coordinate, and its time to begin.
@@ -61,6 +61,20 @@ fn a_judge_stops_waiting_for_its_hung_disk() {
     assert_eq!(wakes_at(&actions), Some(ms(51)));
     assert_eq!(asked(&write.wake_in(&measured(owners[0], &owners[..1]), ms(51))), Some((owners[1], 50)));
     assert!(write.on_event(Event::MergedHere(Ok(())), ms(52)).is_empty(), "it must not judge as well");
+}
+
+/// Another owner would store the write and then fail it, whereas this node can still tell that nothing was written.
+#[test]
+fn a_write_that_needs_a_full_disk_is_not_handed_over() {
+    let (view, _, owners) = views(0);
+    for (w, full) in [(3, &owners[..1]), (2, &owners[..2])] {
+        let lagging = [(owners[0], Responsiveness::Stalled)].into();
+        let measurements = Measurements { failover_delay: None, lagging, full: full.to_vec() };
+        let view = Arc::new(View::clone(&view).with_measurements(measurements));
+        assert_eq!(asked(&put_if(&view, w, client(), Some(Condition::Absent)).1), None);
+        let actions = put(&view, w, client()).0.on_event(Event::Updated(Err(StoreError::LowDisk)), ms(1));
+        assert_eq!(write_answer(&actions), Some(Err(Failure::LowDisk)));
+    }
 }
 
 /// Tries every set of owners that cannot write, with a client at each node.

@@ -1,11 +1,12 @@
 //! The probes of the monitor. They have their own connections, so they wait behind no other work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use rondo_coordinator::register::RegisterMessage;
-use rondo_coordinator::{Now, ReplicaRequest, Replicas};
+use rondo_coordinator::{Now, Refusal, ReplicaReply, ReplicaRequest, Replicas};
 use rondo_ring::{ClusterVersion, Epoch, NodeId};
 use rondo_storage::Key;
 
@@ -18,6 +19,8 @@ pub(super) struct Probes {
     network: Arc<Network>,
     peers: Arc<Peers>,
     last: BTreeMap<(NodeId, TrafficClass), Probe>,
+    /// The peers that have answered their last probe with a full disk.
+    full: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
 struct Probe {
@@ -28,11 +31,13 @@ struct Probe {
 
 impl Probes {
     pub(super) fn new(network: &Arc<Network>) -> Self {
-        Self { network: network.clone(), peers: Peers::new(network), last: BTreeMap::new() }
+        Self { network: network.clone(), peers: Peers::new(network), last: BTreeMap::new(), full: Arc::default() }
     }
 
     pub(super) fn forget_old(&mut self, now: Now) {
+        let probed = BTreeSet::from_iter(self.last.keys().map(|(node, _)| *node));
         self.last.retain(|_, probe| now < probe.sent_at + PROBE_TIMEOUT);
+        self.full.lock().retain(|node| probed.contains(node));
     }
 
     /// When the probe was sent that is still on its way.
@@ -50,6 +55,12 @@ impl Probes {
         None
     }
 
+    /// Whether the disk of a peer was full at its last probe. Sends the next one if that is old.
+    pub(super) fn is_full(&mut self, node: NodeId) -> bool {
+        self.measure(node, Work::Sync, Now::ZERO);
+        self.full.lock().contains(&node)
+    }
+
     /// Returns false if the peer would not understand the request.
     pub(super) fn ask_to_step_down(&self, node: NodeId) -> bool {
         if self.network.identity().cluster_version() < ClusterVersion::STEPPING_DOWN {
@@ -65,7 +76,13 @@ impl Probes {
         let took = Arc::new(OnceLock::new());
         self.last.insert((node, work.class()), Probe { sent_at, took: took.clone() });
         let stats = self.network.health().entry(node);
+        let full = self.full.clone();
         let reply = Box::new(move |result: Result<_, _>| {
+            match result {
+                Ok(ReplicaReply::Refused(Refusal::LowDisk)) => _ = full.lock().insert(node),
+                Ok(ReplicaReply::Merged) => _ = full.lock().remove(&node),
+                _ => {}
+            }
             // The first probe also waits for its connection, which the pace leaves out.
             took.get_or_init(|| result.ok().and_then(|_| stats.latest_time(work)));
         });

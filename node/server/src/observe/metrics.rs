@@ -74,7 +74,7 @@ pub(crate) fn register(metrics: &Metrics, store: &Arc<Store>, network: &Arc<Netw
     metrics.register(StoreMetrics(store.clone()));
     metrics.register(PeerMetrics { network: network.clone(), membership: membership.clone() });
     let membership = membership.clone();
-    let help = "0 while this node hands writes to other replicas because of its disk";
+    let help = "0 while this node hands writes to other replicas, because of its disk or because it keeps stalling";
     metrics.register_gauge("can_write", help, None, move || {
         f64::from(u8::from(membership.now().view.as_ref().is_none_or(|view| view.can_write())))
     });

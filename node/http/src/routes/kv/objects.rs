@@ -328,7 +328,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         }
         Failure::Document(error) => telling(error.into(), Outcome::NotApplied),
         Failure::LowDisk => telling(
-            Problem::new(Kind::LowDisk, "this node's disk is nearly full; nothing was written, reads still work"),
+            Problem::new(Kind::LowDisk, "a replica's disk is nearly full; nothing was written, reads still work"),
             Outcome::NotApplied,
         ),
         Failure::Busy | Failure::IndexBuilding(_) => telling(

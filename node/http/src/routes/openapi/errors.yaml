@@ -138,7 +138,7 @@ errors:
     description: The deadline passed. For a write, `outcome` says whether it may have been applied.
   LowDisk:
     problems: [low-disk]
-    description: This node's disk is nearly full. It coordinates no writes, but reads still work.
+    description: A replica's disk is nearly full, and the write cannot do without it. Reads still work.
   PatchRefused:
     problems: [siblings, not-json, context-too-old, patch-failed, out-of-bounds]
     description: >-

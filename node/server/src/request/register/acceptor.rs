@@ -167,7 +167,8 @@ impl Driver {
     async fn sync(&self) -> Result<(), StoreError> {
         let (sender, synced) = oneshot::channel();
         self.local.store().sync(Box::new(move |result| drop(sender.send(result))))?;
-        Ok(synced.await.map_err(|_| StoreError::GivenUp)??)
+        synced.await.map_err(|_| StoreError::GivenUp)??;
+        if self.local.store().is_full() { Err(StoreError::LowDisk) } else { Ok(()) }
     }
 
     /// Promises its round to a leader that a majority has elected.
