@@ -156,10 +156,12 @@ impl Forwarder {
     }
 
     /// Ends the time of a node that has stalled and can no longer begin. `view` is the newest one.
-    pub(crate) fn pass_over_stalled(&mut self, view: &View, now: Now) {
+    pub(crate) fn pass_over_stalled(&mut self, plan: &Plan, view: &View, now: Now) {
         let Some(brief) = self.open_brief().filter(|brief| now >= brief.check_at) else { return };
         assert!(now >= brief.begin_until, "C20: only one node at a time may begin a request");
-        if view.is_stalled(brief.node) {
+        let is_passed_over =
+            if self.seeks_common_node { plan.passes_over(brief.node, view) } else { view.is_stalled(brief.node) };
+        if is_passed_over {
             reached("stalled nodes passed over");
             self.turn = None;
             self.due_at = now;

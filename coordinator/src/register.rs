@@ -285,7 +285,7 @@ impl Register {
     /// Handles a wake-up. `view` is the newest view of this node.
     pub fn on_wake(&mut self, view: &Arc<View>, now: Now) -> RegisterActions {
         if matches!(self.step, Step::Forwarding(_)) {
-            self.leaders.pass_over_stalled(view, now);
+            self.leaders.pass_over_stalled(&self.plan, view, now);
         }
         self.on_event(self.number, RegisterEvent::Wake, view, now)
     }
@@ -437,6 +437,6 @@ fn plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
 /// Whether no owner that has yet to vote seems to be up in the newest view. One that is only slow is worth waiting for: each
 /// new round outvotes the requests of a rival.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
-    let is_suspect = |node| view.liveness(node) != Liveness::Up || view.is_stalled(node);
+    let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, view);
     plan.write_set().all(|owner| !votes.is_asked(owner.node) || is_suspect(owner.node))
 }

@@ -75,7 +75,7 @@ impl Write {
     /// Takes from the newest view which nodes have stalled. The driver calls this before each wake-up.
     pub fn notice_stalls(&mut self, view: &View, now: Now) {
         match &mut self.phase {
-            Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(view, now),
+            Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(&self.plan, view, now),
             Phase::Reading => self.notice_own_stall(view),
             _ => {}
         }

@@ -54,6 +54,15 @@ fn a_failed_condition_is_reported_once_the_stalled_judge_has_declined() {
 }
 
 #[test]
+fn a_stalled_judge_stays_if_the_majority_needs_it() {
+    let (_, _, owners) = views(0);
+    let view = measured(owners[1], &[owners[0], owners[2]]);
+    let (mut write, actions) = put_if(&view, 1, client(), Some(Condition::Absent));
+    assert_eq!(asked(&actions), Some((owners[0], 50)));
+    assert!(matches!(write.wake_in(&view, ms(60))[..], [Action::WakeAt(_)]));
+}
+
+#[test]
 fn a_judge_stops_waiting_for_its_hung_disk() {
     let (_, _, owners) = views(0);
     let (mut write, _) = put_if(&measured(owners[0], &[]), 2, client(), Some(Condition::Present));
