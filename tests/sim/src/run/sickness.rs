@@ -176,7 +176,10 @@ impl World {
         const FULL_FOR: Duration = Duration::from_secs(3);
         self.found_with_buckets().await;
         self.call_all(0, (0..PAIRS).map(transfer)).await;
-        for _ in 0..6 {
+        for round in 0..6 {
+            // One disk fills early, so that all three copies of a key can differ in the end.
+            self.afflict(round % self.nodes.len(), Ailment::FullDisk, FULL_FOR);
+            self.call_all(0, (0..PAIRS).map(transfer)).await;
             for pair in 0..PAIRS {
                 let delay = millis(&mut self.random, 0, 30);
                 self.after(delay, move |world| world.send_http(pair % 3, transfer(pair), |_, _| {}));
