@@ -58,7 +58,7 @@ impl Write {
     }
 
     pub(super) fn notice_own_stall(&mut self, view: &View) {
-        if self.outcome() == Outcome::NotApplied && self.avoids_own_disk(view) {
+        if self.awaits_own_sync() && self.outcome() == Outcome::NotApplied && self.avoids_own_disk(view) {
             self.own_disk = OwnDisk::Stalled;
         }
     }
