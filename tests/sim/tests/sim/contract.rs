@@ -27,7 +27,7 @@ fn a_repeated_batch_has_the_effect_of_one() {
 
 #[test]
 fn queries_find_what_gets_show_while_indexes_come_and_go() {
-    let summary = run_all((0..3).map(kinds::querying), |_| {});
+    let summary = run_all((0..6).map(kinds::querying), |_| {});
     summary.check(&["keys judged in queries", "keys indexed by a build", "searches of an unfinished index"]);
 }
 
