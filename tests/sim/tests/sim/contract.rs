@@ -27,7 +27,13 @@ fn a_repeated_batch_has_the_effect_of_one() {
 
 #[test]
 fn queries_find_what_gets_show_while_indexes_come_and_go() {
-    let summary = run_all((0..6).map(kinds::querying), |_| {});
+    // With a quick disk, an index is built before most queries can meet it.
+    let with_slow_builds = |seed| {
+        let mut setup = kinds::querying(seed);
+        setup.members.slow_pages = 500;
+        setup
+    };
+    let summary = run_all((0..3).map(kinds::querying).chain([0, 2].map(with_slow_builds)), |_| {});
     summary.check(&["keys judged in queries", "keys indexed by a build", "searches of an unfinished index"]);
 }
 
