@@ -59,6 +59,8 @@ spec:
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: KUBERNETES_NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: RONDO_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             # The label of the pod, not of the machine. Kubernetes 1.35 and newer copy it from the machine. Before that,

@@ -37,6 +37,8 @@ image:
   repository: rondo
   # The default is the chart's appVersion. In a file, quote a tag such as 1.10 or 007, which YAML reads as another number.
   tag: ""
+  # Pins the image, as in sha256:…. It takes precedence over the tag, so change both in an upgrade.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -138,6 +140,12 @@ initContainers: []
 terminationGracePeriodSeconds: 3600
 # For the pods of the hooks and of the backup, for example to keep a sidecar out.
 jobs: {podAnnotations: {}, podLabels: {}}
+
+# The namespace of all objects, if it is not the release's. It must exist, and cannot be changed after the installation.
+namespaceOverride: ""
+# Changes to any rendered object, by "Kind" or "Kind/name" (docs/guides/kubernetes.md#patching-objects). Example:
+# {Service/rondo: {spec: {ports: [{name: client, nodePort: 30700}]}}}
+patches: {}
 
 # Copies the cluster to S3 (docs/guides/backup.md).
 backup:

@@ -7,6 +7,10 @@
 {{- end }}
 {{- end }}
 
+{{- define "rondo.namespace" -}}
+{{ .Values.namespaceOverride | default .Release.Namespace }}
+{{- end }}
+
 {{/* What selects the pods. */}}
 {{- define "rondo.selector" -}}
 app.kubernetes.io/name: {{ include "rondo.name" . }}
@@ -27,7 +31,7 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{- end }}
 
 {{- define "rondo.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | include "rondo.value" }}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion | include "rondo.value" }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
 {{/* The securityContext of a pod. Takes a list: the root, and the fields that only this pod has. OpenShift assigns the ids itself. */}}
@@ -41,12 +45,12 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 
 {{/* Not empty if Helm sees a cluster. In `helm template` it does not, and `kubectl apply` would run every hook at once. */}}
 {{- define "rondo.isLive" -}}
-{{ if lookup "apps/v1" "StatefulSet" .Release.Namespace "" }}true{{ end }}
+{{ if lookup "apps/v1" "StatefulSet" (include "rondo.namespace" .) "" }}true{{ end }}
 {{- end }}
 
 {{/* Not empty if the release gets the hooks for the way back. Images before 0.3.0 lack their commands. */}}
 {{- define "rondo.canGoBack" -}}
-{{ if not (regexMatch `:v?0\.[12]\.[^:/]*$` (include "rondo.image" .)) }}{{ include "rondo.isLive" . }}{{ end }}
+{{ if not (regexMatch `:v?0\.[12]\.[^:/]*(@.*)?$` (include "rondo.image" .)) }}{{ include "rondo.isLive" . }}{{ end }}
 {{- end }}
 
 {{/* Not empty if an autoscaler has set the replicas of this StatefulSet. It runs in the program that also writes the set's status,
@@ -62,7 +66,7 @@ whose name differs between distributions. */}}
 
 {{/* Not empty if this upgrade passes the field `replicas` from Helm to the autoscaler, or back. That needs server-side apply. */}}
 {{- define "rondo.handsOver" -}}
-{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
+{{- $set := lookup "apps/v1" "StatefulSet" (include "rondo.namespace" .) (include "rondo.name" .) }}
 {{- $isLeftOut := dig "metadata" "annotations" "rondo/replicas" "" $set }}
 {{- $isApplied := false }}
 {{- $isScaled := include "rondo.isAutoscaled" $set }}
@@ -76,7 +80,7 @@ whose name differs between distributions. */}}
 {{/* Not empty if a StatefulSet without `replicas` leaves out `selector` too. The hook takes both from Helm. Where it is skipped, Kubernetes
 refuses the loss of the selector, and so `replicas` does not fall to 1. Later revisions leave it out as well, for rollbacks to them. */}}
 {{- define "rondo.needsHook" -}}
-{{- range dig "metadata" "managedFields" list (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .)) }}
+{{- range dig "metadata" "managedFields" list (lookup "apps/v1" "StatefulSet" (include "rondo.namespace" .) (include "rondo.name" .)) }}
 {{- if and (hasPrefix "helm" (toString .manager)) (eq .operation "Apply") (not (hasPrefix "v3." $.Capabilities.HelmVersion.Version)) }}
 {{- $owned := dig "fieldsV1" "f:spec" dict . }}
 {{- if or (hasKey $owned "f:replicas") (not (hasKey $owned "f:selector")) }}true{{ end }}
@@ -104,8 +108,8 @@ svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
 {{/* Comma-separated names for the certificate. */}}
 {{- define "rondo.dnsNames" -}}
 {{- $name := include "rondo.name" . }}
-{{- $service := printf "%s.%s" $name .Release.Namespace }}
-{{- $pods := printf "*.%s-headless.%s.svc" $name .Release.Namespace }}
+{{- $service := printf "%s.%s" $name (include "rondo.namespace" .) }}
+{{- $pods := printf "*.%s-headless.%s.svc" $name (include "rondo.namespace" .) }}
 {{- $names := list "localhost" $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service) $pods }}
 {{- with .Values.clusterDomain }}{{ $names = concat $names (list (printf "%s.svc.%s" $service .) (printf "%s.%s" $pods .)) | uniq }}{{ end }}
 {{- concat $names (.Values.tls.names | default list) | join "," }}
@@ -113,7 +117,7 @@ svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
 
 {{/* What the nodes have published of their cluster, as a JSON object. Empty before the founding, and in `helm template`. */}}
 {{- define "rondo.state" -}}
-{{ (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-state" (include "rondo.name" .))).data | default dict | toJson }}
+{{ (lookup "v1" "ConfigMap" (include "rondo.namespace" .) (printf "%s-state" (include "rondo.name" .))).data | default dict | toJson }}
 {{- end }}
 
 {{/* The number of pods that the values ask for in any case. */}}
@@ -137,7 +141,7 @@ svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
 {{/* The field `replicas`. With an autoscaler it is empty, so that no rollback brings back an old number. Kubernetes takes a field that
 its owner removes for 1. So unless a hook takes it from Helm, a set that had the field keeps it, with its present value. */}}
 {{- define "rondo.replicas" -}}
-{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
+{{- $set := lookup "apps/v1" "StatefulSet" (include "rondo.namespace" .) (include "rondo.name" .) }}
 {{- if not (.Values.autoscaling).enabled }}{{ .Values.replicaCount }}
 {{- else if not $set }}{{ (include "rondo.state" . | fromJson).members | default "" }}
 {{- else if not (or (dig "metadata" "annotations" "rondo/replicas" "" $set) (include "rondo.handsOver" .)) }}{{ $set.spec.replicas }}
@@ -147,9 +151,9 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 {{/* The environment of the pods in the existing StatefulSet, as a JSON object. */}}
 {{- define "rondo.running" -}}
 {{- $variables := dict }}
-{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) | default dict }}
+{{- $set := lookup "apps/v1" "StatefulSet" (include "rondo.namespace" .) (include "rondo.name" .) | default dict }}
 {{- range $container := dig "spec" "template" "spec" "containers" list $set }}
-{{- range $container.env }}{{ $_ := set $variables .name .value }}{{ end }}
+{{- if eq $container.name "rondo" }}{{ range $container.env }}{{ $_ := set $variables .name .value }}{{ end }}{{ end }}
 {{- end }}
 {{- toJson $variables }}
 {{- end }}
@@ -195,6 +199,12 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 
 {{/* Refuses settings that the chart sets itself, and values with which the pods would not work together. */}}
 {{- define "rondo.check" -}}
+{{- include "rondo.checkPatches" . }}
+{{- if and .Release.IsUpgrade (ne (include "rondo.namespace" .) .Release.Namespace) }}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
+{{- fail "namespaceOverride: volumes cannot move to another namespace; install a new release there, and restore a backup" }}
+{{- end }}
+{{- end }}
 {{- $own := dict "name" "" "zone" "" "region" "region" "seeds" "founders" "bootstrap_expect" "founders" "advertise" "" "advertise_client" ""
   "cluster_secret_file" "existingSecret" "admin_token_file" "existingSecret" "data_dir" "persistence" "client_addr" "service"
   "peer_addr" "" "insecure" "tls" "tls_cert_file" "tls" "tls_key_file" "tls" "tls_ca_file" "tls" }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.account.yaml") }}
+{{- define "rondo.account.yaml" }}
 {{- $name := include "rondo.name" . }}
 {{- if ne (toString (.Values.serviceAccount).create) "false" }}
 apiVersion: v1
@@ -40,3 +42,4 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ include "rondo.name" . }}}
 subjects:
   - {kind: ServiceAccount, name: {{ include "rondo.account" . }}}
+{{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.apply.yaml") }}
+{{- define "rondo.apply.yaml" }}
 {{- $canGoBack := include "rondo.canGoBack" . }}
 {{- if or .Values.buckets .Values.tokens $canGoBack }}
 {{- $name := include "rondo.name" . }}
@@ -30,5 +32,6 @@ data:
 {{- $undone := dict "configMap" (dict "name" (print $name "-state") "items" (list (dict "key" "undone.json" "path" "undone.json"))) }}
 ---
 {{ include "rondo.job" (dict "root" . "name" "undo" "hook" "post-rollback" "sources" (append $sources $undone) "args" (concat $args (list "--undo" "/etc/rondo/undone.json"))) }}
+{{- end }}
 {{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.autoscaler.yaml") }}
+{{- define "rondo.autoscaler.yaml" }}
 {{- if (.Values.autoscaling).enabled }}
 {{- $scaling := .Values.autoscaling }}
 {{- $fewest := include "rondo.fewest" . | int }}
@@ -35,4 +37,5 @@ spec:
     scaleDown:
       stabilizationWindowSeconds: {{ dig "scaleDownAfterSeconds" 600 $scaling }}
       policies: [{type: Pods, value: 1, periodSeconds: 60}]
+{{- end }}
 {{- end }}

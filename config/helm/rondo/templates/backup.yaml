@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.backup.yaml") }}
+{{- define "rondo.backup.yaml" }}
 {{- $name := include "rondo.name" . }}
 {{- $account := .Values.backup.serviceAccount | default dict }}
 {{- $accountName := $account.name | default ($account.create | default false | ternary (printf "%s-backup" $name) "") }}
@@ -87,3 +89,4 @@ spec:
                 # Clients need only the authority.
                 items: [{key: ca.crt, path: ca.crt}]
           {{- end }}
+{{- end }}

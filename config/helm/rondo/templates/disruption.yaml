@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.disruption.yaml") }}
+{{- define "rondo.disruption.yaml" }}
 {{- if .Values.podDisruptionBudget.enabled }}
 {{- $n := int (include "rondo.n" .) }}
 {{- /* A region keeps the quorum of its own places, and spares at most one pod, because other regions may do so too. */}}
@@ -17,4 +19,5 @@ spec:
   maxUnavailable: {{ kindIs "invalid" $chosen | ternary $spare $chosen }}
   selector:
     matchLabels: {{- include "rondo.selector" . | nindent 6 }}
+{{- end }}
 {{- end }}

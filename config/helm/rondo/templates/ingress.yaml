@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.ingress.yaml") }}
+{{- define "rondo.ingress.yaml" }}
 {{- if (.Values.ingress).enabled }}
 {{- $ingress := .Values.ingress }}
 {{- if not $ingress.hosts }}{{ fail "ingress.hosts: name at least one" }}{{ end }}
@@ -23,4 +25,5 @@ spec:
       http:
         paths: [{path: /, pathType: Prefix, backend: {service: {name: {{ include "rondo.name" $ }}, port: {name: client}}}}]
     {{- end }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.monitor.yaml") }}
+{{- define "rondo.monitor.yaml" }}
 {{- if .Values.serviceMonitor.enabled }}
 {{- $name := include "rondo.name" . }}
 apiVersion: monitoring.coreos.com/v1
@@ -45,4 +47,5 @@ metadata:
     {{- toYaml .Values.dashboard.labels | nindent 4 }}
 data:
   rondo.json: {{ .Files.Get "files/dashboard.json" | quote }}
+{{- end }}
 {{- end }}

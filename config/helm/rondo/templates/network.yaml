@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.network.yaml") }}
+{{- define "rondo.network.yaml" }}
 {{- if .Values.networkPolicy.enabled }}
 # Only nodes may connect to the peer port. All networks that enforce policies let the kubelet's probes through.
 apiVersion: networking.k8s.io/v1
@@ -37,4 +39,5 @@ spec:
       ports:
         - {port: peer}
     {{- end }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.prepare.yaml") }}
+{{- define "rondo.prepare.yaml" }}
 {{- /* A job frees the field `replicas` of its owners, notes the declarations that a rollback undoes, and refuses one that skips a round of
 TLS. A rollback runs the hooks of the revision that it goes to, so every revision has this one. */}}
 {{- if include "rondo.canGoBack" . }}
@@ -9,4 +11,5 @@ TLS. A rollback runs the hooks of the revision that it goes to, so every revisio
 {{- $args := list "helm-hook" $name }}
 {{- if ne (toString .Values.config.peer_tls_optional) "true" }}{{ $args = append $args (printf "--peer-tls=%t" .Values.tls.enabled) }}{{ end }}
 {{ include "rondo.jobWithRights" (dict "root" . "name" "prepare" "hook" $hook "rules" (list $set $maps) "args" $args) }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.secrets.yaml") }}
+{{- define "rondo.secrets.yaml" }}
 {{- /* A job makes the secrets that are missing. They are no part of the release, so no upgrade or rollback changes them. */}}
 {{- $name := include "rondo.name" . }}
 {{- $wanted := dict }}
@@ -12,10 +14,11 @@
 {{- end }}
 {{- $args := list }}
 {{- range $secret, $flags := $wanted }}
-{{- if not (lookup "v1" "Secret" $.Release.Namespace $secret) }}{{ $args = concat $args $flags }}{{ end }}
+{{- if not (lookup "v1" "Secret" (include "rondo.namespace" $) $secret) }}{{ $args = concat $args $flags }}{{ end }}
 {{- end }}
 {{- if $args }}
 {{- /* The job can neither read nor change a secret. */}}
 {{- $rules := list (dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create")) }}
 {{ include "rondo.jobWithRights" (dict "root" . "name" "secrets" "hook" "pre-install,pre-upgrade" "rules" $rules "args" (concat (list "secret" "kubernetes") $args)) }}
+{{- end }}
 {{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.services.yaml") }}
+{{- define "rondo.services.yaml" }}
 # The address for clients. It leads to any node that is ready.
 apiVersion: v1
 kind: Service
@@ -30,3 +32,4 @@ spec:
   ports:
     - {name: client, port: 7700, targetPort: client}
     - {name: peer, port: 7701, targetPort: peer}
+{{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.statefulset.yaml") }}
+{{- define "rondo.statefulset.yaml" }}
 {{- include "rondo.check" . }}
 {{- $name := include "rondo.name" . }}
 {{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" }}
@@ -86,6 +88,8 @@ spec:
           env:
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: KUBERNETES_NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: RONDO_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: RONDO_ZONE
@@ -194,3 +198,4 @@ spec:
         storageClassName: {{ . }}
         {{- end }}
         resources: {requests: {storage: {{ include "rondo.value" .Values.persistence.size }}}}
+{{- end }}

@@ -1,3 +1,5 @@
+{{- include "rondo.objects" (list . "rondo.test.yaml") }}
+{{- define "rondo.test.yaml" }}
 {{- /* `helm test`: a client reaches the service with the certificate and the token, and the cluster is healthy. It is a pod, and stays
 until the next test, because `--logs` reads only such a one. */ -}}
 {{- $metadata := include "rondo.jobPod" (list . "job") | fromYaml }}
@@ -10,3 +12,4 @@ metadata:
   labels: {{ toJson $metadata.labels }}
   annotations: {{ merge $hook ($metadata.annotations | default dict) | toJson }}
 spec: {{- include "rondo.commandPod" (dict "root" . "args" (list "status")) | nindent 2 }}
+{{- end }}
