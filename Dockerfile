@@ -11,11 +11,14 @@ WORKDIR /src
 COPY . .
 # The commit that `rondo --version` names. It may be left out.
 ARG BUILD_COMMIT
+# "no" compiles once, without profile-guided optimisation.
+ARG PGO=yes
 # Without LLVM's tools, or if the training fails, the script says so and builds a slower program.
-RUN rustup component add llvm-tools; bash config/package/optimise.sh \
+RUN [ "$PGO" = no ] || rustup component add llvm-tools; bash config/package/optimise.sh \
     && mkdir -p /image/empty \
     && cp target/dist/rondo /image/rondo
 
+# config/package/image.sh also uses this stage with a binary that is already built.
 FROM ${RUNTIME}
 LABEL org.opencontainers.image.title="rondo" \
       org.opencontainers.image.description="A Dynamo-style replicated key-value store" \

@@ -189,6 +189,9 @@ k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs 
 kubernetes: ## runs the commands of docs/guides/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
 	$(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
 
+memory: ## runs every route with 64 concurrent clients on nodes of 256 MiB (needs unshare)
+	$(SYSTEM_TEST) api::memory::concurrent_clients::
+
 monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prometheus and promtool)
 	$(SYSTEM_TEST) deploy::monitoring::
 
@@ -280,6 +283,12 @@ pbs: ## compares the model and the code with the table of Probabilistically Boun
 package: ## makes an archive and a Debian package in target/package (BINARY=a rondo that is built already)
 	$(if $(BINARY),,config/package/optimise.sh)
 	config/package/build.sh '$(or $(BINARY),$(TARGET_DIR)/dist/rondo)' target/package
+
+image: ## builds the container image, compiling once (IMAGE=rondo; PGO=yes compiles twice; BINARY=a rondo that is built already)
+	config/package/image.sh '$(or $(IMAGE),rondo)' '$(BINARY)'
+
+release: ## makes the packages, the image, the chart, the Python client and checksums in target/publish (IMAGE, BINARY)
+	config/package/release.sh target/publish '$(BINARY)'
 
 # The binaries of the releases. One that is missing is built from its commit.
 RELEASES = target/releases

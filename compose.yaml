@@ -45,7 +45,7 @@ services:
   secret:
     <<: *job
     image: ${RONDO_IMAGE:-rondo}
-    build: .
+    build: {context: ., args: {PGO: "no"}}
     command: [config, secret, /etc/rondo/secret]
 
   # Creates an authority, and one certificate for all nodes. Later runs keep the authority, and renew the certificate.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # optimise.sh [PROFILE]: builds target/PROFILE/rondo with profile-guided optimisation (docs/start/install.md).
 # The first build counts what a local cluster runs under load. The second one lays out its code by these counts.
-# If any step of that fails, this makes the plain build, and says so last.
+# If any step of that fails, this makes the plain build, and says so last. PGO=no asks for the plain build.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 profile=${1:-dist}
@@ -25,6 +25,12 @@ end_with_plain_build() {
     echo "$0: this is the plain build, which is slower, because $1" >&2
     exit 0
 }
+
+case ${PGO:-yes} in
+yes) ;;
+no) end_with_plain_build "PGO=no is set" ;;
+*) echo "$0: PGO must be yes or no" >&2 && exit 2 ;;
+esac
 
 # The format of the counts belongs to the compiler's version of LLVM.
 PATH=$(rustc --print target-libdir)/../bin:$PATH
