@@ -68,6 +68,14 @@ impl ClusterVersion {
     pub const RESERVE_WRITES: Self = Self(10);
     /// A node that keeps stalling is asked to step down.
     pub const STEPPING_DOWN: Self = Self(10);
+    /// Every member accepts the ETag of a missing key in a condition.
+    pub const ABSENT_ETAGS: Self = Self(10);
+    /// Buckets and the defaults have the property `strict`.
+    pub const STRICT_BUCKETS: Self = Self(10);
+    /// An access token can be limited to single keys.
+    pub const SINGLE_KEY_TOKENS: Self = Self(10);
+    /// Members tell each other on which machine they run.
+    pub const MACHINES: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
     pub const RICH_UPDATES: Self = Self(9);
     /// Release 0.4.0: a key can have nine owners, and the regions nine places.

@@ -5,6 +5,8 @@ use serde::Serialize;
 
 /// Content type of a value that was stored without one.
 pub const DEFAULT_TYPE: &str = "application/octet-stream";
+/// The ETag of a key that has no value. In a condition, it matches only such a key.
+pub const ABSENT_ETAG: &str = "absent";
 
 /// `"name":value`.
 pub fn push(out: &mut Vec<u8>, name: &str, value: &impl Serialize) {

@@ -33,7 +33,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use checks::{Advice, Check, Subject};
-pub use fields::{DEFAULT_TYPE, push, rfc3339, timestamp};
+pub use fields::{ABSENT_ETAG, DEFAULT_TYPE, push, rfc3339, timestamp};
 pub use problem::Problem;
 pub use regions::Region;
 pub use ring::Ring;
@@ -153,6 +153,10 @@ pub struct AccessToken {
     /// Size of the largest value that it can store. `null`: as the node and the bucket allow.
     #[schemars(range(min = 1))]
     pub value_bytes: Option<u64>,
+    /// Present if it allows no listings, queries, watches or deletes of many keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(extend("const" = true))]
+    pub single_keys: bool,
 }
 
 /// The response to `POST /v1/tokens`.

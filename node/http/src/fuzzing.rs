@@ -1,16 +1,23 @@
 //! Doors to the parsers of requests, for the fuzz targets (docs/internals/fuzzing.md). Nothing else uses them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, Response};
 use http_body_util::Full;
 use rondo_config::HttpLimits;
-use rondo_coordinator::Bucket;
+use rondo_coordinator::{Bucket, Mode, Now};
+use rondo_lines::batch::Line;
+use rondo_lines::framing::Operations;
+use rondo_ring::ClusterVersion;
 use rondo_storage::Key;
 use rondo_storage::store::Selection;
+use rondo_storage::versions::ContextTokens;
+use rondo_storage::versions::document::JsonPatch;
 
-use crate::auth::access;
+use crate::auth::access::{self, Client};
 use crate::connection::head;
 use crate::problem::Problem;
 use crate::request::conditions::{Preconditions, PreferredReturn};
@@ -23,7 +30,10 @@ use crate::request::read_conditions::ReadConditions;
 use crate::request::{cursor, range};
 use crate::router::json_text;
 use crate::routes::admin::{buckets, tokens};
-use crate::routes::bulk::batch;
+use crate::routes::bulk::line::{self, Task};
+use crate::routes::bulk::result;
+use crate::routes::kv::operation::Operation;
+use crate::routes::kv::request::NodeFacts;
 use crate::telemetry::request_id::{IdempotencyKey, RequestIds};
 use crate::telemetry::trace::TraceParent;
 
@@ -98,9 +108,59 @@ pub fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Response<Fu
     range::part(response, headers).unwrap_or_else(|problem| problem.respond("id"))
 }
 
+/// The operations in the body of a batch. There are none if it is refused.
+pub fn operations(body: &[u8], count_max: usize) -> Vec<Bytes> {
+    Operations::split(&Bytes::copy_from_slice(body), count_max).map(|split| split.texts).unwrap_or_default()
+}
+
 /// Checks a line of a batch. Returns the line of the response if it is refused.
 pub fn refused_line(text: &[u8]) -> Option<Vec<u8>> {
-    batch::refusal(text)
+    let parsed = Line::parse(&Bytes::copy_from_slice(text));
+    let name = line::name(&parsed);
+    let problem = parsed.map_err(Problem::from).and_then(|line| line.iter().try_for_each(check_line)).err()?;
+    Some(result::failed(name.as_ref(), problem, "id").1)
+}
+
+fn check_line(line: &Line) -> Result<(), Problem> {
+    let node = NoCluster(HttpLimits::default());
+    let bytes_max = node.0.value_bytes as usize;
+    // A node parses these two as it builds the write.
+    match line::check(&node, &Client::ANYONE, line, bytes_max)?.1 {
+        Task::Write(Operation::JsonPatch(patch)) => drop(JsonPatch::parse(&patch)?),
+        Task::Replace(versions) => versions.iter().try_for_each(|version| version.content(bytes_max).map(drop))?,
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A node with the default settings. Its buckets are linearizable if their names begin with `l`.
+struct NoCluster(HttpLimits);
+
+impl NodeFacts for NoCluster {
+    fn bucket(&self, name: &str) -> Arc<Bucket> {
+        let mode = if name.starts_with('l') { Mode::Linearizable } else { Mode::Eventual };
+        Arc::new(Bucket { mode, ..Bucket::default() })
+    }
+
+    fn http_limits(&self) -> &HttpLimits {
+        &self.0
+    }
+
+    fn context_tokens(&self) -> Result<Arc<ContextTokens>, Problem> {
+        Ok(Arc::new(ContextTokens::new(b"", 0)))
+    }
+
+    fn cluster_version(&self) -> Result<ClusterVersion, Problem> {
+        Ok(ClusterVersion::HIGHEST)
+    }
+
+    fn now(&self) -> Now {
+        Now::default()
+    }
+
+    fn wall_us(&self) -> u64 {
+        1_800_000_000_000_000
+    }
 }
 
 /// Applies the body of `PUT /v1/buckets/{bucket}` to these properties. Returns the new ones, or the response that refuses it.

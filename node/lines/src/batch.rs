@@ -181,6 +181,11 @@ impl Line {
         self.has_op("check")
     }
 
+    /// Whether this field was sent as `null` or as an empty string.
+    pub fn has_blank(&self, field: &str) -> bool {
+        self.fields.is_blank(field)
+    }
+
     /// Refuses what a line cannot have in a transaction. A check has no [`operation`](Self::operation), so this is all for it.
     pub fn check_for_transaction(&self) -> Result<(), LineError> {
         const CONDITIONS: &[&str] = &["if_match", "if_none_match", "if_fields", "context"];

@@ -4,5 +4,6 @@
 
 pub mod batch;
 mod dump;
+pub mod framing;
 
 pub use dump::{Spelling, content_type, dump_line, push_siblings, push_version};

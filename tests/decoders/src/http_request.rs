@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rondo_http::fuzzing::{HeadScanner, key, part, refusals, refused_line};
+use rondo_http::fuzzing::{HeadScanner, key, operations, part, refusals, refused_line};
 use rondo_storage::Key;
 use serde_json::Value;
 
@@ -71,6 +71,7 @@ fn check_range(headers: &HeaderMap) {
 
 /// A line of a batch. If it is refused, the response must be one line of JSON.
 pub fn batch_line(bytes: &[u8]) {
+    assert!(operations(bytes, 3).len() <= 3);
     if let Some(line) = refused_line(bytes) {
         assert!(!line.contains(&b'\n'));
         let refusal: Value = serde_json::from_slice(&line).expect("a line is JSON");

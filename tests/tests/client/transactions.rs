@@ -109,6 +109,10 @@ fn the_command_line_has_transactions() {
     }
     send("second", format!("{}\n{}", add("cli/a", 1), add("cli/b", -3))).expect(6).says(&["line 2"]);
     send("third", String::new()).expect(1);
+    let array = format!("{:#}", json!([add("cli/a", 1), add("cli/b", 2)]));
+    send("fourth", array.replace(']', "")).expect(1).says(&["truncated", "nothing was done"]);
+    let repeated: serde_json::Value = serde_json::from_str(&send("first", array).expect(0).text()).unwrap();
+    assert_eq!(repeated[1]["value"], 2);
     assert_eq!(read(&db, ["cli/a", "cli/b"]), [Some(1), Some(2)]);
 }
 

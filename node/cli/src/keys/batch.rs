@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use rondo_client::BatchLine;
+use rondo_lines::framing::{Framing, FramingError, Operations};
 use rondo_text::{agreeing, counted};
 use serde::Deserialize;
 
@@ -33,13 +34,13 @@ pub(crate) struct BatchArgs {
 }
 
 pub(crate) async fn run(args: &BatchArgs) -> Result<(), Failure> {
-    let lines = lines_in(&args.file)?;
+    let (framing, lines) = lines_in(&args.file)?;
     let client = for_batches(&args.target.endpoint)?;
     let answers = match args.idempotency.key() {
         Some(key) => client.batch_raw_with_key(key, lines).await?,
         None => client.batch_raw(lines).await?,
     };
-    let printed = answers.iter().try_for_each(|answer| print_bytes(&[&answer[..], b"\n"].concat()));
+    let printed = print_results(framing, &answers);
     match answers.iter().filter(|answer| has_failed(answer)).count() {
         0 => printed,
         failed => {
@@ -50,7 +51,7 @@ pub(crate) async fn run(args: &BatchArgs) -> Result<(), Failure> {
 }
 
 /// Reads the lines of a file, or of stdin for `-`.
-pub(super) fn lines_in(path: &Path) -> Result<Vec<BatchLine>, Failure> {
+pub(super) fn lines_in(path: &Path) -> Result<(Framing, Vec<BatchLine>), Failure> {
     let unreadable = |e| Failure::Failed(format!("{}: the lines cannot be read: {e}", path.display()));
     lines(&read(path).map_err(unreadable)?)
 }
@@ -63,17 +64,46 @@ fn read(path: &Path) -> io::Result<Bytes> {
     Ok(text.into())
 }
 
-fn lines(text: &Bytes) -> Result<Vec<BatchLine>, Failure> {
-    let lines = (1..).zip(text.split(|&byte| byte == b'\n')).filter(|(_, line)| !line.trim_ascii().is_empty());
-    if text.len() as u64 > BYTES_MAX || lines.clone().count() > LINES_MAX {
+fn lines(text: &Bytes) -> Result<(Framing, Vec<BatchLine>), Failure> {
+    let too_large = || {
         let limits = format!("a batch has at most {LINES_MAX} lines and {} MiB", BYTES_MAX >> 20);
-        return Err(Failure::Failed(format!("{limits}; nothing was done. `rondo load` stores files of any size")));
-    }
-    let checked = |(number, line): (u64, _)| {
-        let invalid = |error| Failure::Failed(format!("line {number}: {error}; nothing was done"));
-        BatchLine::raw(text.slice_ref(line)).checked().map_err(invalid)
+        Failure::Failed(format!("{limits}; nothing was done. `rondo load` stores files of any size"))
     };
-    lines.map(checked).collect()
+    if text.len() as u64 > BYTES_MAX {
+        return Err(too_large());
+    }
+    let Operations { framing, texts } = Operations::split(text, LINES_MAX).map_err(|error| match error {
+        FramingError::TooMany(_) => too_large(),
+        FramingError::Syntax(_) => Failure::Failed(format!("the input {error}; nothing was done")),
+    })?;
+    let checked = |operation: &Bytes| {
+        let invalid =
+            |error| Failure::Failed(format!("line {}: {error}; nothing was done", line_number(text, operation)));
+        BatchLine::raw(on_one_line(operation)).checked().map_err(invalid)
+    };
+    Ok((framing, texts.iter().map(checked).collect::<Result<_, _>>()?))
+}
+
+/// The line of `text` on which its slice `part` begins.
+fn line_number(text: &[u8], part: &[u8]) -> usize {
+    let offset = part.as_ptr().addr() - text.as_ptr().addr();
+    text[..offset].split(|&byte| byte == b'\n').count()
+}
+
+/// Valid JSON has line ends only between its tokens.
+fn on_one_line(json: &Bytes) -> Bytes {
+    match json.contains(&b'\n') {
+        true => json.iter().copied().filter(|byte| !b"\r\n".contains(byte)).collect(),
+        false => json.clone(),
+    }
+}
+
+/// Prints the results in the format of the input.
+pub(super) fn print_results(framing: Framing, results: &[Bytes]) -> Result<(), Failure> {
+    match framing {
+        Framing::Lines => results.iter().try_for_each(|result| print_bytes(&[&result[..], b"\n"].concat())),
+        Framing::Array => print_bytes(&[b"[", &results.join(&b",\n"[..])[..], b"]\n"].concat()),
+    }
 }
 
 /// A read that finds no value, or several, has not failed.

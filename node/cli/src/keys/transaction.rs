@@ -9,7 +9,6 @@ use crate::connection::client::for_batches;
 use crate::keys::batch;
 use crate::keys::idempotency::Idempotency;
 use crate::terminal::failure::{EXIT_CODES, Failure};
-use crate::terminal::output::print_bytes;
 
 /// `rondo transaction`.
 #[derive(Clone, Debug, Args)]
@@ -25,8 +24,8 @@ pub(crate) struct TransactionArgs {
 }
 
 pub(crate) async fn run(args: &TransactionArgs) -> Result<(), Failure> {
-    let lines = batch::lines_in(&args.file)?;
+    let (framing, lines) = batch::lines_in(&args.file)?;
     let client = for_batches(&args.target.endpoint)?;
     let answers = client.transaction_raw(args.idempotency.key(), lines).await.map_err(Failure::of_write)?;
-    answers.iter().try_for_each(|answer| print_bytes(&[&answer[..], b"\n"].concat()))
+    batch::print_results(framing, &answers)
 }

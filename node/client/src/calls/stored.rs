@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rondo_api::HeaderText;
+use rondo_api::{ABSENT_ETAG, HeaderText};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -37,7 +37,8 @@ fn also_null<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Ra
 
 impl Stored {
     pub(crate) fn entry(mut self) -> Result<Entry> {
-        let version = Version { etag: self.etag.take(), context: self.context.take() };
+        let etag = self.etag.take().filter(|etag| etag != ABSENT_ETAG);
+        let version = Version { etag, context: self.context.take() };
         let versions = std::mem::take(&mut self.siblings).into_iter().chain([self]);
         let values = versions.filter_map(|version| version.value().transpose()).collect::<Result<_>>()?;
         Ok(Entry { version, values })

@@ -2,6 +2,7 @@
 
 use http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, HeaderValue};
+use rondo_api::ABSENT_ETAG;
 use rondo_storage::store::Condition;
 use rondo_storage::versions::ETag;
 use smallvec::SmallVec;
@@ -26,6 +27,10 @@ impl<'a> Preconditions<'a> {
             return Ok(Self::default());
         }
         Ok(Self { if_match: texts(headers, &IF_MATCH)?, if_none_match: texts(headers, &IF_NONE_MATCH)? })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.if_match.is_empty() && self.if_none_match.is_empty()
     }
 
     /// The condition of a PUT. It can have only one.
@@ -59,6 +64,7 @@ impl<'a> Preconditions<'a> {
         match &self.if_none_match[..] {
             [] => Ok(None),
             values if elements(values).eq(["*"]) => Ok(Some(Condition::Absent)),
+            values if names_absence(values) => Ok(Some(Condition::Present)),
             _ => Err(malformed(&IF_NONE_MATCH, &self.if_none_match, "* on a write (create only)")),
         }
     }
@@ -72,6 +78,7 @@ impl<'a> Preconditions<'a> {
         match &self.if_match[..] {
             [] => return Ok(None),
             values if elements(values).eq(["*"]) => return Ok(Some(Condition::Present)),
+            values if names_absence(values) => return Ok(Some(Condition::Absent)),
             _ => {}
         }
         let allowed = || format!("* or 1 to {} ETags in double quotes", Condition::ETAGS_MAX);
@@ -80,6 +87,9 @@ impl<'a> Preconditions<'a> {
         let mut count = 0;
         for one in elements(&self.if_match) {
             let opaque = opaque(one).ok_or_else(problem)?;
+            if opaque == ABSENT_ETAG {
+                return Err(refused(&IF_MATCH, &self.if_match, format!("{ABSENT_ETAG} alone, or ETags of versions")));
+            }
             count += 1;
             // An ETag that does not parse is not one of Rondo's, so no version can match it.
             etags.extend(ETag::parse(opaque).ok().filter(|_| can_match(one)));
@@ -116,9 +126,22 @@ fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<[&'a 
 /// The text between the quotes of an ETag. For a write, `W/` makes no difference, although RFC 9110, section 13.1.1, asks for a strong
 /// comparison: Rondo makes only strong ETags, so a weak one is from a proxy that has compressed the same version.
 fn opaque(text: &str) -> Option<&str> {
-    let opaque = text.strip_prefix("W/").unwrap_or(text).strip_prefix('"')?.strip_suffix('"')?;
+    let opaque = unquoted(text)?;
     let fits = !opaque.is_empty() && opaque.bytes().all(|b| b.is_ascii_graphic() && b != b'"');
     (fits && opaque != "*").then_some(opaque)
+}
+
+/// An ETag without `W/` and quotes. Rondo's own need no quotes, because JSON responses have none. Any other bare word is refused:
+/// it is most likely the `null` or `undefined` of a program that has no ETag.
+pub(crate) fn unquoted(text: &str) -> Option<&str> {
+    match text.strip_prefix("W/").unwrap_or(text).strip_prefix('"') {
+        Some(rest) => rest.strip_suffix('"'),
+        None => (text == ABSENT_ETAG || ETag::parse(text).is_ok()).then_some(text),
+    }
+}
+
+fn names_absence(values: &[&str]) -> bool {
+    elements(values).map(unquoted).eq([Some(ABSENT_ETAG)])
 }
 
 pub(crate) fn refuse(name: &HeaderName, values: &[&str], allowed: &str) -> Result<(), Problem> {
@@ -219,7 +242,9 @@ mod tests {
             shown["parameter"].as_str().unwrap().to_owned()
         };
         let many = vec!["\"a-1\""; Condition::ETAGS_MAX + 1].join(",");
-        for bad in ["", "a-1", "\"a-1", "\"\"", "\"*\"", "W/a-1", ",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many] {
+        for bad in
+            ["", "null", "absent,a-1", "\"a-1", "\"\"", "\"*\"", "W/a-1", ",", "*,\"a-1\"", "\"a 1\"", "\u{e9}", &many]
+        {
             assert_eq!(named(of_put(&headers(&[("if-match", bad)])).unwrap_err()), "If-Match", "{bad}");
         }
         for bad in ["", "\"a-1\"", "**", "*,*", ","] {

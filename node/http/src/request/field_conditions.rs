@@ -10,7 +10,7 @@ use crate::auth::access;
 use crate::problem::Problem;
 use crate::request::query::Query;
 use crate::routes::kv::objects::ObjectRequest;
-use crate::state::HttpState;
+use crate::routes::kv::request::NodeFacts;
 
 /// Reads the tests of a plain request. The first `eq` belongs to the first `if_field`, and so on.
 pub(crate) fn of_query(query: &Query<'_>) -> Result<Vec<FieldTest>, Problem> {
@@ -49,7 +49,7 @@ fn test(query: &Query<'_>, pointer: &str, value: &str) -> Result<FieldTest, Prob
 
 /// Gives the request these tests, if its bucket, the cluster and its access token allow them. `name` is their parameter.
 pub(crate) fn set(
-    state: &HttpState,
+    node: &impl NodeFacts,
     asked: &mut ObjectRequest,
     name: &str,
     tests: &[FieldTest],
@@ -59,7 +59,7 @@ pub(crate) fn set(
     if !asked.bucket.is_linearizable() {
         return Err(Problem::parameter(name, first.pointer(), format!("{name} in a linearizable bucket only")));
     }
-    if state.view()?.cluster_version() < ClusterVersion::RICH_UPDATES {
+    if node.cluster_version()? < ClusterVersion::RICH_UPDATES {
         let allowed = format!("{name} once the upgrade of the cluster is finished");
         return Err(Problem::parameter(name, first.pointer(), allowed));
     }

@@ -25,6 +25,8 @@ pub(crate) struct RondoHeaders<'a> {
     pub(crate) ttl: Option<&'a str>,
     /// The context token of an earlier response.
     pub(crate) context: Option<&'a str>,
+    /// Whether a context was sent, but is empty.
+    pub(crate) has_empty_context: bool,
 }
 
 /// The options of a request. Those that it does not set come from its bucket.
@@ -99,6 +101,7 @@ impl<'a> RondoHeaders<'a> {
             let shown = || String::from_utf8_lossy(value.as_bytes()).into_owned();
             let text = value.to_str().map_err(|_| Problem::parameter(&title(name), &shown(), "visible ASCII"))?;
             if text.is_empty() {
+                read.has_empty_context |= short == "context";
                 continue;
             }
             if place.replace(text).is_some() {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::header::{CONTENT_RANGE, ETAG, IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, RANGE};
-use http::{HeaderMap, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
 use http_range_header::{EndPosition, StartPosition, SyntacticallyCorrectRange};
 use rondo_text::counted;
@@ -15,7 +15,11 @@ use crate::routes::kv::objects::header_text;
 /// ranges, an invalid range, or an `If-Range` or `If-Unmodified-Since` of another version.
 pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> HandlerResult {
     let Some(range) = headers.get(RANGE).filter(|_| response.status() == StatusCode::OK) else { return Ok(response) };
-    let agrees = |(sent, own)| headers.get(sent).is_none_or(|version| response.headers().get(own) == Some(version));
+    let agrees = |(sent, own)| {
+        headers
+            .get(sent)
+            .is_none_or(|version| response.headers().get(own).map(without_quotes) == Some(without_quotes(version)))
+    };
     let is_same = [(IF_RANGE, ETAG), (IF_UNMODIFIED_SINCE, LAST_MODIFIED)].into_iter().all(agrees);
     let asked = range.to_str().ok().and_then(|range| http_range_header::parse_range_header(range).ok());
     let Some(asked) = asked.filter(|asked| is_same && asked.ranges.len() == 1) else { return Ok(response) };
@@ -35,6 +39,14 @@ pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Hand
     Ok(Response::from_parts(head, Full::new(value.slice(first as usize..=last as usize))))
 }
 
+/// An ETag from a JSON response has no quotes.
+fn without_quotes(validator: &HeaderValue) -> &[u8] {
+    match validator.as_bytes() {
+        [b'"', inner @ .., b'"'] => inner,
+        other => other,
+    }
+}
+
 /// First and last byte of the part. `None` if the value ends before it. The value must not be empty.
 fn bytes_of(part: &SyntacticallyCorrectRange, length: u64) -> Option<(u64, u64)> {
     let end = length - 1;
@@ -52,7 +64,6 @@ fn bytes_of(part: &SyntacticallyCorrectRange, length: u64) -> Option<(u64, u64)>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::HeaderValue;
 
     fn asked(range: &'static str, if_range: Option<&'static str>) -> Result<(u16, Bytes), Kind> {
         let mut headers = HeaderMap::new();

@@ -59,6 +59,11 @@ impl Fields {
         (!json.is_null() || NULLABLE.contains(&name)).then_some(json)
     }
 
+    /// Whether the field was sent as `null` or as an empty string.
+    pub(super) fn is_blank(&self, name: &str) -> bool {
+        self.all.iter().any(|(sent, json)| sent == name && matches!(json.raw(), b"null" | b"\"\""))
+    }
+
     pub(super) fn text(&self, name: &'static str) -> Result<Option<String>, LineError> {
         let read = |json: &Json| json.text(TEXT_BYTES_MAX).map_err(|error| LineError::unread(name, json, &error));
         self.get(name).map(read).transpose()

@@ -125,7 +125,8 @@ impl Codec {
         Reply {
             answer,
             context,
-            etag,
+            // The model knows only the ETags of versions.
+            etag: etag.filter(|_| line["status"] != 404),
             is_sloppy: is_sloppy && has_succeeded,
             is_forgotten: problem == "outcome-forgotten",
             is_overtaken: problem == "overtaken",

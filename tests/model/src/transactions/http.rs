@@ -28,7 +28,8 @@ pub(super) fn request(request: &Request, timeout: Duration) -> HttpRequest {
         Request::Transaction(lines) => HttpRequest {
             method: "POST",
             target: format!("/v1/transaction?{timeout}"),
-            headers: vec![("Content-Type", "application/x-ndjson".into())],
+            // Without a `User-Agent`, a missing key would have no ETag.
+            headers: vec![("Content-Type", "application/x-ndjson".into()), ("User-Agent", "model".into())],
             body: Vec::from_iter(lines.iter().map(Value::to_string)).join("\n"),
         },
         Request::Single(line) => single(line, &timeout),

@@ -22,6 +22,8 @@ ANSWERS = {f"urn:rondo:problem:{name}" for name in ("no-such-key", "no-such-fiel
 VERSION = ("etag", "context")
 # No value has this ETag. A write with it as its condition changes nothing, and is told whether the key has a value.
 NO_ETAG = "no-value"
+# The ETag of a missing key in the result of a line. An entry has `None` instead.
+ABSENT_ETAG = "absent"
 
 
 def confirms_absence(fields: Mapping[str, object], problem: Mapping[str, object]) -> bool:
@@ -56,7 +58,8 @@ class Line:
         is_answer = problem.get("type") in ANSWERS if self.op == "get" else confirms_absence(self.fields, problem)
         if status >= 300 and not is_answer:
             return replace(reply, status=status, body=json.dumps(problem).encode())
-        return Entry(version["etag"], version["context"], values_in(answer))
+        etag = None if version["etag"] == ABSENT_ETAG else version["etag"]
+        return Entry(etag, version["context"], values_in(answer))
 
     def note(self, result: Entry | Result, url: str) -> None:
         if isinstance(result, Entry):

@@ -2,7 +2,8 @@
 //! own.
 
 mod expired;
-pub(super) mod line;
+mod line;
+mod memory;
 mod names;
 mod replace;
 mod run;
@@ -14,23 +15,28 @@ use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Response};
 use rondo_coordinator::Trace;
+use rondo_lines::framing::{Framing, FramingError, Operations};
+use rondo_server::aside;
 use tokio::time::Instant;
 
 use crate::admission::{Class, Permit};
 use crate::auth::access::Client;
 use crate::connection::unread_body::RequestBody;
+use crate::mistake::Mistake;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{json_body, params};
 use crate::router::Body;
 use crate::routes::Call;
+use crate::routes::bulk::line::first_mistake;
 use crate::routes::bulk::stream::{self, NDJSON};
+use crate::routes::kv::missing::AbsentETag;
+use crate::routes::kv::objects::JSON;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
 use expired::ExpiredPuts;
-pub(crate) use line::refusal;
 
 const LINES_MAX: usize = 10_000;
 const BYTES_MAX: usize = 64 << 20;
@@ -38,6 +44,8 @@ const BYTES_MAX: usize = 64 << 20;
 /// An admitted batch, with its part of the node's limits.
 struct BatchRequest {
     lines: Vec<Bytes>,
+    framing: Framing,
+    absent_etag: AbsentETag,
     /// The `Idempotency-Key` of the batch, from which its lines get theirs.
     idempotency: Option<IdempotencyKey>,
     expired_puts: ExpiredPuts,
@@ -52,10 +60,21 @@ struct BatchRequest {
 /// Carries out nothing before the whole batch has arrived: a 413 means that nothing was done.
 pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let (state, id) = (call.state, call.id);
-    let batch = BatchRequest::read(call).await?;
-    let (pieces, response) = stream::lines();
-    stream::spawn(pieces.clone(), id, run::run(Arc::new(batch), state.clone(), pieces));
+    let batch = Arc::new(BatchRequest::read(call).await?);
+    let (pieces, mut response) = match batch.framing {
+        Framing::Lines => stream::lines(),
+        Framing::Array => stream::array(),
+    };
+    if let Some(mistake) = find_mistake(state.clone(), batch.clone()).await {
+        mistake.warning().add_to(response.headers_mut());
+    }
+    stream::spawn(pieces.clone(), id, run::run(batch, state.clone(), pieces));
     Ok(response)
+}
+
+async fn find_mistake(state: Arc<HttpState>, batch: Arc<BatchRequest>) -> Option<Mistake> {
+    let bytes = batch.lines.iter().map(Bytes::len).sum();
+    aside(bytes, move || first_mistake(&*state, &batch.client, &batch.lines)).await
 }
 
 impl BatchRequest {
@@ -66,9 +85,21 @@ impl BatchRequest {
         check_type(&parts.headers)?;
         let idempotency = IdempotencyKey::read(&parts.headers)?;
         let (text, held) = read_text(state, &client, incoming, BYTES_MAX, timing).await?;
-        let lines = lines(&text, "batch", LINES_MAX)?;
+        let Operations { framing, texts: lines } = split(text, "batch", LINES_MAX).await?;
+        let absent_etag = AbsentETag::of(state, &parts.headers);
         let (expired_puts, request_id, trace) = (ExpiredPuts::of(&parts.headers), id.to_owned(), timing.trace.clone());
-        Ok(Self { lines, idempotency, expired_puts, request_id, trace, client, _admitted: admitted, _held: held })
+        Ok(Self {
+            lines,
+            framing,
+            absent_etag,
+            idempotency,
+            expired_puts,
+            request_id,
+            trace,
+            client,
+            _admitted: admitted,
+            _held: held,
+        })
     }
 }
 
@@ -91,16 +122,15 @@ pub(super) async fn read_text(
     Ok((text, held))
 }
 
-/// All lines that are not blank. `request` names their request in an error.
-pub(super) fn lines(body: &Bytes, request: &str, lines_max: usize) -> Result<Vec<Bytes>, Problem> {
-    let lines = body.split(|&byte| byte == b'\n').map(|line| rondo_text::without_mark(line).trim_ascii());
-    let lines = lines.filter(|line| !line.is_empty());
-    let lines: Vec<Bytes> = lines.take(lines_max + 1).map(|line| body.slice_ref(line)).collect();
-    if lines.len() > lines_max {
-        let detail = format!("the {request} has more than {lines_max} lines, which is the limit; nothing was done");
-        return Err(Problem::new(Kind::ValueTooLarge, detail));
-    }
-    Ok(lines)
+/// Splits a body into its operations. `request` names their request in an error.
+pub(super) async fn split(body: Bytes, request: &str, lines_max: usize) -> Result<Operations, Problem> {
+    aside(body.len(), move || Operations::split(&body, lines_max)).await.map_err(|error| {
+        let kind = match error {
+            FramingError::TooMany(_) => Kind::ValueTooLarge,
+            FramingError::Syntax(_) => Kind::BadRequest,
+        };
+        Problem::new(kind, format!("the {request} {error}; nothing was done"))
+    })
 }
 
 /// Refuses `Rondo-…` headers, because each line has fields for these options.
@@ -114,17 +144,18 @@ fn refuse_choices(headers: &HeaderMap) -> Result<(), Problem> {
     }
 }
 
-/// Accepts newline-delimited JSON by any of its names, and what curl (`--data-binary`) and generated clients send by
-/// default.
+/// Accepts JSON by any of its names, and the default types of curl, `fetch` and generated clients. Forms can send those too, but
+/// [`check_post`](crate::auth::cross_origin::check_post) has refused the ones from other sites.
 pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
     let Some(sent) = headers.get(CONTENT_TYPE) else { return Ok(()) };
     let text = String::from_utf8_lossy(sent.as_bytes()).to_ascii_lowercase();
     match text.split(';').next().unwrap_or_default().trim() {
-        NDJSON | "application/ndjson" | "application/jsonl" => Ok(()),
-        "application/octet-stream" | "application/x-www-form-urlencoded" => Ok(()),
+        JSON | NDJSON | "application/ndjson" | "application/jsonl" => Ok(()),
+        "application/octet-stream" | "application/x-www-form-urlencoded" | "text/plain" => Ok(()),
         other => {
-            let detail = format!("Content-Type: {other:?} is not allowed; allowed: {NDJSON}");
-            Err(Problem::new(Kind::MediaType, detail).naming("Content-Type", other).allowing(NDJSON))
+            let allowed = format!("{JSON}, {NDJSON}");
+            let detail = format!("Content-Type: {other:?} is not allowed; allowed: {allowed}");
+            Err(Problem::new(Kind::MediaType, detail).naming("Content-Type", other).allowing(allowed))
         }
     }
 }
@@ -132,17 +163,6 @@ pub(super) fn check_type(headers: &HeaderMap) -> Result<(), Problem> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn blank_lines_are_none_and_there_is_a_limit() {
-        let split = |text: &str| {
-            lines(&Bytes::copy_from_slice(text.as_bytes()), "batch", LINES_MAX).map_err(|problem| problem.kind())
-        };
-        assert_eq!(split("").unwrap(), Vec::<Bytes>::new());
-        assert_eq!(split("a\r\n\n  \nb").unwrap(), ["a", "b"]);
-        assert_eq!(split(&"x\n".repeat(LINES_MAX)).unwrap().len(), LINES_MAX);
-        assert_eq!(split(&"x\n".repeat(LINES_MAX + 1)), Err(Kind::ValueTooLarge));
-    }
 
     #[test]
     fn only_lines_of_json_are_taken() {

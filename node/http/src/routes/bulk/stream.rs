@@ -1,10 +1,12 @@
 //! A response body that is produced while it is being sent.
 
+use std::future::ready;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response};
 use http_body_util::{BodyExt, Either};
@@ -14,7 +16,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 
 use crate::problem::Problem;
-use crate::router::Body;
+use crate::router::{Body, boxed};
 
 /// Media type of newline-delimited JSON.
 pub(crate) const NDJSON: &str = "application/x-ndjson";
@@ -44,6 +46,34 @@ impl hyper::body::Body for StreamBody {
 /// A 200 response with newline-delimited JSON. The body ends when the sender is dropped.
 pub(crate) fn lines() -> (BodySender, Response<Body>) {
     begin(NDJSON)
+}
+
+/// Like [`lines`], but the client gets the lines as the items of a JSON array.
+pub(crate) fn array() -> (BodySender, Response<Body>) {
+    let (pieces, response) = begin("application/json");
+    let as_array = |lines: Body| {
+        let text = |text| stream::iter([Ok(Bytes::from_static(text))]);
+        // A line end becomes a comma only if another line follows.
+        let mut separator: &[u8] = b"";
+        let items = lines.into_data_stream().map_ok(move |piece| {
+            let before = Bytes::from_static(separator);
+            separator = if piece.ends_with(b"\n") { b",\n" } else { b"" };
+            stream::iter([Ok(before), Ok(with_commas(piece))])
+        });
+        let all = text(b"[").chain(items.try_flatten()).chain(text(b"]\n"));
+        let frames = all.try_filter(|piece| ready(!piece.is_empty())).map_ok(Frame::data);
+        Either::Right(boxed(http_body_util::StreamBody::new(frames)))
+    };
+    (pieces, response.map(as_array))
+}
+
+/// Puts commas between lines, and drops the last line end. A piece without line ends is not copied, because it may hold a permit.
+fn with_commas(piece: Bytes) -> Bytes {
+    if !piece.contains(&b'\n') {
+        return piece;
+    }
+    let lines = piece.strip_suffix(b"\n").unwrap_or(&piece).split(|&byte| byte == b'\n');
+    Vec::from_iter(lines).join(&b",\n"[..]).into()
 }
 
 /// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking complete.

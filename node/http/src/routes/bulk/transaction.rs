@@ -1,33 +1,39 @@
 //! `POST /v1/transaction`: lines on keys of linearizable buckets, of which all take effect or none.
 
+mod admission;
 mod failure;
 mod line;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use rondo_api::transaction::{BODY_BYTES_MAX, LINES_MAX, READ_BYTES_MAX, VALUE_BYTES_MAX};
-use rondo_coordinator::transaction::{self as protocol, Cause, TransactionAnswer, TransactionRequest};
+use rondo_coordinator::transaction::{self as protocol, TransactionAnswer, TransactionRequest};
 use rondo_coordinator::{Bucket, Outcome, ReadAnswer, WriteAnswer};
+use rondo_lines::framing::{Framing, Operations};
 use rondo_ring::ClusterVersion;
+use rondo_server::Reservation;
 use rondo_storage::store::Attempt;
 use rondo_storage::versions::Metadata;
 
-use crate::admission::{Class, Permit};
+use crate::admission::{Permit, budget};
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::params::{self, RondoHeaders};
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
-use crate::routes::bulk::batch::{self, line as result};
-use crate::routes::bulk::stream::NDJSON;
+use crate::routes::bulk::batch;
+use crate::routes::bulk::result::{self, Results};
+use crate::routes::kv::missing::AbsentETag;
+use crate::routes::kv::reply::Reply;
 use crate::routes::kv::{get, write};
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
-use line::{CheckedLine, LineKind, Shared};
+use line::{CheckedLine, Shared};
 
 const PARAMS: SupportedParams = SupportedParams { values: &["timeout"], flags: &[] };
 /// Tells the name of a transaction from those of single writes. Receipts on disk depend on it.
@@ -41,21 +47,33 @@ struct Transaction {
     /// At least one.
     lines: Vec<CheckedLine>,
     request: TransactionRequest,
+    framing: Framing,
     _held: Permit,
 }
 
 pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
     let read = Transaction::read(&mut call).await;
-    let Transaction { lines, request, _held } = read.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
-    let Call { state, id, timing, .. } = call;
+    let Transaction { lines, request, framing, _held } =
+        read.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
+    let Call { state, parts, id, timing, .. } = call;
     let began = state.service().now();
-    let answer = carry_out(state, &lines, request, timing).await;
+    let memory = Arc::new(state.reservation(&lines[0].asked.client));
+    let answer = carry_out(state, &lines, request, memory.clone(), timing).await;
     timing.quorum = Some(state.service().now().saturating_sub(began));
+    let body = Results::new(framing);
+    let content_type = body.content_type();
     let body = match answer? {
-        TransactionAnswer::Written(answers) => written(&lines, answers).await,
-        TransactionAnswer::Read { reads, now_us } => values(state, &lines, reads, now_us, id).await?,
+        TransactionAnswer::Written(answers) => written(&lines, answers, body).await.into(),
+        TransactionAnswer::Read { reads, now_us } => budget::until_sent(
+            memory,
+            values(state, &lines, reads, now_us, id, AbsentETag::of(state, &parts.headers), body).await,
+        ),
     };
-    Ok(with_type(NDJSON, body))
+    let mut response = with_type(content_type, body);
+    for warning in lines.iter().filter_map(|line| line.asked.warning.as_ref()) {
+        warning.add_to(response.headers_mut());
+    }
+    Ok(response)
 }
 
 impl Transaction {
@@ -71,7 +89,8 @@ impl Transaction {
         let (text, held) = batch::read_text(state, &client, call.incoming, BODY_BYTES_MAX, call.timing).await?;
         client.confirm(state)?;
         let (shared, mut lines, mut operations) = (Shared { client, idempotency_key, timeout }, Vec::new(), Vec::new());
-        for (index, text) in batch::lines(&text, "transaction", LINES_MAX)?.into_iter().enumerate() {
+        let Operations { framing, texts } = batch::split(text, "transaction", LINES_MAX).await?;
+        for (index, text) in texts.into_iter().enumerate() {
             let (line, operation) = CheckedLine::read(state, &shared, index, text).await?;
             operations.push(protocol::Line { key: line.asked.key.clone(), operation });
             lines.push(line);
@@ -79,7 +98,7 @@ impl Transaction {
         let request = request(state, &lines, operations, timeout);
         request.check().map_err(|refused| failure::problem(state, &lines, refused))?;
         line::count(state, &mut lines)?;
-        Ok(Self { lines, request, _held: held })
+        Ok(Self { lines, request, framing, _held: held })
     }
 }
 
@@ -118,42 +137,27 @@ async fn carry_out(
     state: &HttpState,
     lines: &[CheckedLine],
     request: TransactionRequest,
+    memory: Arc<Reservation>,
     timing: &RequestTiming,
 ) -> Result<TransactionAnswer, Problem> {
-    let client = &lines[0].asked.client;
-    let (turn, _reading, _running) = if lines[0].kind == LineKind::Get {
-        let now = state.service().now();
-        (state.admit(Class::Read(now), client)?, state.admit(Class::Download(now), client)?, None)
-    } else {
-        let running = match lines.iter().any(|line| line.kind.of_write().is_some()) {
-            true => {
-                Some(state.service().backups().admit_transaction(request.deadline).await.ok_or_else(failure::held)?)
-            }
-            false => None,
-        };
-        let turn = state.admit(Class::Write(lines.iter().map(|line| line.bytes).sum()), client)?;
-        lines.iter().for_each(|line| line.asked.note_bytes(state, || line.bytes));
-        (turn, Permit::Free, running)
+    let _running = match lines.iter().any(|line| line.kind.of_write().is_some()) {
+        true => Some(state.service().backups().admit_transaction(request.deadline).await.ok_or_else(failure::held)?),
+        false => None,
     };
-    let answer = state.service().transaction(request, timing.trace.clone()).await;
-    turn.complete(&failure::for_backlog(&answer), state.service().now());
-    if answer.as_ref().is_err_and(|failed| failed.cause == Cause::ReadsTooLarge) {
-        state.shared.in_flight.note_read(READ_BYTES_MAX, client, state.service().now());
-    }
+    lines.iter().for_each(|line| line.asked.note_bytes(state, || line.bytes));
+    let answer = admission::run(state, &lines[0].asked.client, request, memory, timing.trace.clone()).await?;
     answer.map_err(|failed| failure::problem(state, lines, failed))
 }
 
-async fn written(lines: &[CheckedLine], answers: Vec<Option<WriteAnswer>>) -> Bytes {
-    let mut body = Vec::new();
+async fn written(lines: &[CheckedLine], answers: Vec<Option<WriteAnswer>>, mut body: Results) -> Vec<u8> {
     for (line, answer) in lines.iter().zip(answers) {
-        let response = match (line.kind.of_write(), answer) {
-            (Some(kind), Some(answer)) => result::with_number(write::of_line(&line.asked, kind, answer)),
-            _ => write::empty(),
+        let reply = match (line.kind.of_write(), answer) {
+            (Some(kind), Some(answer)) => write::of_line(&line.asked, kind, answer),
+            _ => Reply::default(),
         };
-        body.extend(result::succeeded(Some(&line.name()), response).await);
-        body.push(b'\n');
+        body.push(&result::succeeded(Some(&line.name()), reply).await);
     }
-    body.into()
+    body.finish()
 }
 
 async fn values(
@@ -162,17 +166,15 @@ async fn values(
     reads: Vec<ReadAnswer>,
     now_us: u64,
     request_id: &str,
-) -> Result<Bytes, Problem> {
-    let (client, bytes) = (&lines[0].asked.client, reads.iter().map(|read| read.object.values_bytes()).sum());
-    state.shared.in_flight.note_read(bytes, client, state.service().now());
-    let (sending, mut body) = (state.admit(Class::Response(bytes), client)?, Vec::new());
+    absent_etag: AbsentETag,
+    mut body: Results,
+) -> Vec<u8> {
     for (line, read) in lines.iter().zip(reads) {
         let name = line.name();
-        body.extend(match get::of_line(state, &line.asked, read, now_us).await {
-            Ok(response) => result::succeeded(Some(&name), response).await,
-            Err(problem) => result::failed(Some(&name), problem, request_id).1,
+        body.push(&match get::of_line(state, &line.asked, read, now_us).await {
+            Ok(reply) => result::succeeded(Some(&name), reply).await,
+            Err(problem) => result::failed(Some(&name), absent_etag.add_to(problem), request_id).1,
         });
-        body.push(b'\n');
     }
-    Ok(sending.attach(body.into()))
+    body.finish()
 }

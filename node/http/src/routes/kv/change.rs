@@ -5,11 +5,13 @@ use http::StatusCode;
 use http::header::{CONTENT_TYPE, LOCATION};
 use http::request::Parts;
 use rondo_api::json::{JSON_PATCH_TYPE, Json, MERGE_PATCH_TYPE};
-use rondo_coordinator::{ConsistencyLevel, Failure, Outcome};
+use rondo_coordinator::{ConsistencyLevel, Failure, Outcome, QuorumKind};
 use rondo_lines::batch::Addition;
 use rondo_server::aside;
 use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
+use rondo_storage::versions::CausalContext;
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::admission::Class;
 use crate::connection::unread_body::RequestBody;
@@ -17,13 +19,15 @@ use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::conditions::{Preconditions, PreferredReturn};
 use crate::request::metadata::metadata;
-use crate::request::params::{RequestKind, refuse_metadata};
+use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{path, unmodified_since};
 use crate::router::OBJECTS;
 use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{ObjectRequest, failed, header_text};
 use crate::routes::kv::operation::{Operation, Write};
+use crate::routes::kv::reply::Reply;
+use crate::routes::kv::request::{Checked, Verb};
 use crate::routes::kv::{get, write};
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
@@ -42,29 +46,66 @@ const DELETE_PARAMS: SupportedParams =
 
 /// `PUT /v1/kv/{bucket}/{key...}`
 pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
-    let storing = store(path::key(call.rest)?, Preconditions::read(call.rare)?.of_put()?, &PUT_PARAMS, call)?;
+    let key = path::key(call.rest)?;
+    let storing =
+        store(Checked::of_call(&call, Verb::Put, key, &Query::parse(call.parts.uri.query(), &PUT_PARAMS)?)?, call)?;
     storing.await
 }
 
-/// `POST /v1/kv/{bucket}`. The new key begins with the time, so that a listing has such keys in the order of their
-/// creation.
+/// `POST /v1/kv/{bucket}`
 pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     let bucket = &path::bucket(call.rest)?;
-    let chosen = format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number());
-    let mut response = store(Key::new(bucket, &chosen).map_err(path::refused)?, None, &POST_PARAMS, call)?.await?;
+    let chosen = new_key(&call);
+    let key = Key::new(bucket, &chosen).map_err(path::refused)?;
+    let mut checked = Checked::of_call(&call, Verb::Put, key, &Query::parse(call.parts.uri.query(), &POST_PARAMS)?)?;
+    if checked.asked.idempotency_key.is_some() {
+        create_only(&mut checked);
+    }
+    let location = header_text(format!("{OBJECTS}{bucket}/{chosen}"));
+    let mut response = store(checked, call)?.await.map_err(|problem| match problem.kind() {
+        Kind::ConditionFailed => already_created(&chosen),
+        _ => problem,
+    })?;
     *response.status_mut() = StatusCode::CREATED;
-    response.headers_mut().insert(LOCATION, header_text(format!("{OBJECTS}{bucket}/{chosen}")));
+    response.headers_mut().insert(LOCATION, location);
     Ok(response)
 }
 
+/// 30 hex digits. All attempts with one `Idempotency-Key` must choose the same, on any node and in any release. Other keys begin
+/// with the time, so that a listing has them in the order of their creation.
+fn new_key(call: &Call<'_>) -> String {
+    match call.rare.get_all("idempotency-key").iter().find(|name| !name.is_empty()) {
+        Some(name) => format!("{:030x}", xxh3_128(name.as_bytes()) >> 8),
+        None => format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number()),
+    }
+}
+
+/// Keeps a POST from replacing a value after the key has forgotten the first use of its `Idempotency-Key`. A condition needs a
+/// majority. A write that asks for less gets an empty context instead, so it stays available and is concurrent with that value.
+fn create_only(Checked { asked, condition, .. }: &mut Checked) {
+    let RequestOptions { w, quorum, .. } = asked.options;
+    let needs_majority = match w {
+        _ if quorum == QuorumKind::Sloppy => false,
+        ConsistencyLevel::Quorum | ConsistencyLevel::EachQuorum | ConsistencyLevel::All => true,
+        ConsistencyLevel::Count(count) => count > asked.bucket.n.get() / 2,
+        ConsistencyLevel::One | ConsistencyLevel::LocalQuorum => false,
+    };
+    if needs_majority || asked.bucket.is_linearizable() {
+        *condition = Some(Condition::Absent);
+    } else {
+        asked.context = Some(CausalContext::default());
+    }
+}
+
+fn already_created(key: &str) -> Problem {
+    let detail =
+        format!("an earlier POST with this Idempotency-Key has created the key {key}; use a new one per write");
+    Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", "").outcome(Outcome::NotApplied)
+}
+
 /// No `async fn`, which would keep a second copy of its arguments.
-fn store(
-    key: Key,
-    condition: Option<Condition>,
-    params: &'static SupportedParams,
-    call: Call<'_>,
-) -> Result<impl Future<Output = HandlerResult>, Problem> {
-    let mut asked = ObjectRequest::new(&call, key, &Query::parse(call.parts.uri.query(), params)?)?;
+fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = HandlerResult>, Problem> {
+    let Checked { mut asked, condition, .. } = checked;
     let Call { state, parts, rare, incoming, timing, .. } = call;
     let (metadata, preferred) = (metadata(&parts.headers, rare)?, PreferredReturn::read(rare));
     let mut held = state.admit(Class::Upload, &asked.client)?;
@@ -76,7 +117,7 @@ fn store(
         asked.restart_timeout(state);
         let condition = unmodified_since::condition(state, &mut asked, rare, condition, timing).await?;
         let write = Write::of_body(state, &asked, Operation::Put(value, metadata), condition).await?;
-        write::answer(state, Write { preferred, ..write }, timing).await
+        write::answer(state, Write { preferred, ..write }, timing).await.map(Reply::into_response)
     })
 }
 
@@ -86,16 +127,18 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     let Call { state, parts, rest, .. } = call;
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &PATCH_PARAMS)?;
-    let (conditions, preferred) = (Preconditions::read(&parts.headers)?, PreferredReturn::read(&parts.headers));
-    refuse_metadata(&parts.headers)?;
-    let (mut asked, Call { incoming, timing, .. }) = (ObjectRequest::new(&call, key, &query)?, call);
+    let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
+    let Call { incoming, timing, .. } = call;
+    let preferred = PreferredReturn::read(&parts.headers);
     let mut held = asked.can_edit().then(|| state.admit(Class::Upload, &asked.client)).transpose()?;
     let body = if let Some(held) = &mut held {
         Some(body::collect(incoming, body_limits(state, &asked), held).await?).filter(|body| !body.is_empty())
     } else {
         refuse_body(state, incoming).await.map(|()| None)?
     };
-    let condition = if body.is_some() { conditions.of_put()? } else { check_refresh(&asked, &query, &conditions)? };
+    if body.is_none() {
+        check_refresh(&asked, &Preconditions::read(&parts.headers)?)?;
+    }
     if body.is_some() || asked.bucket.holds_documents() {
         asked.client.confirm(state)?;
     }
@@ -103,7 +146,7 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     let operation = if let Some(body) = body { patch_of(parts, body).await? } else { Operation::Renew };
     let write = Write::of_body(state, &asked, operation, condition).await?;
-    write::answer(state, Write { preferred, ..write }, timing).await
+    write::answer(state, Write { preferred, ..write }, timing).await.map(Reply::into_response)
 }
 
 /// `POST /v1/kv/{bucket}/{key...}?add=N`
@@ -113,16 +156,15 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
     let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
     let operation = Operation::Add(Addition { amount: query.required("add")?.into(), min, max });
-    let condition = Preconditions::read(&parts.headers)?.of_put()?;
-    refuse_metadata(&parts.headers)?;
-    let (mut asked, timing) = (ObjectRequest::new(&call, key, &query)?, call.timing);
+    let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
+    let timing = call.timing;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
         let noted = Box::pin(note_repetition(state, &mut asked, context, timing)).await;
         noted.map_err(|problem| Need::Repetition.explain(state, &asked, problem))?;
     }
-    write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await
+    write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await.map(Reply::into_response)
 }
 
 /// `DELETE /v1/kv/{bucket}/{key...}`. Answers 204 even if there was no value.
@@ -130,32 +172,29 @@ pub(crate) async fn delete(call: Call<'_>) -> HandlerResult {
     let Call { state, parts, rest, .. } = call;
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &DELETE_PARAMS)?;
-    let condition = Preconditions::read(&parts.headers)?.of_change()?;
-    refuse_metadata(&parts.headers)?;
-    let (mut asked, timing) = (ObjectRequest::new(&call, key, &query)?, call.timing);
+    let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Delete, key, &query)?;
+    let timing = call.timing;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
-    write::answer(state, Write::new(state, &asked, Operation::Delete, condition)?, timing).await
+    write::answer(state, Write::new(state, &asked, Operation::Delete, condition)?, timing)
+        .await
+        .map(Reply::into_response)
 }
 
 fn body_limits(state: &HttpState, asked: &ObjectRequest) -> BodyLimits {
     BodyLimits { bytes_max: asked.value_bytes_max(state), stall: state.limits().body_stall() }
 }
 
-/// Checks a PATCH without a body, and returns its condition.
-fn check_refresh(
-    asked: &ObjectRequest,
-    query: &Query<'_>,
-    sent: &Preconditions<'_>,
-) -> Result<Option<Condition>, Problem> {
-    let condition = sent.of_change()?;
-    if query.has("keep_ttl") {
+/// Refuses what only a PATCH with a body can have.
+fn check_refresh(asked: &ObjectRequest, sent: &Preconditions<'_>) -> Result<(), Problem> {
+    sent.of_change()?;
+    if asked.document.keeps_lifetime {
         return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
     }
     if !asked.document.sets_lifetime {
         let problem = Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH changes the lifetime of a value");
         return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
     }
-    Ok(condition)
+    Ok(())
 }
 
 /// Only the type tells the two kinds of patch apart: an array is also a merge patch, which replaces the whole value. So steps

@@ -2,8 +2,6 @@
 
 use bytes::Bytes;
 use http::header::HeaderName;
-use http::{HeaderValue, Response};
-use http_body_util::Full;
 use rondo_ring::ClusterVersion;
 use rondo_server::aside;
 use rondo_storage::versions::{ETag, Object, Sibling, document};
@@ -30,7 +28,8 @@ pub(crate) async fn narrow(
     let select = move || document::select(&value, &field).map(|part| part.map(|part| value.slice_ref(part)));
     let Some(part) = aside(bytes, select).await? else {
         let (_, token) = conflicts_and_token(state, asked, Box::new(object.clone())).await;
-        let problem = Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, token);
+        let problem =
+            Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, header_text(token));
         // With the ETag, a client can set the field on the condition that the value has not changed.
         return Err(match ETag::of([name]).map(|etag| quoted(etag.as_str())) {
             Some((name, value)) => problem.header(name, value),
@@ -87,28 +86,19 @@ fn with_conflicts(value: &[u8], object: &Object) -> Bytes {
 }
 
 /// The number of the object's conflicts, and the context for a client that has read it.
-async fn conflicts_and_token(state: &HttpState, asked: &ObjectRequest, object: Box<Object>) -> (usize, HeaderValue) {
+pub(super) async fn conflicts_and_token(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    object: Box<Object>,
+) -> (usize, String) {
     let (version, seen) = (sight_version(state), asked.seen(&object).into_owned());
     let bytes = object.document_bytes();
     let (count, sight, seen) =
         aside(bytes, move || (object.conflicts().count(), object.sight_at(version, &seen), seen)).await;
-    (count, header_text(asked.tokens.seal_with_sight(&asked.key, &seen, &sight)))
+    (count, asked.tokens.seal_with_sight(&asked.key, &seen, &sight))
 }
 
 /// The cluster version that decides the form of a sight. Any member may get the sight back, and all can read the first form.
 pub(crate) fn sight_version(state: &HttpState) -> ClusterVersion {
     state.view().map_or(ClusterVersion::FIRST, |view| view.cluster_version())
-}
-
-/// Adds the headers that only the read of a document has.
-pub(crate) async fn described(
-    mut response: Response<Full<Bytes>>,
-    state: &HttpState,
-    asked: &ObjectRequest,
-    document: Box<Object>,
-) -> Response<Full<Bytes>> {
-    let (count, token) = conflicts_and_token(state, asked, document).await;
-    response.headers_mut().extend((count > 0).then(|| (CONFLICTS, HeaderValue::from(count))));
-    response.headers_mut().insert(CONTEXT, token);
-    response
 }

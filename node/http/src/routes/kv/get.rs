@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method};
 use http_body_util::Full;
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::{Failure, Now, ReadAnswer};
@@ -16,17 +15,17 @@ use smallvec::SmallVec;
 
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
-use crate::request::conditions::Preconditions;
 use crate::request::content_negotiation::{ListFormat, ResponseFormat};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::range;
 use crate::request::read_conditions::ReadConditions;
-use crate::request::representation_headers::{add_times, confine, describe};
 use crate::request::{params, path};
 use crate::routes::kv::documents;
 use crate::routes::kv::multipart::{self, Multipart};
 use crate::routes::kv::objects::{self, CONTEXT, DELETED, ObjectRequest, SIBLINGS};
 use crate::routes::kv::registers;
+use crate::routes::kv::reply::{Acks, Payload, Reply};
+use crate::routes::kv::request::{Checked, Verb};
 use crate::routes::kv::siblings;
 use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
@@ -39,17 +38,15 @@ const PARAMS: SupportedParams =
 /// `GET | HEAD /v1/kv/{bucket}/{key...}`
 pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
     // The block keeps the query out of the future.
-    let (asked, format, conditions) = {
+    let (Checked { asked, read_conditions, .. }, format) = {
         let key = path::key(call.rest)?;
         let query = Query::parse(call.parts.uri.query(), &PARAMS)?;
         let format = ResponseFormat::read(&call.parts.headers, &query)?;
-        let conditions = ReadConditions::read(&Preconditions::read(call.rare)?)?;
-        params::refuse_metadata(call.rare)?;
-        (ObjectRequest::new(&call, key, &query)?, format, conditions)
+        (Checked::of_call(&call, Verb::Get, key, &query)?, format)
     };
     let Call { state, parts, rare, timing, .. } = call;
     let _reading = state.admit(Class::Download(asked.began()), &asked.client)?;
-    let mut response = read(state, &asked, asked.began(), &format, &conditions, timing).await?;
+    let mut response = read(state, &asked, asked.began(), &format, &read_conditions, timing).await?.into_response();
     let value = std::mem::take(response.body_mut()).into_inner().unwrap_or_default();
     *response.body_mut() = Full::new(state.admit(Class::Response(value.len()), &asked.client)?.attach(value));
     if parts.method == Method::GET { range::part(response, rare) } else { Ok(response) }
@@ -61,9 +58,9 @@ pub(crate) async fn read(
     asked: &ObjectRequest,
     now: Now,
     format: &ResponseFormat,
-    conditions: &ReadConditions<'_>,
+    conditions: &ReadConditions,
     timing: &mut RequestTiming,
-) -> HandlerResult {
+) -> Result<Reply, Problem> {
     let turn = state.admit(Class::Read(now), &asked.client)?;
     let read = fetch(state, asked, timing).await;
     let now = state.service().now();
@@ -83,25 +80,27 @@ pub(crate) async fn read(
         let narrowed = Box::pin(documents::narrow(state, asked, version, &mut read.object)).await;
         narrowed.map_err(|problem| add_acks(problem, &read))?;
     }
-    let response = if lists_much {
-        let (format, conditions) = (format.clone(), conditions.detached());
+    let mut reply = if lists_much {
+        let (format, conditions) = (format.clone(), conditions.clone());
         Box::pin(list_aside(asked, &read, move |asked, read| answer(asked, read, now_us, &format, &conditions))).await?
     } else {
         answer(asked, &read, now_us, format, conditions)?
     };
     if read.object.is_document() {
-        return Ok(Box::pin(documents::described(response, state, asked, read.object)).await);
+        let (conflicts, token) = Box::pin(documents::conflicts_and_token(state, asked, read.object)).await;
+        reply.conflicts = conflicts;
+        reply.context = Some(token);
     }
-    Ok(response)
+    Ok(reply)
 }
 
-/// The response for a register that a transaction has read at this time.
+/// The result for a register that a transaction has read at this time.
 pub(crate) async fn of_line(
     state: &HttpState,
     asked: &ObjectRequest,
     mut read: ReadAnswer,
     now_us: u64,
-) -> HandlerResult {
+) -> Result<Reply, Problem> {
     registers::narrow_context(&mut read.object, now_us);
     asked.note_bytes(state, || live_values(&read, now_us).map(Bytes::len).sum());
     read.withhold_expired(now_us, None);
@@ -206,34 +205,41 @@ fn answer(
     read: &ReadAnswer,
     now_us: u64,
     format: &ResponseFormat,
-    conditions: &ReadConditions<'_>,
-) -> HandlerResult {
+    conditions: &ReadConditions,
+) -> Result<Reply, Problem> {
     let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
     let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
         return Err(missing(asked, read, now_us));
     };
     let token = |context: &CausalContext| seal(asked, read, context, now_us);
-    let (etag, response, token) = match (format, live.as_slice()) {
+    let value = |version: &Sibling, etag: &ETag| match conditions.knows(etag.as_str()) {
+        true => Payload::Unchanged(Some(version.clone())),
+        false => Payload::Value(version.clone()),
+    };
+    let (etag, payload, token) = match (format, live.as_slice()) {
         (ResponseFormat::Version(wanted), several) => {
             let Some(one) = find_version(wanted, several) else {
                 let nothing_seen = objects::header_text(token(&CausalContext::default()));
                 return Err(no_such_version(wanted, several, read).header(CONTEXT, nothing_seen));
             };
             let context = if several.len() == 1 { asked.seen(&read.object).into_owned() } else { covering(one.dot) };
-            (wanted.clone(), value(one, conditions.knows(wanted.as_str())), token(&context))
+            (wanted.clone(), value(one, wanted), token(&context))
         }
         (ResponseFormat::Value(_), [one]) => {
-            let response = value(one, conditions.knows(etag.as_str()));
-            (etag, response, token(&asked.seen(&read.object)))
+            let payload = value(one, &etag);
+            (etag, payload, token(&asked.seen(&read.object)))
         }
         (ResponseFormat::Value(None), several) => {
             return Err(conflict(&etag, token(&asked.seen(&read.object)), several, read));
         }
         (ResponseFormat::List(form) | ResponseFormat::Value(Some(form)), all) => {
             let token = token(&asked.seen(&read.object));
-            let response =
-                if conditions.knows(etag.as_str()) { not_modified() } else { list(*form, &etag, &token, all) };
-            (etag, response, token)
+            let payload = if conditions.knows(etag.as_str()) {
+                Payload::Unchanged(None)
+            } else {
+                list(*form, &etag, &token, all)
+            };
+            (etag, payload, token)
         }
     };
     // A read that fails anyway ignores its conditions (RFC 9110, section 13.2.1).
@@ -244,7 +250,14 @@ fn answer(
     if !conditions.if_match.as_ref().is_none_or(holds) {
         return Err(objects::condition_failed(Some(&etag), &asked.seen(&read.object), &read.citations(now_us), asked));
     }
-    Ok(add_headers(response, &etag, token, live.len(), read))
+    Ok(Reply {
+        payload,
+        etag: Some(etag),
+        context: Some(token),
+        acks: Some(Acks { count: read.acks, n: read.n, hinted: 0, sloppy: read.sloppy }),
+        siblings: Some(live.len()).filter(|count| *count > 1),
+        ..Reply::default()
+    })
 }
 
 /// The context that a GET of all versions returns. For a document, it reads all fields.
@@ -260,24 +273,6 @@ pub(crate) fn context_of(state: &HttpState, asked: &ObjectRequest, read: &ReadAn
 fn seal(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
     let notes = read.object.sight_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
     asked.tokens.seal_with_sight(&asked.key, context, &notes)
-}
-
-/// Adds the headers that all successful reads have.
-fn add_headers(
-    mut response: Response<Full<Bytes>>,
-    etag: &ETag,
-    token: String,
-    versions: usize,
-    read: &ReadAnswer,
-) -> Response<Full<Bytes>> {
-    if versions > 1 {
-        response.headers_mut().insert(SIBLINGS, HeaderValue::from(versions));
-    }
-    objects::add_acks(&mut response, read.acks, read.n, read.sloppy);
-    let (name, value) = objects::quoted(etag.as_str());
-    response.headers_mut().insert(name, value);
-    response.headers_mut().insert(CONTEXT, objects::header_text(token));
-    response
 }
 
 fn find_version<'a>(wanted: &ETag, live: &[&'a Sibling]) -> Option<&'a Sibling> {
@@ -330,58 +325,14 @@ fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) ->
         .header(CONTEXT, objects::header_text(token))
 }
 
-fn list(form: ListFormat, etag: &ETag, token: &str, live: &[&Sibling]) -> Response<Full<Bytes>> {
-    let (content_type, body) = match form {
+fn list(form: ListFormat, etag: &ETag, token: &str, live: &[&Sibling]) -> Payload {
+    match form {
         ListFormat::Json => {
-            (HeaderValue::from_static(siblings::LIST_TYPE), siblings::list(token, live.iter().copied()))
+            Payload::List(HeaderValue::from_static(siblings::LIST_TYPE), siblings::list(token, live.iter().copied()))
         }
         ListFormat::Multipart => {
             let Multipart { content_type, body } = multipart::list(etag, live);
-            (objects::header_text(content_type), body)
+            Payload::List(objects::header_text(content_type), body)
         }
-    };
-    let mut response = Response::new(Full::new(body));
-    response.headers_mut().insert(CONTENT_TYPE, content_type);
-    response
-}
-
-/// Number of headers of a usual response. They are reserved so that the map does not have to grow.
-const HEADERS_USUAL: usize = 12;
-
-/// A response with one version as it was stored, or a 304.
-pub(crate) fn value(sibling: &Sibling, unchanged: bool) -> Response<Full<Bytes>> {
-    let mut response = match &sibling.value {
-        Some(value) if !unchanged => Response::new(Full::new(value.clone())),
-        _ => not_modified(),
-    };
-    let headers = response.headers_mut();
-    headers.reserve(HEADERS_USUAL);
-    match unchanged {
-        true => add_times(headers, sibling),
-        false => describe(headers, sibling),
-    }
-    confine(headers, sibling);
-    response
-}
-
-fn not_modified() -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::new()));
-    *response.status_mut() = StatusCode::NOT_MODIFIED;
-    response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_the_client_has_is_not_sent_again() {
-        use rondo_storage::versions::{ActorId, Dot, Metadata};
-        let dot = Dot { actor: ActorId(1), counter: 1 };
-        let sibling = Sibling { dot, value: Some(Bytes::from_static(b"v")), metadata: Metadata::default() };
-        assert_eq!(value(&sibling, false).headers()[CONTENT_TYPE], siblings::DEFAULT_TYPE);
-        let unchanged = value(&sibling, true);
-        assert_eq!(unchanged.status(), StatusCode::NOT_MODIFIED);
-        assert!(!unchanged.headers().contains_key(CONTENT_TYPE) && unchanged.headers().contains_key("last-modified"));
     }
 }

@@ -5,24 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::HeaderValue;
 use http::header::{ETAG, HeaderName};
-use http::{HeaderValue, Method, Response};
-use http_body_util::Full;
 use rondo_coordinator::{Bucket, Failure, Now, Outcome};
-use rondo_ring::ClusterVersion;
 use rondo_server::RateLimits;
 use rondo_storage::Key;
-use rondo_storage::versions::document::{DocumentError, FieldTest, Mismatch, Path};
+use rondo_storage::versions::document::{DocumentError, FieldTest, Mismatch};
 use rondo_storage::versions::{CausalContext, Citations, ContextTokens, ETag, Object};
 use rondo_text::{agreeing, counted};
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
+use crate::mistake::Warning;
 use crate::problem::{Kind, Problem};
-use crate::request::params::{NO_TTL, RequestKind, RequestOptions, RondoHeaders};
-use crate::request::query::Query;
-use crate::request::{field_conditions, restoring};
-use crate::routes::Call;
+use crate::request::params::{RequestKind, RequestOptions};
+use crate::request::restoring;
 use crate::routes::kv::absence;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
@@ -58,78 +55,17 @@ pub(crate) struct ObjectRequest {
     /// Whether it counts in the [spare room](crate::admission::spare_room), and so not in the backlog.
     pub(crate) has_spare_room: bool,
     pub(crate) document: DocumentOptions,
+    pub(crate) warning: Option<Warning>,
 }
 
 impl ObjectRequest {
-    /// Checks everything of a plain request that can be checked before the body is read.
-    pub(crate) fn new(
-        Call { state, parts, rare, .. }: &Call<'_>,
-        key: Key,
-        query: &Query<'_>,
-    ) -> Result<Box<Self>, Problem> {
-        let headers = RondoHeaders::read(&parts.headers)?;
-        if !matches!(parts.method, Method::PUT | Method::POST | Method::PATCH) {
-            headers.refuse_ttl()?;
-        }
-        let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-        let kind = if is_read { RequestKind::Read } else { RequestKind::Write };
-        let mut asked = Self::with_options(state, Client::of(&parts.extensions), key, kind, &headers, query)?;
-        asked.document.read(query)?;
-        if query.has("if_field") || query.has("eq") {
-            field_conditions::set(state, &mut asked, "if_field", &field_conditions::of_query(query)?)?;
-        }
-        asked.idempotency_key = IdempotencyKey::read(rare)?;
-        Ok(asked)
-    }
-
-    /// Checks the options of a plain request or of a line in a batch, and fills in the defaults.
-    pub(crate) fn with_options(
-        state: &HttpState,
-        client: Client,
-        key: Key,
-        kind: RequestKind,
-        headers: &RondoHeaders<'_>,
-        query: &Query<'_>,
-    ) -> Result<Box<Self>, Problem> {
-        let mut asked = Self::uncounted(state, client, key, headers, query)?;
-        let write = kind == RequestKind::Write;
-        let nothing_begun = |problem: Problem| if write { problem.outcome(Outcome::NotApplied) } else { problem };
-        asked.rate = state.admit_to(asked.key.bucket(), &asked.client).map_err(nothing_begun)?;
-        Ok(asked)
-    }
-
-    /// Like [`with_options`](Self::with_options), but the bucket has yet to admit the request.
-    pub(crate) fn uncounted(
-        state: &HttpState,
-        client: Client,
-        key: Key,
-        headers: &RondoHeaders<'_>,
-        query: &Query<'_>,
-    ) -> Result<Box<Self>, Problem> {
-        let bucket = state.service().bucket(key.bucket());
-        let options = headers.request_options(query, &bucket, state.limits())?;
-        let tokens = state.tokens()?;
-        let (context, sight) = headers.context.map(|token| opened(&tokens, &key, token)).transpose()?.unzip();
-        let (sight, sets_lifetime) = (sight.unwrap_or_default(), headers.ttl.is_some() || query.has("ttl"));
-        if sets_lifetime && options.ttl.is_none() && state.view()?.cluster_version() < ClusterVersion::RICH_UPDATES {
-            let name = if query.has("ttl") { "ttl" } else { "Rondo-Ttl" };
-            return Err(Problem::parameter(name, NO_TTL, "none once the upgrade of the cluster is finished"));
-        }
-        let document = DocumentOptions { sight, sets_lifetime, ..DocumentOptions::default() };
-        let deadline = state.service().now() + options.timeout;
-        Ok(Box::new(Self {
-            key,
-            bucket,
-            tokens,
-            options,
-            context,
-            idempotency_key: None,
-            deadline,
-            rate: None,
-            client,
-            has_spare_room: false,
-            document,
-        }))
+    /// Counts the request towards the limits of its bucket, which may refuse it.
+    pub(crate) fn admit(&mut self, state: &HttpState, kind: RequestKind) -> Result<(), Problem> {
+        self.rate = state.admit_to(self.key.bucket(), &self.client).map_err(|problem| match kind {
+            RequestKind::Write => problem.outcome(Outcome::NotApplied),
+            RequestKind::Read => problem,
+        })?;
+        Ok(())
     }
 
     /// What the client has seen once it has read the object.
@@ -180,6 +116,7 @@ impl ObjectRequest {
             client,
             has_spare_room: false,
             document: DocumentOptions::default(),
+            warning: None,
         })
     }
 
@@ -232,34 +169,6 @@ pub(crate) struct DocumentOptions {
     pub(crate) if_fields: Box<[FieldTest]>,
     /// For an addition that may have been carried out before: what its client had seen before the first attempt.
     pub(crate) repeats: Option<CausalContext>,
-}
-
-impl DocumentOptions {
-    /// Takes the parameters of a plain request.
-    fn read(&mut self, query: &Query<'_>) -> Result<(), Problem> {
-        self.wants_conflicts = query.has("conflicts");
-        if self.wants_conflicts && query.get("field").is_some() {
-            return Err(Problem::parameter("conflicts", "true", "conflicts or field, not both"));
-        }
-        self.set(query.get("field"), query.has("keep_ttl"))
-    }
-
-    pub(crate) fn set(&mut self, pointer: Option<&str>, keeps_lifetime: bool) -> Result<(), Problem> {
-        let allowed = "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~";
-        let names = |pointer| Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed));
-        (self.field, self.keeps_lifetime) = (pointer.map(names).transpose()?.unwrap_or_default(), keeps_lifetime);
-        Ok(())
-    }
-}
-
-fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
-    tokens.open_with_sight(key, token).map_err(|error| {
-        let shown: String = token.chars().take(100).collect();
-        let detail = format!("Rondo-Context: {error}");
-        Problem::new(Kind::BadContext, detail)
-            .naming("Rondo-Context", &shown)
-            .allowing("a context from a response for this key")
-    })
 }
 
 /// The error response for a failed request. For a write it contains the outcome.
@@ -447,12 +356,6 @@ pub(crate) fn acks(acks: u8, n: u8) -> HeaderValue {
         (0..=9, 0..=9) => HeaderValue::from_bytes(&[b'0' + acks, b'/', b'0' + n]).expect("two digits and a slash"),
         _ => header_text(format!("{acks}/{n}")),
     }
-}
-
-/// Adds `Rondo-Acks` and `Rondo-Quorum`.
-pub(crate) fn add_acks(response: &mut Response<Full<Bytes>>, acked: u8, n: u8, sloppy: bool) {
-    response.headers_mut().insert(ACKS, acks(acked, n));
-    response.headers_mut().insert(QUORUM, kind(sloppy));
 }
 
 /// The value of `Rondo-Quorum`.

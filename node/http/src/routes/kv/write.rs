@@ -1,12 +1,9 @@
-//! Carries out a [`Write`], and makes its response.
+//! Carries out a [`Write`], and makes its [`Reply`].
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::CONTENT_TYPE;
-use http::{HeaderValue, Response, StatusCode};
-use http_body_util::Full;
 use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, WriteRequest};
 use rondo_ring::ClusterVersion;
 use rondo_server::{Answered, aside};
@@ -16,17 +13,16 @@ use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt,
 
 use crate::admission::Class;
 use crate::problem::{Kind, Problem};
-use crate::request::conditions::{PREFERENCE_APPLIED, PreferredReturn, REPRESENTATION};
+use crate::request::conditions::PreferredReturn;
 use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
-use crate::routes::HandlerResult;
 use crate::routes::kv::documents::sight_version;
 use crate::routes::kv::majority::Need;
-use crate::routes::kv::objects::{self, CONTEXT, EXPIRES, HINTED, ObjectRequest, SIBLINGS, failed, header_text};
+use crate::routes::kv::objects::{self, ObjectRequest, failed};
 use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
-use crate::routes::kv::siblings::rfc3339;
+use crate::routes::kv::reply::{Acks, Payload, Reply};
 use crate::routes::kv::{documents, get};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
@@ -51,8 +47,8 @@ impl Written {
     }
 }
 
-/// Carries out a write, and returns the response for its client.
-pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> HandlerResult {
+/// Carries out a write, and returns the result for its client.
+pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Reply, Problem> {
     let Write { asked, kind, preferred, .. } = write;
     // A client that replaces a document has seen the fields that it sends.
     let sent = match write.change.edit.as_ref().map(|edit| &edit.action) {
@@ -67,16 +63,16 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     };
     // The write has succeeded, so a read that fails only leaves the preference unapplied.
     if (kind, preferred) == (WriteKind::Patch, PreferredReturn::Representation)
-        && let Ok(response) = Box::pin(read_back(state, asked, &written.answer, timing)).await
+        && let Ok(read) = Box::pin(read_back(state, asked, &written.answer, timing)).await
     {
-        return Ok(represented(response));
+        return Ok(Reply { is_representation: true, warning: asked.warning.clone(), ..read });
     }
     let mut sight = if let Some(fields) = sent { written.sight(state, fields).await } else { Vec::new() };
     if written.answer.has_counters {
         document::note_counters(&mut sight);
     }
     sight.extend_from_slice(&answer_citations(state, asked, &written.answer).0);
-    Ok(response(asked, kind, written, &sight))
+    Ok(reply(asked, kind, written, &sight))
 }
 
 /// The receipts that the token of a write's answer cites. After a weak write, a majority may still lack those of the request.
@@ -314,59 +310,38 @@ async fn read_back(
     asked: &ObjectRequest,
     written: &WriteAnswer,
     timing: &mut RequestTiming,
-) -> HandlerResult {
+) -> Result<Reply, Problem> {
     let asked = ObjectRequest { context: Some(written.context.clone()), ..asked.clone() };
     let now = state.service().now();
     get::read(state, &asked, now, &ResponseFormat::Value(None), &ReadConditions::default(), timing).await
 }
 
-fn response(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Response<Full<Bytes>> {
+fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Reply {
     let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum, .. } =
         written.answer;
-    let mut response = match (kind, written.content.map(|content| *content)) {
+    let payload = match (kind, written.content.map(|content| *content)) {
         (WriteKind::Put | WriteKind::Renew, Some((value, metadata))) => {
-            let stored = Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } };
-            represented(get::value(&stored, false))
+            Payload::Value(Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } })
         }
-        (WriteKind::Add(..), _) => {
-            let mut total = Response::new(Full::from(format!("{}\n", sum.unwrap_or_default())));
-            total.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
-            total
-        }
-        _ => empty(),
+        (WriteKind::Add(..), _) => Payload::Sum(sum.unwrap_or_default()),
+        _ => Payload::Nothing,
     };
-    objects::add_acks(&mut response, acks, n, sloppy);
-    let headers = response.headers_mut();
-    if hinted > 0 {
-        headers.insert(HINTED, HeaderValue::from(u16::from(hinted)));
-    }
-    headers.insert(CONTEXT, header_text(asked.tokens.seal_with_sight(&asked.key, &context, sight)));
     let leaves_value = kind != WriteKind::Delete;
-    if let Some((name, value)) = ETag::of(leaves_value.then_some(dot)).map(|etag| objects::quoted(etag.as_str())) {
-        headers.insert(name, value);
+    let has_siblings = siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(..));
+    Reply {
+        is_representation: matches!(payload, Payload::Value(_)),
+        payload,
+        etag: ETag::of(leaves_value.then_some(dot)),
+        context: Some(asked.tokens.seal_with_sight(&asked.key, &context, sight)),
+        acks: Some(Acks { count: acks, n, hinted, sloppy }),
+        siblings: has_siblings.then_some(siblings as usize),
+        conflicts: 0,
+        warning: asked.warning.clone(),
+        expires_us: if matches!(kind, WriteKind::Put | WriteKind::Delete) { 0 } else { expires_us },
     }
-    if siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(..)) {
-        headers.insert(SIBLINGS, HeaderValue::from(siblings));
-    }
-    if expires_us != 0 && !matches!(kind, WriteKind::Put | WriteKind::Delete) {
-        headers.insert(EXPIRES, header_text(rfc3339(expires_us)));
-    }
-    response
 }
 
-/// The response for a write of a register that is a line of a transaction.
-pub(crate) fn of_line(asked: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Response<Full<Bytes>> {
-    response(asked, kind, Written { answer: registers::written(answer, kind), content: None }, &[])
-}
-
-/// A 204 without headers.
-pub(crate) fn empty() -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::new()));
-    *response.status_mut() = StatusCode::NO_CONTENT;
-    response
-}
-
-fn represented(mut response: Response<Full<Bytes>>) -> Response<Full<Bytes>> {
-    response.headers_mut().insert(PREFERENCE_APPLIED, HeaderValue::from_static(REPRESENTATION));
-    response
+/// The result of a write of a register that is a line of a transaction.
+pub(crate) fn of_line(asked: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Reply {
+    reply(asked, kind, Written { answer: registers::written(answer, kind), content: None }, &[])
 }

@@ -8,6 +8,7 @@ operations:
       Each line of the request is an operation, as a JSON object. Each line of the response is its result, in the same
       order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction. If it is repeated with its
       `Idempotency-Key`, a line that would come after a later one on its key gets the status 409 and the problem `overtaken`.
+      The body may also be indented objects, or a JSON array as `application/json`. An array gets an array back.
     parameters: [$IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
     requestBody:
       content:

@@ -207,6 +207,7 @@ parameters:
     in: header
     description: >-
       The response is a 412 unless the key has a value (`*`), or has exactly the versions of one of these ETags.
+      `"absent"` matches only a key without a value. The quotes around an ETag from Rondo are optional.
     schema:
       type: string
       pattern: '^[ ,]*([*][ ,]*|((W/)?"([!#-)+-~][!#-~]*|[*][!#-~]+)"( *,[ ,]*| *$))+)$'
@@ -265,6 +266,10 @@ parameters:
     schema: {type: string, pattern: '^(s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,15})$'}
 
 headers:
+  Warning:
+    description: A likely mistake in the request, and what to send instead. A bucket with the property `strict` answers 400.
+    schema: {type: string}
+    example: 'ignored-header: X-Ttl has no effect; send Rondo-Ttl instead'
   RequestId:
     description: 'The id of the request: as it was sent, or the trace id of `traceparent`, or a new one.'
     required: true
@@ -384,6 +389,6 @@ schemas:
   Context: {type: string, pattern: '^[A-Za-z0-9_-]{1,4096}$', description: The value of `Rondo-Context`.}
   ETag:
     type: string
-    pattern: ^(s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,15})$
-    description: The value of `ETag`, without the quotes.
+    pattern: ^(absent|s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,15})$
+    description: The value of `ETag`, without the quotes. In a line, `absent` stands for a key without a value.
   NodeId: {type: string, pattern: '^[0-9a-f]{32}$', description: "The node's id, from its data directory."}

@@ -4,6 +4,7 @@ operations:
   postObject:
     tags: [Objects]
     summary: Stores a value under a key that the node chooses
+    description: All attempts with the same `Idempotency-Key` get the same key.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
       $IdempotencyKey, $Prefer, $ContentEncoding, $IdempotencyAge, $IdempotencySeries]
     requestBody: &value
@@ -21,7 +22,7 @@ operations:
         headers: {Location: $Location, ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
           Rondo-Hinted: $Hinted, Rondo-Siblings: $Siblings, Preference-Applied: $PreferenceAppliedSometimes,
           Last-Modified: $LastModifiedSometimes, Rondo-Expires: $Expires, Content-Encoding: $ContentEncodingOut}
-    errors: [TooManySiblings, UnavailableWrite, TimedOut, LowDisk]
+    errors: [TooManySiblings, NameReused, UnavailableWrite, TimedOut, LowDisk]
   getObject:
     tags: [Objects]
     summary: Reads a value

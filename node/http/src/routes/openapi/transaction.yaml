@@ -8,6 +8,7 @@ operations:
       Each line of the request is an operation on another key of a linearizable bucket, as a JSON object. If one line is a
       `get`, all must be. A transaction has at most 100 lines, and 4 MiB of values. A conflict makes it wait. If a line is
       refused, nothing changes, and the problem names the first such line in `line`.
+      The body may also be indented objects, or a JSON array as `application/json`. An array gets an array back.
     parameters: [$Timeout, $RondoTimeout, $IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
     requestBody:
       content:

@@ -6,10 +6,10 @@ use http::header::{ETAG, USER_AGENT};
 use rondo_storage::store::Condition;
 
 use crate::problem::{Kind, Problem};
-use crate::routes::HandlerResult;
 use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write};
+use crate::routes::kv::reply::Reply;
 use crate::routes::kv::write;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
@@ -40,7 +40,7 @@ impl ExpiredPuts {
         put: Operation,
         condition: Option<Condition>,
         timing: &mut RequestTiming,
-    ) -> HandlerResult {
+    ) -> Result<Reply, Problem> {
         // Nothing is written whatever the fields are, and the answer could not tell whether their condition holds.
         if let Some(test) = asked.document.if_fields.first() {
             return Err(Problem::parameter(
@@ -52,7 +52,7 @@ impl ExpiredPuts {
         // In a linearizable bucket, a context is a condition too.
         let names_version = asked.bucket.is_linearizable() && asked.context.is_some();
         if self == Self::Skipped && condition.is_none() && !names_version {
-            return Ok(write::empty());
+            return Ok(Reply::default());
         }
         let may_create = !names_version && matches!(condition, None | Some(Condition::Absent));
         // This never holds. The owner says whether the key has a value, or recognises a write that has succeeded in time.
@@ -60,7 +60,7 @@ impl ExpiredPuts {
         match write::answer(state, Write::of_body(state, asked, put, Some(never)).await?, timing).await {
             Err(problem) if problem.kind() == Kind::ConditionFailed => {
                 let detail = match problem.header_text(&ETAG) {
-                    None if may_create => return Ok(write::empty()),
+                    None if may_create => return Ok(Reply::default()),
                     None => "the time in expires has passed, and the key has no value",
                     Some(_) => "the time in expires has passed, so the key keeps its value; a delete removes it",
                 };

@@ -2,7 +2,6 @@
 
 mod one_by_one;
 
-use http::HeaderValue;
 use rondo_coordinator::{Bucket, ReadAnswer, WriteAnswer};
 use rondo_lines::batch::{Content, Expiry, SIBLINGS_MAX, Version};
 use rondo_ring::ClusterVersion;
@@ -11,12 +10,12 @@ use rondo_storage::versions::{CausalContext, Citations, Conflict, Dot, ETag};
 use super::expired::ExpiredPuts;
 use crate::problem::Problem;
 use crate::request::params::RequestKind;
-use crate::routes::HandlerResult;
 use crate::routes::kv::get;
 use crate::routes::kv::majority::Need;
-use crate::routes::kv::objects::{CONTEXT, ObjectRequest, SIBLINGS, failed, header_text, quoted};
+use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::operation::{Operation, Write};
-use crate::routes::kv::write::{self, answer_citations, carry_out, empty};
+use crate::routes::kv::reply::Reply;
+use crate::routes::kv::write::{self, answer_citations, carry_out};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
@@ -33,7 +32,7 @@ pub(super) async fn replace(
     versions: Vec<Version>,
     expired_puts: ExpiredPuts,
     timing: &mut RequestTiming,
-) -> HandlerResult {
+) -> Result<Reply, Problem> {
     let line = Line::check(state, &asked, &versions)?;
     if line.live.is_empty() {
         // If an earlier attempt has stored any version, it has stored this one.
@@ -50,14 +49,8 @@ pub(super) async fn replace(
         true => write_at_once(state, &mut asked, &line, &found, timing).await?,
         false => one_by_one::write(state, &mut asked, &line, &found, timing).await?,
     };
-    let mut response = empty();
-    let headers = response.headers_mut();
-    headers.extend(ETag::of(dots.iter().copied()).map(|etag| quoted(etag.as_str())));
-    headers.insert(CONTEXT, header_text(asked.tokens.seal_with_sight(&asked.key, &context, &citations.0)));
-    if dots.len() > 1 {
-        headers.insert(SIBLINGS, HeaderValue::from(dots.len()));
-    }
-    Ok(response)
+    let token = asked.tokens.seal_with_sight(&asked.key, &context, &citations.0);
+    Ok(Reply { etag: ETag::of(dots), context: Some(token), ..Reply::default() })
 }
 
 /// What the client is told of its line.

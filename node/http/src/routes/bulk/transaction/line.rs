@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_api::transaction::FailedLine;
-use rondo_lines::batch::{Content, Line, Operation as LineOperation};
+use rondo_lines::batch::Line;
 use rondo_server::aside;
-use rondo_storage::Key;
+use rondo_storage::key::check_bucket;
 use rondo_storage::store::{Condition, Operation as RegisterOperation};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::failure;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
-use crate::request::conditions::Preconditions;
-use crate::request::query::Query;
-use crate::request::{field_conditions, path};
-use crate::routes::bulk::batch::line::{self as batch, ObjectName};
+use crate::request::path;
+use crate::routes::bulk::line::{self, ObjectName, Task};
+use crate::routes::bulk::result;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write, WriteKind};
 use crate::routes::kv::registers;
+use crate::routes::kv::request::Checked;
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
@@ -29,6 +29,14 @@ pub(super) struct Shared {
     pub(super) client: Client,
     pub(super) idempotency_key: Option<IdempotencyKey>,
     pub(super) timeout: Duration,
+}
+
+impl Shared {
+    fn applied_to(&self, mut line: Checked) -> Checked {
+        line.asked.idempotency_key = self.idempotency_key;
+        line.asked.options.timeout = self.timeout;
+        line
+    }
 }
 
 /// What decides how a line is answered.
@@ -70,7 +78,7 @@ impl CheckedLine {
         text: Bytes,
     ) -> Result<(Self, RegisterOperation), Problem> {
         let parsed = aside(text.len(), move || Line::parse(&text)).await;
-        let name = batch::name(&parsed);
+        let name = line::name(&parsed);
         let checked = match parsed {
             Ok(Some(line)) => Self::check(state, shared, &line).await,
             Ok(None) => Err(Problem::new(Kind::BadRequest, "a transaction has no line with `end`")),
@@ -80,64 +88,39 @@ impl CheckedLine {
     }
 
     async fn check(state: &HttpState, shared: &Shared, line: &Line) -> Result<(Self, RegisterOperation), Problem> {
-        batch::check_scopes(line, &shared.client)?;
+        line::check_scopes(line, &shared.client)?;
         line.check_for_transaction()?;
-        let (key, options) = (Key::new(&line.bucket, &line.key).map_err(path::refused)?, line.options()?);
-        let (headers, conditions) = batch::headers(&options);
-        let mut asked = ObjectRequest::uncounted(state, shared.client.clone(), key, &headers, &Query::default())?;
-        if !asked.bucket.is_linearizable() {
+        check_bucket(&line.bucket).map_err(path::refused)?;
+        let bucket = state.service().bucket(&line.bucket);
+        if !bucket.is_linearizable() {
             return Err(failure::eventual(&line.bucket));
         }
-        (asked.idempotency_key, asked.options.timeout) = (shared.idempotency_key, shared.timeout);
-        asked.document.set(options.field.as_deref(), options.keep_ttl)?;
-        field_conditions::set(state, &mut asked, "if_fields", &options.if_fields)?;
         if line.is_check() {
-            return Self::of_check(state, asked, &conditions);
+            return Self::of_check(state, shared.applied_to(line::check_options(state, &shared.client, line)?));
         }
-        let operation = line.operation(asked.value_bytes_max(state))?;
-        batch::refuse_ttl(&operation, &headers)?;
-        let (operation, condition) = match operation {
-            LineOperation::Get => {
-                return Ok((Self { asked, kind: LineKind::Get, bytes: 0, fingerprint: 0 }, RegisterOperation::Read));
+        let (checked, task) = line::check(state, &shared.client, line, state.value_bytes_max(&bucket, &shared.client))?;
+        let Checked { mut asked, condition, .. } = shared.applied_to(checked);
+        match task {
+            Task::Get => Ok((Self { asked, kind: LineKind::Get, bytes: 0, fingerprint: 0 }, RegisterOperation::Read)),
+            Task::Write(operation) => Self::of_write(state, asked, operation, condition).await,
+            Task::ExpiredPut(put) => {
+                let never = Condition::AnyOf([].into());
+                asked.document.if_fields = Box::default();
+                let (line, operation) = Self::of_write(state, asked, put, Some(never)).await?;
+                Ok((Self { kind: LineKind::ExpiredPut, ..line }, operation))
             }
-            LineOperation::Put(content) => return Self::of_put(state, asked, content, conditions.of_put()?).await,
-            LineOperation::Patch(patch) => (Operation::Patch(patch), conditions.of_put()?),
-            LineOperation::JsonPatch(patch) => (Operation::JsonPatch(patch), conditions.of_put()?),
-            LineOperation::Add(sent) => (Operation::Add(sent), conditions.of_put()?),
-            LineOperation::Delete => (Operation::Delete, conditions.of_change()?),
-            LineOperation::Replace(_) => unreachable!("invariant: a line of a transaction has no siblings"),
-        };
-        Self::of_write(state, asked, operation, condition).await
+            Task::Replace(_) => unreachable!("invariant: a line of a transaction has no siblings"),
+        }
     }
 
-    fn of_check(
-        state: &HttpState,
-        asked: Box<ObjectRequest>,
-        conditions: &Preconditions<'_>,
-    ) -> Result<(Self, RegisterOperation), Problem> {
+    fn of_check(state: &HttpState, checked: Checked) -> Result<(Self, RegisterOperation), Problem> {
+        let Checked { asked, condition, .. } = checked;
         // A delete has nothing but its condition and its context.
-        let change = Write::new(state, &asked, Operation::Delete, conditions.of_put()?)?.change;
+        let change = Write::new(state, &asked, Operation::Delete, condition)?.change;
         if change.condition.is_none() && change.context.is_none() {
             return Err(Problem::new(Kind::BadRequest, "a check needs if_match, if_none_match, if_fields or context"));
         }
         Ok((Self { asked, kind: LineKind::Check, bytes: 0, fingerprint: 0 }, RegisterOperation::Check(change)))
-    }
-
-    async fn of_put(
-        state: &HttpState,
-        mut asked: Box<ObjectRequest>,
-        Content { value, metadata, expiry }: Content,
-        condition: Option<Condition>,
-    ) -> Result<(Self, RegisterOperation), Problem> {
-        let (put, now_us) = (Operation::Put(value, metadata), state.service().wall_us());
-        if expiry.has_passed(now_us) {
-            let never = Condition::AnyOf([].into());
-            asked.document.if_fields = Box::default();
-            let (line, operation) = Self::of_write(state, asked, put, Some(never)).await?;
-            return Ok((Self { kind: LineKind::ExpiredPut, ..line }, operation));
-        }
-        asked.options.ttl = expiry.lifetime(asked.options.ttl, now_us)?;
-        Self::of_write(state, asked, put, condition).await
     }
 
     async fn of_write(
@@ -185,5 +168,5 @@ pub(super) fn count(state: &HttpState, lines: &mut [CheckedLine]) -> Result<(), 
 /// Names the line with this index as the cause of a problem.
 pub(super) fn in_line(problem: Problem, index: usize, name: Option<ObjectName>) -> Problem {
     let (bucket, key) = name.unzip();
-    batch::with_field_names(problem).in_line(&FailedLine { line: index + 1, bucket, key })
+    result::with_field_names(problem).in_line(&FailedLine { line: index + 1, bucket, key })
 }

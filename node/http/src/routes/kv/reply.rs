@@ -1,0 +1,156 @@
+//! The result of a successful request on one key, and its HTTP response. [`result`](crate::routes::bulk::result) renders it as a line.
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http_body_util::Full;
+use rondo_storage::versions::{ETag, Sibling};
+
+use crate::mistake::Warning;
+use crate::request::conditions::{PREFERENCE_APPLIED, REPRESENTATION};
+use crate::request::representation_headers::{add_times, confine, describe};
+use crate::routes::kv::documents::CONFLICTS;
+use crate::routes::kv::objects::{self, ACKS, CONTEXT, EXPIRES, HINTED, QUORUM, SIBLINGS, header_text, quoted};
+use crate::routes::kv::siblings;
+
+/// Number of headers of a usual response. They are reserved so that the map does not have to grow.
+const HEADERS_USUAL: usize = 12;
+
+/// What a read has found, or a write has done. The default is that of an operation without effect.
+#[derive(Default)]
+pub(crate) struct Reply {
+    pub(crate) payload: Payload,
+    pub(crate) etag: Option<ETag>,
+    /// The context token.
+    pub(crate) context: Option<String>,
+    pub(crate) acks: Option<Acks>,
+    /// The number of versions, if some are concurrent.
+    pub(crate) siblings: Option<usize>,
+    /// The number of concurrent values that a document does not show.
+    pub(crate) conflicts: usize,
+    /// When a value expires that an edit has changed, or 0.
+    pub(crate) expires_us: u64,
+    /// Whether a write returns the value, as `Prefer` has asked.
+    pub(crate) is_representation: bool,
+    pub(crate) warning: Option<Warning>,
+}
+
+#[derive(Default)]
+pub(crate) enum Payload {
+    #[default]
+    Nothing,
+    Value(Sibling),
+    /// The client already has this version, or the list of all versions.
+    Unchanged(Option<Sibling>),
+    /// All versions, encoded in this media type.
+    List(HeaderValue, Bytes),
+    /// The result of an addition.
+    Sum(i64),
+}
+
+/// The replicas that have answered.
+#[derive(Clone, Copy)]
+pub(crate) struct Acks {
+    pub(crate) count: u8,
+    pub(crate) n: u8,
+    pub(crate) hinted: u8,
+    pub(crate) sloppy: bool,
+}
+
+impl Reply {
+    pub(crate) fn status(&self) -> StatusCode {
+        match self.payload {
+            Payload::Nothing => StatusCode::NO_CONTENT,
+            Payload::Unchanged(_) => StatusCode::NOT_MODIFIED,
+            Payload::Value(_) | Payload::List(..) | Payload::Sum(_) => StatusCode::OK,
+        }
+    }
+
+    pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
+        let status = self.status();
+        let mut headers = HeaderMap::with_capacity(HEADERS_USUAL);
+        let body = self.payload.into_body(&mut headers);
+        if let Some(count) = self.siblings {
+            headers.insert(SIBLINGS, count.into());
+        }
+        if let Some(acks) = self.acks {
+            acks.add_to(&mut headers);
+        }
+        if let Some((name, value)) = self.etag.map(|etag| quoted(etag.as_str())) {
+            headers.insert(name, value);
+        }
+        if let Some(token) = self.context {
+            headers.insert(CONTEXT, header_text(token));
+        }
+        if self.conflicts > 0 {
+            headers.insert(CONFLICTS, self.conflicts.into());
+        }
+        if self.expires_us != 0 {
+            headers.insert(EXPIRES, header_text(siblings::rfc3339(self.expires_us)));
+        }
+        if self.is_representation {
+            headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static(REPRESENTATION));
+        }
+        if let Some(warning) = self.warning {
+            warning.add_to(&mut headers);
+        }
+        let mut response = Response::new(Full::new(body));
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        response
+    }
+}
+
+impl Payload {
+    /// Also adds the headers that describe the body.
+    fn into_body(self, headers: &mut HeaderMap) -> Bytes {
+        match self {
+            Self::Nothing | Self::Unchanged(None) => Bytes::new(),
+            Self::Value(version) => {
+                describe(headers, &version);
+                confine(headers, &version);
+                version.value.unwrap_or_default()
+            }
+            Self::Unchanged(Some(version)) => {
+                add_times(headers, &version);
+                confine(headers, &version);
+                Bytes::new()
+            }
+            Self::List(content_type, body) => {
+                headers.insert(CONTENT_TYPE, content_type);
+                body
+            }
+            Self::Sum(sum) => {
+                headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+                format!("{sum}\n").into()
+            }
+        }
+    }
+}
+
+impl Acks {
+    fn add_to(self, headers: &mut HeaderMap) {
+        headers.insert(ACKS, objects::acks(self.count, self.n));
+        headers.insert(QUORUM, objects::kind(self.sloppy));
+        if self.hinted > 0 {
+            headers.insert(HINTED, u16::from(self.hinted).into());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_client_has_is_not_sent_again() {
+        use rondo_storage::versions::{ActorId, Dot, Metadata};
+        let dot = Dot { actor: ActorId(1), counter: 1 };
+        let sibling = Sibling { dot, value: Some(Bytes::from_static(b"v")), metadata: Metadata::default() };
+        let response = |payload| Reply { payload, ..Reply::default() }.into_response();
+        assert_eq!(response(Payload::Value(sibling.clone())).headers()[CONTENT_TYPE], siblings::DEFAULT_TYPE);
+        let unchanged = response(Payload::Unchanged(Some(sibling)));
+        assert_eq!(unchanged.status(), StatusCode::NOT_MODIFIED);
+        assert!(!unchanged.headers().contains_key(CONTENT_TYPE) && unchanged.headers().contains_key("last-modified"));
+    }
+}
