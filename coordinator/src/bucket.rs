@@ -85,6 +85,8 @@ pub struct Bucket {
     pub keep_changes: Option<Ttl>,
     /// The indexes of JSON fields.
     pub indexes: Indexes,
+    /// Whether likely mistakes are refused. `None` if neither the bucket nor the defaults set it.
+    pub strict: Option<bool>,
     /// What only nodes set. Clients do not see it.
     #[serde(skip)]
     pub state: BucketState,
@@ -103,6 +105,9 @@ pub struct BucketState {
     /// The same for R and W. They are a pair, because a read must meet the writes.
     #[serde(skip)]
     pub has_own_levels: bool,
+    /// The same for `strict`.
+    #[serde(skip)]
+    pub has_own_strict: bool,
     /// If the bucket began with the default N: the N with which the cluster was founded.
     #[serde(skip)]
     pub first_default: Option<ReplicationFactor>,
@@ -150,6 +155,7 @@ impl Default for Bucket {
             limits: TrafficLimits::default(),
             keep_changes: None,
             indexes: Indexes::new(),
+            strict: None,
             state: BucketState::default(),
         }
     }
@@ -174,6 +180,8 @@ impl Serialize for Bucket {
             keep_changes: Option<Ttl>,
             #[serde(skip_serializing_if = "Indexes::is_empty")]
             indexes: &'a Indexes,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            strict: Option<bool>,
         }
         #[derive(Serialize)]
         struct Eventual {
@@ -192,8 +200,9 @@ impl Serialize for Bucket {
         let eventual = (mode == Mode::Eventual).then_some(eventual);
         let lease_reads = self.is_linearizable().then_some(self.lease_reads);
         let limits = Some(self.limits).filter(TrafficLimits::are_set);
-        let (keep_changes, indexes) = (self.keep_changes, &self.indexes);
-        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, keep_changes, indexes }.serialize(serializer)
+        let Self { keep_changes, ref indexes, strict, .. } = *self;
+        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, keep_changes, indexes, strict }
+            .serialize(serializer)
     }
 }
 
@@ -218,7 +227,7 @@ impl FieldError {
 
 impl Bucket {
     /// All fields, in the order in which they are shown.
-    pub const FIELDS: [&str; 15] = [
+    pub const FIELDS: [&str; 16] = [
         "n",
         "r",
         "w",
@@ -234,6 +243,7 @@ impl Bucket {
         "limits",
         "keep_changes",
         "indexes",
+        "strict",
     ];
     /// The fields that a linearizable bucket does not have: a majority decides, and there are no siblings.
     const EVENTUAL_FIELDS: [&str; 7] = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
@@ -272,12 +282,13 @@ impl Bucket {
             for field in Self::EVENTUAL_FIELDS.iter().filter(|field| fields.contains_key(**field)) {
                 let allowed = format!(
                     "{field} in eventual buckets; a linearizable one has n, mode, durability, ttl, \
-                     lease_reads, limits, keep_changes and indexes"
+                     lease_reads, limits, keep_changes, indexes and strict"
                 );
                 errors.push(FieldError::new(field, &fields[*field], allowed));
             }
-            let Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, state, .. } = bucket;
-            bucket = Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, state, ..Self::default() };
+            let Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, strict, state, .. } = bucket;
+            bucket =
+                Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, strict, state, ..Self::default() };
         } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
             errors.push(FieldError::new(
                 "lease_reads",
@@ -319,6 +330,11 @@ impl Bucket {
             ConsistencyLevel::LocalQuorum if !self.is_linearizable() => ConsistencyLevel::LocalQuorum,
             _ => ConsistencyLevel::Quorum,
         }
+    }
+
+    /// Whether a likely mistake in a request is refused. Otherwise it gets a warning.
+    pub fn is_strict(&self) -> bool {
+        self.strict == Some(true)
     }
 
     /// Whether the values are documents.
@@ -365,6 +381,8 @@ impl Bucket {
             "limits" => self.limits = self.limits.changed(value)?,
             "keep_changes" => self.keep_changes = lifetime(value, "none")?,
             "indexes" => self.indexes = indexes::parse(value)?,
+            "strict" if value.is_null() => self.strict = None,
+            "strict" => self.strict = Some(boolean(value).ok_or("true, false; null for the default")?),
             unknown => return Err(no_such_field(unknown)),
         }
         Ok(())

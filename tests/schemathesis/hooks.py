@@ -26,7 +26,8 @@ ETAG = re.compile(r"s[0-9a-f]{32}|(0|[1-9a-f][0-9a-f]{0,15})-[1-9a-f][0-9a-f]{0,
 SPELLINGS = {
     **dict.fromkeys(("r", "w", "quorum", "mode", "conflict", "blind_put", "durability", "siblings"), r"[a-z-]+|[0-9]"),
     **dict.fromkeys(("ttl", "timeout", "expires"), r"[0-9]+(ms|[smhd])?|none"),
-    **dict.fromkeys(("values", "plan", "verbose"), r"true|false"),
+    **dict.fromkeys(("values", "plan", "verbose", "all"), r"true|false"),
+    "strict": "",
     **dict.fromkeys(("n", "max_siblings", "lease_reads", "requests_per_second", "bytes_per_second", "value_bytes"), ""),
 }
 NDJSON = "application/x-ndjson"
@@ -119,6 +120,11 @@ def before_call(context, case, kwargs):
     if condition == EXAMPLE or (IF_MATCH.fullmatch(condition) and turn(case) % 2 == 0):
         match_what_is_there(case)
     keep_made_up_out(case.headers, "Rondo-Context", CONTEXT, contexts, object_of(case))
+    if case.path == LISTING and case.method == "DELETE":
+        choose_keys(case)
+    if isinstance(case.body, dict) and case.path != OBJECT:
+        # A strict bucket would refuse later requests that are valid, and single_keys excludes some scopes.
+        case.body.update({name: False for name in ("strict", "single_keys") if case.body.get(name) is True})
     if case.path == LISTING:
         keep_made_up_out(case.query, "cursor", CURSOR, cursors, listing_of(case))
     if text(case.query, "siblings") == "json" and ETAG.fullmatch(text(case.query, "sibling") or ""):
@@ -135,6 +141,15 @@ def before_call(context, case, kwargs):
                 make_possible(line)
     if case.method in ("GET", "HEAD") and case.path in SHAPES:
         ask_for_a_shape(case)
+
+
+def choose_keys(case: schemathesis.Case) -> None:
+    """A delete of many keys needs exactly one of `prefix` and `all`."""
+    case.query = dict(case.query or {})
+    if case.query.get("all") not in (True, "true"):
+        case.query.setdefault("prefix", "")
+    elif "prefix" in case.query:
+        del case.query["all"]
 
 
 def keep_made_up_out(place, name, pattern, known, of):

@@ -37,7 +37,7 @@ pub struct ListedBucket<P = Map<String, Value>> {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(extend("const" = true))]
     pub lost: bool,
-    /// Which of `n`, `r` and `w` do not follow the cluster's defaults. Absent if all do.
+    /// Which of `n`, `r`, `w` and `strict` do not follow the cluster's defaults. Absent if all do.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own: Vec<String>,
     /// The regions that have its copies, in the order of their places. Absent in a cluster without regions.

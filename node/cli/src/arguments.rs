@@ -11,6 +11,7 @@ use crate::bulk::backup::arguments::{BackupArgs, RestoreArgs};
 use crate::bulk::load::arguments::LoadArgs;
 use crate::catalogue::apply::ApplyArgs;
 use crate::catalogue::bucket::accept_loss::AcceptLossArgs;
+use crate::catalogue::bucket::drop::DropArgs;
 use crate::catalogue::defaults::DefaultsOptions;
 use crate::catalogue::index::IndexCommand;
 use crate::catalogue::token::TokenCommand;
@@ -158,6 +159,9 @@ pub(super) enum Command {
         /// Whether the pods will use TLS among each other. Without it, they will accept both kinds of peers
         #[arg(long)]
         peer_tls: Option<bool>,
+        /// The size that the volumes will have
+        #[arg(long, env = "CHART_VOLUME_SIZE")]
+        volume_size: Option<rondo_kubernetes::VolumeSize>,
     },
     /// Show what each node holds of a key, side by side
     Inspect(InspectArgs),
@@ -360,9 +364,9 @@ pub(super) enum BucketCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Show or change the N, R and W of all buckets that have none of their own
+    /// Show or change the N, R, W and strictness of all buckets that have none of their own
     Defaults {
-        /// Any of n=…, r=… and w=…
+        /// Any of n=…, r=…, w=… and strict=…
         #[arg(value_name = "PROPERTY=VALUE")]
         properties: Vec<String>,
         #[command(flatten)]
@@ -372,36 +376,6 @@ pub(super) enum BucketCommand {
     Drop(DropArgs),
     /// Let a linearizable bucket take requests again, without the keys that `rondo recover` has given up
     AcceptLoss(AcceptLossArgs),
-}
-
-/// `rondo bucket drop`.
-#[derive(Clone, Debug, Args)]
-pub(super) struct DropArgs {
-    /// The bucket's name
-    pub(super) bucket: String,
-    /// Delete only keys that begin with this text
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub(super) prefix: String,
-    /// Delete only keys after this one
-    #[arg(long, value_name = "KEY")]
-    pub(super) after: Option<String>,
-    /// Delete only keys before this one
-    #[arg(long, value_name = "KEY")]
-    pub(super) end: Option<String>,
-    /// Owners of each partition that must list their keys [default: at least a majority, which a group only prefers]
-    #[arg(long)]
-    pub(super) r: Option<String>,
-    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
-    #[arg(long, value_name = "KIND")]
-    pub(super) quorum: Option<String>,
-    /// Do not ask. Needed without a terminal
-    #[arg(long)]
-    pub(super) yes: bool,
-    /// Replicas that must acknowledge each delete [default: the bucket's]
-    #[arg(long)]
-    pub(super) w: Option<String>,
-    #[command(flatten)]
-    pub(super) target: Target,
 }
 
 /// `rondo config`.

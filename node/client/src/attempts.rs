@@ -357,6 +357,9 @@ impl Attempts {
             Way::Endpoint(_) => self.client.shared.transport.exchange(endpoint, request, &headers, silence).await?,
             Way::Owner(member) => member.exchange(request, headers, silence).await?,
         };
+        for warning in answer.headers.get_all("rondo-warning").iter().filter_map(|value| value.to_str().ok()) {
+            (self.client.shared.on_warning)(warning);
+        }
         if sending.reading == Reading::Whole || !answer.status.is_success() {
             answer.body = lines.whole(request.keys, || *sending.received_at.lock() = Instant::now()).await?;
         }

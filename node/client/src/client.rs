@@ -26,6 +26,7 @@ const AVOIDED_FOR: Duration = Duration::from_secs(60);
 const TOKEN_FILE_BYTES_MAX: u64 = 64 << 10;
 
 type Tokens = Box<dyn Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync>;
+type OnWarning = Box<dyn Fn(&str) + Send + Sync>;
 
 /// A client for one cluster. Its clones are cheap, and share the connections and the table of owners.
 #[derive(Clone)]
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     pub(crate) series: IdleSeries,
     /// When a node has last said that the cluster version has no receipts.
     pub(crate) lacked_receipts: Mutex<Option<Instant>>,
+    pub(crate) on_warning: OnWarning,
     tokens: Tokens,
 }
 
@@ -56,6 +58,7 @@ pub(crate) struct Shared {
 pub struct Builder {
     endpoints: Vec<Endpoint>,
     authorities: Option<Authorities>,
+    on_warning: OnWarning,
     tokens: Tokens,
     is_routing: bool,
     is_hedging: bool,
@@ -199,7 +202,14 @@ impl Builder {
     /// Begins with these endpoints, no access token, and the system's certificate authorities.
     pub fn new(endpoints: impl IntoIterator<Item = Endpoint>) -> Self {
         let endpoints = endpoints.into_iter().collect();
-        Self { endpoints, authorities: None, tokens: Box::new(|_| Ok(None)), is_routing: true, is_hedging: true }
+        Self {
+            endpoints,
+            authorities: None,
+            tokens: Box::new(|_| Ok(None)),
+            on_warning: Box::new(|_| {}),
+            is_routing: true,
+            is_hedging: true,
+        }
     }
 
     /// The same for addresses that are separated by commas.
@@ -233,6 +243,11 @@ impl Builder {
         Self { tokens: Box::new(of), ..self }
     }
 
+    /// Sets a function that gets each `Rondo-Warning`, with which a node reports a likely mistake in a request.
+    pub fn on_warning(self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self { on_warning: Box::new(report), ..self }
+    }
+
     /// Trusts these certificate authorities instead of those of the system.
     pub fn authorities(self, authorities: Authorities) -> Self {
         Self { authorities: Some(authorities), ..self }
@@ -250,7 +265,7 @@ impl Builder {
 
     /// Creates the client. It connects when it is first used.
     pub fn build(self) -> Result<Client> {
-        let Self { endpoints, authorities, tokens, is_routing, is_hedging } = self;
+        let Self { endpoints, authorities, on_warning, tokens, is_routing, is_hedging } = self;
         if endpoints.is_empty() {
             return Err(Error::invalid("there is no endpoint"));
         }
@@ -268,6 +283,7 @@ impl Builder {
             retries,
             series,
             lacked_receipts,
+            on_warning,
             tokens,
         };
         let patience = Patience {

@@ -2,6 +2,7 @@
 //! refused before any work, instead of waiting in a queue until its deadline (`docs/decisions/0050-overload.md`).
 
 pub(crate) mod backlog;
+pub(crate) mod budget;
 pub(crate) mod catch_ups;
 pub(crate) mod connection_limit;
 pub(crate) mod connection_share;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_coordinator::{Failure, Now, Outcome};
-use rondo_server::{RateLimits, memory};
+use rondo_server::{RateLimits, Reservation, memory};
 
 use crate::admission::backlog::{Backlog, Turn};
 use crate::admission::in_flight::{Held, Limited};
@@ -48,10 +49,14 @@ pub(crate) enum Class<'a> {
     Download(Now),
     /// Values that wait to be sent.
     Response(usize),
-    /// A read that goes to the coordinator at this time. This class and the next two want [`Permit::complete`].
+    /// A transaction with a body of this size that waits for another one on the same key.
+    Queued(usize),
+    /// A read that goes to the coordinator at this time. This class and the following ones want [`Permit::complete`].
     Read(Now),
     /// A write of this size that goes to the coordinator now.
     Write(usize),
+    /// A transaction that writes this much, and no longer waits for its keys.
+    Transaction(usize),
     /// The first page of a listing, of this expected size.
     Page(usize),
 }
@@ -67,6 +72,9 @@ pub(crate) enum Permit {
         _request: Held,
     },
     Turn(Turn),
+    Reserved {
+        _memory: Arc<Reservation>,
+    },
 }
 
 impl HttpState {
@@ -101,10 +109,12 @@ impl HttpState {
             },
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
             Class::Response(bytes) => take(Limited::ResponseBytes, bytes).map(Permit::Held),
+            Class::Queued(bytes) => take(Limited::QueuedBytes, bytes.max(limits.bytes_per_request())).map(Permit::Held),
             Class::Read(now) => turn(&self.reads, 0, now),
             Class::Write(bytes) => {
                 turn(&self.shared.writes, bytes, now()).map_err(|refused| refused.outcome(Outcome::NotApplied))
             }
+            Class::Transaction(bytes) => turn(&self.shared.transactions, bytes, now()),
             Class::Page(bytes) => turn(&self.shared.listings, bytes, now()),
         }
     }
@@ -113,6 +123,9 @@ impl HttpState {
     pub(crate) fn admit_to(&self, bucket: &str, client: &Client) -> Result<Option<Arc<RateLimits>>, Problem> {
         path::check_upgraded(self, bucket)?;
         restoring::check(self, bucket, client)?;
+        if let Some(mistakes) = &client.mistakes {
+            mistakes.refuse_if_strict(&self.service().bucket(bucket))?;
+        }
         self.service().count_operation(bucket);
         let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };
         self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;

@@ -8,7 +8,7 @@
 //! - **H1** Every response is a success of the contract or `application/problem+json`. The only exceptions are errors
 //!   that hyper answers itself.
 //! - **H2** A request is carried out as it was sent, or refused with the name of the part that is wrong. No parameter
-//!   and no `Rondo-…` header is ignored.
+//!   and no `Rondo-…` header is ignored. What is valid but probably not meant is in `mistake`.
 //! - **H3** Everything that a client can make the node hold or wait for has a limit in
 //!   [`HttpLimits`](rondo_config::HttpLimits).
 //! - **H4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
@@ -22,6 +22,7 @@ mod auth;
 mod connection;
 #[doc(hidden)]
 pub mod fuzzing;
+mod mistake;
 mod problem;
 mod request;
 mod router;

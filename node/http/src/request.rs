@@ -1,5 +1,6 @@
 //! The parts of a request: path, parameters, headers and body.
 
+pub(crate) mod aliases;
 pub(crate) mod body;
 pub(crate) mod conditions;
 pub(crate) mod content_negotiation;

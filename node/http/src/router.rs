@@ -24,9 +24,10 @@ use crate::admission::Permit;
 use crate::auth::audit::{AuditNote, AuditedRequest};
 use crate::auth::{access, cluster, cross_origin, hosts, proxies};
 use crate::connection::unread_body::{self, RequestBody, UnreadBody};
+use crate::mistake::Mistakes;
 use crate::problem::{Kind, Problem};
 use crate::request::rare_headers::RareHeaders;
-use crate::request::{body, min_version, path, restoring, write_headers};
+use crate::request::{aliases, body, min_version, path, restoring, write_headers};
 use crate::routes::Call;
 use crate::routes::bulk::compress;
 use crate::routes::kv::objects;
@@ -75,7 +76,9 @@ impl Http {
         mut request: Request<Incoming>,
         client: Option<SocketAddr>,
     ) -> BoxFuture<'_, Response<Body>> {
-        path::drop_last_slash(&mut request);
+        if let Some(mistake) = path::drop_last_slash(&mut request) {
+            Mistakes::add(request.extensions_mut(), mistake);
+        }
         let found = Found::of(request.method(), request.uri().path());
         AuditedRequest::begin(&mut request, client, found.audit());
         let headers = request.headers();
@@ -115,11 +118,17 @@ impl Http {
         let (mut parts, incoming) = request.into_parts();
         let (mut incoming, unread) = unread_body::wrap_body(&parts, rare, incoming);
         let mut echo = None;
+        let mut warnings = Vec::new();
         let routed = contained(&id, async {
             if rare.are_sent() {
+                aliases::translate(&self.state, &mut parts, found);
                 echo = cluster::confirm(&mut parts.headers, || service.cluster_id())?;
             }
             let (route, mut permit) = self.admit(&mut parts, &mut incoming, found, rare)?;
+            if let Some(mistakes) = parts.extensions.get::<Arc<Mistakes>>() {
+                let bucket = found.bucket(parts.uri.path()).map(|name| service.bucket(&name));
+                warnings = mistakes.check(bucket.as_deref())?;
+            }
             if route.refuses_body() && !incoming.is_end_stream() {
                 Box::pin(body::refuse(&mut incoming, self.state.limits().body_stall())).await?;
             }
@@ -131,6 +140,9 @@ impl Http {
         drop(incoming);
         let routed = routed.unwrap_or_else(|panicked| Err(panicked.into()));
         let mut response = routed.unwrap_or_else(|problem| problem.respond(&id).map(Either::Left));
+        for warning in warnings {
+            warning.add_to(response.headers_mut());
+        }
         if is_head {
             drop_body(&mut response);
         }

@@ -8,7 +8,7 @@ import { duration } from "./format.js";
 import { fieldsInWords } from "./indexes.js";
 
 /** The defaults that responses leave out. */
-export const UNSHOWN = { conditions: "global" };
+export const UNSHOWN = { conditions: "global", strict: false };
 const DURATIONS = ["ttl", "keep_changes"];
 
 /** `labels` has the names that the form gives to properties. `show` gets the properties afterwards. */

@@ -22,8 +22,9 @@ export async function tokensPart(page) {
   return el("div", { class: "card" }, el("div", { class: "title" }, about, add), list);
 }
 
-function limitsText({ requests_per_second: requests, bytes_per_second: rate, value_bytes: size }) {
+function limitsText({ requests_per_second: requests, bytes_per_second: rate, value_bytes: size, single_keys }) {
   const all = [
+    single_keys && "single keys",
     requests && `${number(requests)} requests / s`,
     rate && `${bytes(rate)} / s`,
     size && `values of ${bytes(size)}`,
@@ -52,6 +53,7 @@ function create(reload) {
   const name = el("input", { required: true });
   const scopes = SCOPES.map((value) => el("input", { type: "checkbox", value, checked: value === "read" }));
   const buckets = el("input", { value: "*", required: true });
+  const singleKeys = el("input", { type: "checkbox" });
   const expires = el("input", { value: "90d" });
   const [requests, rate, size] = [0, 1, 2].map(() => el("input", { type: "number", min: 1 }));
   const limit = (input) => Number(input.value) || null;
@@ -60,6 +62,7 @@ function create(reload) {
       name: name.value,
       scopes: scopes.filter((scope) => scope.checked).map((scope) => scope.value),
       buckets: buckets.value.split(",").map((bucket) => bucket.trim()),
+      single_keys: singleKeys.checked || undefined,
       expires: expires.value.trim() || null,
       limits: { requests_per_second: limit(requests), bytes_per_second: limit(rate), value_bytes: limit(size) },
     });
@@ -73,6 +76,7 @@ function create(reload) {
       {},
       el("legend", {}, "Scopes"),
       scopes.map((scope) => el("label", {}, scope, scope.value)),
+      el("label", {}, singleKeys, "single keys only"),
     ),
     field("Buckets", buckets, "Separated by commas. A * at the end stands for any text."),
     el(

@@ -159,4 +159,7 @@ fn many_keys_are_written_listed_and_deleted() {
     assert_eq!(ok(db.delete_many("range", "").after("a").end("d").w("all")), 2);
     run(&cluster, "bucket drop range --after d --end f --r all --yes").expect(0);
     assert_eq!(names(db.list("range", "")), ["a", "d", "f"]);
+    run(&cluster, "bucket set range strict=true").expect(0);
+    assert_eq!(refusal(db.delete_many("range", "")), Some(ErrorKind::Refused));
+    assert_eq!([ok(db.delete_all("range").after("a")), ok(db.delete_all("range"))], [2, 1]);
 }

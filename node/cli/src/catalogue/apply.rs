@@ -1,6 +1,7 @@
 //! `rondo apply`: buckets and access tokens as a file declares them. What the file does not name stays as it is.
 
 mod undo;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,6 +16,7 @@ use rondo_storage::index::IndexFields;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use self::upgrade::DuringUpgrade;
 use crate::arguments::Target;
 use crate::catalogue::index::dropped_by;
 use crate::connection::client::call;
@@ -36,6 +38,9 @@ pub(crate) struct ApplyArgs {
     /// Go back from this later file: properties that only it names get their defaults, and no token is created
     #[arg(long, value_name = "LATER")]
     undo: Option<PathBuf>,
+    /// What to do with a bucket that needs an upgrade of the cluster to be finished
+    #[arg(long, value_name = "ACTION", env = "CHART_DURING_UPGRADE", hide_env = true, default_value = "fail")]
+    during_upgrade: DuringUpgrade,
     #[command(flatten)]
     target: Target,
 }
@@ -60,6 +65,8 @@ struct Token {
     buckets: Vec<String>,
     limits: Option<Map<String, Value>>,
     #[serde(default)]
+    single_keys: bool,
+    #[serde(default)]
     revoked: bool,
 }
 
@@ -72,6 +79,7 @@ fn all_buckets() -> Vec<String> {
 }
 
 /// What one entry of the file asks for. The nodes check names and values.
+#[derive(Clone)]
 enum Goal {
     Bucket(Map<String, Value>),
     Token(Value),
@@ -108,7 +116,27 @@ impl Applied {
     }
 }
 
-pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<(), Failure> {
+pub(crate) async fn run(args: &ApplyArgs) -> Result<(), Failure> {
+    let target = &args.target;
+    let waits = args.during_upgrade == DuringUpgrade::Wait;
+    if waits && args.file == Path::new("-") {
+        return Err(Failure::Usage("--during-upgrade wait reads the file twice, so it cannot use stdin".into()));
+    }
+    let mut results = Vec::new();
+    // The file is read again, because a rollback may have replaced it during the wait.
+    while !apply_file(args, &mut results).await? && waits {
+        upgrade::finished(target).await?;
+    }
+    // Results come last: a reader that closes the pipe must not end the work.
+    match target.output {
+        Output::Json => print_json(&results.into()),
+        Output::Table => results.iter().filter_map(Value::as_str).try_for_each(print),
+    }
+}
+
+/// Adds what is to be printed to `results`. Returns false if a bucket was skipped.
+async fn apply_file(args: &ApplyArgs, results: &mut Vec<Value>) -> Result<bool, Failure> {
+    let ApplyArgs { file, undo, during_upgrade, target } = args;
     let mut declared = read(file)?;
     match undo {
         Some(later) => undo::plan(&mut declared, read(later)?, file, &target.endpoint).await?,
@@ -118,10 +146,11 @@ pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<
         None => {}
     }
     let goals = goals(declared, file)?;
-    let (mut results, mut drops) = (Vec::new(), Vec::<String>::new());
+    let mut drops = Vec::<String>::new();
+    let mut is_complete = true;
     for (name, goal) in goals {
         let kind = if matches!(goal, Goal::Bucket(_)) { "bucket" } else { "token" };
-        let applied = match goal.apply(&name, target).await {
+        let applied = match during_upgrade.apply(&goal, &name, target).await {
             // The earlier text was revoked, or has gone to another token.
             Err(Failure::Conflict(why)) if undo.is_some() && kind == "token" => {
                 say(&format!("token {name} stays as it is: {why}"));
@@ -133,7 +162,11 @@ pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<
                 say(&format!("rondo: stopped at {kind} {name}"));
                 return Err(failure);
             }
-            Ok(applied) => applied,
+            Ok(Some(applied)) => applied,
+            Ok(None) => {
+                is_complete = false;
+                continue;
+            }
         };
         drops.extend(applied.drops(&name));
         match target.output {
@@ -141,11 +174,7 @@ pub(crate) async fn run(ApplyArgs { file, undo, target }: &ApplyArgs) -> Result<
             Output::Table => results.extend(applied.lines(kind, &name).into_iter().map(Value::from)),
         }
     }
-    // Results come last: a reader that closes the pipe must not end the work.
-    match target.output {
-        Output::Json => print_json(&results.into()),
-        Output::Table => results.iter().filter_map(Value::as_str).try_for_each(print),
-    }
+    Ok(is_complete)
 }
 
 fn invalid(file: &Path, why: impl std::fmt::Display) -> Failure {
@@ -199,9 +228,13 @@ impl Token {
         }
         let file = declared_in.with_file_name(self.token_file.ok_or("token_file is missing")?);
         let text = read_token(&file).map_err(|why| format!("{}: {why}", file.display()))?;
-        Ok(Goal::Token(
-            json!({"name": name, "token": text, "scopes": self.scopes, "buckets": self.buckets, "limits": self.limits}),
-        ))
+        let mut body =
+            json!({"name": name, "token": text, "scopes": self.scopes, "buckets": self.buckets, "limits": self.limits});
+        // Nodes before release 0.5.0 refuse the field.
+        if self.single_keys {
+            body["single_keys"] = true.into();
+        }
+        Ok(Goal::Token(body))
     }
 }
 

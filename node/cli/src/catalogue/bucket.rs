@@ -1,7 +1,7 @@
 //! `rondo bucket ls | get | set | reset | defaults | drop | accept-loss`.
 
 pub(crate) mod accept_loss;
-mod drop;
+pub(crate) mod drop;
 
 use std::io::{IsTerminal, stdout};
 
@@ -52,7 +52,7 @@ async fn ls(target: &Target) -> Result<(), Failure> {
 
 async fn show_defaults(target: &Target) -> Result<(), Failure> {
     let mut defaults = Buckets::read(&target.endpoint).await?.defaults.clone();
-    defaults.retain(|name, _| ["n", "r", "w"].contains(&name.as_str()));
+    defaults.retain(|name, _| ["n", "r", "w", "strict"].contains(&name.as_str()));
     match target.output {
         Output::Json => print_json(&Value::Object(defaults)),
         Output::Table => print(&properties(&defaults)),

@@ -28,6 +28,9 @@ pub(crate) enum TokenCommand {
         /// Names of buckets. * at the end stands for any text
         #[arg(long, value_name = "BUCKET,…", value_delimiter = ',', default_value = "*")]
         bucket: Vec<String>,
+        /// Allow only requests that name their keys: no listings, queries, watches or deletes of many keys
+        #[arg(long)]
+        single_keys: bool,
         /// Time until it expires, such as 90d [default: never]
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
@@ -83,6 +86,7 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
             name,
             scope,
             bucket,
+            single_keys,
             expires,
             requests_per_second,
             bytes_per_second,
@@ -96,7 +100,12 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
                 "bytes_per_second": bytes_per_second,
                 "value_bytes": value_bytes,
             });
-            let body = json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires, "limits": limits});
+            let mut body =
+                json!({"name": name, "scopes": scopes, "buckets": bucket, "expires": expires, "limits": limits});
+            // Nodes before release 0.5.0 refuse the field.
+            if *single_keys {
+                body["single_keys"] = true.into();
+            }
             create(&target.target, &body.to_string()).await
         }
         TokenCommand::Ls(of) => report(&of.target, "/v1/tokens", |list: &AccessTokens| listed(&list.tokens)).await,
@@ -119,16 +128,18 @@ async fn create(target: &Target, body: &str) -> Result<(), Failure> {
         return print_json(&answer.json()?);
     }
     let NewAccessToken { token, properties } = answer.json()?;
-    let AccessToken { name, scopes, buckets, expires, .. } = properties;
+    let AccessToken { name, scopes, buckets, expires, single_keys, .. } = properties;
     let (scopes, buckets) = (scopes.join(", "), buckets.join(", "));
     let until = expires.map_or_else(|| "for ever".into(), |time| format!("until {time}"));
-    say(&format!("{name}: {scopes} for the buckets {buckets}, {until}. No node can show this token again:"));
+    let extent = if single_keys { "single keys of " } else { "" };
+    say(&format!("{name}: {scopes} for {extent}the buckets {buckets}, {until}. No node can show this token again:"));
     print(&token)
 }
 
 fn listed(tokens: &[AccessToken]) -> String {
     let row = |token: &AccessToken| {
         let limits = [
+            token.single_keys.then(|| "single keys".into()),
             token.requests_per_second.map(|rate| format!("{rate} requests/s")),
             token.bytes_per_second.map(|rate| format!("{}/s", bytes(rate))),
             token.value_bytes.map(|size| format!("{} a value", bytes(size))),

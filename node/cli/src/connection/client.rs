@@ -1,6 +1,7 @@
 //! The client with which commands talk to a cluster.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +10,7 @@ use rondo_client::{Answer, Builder, Client, Endpoint, Lines, Problem, Request};
 use crate::connection::credentials;
 use crate::connection::tls;
 use crate::terminal::failure::Failure;
+use crate::terminal::output::say;
 
 /// Time limit for a response that needs no quorum.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
@@ -20,10 +22,20 @@ const SILENCE: Duration = Duration::from_secs(6);
 const SILENCE_ALONE: Duration = Duration::from_secs(30);
 /// How long a request is repeated.
 const RETRY_FOR: Duration = Duration::from_secs(15);
+/// Maximum number of different warnings that are printed.
+const WARNINGS_MAX: usize = 100;
 
 thread_local! {
     /// The last client with several endpoints. It knows which have failed, so a command waits only once for a frozen one.
     static LAST: RefCell<Option<(Vec<Endpoint>, Client)>> = const { RefCell::new(None) };
+    static WARNED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
+}
+
+/// Prints a warning of a node once, although every retry and every batch of a load may bring it again.
+fn warn(warning: &str) {
+    if WARNED.with_borrow_mut(|warned| warned.len() < WARNINGS_MAX && warned.insert(warning.into())) {
+        say(&format!("rondo: warning: {warning}"));
+    }
 }
 
 /// A client with the arguments' token and authorities. Commands talk only to the endpoints that they were given.
@@ -33,7 +45,7 @@ pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     }
     let builder = Builder::new(endpoints.iter().cloned()).tokens(credentials::token).without_routing();
     // A short command has measured no latency, so it would send every request twice to a slow or distant cluster.
-    let builder = builder.without_hedging();
+    let builder = builder.without_hedging().on_warning(warn);
     let client = tls::given().into_iter().fold(builder, Builder::authorities).build()?;
     if endpoints.len() > 1 {
         LAST.set(Some((endpoints.to_vec(), client.clone())));

@@ -48,7 +48,7 @@ pub(crate) async fn get(args: &GetArgs) -> Result<(), Failure> {
 pub(crate) async fn put(args: &PutArgs) -> Result<(), Failure> {
     let new_key = args.new_key.then(rondo_client::new_key).transpose()?;
     let (name, value) = new_key.as_deref().map_or_else(|| args.name_and_value(), |key| args.under(key))?;
-    let (value, content_type) = read(name, value, args.file.as_deref())?;
+    let (value, content_type) = value_to_put(args, name, value)?;
     let content_type = args.content_type.as_deref().unwrap_or(content_type);
     let request = args
         .condition
@@ -67,6 +67,28 @@ pub(crate) async fn put(args: &PutArgs) -> Result<(), Failure> {
         _ => {}
     }
     result
+}
+
+/// Like [`read`], with a note where stdin is probably not what the user has meant.
+fn value_to_put(
+    args: &PutArgs,
+    name: ObjectName<'_>,
+    argument: Option<&str>,
+) -> Result<(Bytes, &'static str), Failure> {
+    let is_stdin = args.file.is_none() && matches!(argument, None | Some("-"));
+    // Before reading, because stdin may never end.
+    if is_stdin && args.resembles_key_and_value() {
+        let ObjectName { bucket, key } = name;
+        say(&format!(
+            "rondo: note: {bucket:?} is the bucket and {key:?} the key, so the value is read from stdin; \
+             to give it as an argument: rondo put BUCKET KEY VALUE"
+        ));
+    }
+    let (value, content_type) = read(name, argument, args.file.as_deref())?;
+    if is_stdin && value.is_empty() {
+        say(&format!("rondo: warning: stdin is empty, so {name} gets an empty value"));
+    }
+    Ok((value, content_type))
 }
 
 pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {

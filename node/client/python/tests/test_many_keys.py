@@ -125,6 +125,14 @@ def test_a_delete_of_many_keys_stays_in_its_range(db: Client, name: str) -> None
     assert list(db.keys(name)) == ["a", "d"]
 
 
+def test_a_strict_bucket_is_emptied_only_on_purpose(db: Client, cluster: Cluster, name: str) -> None:
+    assert cluster.send("PUT", f"/v1/buckets/{name}", b'{"strict":true}').status == 200
+    db.batch(puts(name, "abc"))
+    with pytest.raises(RondoError, match="delete_all"):
+        db.delete_many(name, "")
+    assert [db.delete_all(name, after="a"), db.delete_all(name)] == [2, 1]
+
+
 def test_calls_on_many_keys_send_the_kind_of_their_quorum(db: Client, name: str) -> None:
     bucket = f"{name}~grouped"
     db.put(bucket, "room/1", "text")

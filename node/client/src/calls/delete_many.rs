@@ -17,6 +17,8 @@ use crate::{Attempts, Client, Error, Lines, Problem, Request, Result, encoded};
 pub struct DeleteMany {
     client: Client,
     request: Request,
+    /// `None` for all keys.
+    prefix: Option<String>,
 }
 
 /// Only the last line has `end` or an error.
@@ -29,12 +31,17 @@ struct Line {
 }
 
 impl Client {
-    /// Deletes the keys that begin with `prefix`, or all if that is empty. A value that is written meanwhile may be deleted
-    /// too. The client's timeout counts from the last progress.
+    /// Deletes the keys that begin with `prefix`. An empty one matches all keys, but a strict bucket refuses it. A value that is
+    /// written meanwhile may be deleted too. The client's timeout counts from the last progress.
     pub fn delete_many(&self, bucket: &str, prefix: &str) -> DeleteMany {
         let request = Request::new(Method::DELETE, format!("/v1/kv/{}", encoded(bucket)));
         let request = request.within(KeyGroup::of_prefix(bucket, prefix));
-        DeleteMany { client: self.clone(), request: request.query("prefix", Some(prefix)) }
+        DeleteMany { client: self.clone(), request, prefix: Some(prefix.into()) }
+    }
+
+    /// Like [`delete_many`](Self::delete_many), for all keys of a bucket.
+    pub fn delete_all(&self, bucket: &str) -> DeleteMany {
+        DeleteMany { prefix: None, ..self.delete_many(bucket, "") }
     }
 }
 
@@ -69,12 +76,23 @@ impl DeleteMany {
     }
 
     async fn delete(self) -> Result<u64> {
+        if self.prefix.is_none() {
+            match self.send(&self.request.clone().flag("all", true)).await {
+                // Nodes before release 0.5.0 know only the empty prefix.
+                Err(error) if error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some("all")) => {}
+                result => return result,
+            }
+        }
+        self.send(&self.request.clone().query("prefix", self.prefix.as_deref().or(Some("")))).await
+    }
+
+    async fn send(&self, request: &Request) -> Result<u64> {
         let (Limit::Within(time) | Limit::RetryFor(time)) = self.client.patience.limit;
         // A frozen node must not get the request: it could delete what the keys have when it wakes.
         let client = self.client.retrying_for(time).checking(self.client.patience.silence);
-        let (mut attempts, mut total) = (Attempts::new(&client, &self.request), 0);
+        let (mut attempts, mut total) = (Attempts::new(&client, request), 0);
         loop {
-            let (lines, before) = (attempts.open(&self.request).await?, total);
+            let (lines, before) = (attempts.open(request).await?, total);
             let Err(error) = follow(lines, &mut total).await else { return Ok(total) };
             if total > before {
                 attempts.progress();

@@ -14,10 +14,11 @@ use rondo_server::{Readiness, Scope, Sender, TokenRefused};
 
 use crate::admission::Class;
 use crate::auth::audit::AuditedRequest;
+use crate::mistake::Mistakes;
 use crate::problem::{Kind, Problem};
-use crate::request::path;
 use crate::request::restoring::Restoring;
 use crate::routes::route::Found;
+use crate::routes::table::Handler;
 use crate::state::HttpState;
 
 /// What the access token of a request must allow.
@@ -42,14 +43,20 @@ pub(crate) enum Need {
 pub(crate) struct Client {
     sender: Option<Arc<Sender>>,
     is_restoring: bool,
+    /// The likely mistakes in the head of its request. Each line of a batch applies them to its own bucket.
+    pub(crate) mistakes: Option<Arc<Mistakes>>,
 }
 
 impl Client {
-    pub(crate) const ANYONE: Self = Self { sender: None, is_restoring: false };
+    pub(crate) const ANYONE: Self = Self { sender: None, is_restoring: false, mistakes: None };
 
     /// The client of a request that has passed [`check`].
     pub(crate) fn of(extensions: &Extensions) -> Self {
-        Self { sender: extensions.get().cloned(), is_restoring: extensions.get::<Restoring>().is_some() }
+        Self {
+            sender: extensions.get().cloned(),
+            is_restoring: extensions.get::<Restoring>().is_some(),
+            mistakes: extensions.get().cloned(),
+        }
     }
 
     pub(crate) fn sender(&self) -> Option<&Sender> {
@@ -66,12 +73,13 @@ impl Client {
         self.sender().is_none_or(|sender| sender.grant.has_bucket(bucket))
     }
 
-    /// Whether the client may know what a finding names. A token that can only write learns no keys.
+    /// Whether the client may know what a finding names. A token that can only write, or is limited to single keys, learns no keys.
     pub(crate) fn sees(&self, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Index { bucket } => self.sees_bucket(bucket),
             Subject::Key { bucket } | Subject::Group { bucket } => self.sender().is_none_or(|sender| {
-                [Scope::Read, Scope::Admin, Scope::Backup].iter().any(|scope| sender.grant.allows(*scope, Some(bucket)))
+                let allows = |scope| sender.grant.allows(scope, Some(bucket));
+                !sender.grant.single_keys && [Scope::Read, Scope::Admin, Scope::Backup].into_iter().any(allows)
             }),
         }
     }
@@ -113,7 +121,7 @@ pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Resul
         Need::Nothing | Need::Token | Need::Metrics => {}
         Need::Bucket(scopes) => {
             // The handler refuses a name that no bucket can have.
-            if let Ok(bucket) = path::bucket(found.rest(parts.uri.path()).split('/').next().unwrap_or_default()) {
+            if let Some(bucket) = found.bucket(parts.uri.path()) {
                 scopes.iter().try_for_each(|scope| require(&sender, *scope, &bucket))?;
             }
         }
@@ -121,6 +129,12 @@ pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Resul
         Need::Backups => return Err(forbidden(&sender, Scope::Backup, "all buckets (*)")),
         Need::Cluster if sender.grant.allows(Scope::Admin, None) => {}
         Need::Cluster => return Err(forbidden(&sender, Scope::Admin, "all buckets (*)")),
+    }
+    if sender.grant.single_keys && found.handler().is_some_and(Handler::covers_a_range) {
+        let name = &sender.name;
+        let detail =
+            format!("the access token {name} is limited to single keys: it cannot list, query, watch or delete many");
+        return Err(Problem::new(Kind::Forbidden, detail));
     }
     parts.extensions.insert(sender.clone());
     let client = Client { sender: Some(sender), ..Client::ANYONE };

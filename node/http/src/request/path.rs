@@ -7,7 +7,9 @@ use rondo_ring::{ClusterVersion, KeyGroup};
 use rondo_storage::Key;
 use rondo_storage::key::{KeyError, check_bucket};
 
+use crate::mistake::Mistake;
 use crate::problem::{Kind, Problem};
+use crate::router::OBJECTS;
 use crate::state::HttpState;
 
 /// What the part of a path after `/v1/kv/` names.
@@ -84,18 +86,20 @@ fn bad_encoding(raw: &str) -> String {
 }
 
 /// Lets a read of `/v1/buckets/` or `/v1/kv/fruit/` mean the same as without the last slash. A key keeps its slashes. So does
-/// the path of a write, where the slash mostly stands before a variable that is not set.
-pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) {
-    let Some(path) = request.uri().path().strip_suffix('/').filter(|_| request.method().is_safe()) else { return };
+/// the path of a write, where the slash mostly stands before a variable that is not set. After a bucket, a read may have that mistake too.
+pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) -> Option<Mistake> {
+    let path = request.uri().path().strip_suffix('/').filter(|_| request.method().is_safe())?;
     if !path.strip_prefix("/v1/").is_some_and(|rest| rest != "kv" && rest.split('/').count() <= 2) {
-        return;
+        return None;
     }
+    let mistake = path.starts_with(OBJECTS).then_some(Mistake::EmptyKey);
     let query = request.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut parts = request.uri().clone().into_parts();
     parts.path_and_query = format!("{path}{query}").parse().ok();
     if let Ok(uri) = Uri::from_parts(parts) {
         *request.uri_mut() = uri;
     }
+    mistake
 }
 
 #[cfg(test)]

@@ -124,6 +124,11 @@ fn operation(route: &Route, mut operation: Value, errors: &Value) -> Value {
     let named = named.map(|name| (kinds(&errors[name])[0].parts().0.into(), format!("${name}").into()));
     let described = entries(take(&mut operation, "responses")).map(|(status, one)| (status, with_request_id(one)));
     let mut responses: Vec<(Value, Value)> = described.chain(named).collect();
+    if route.is_of_data() {
+        for (_, response) in responses.iter_mut().filter(|(_, response)| response.is_mapping()) {
+            response["headers"]["Rondo-Warning"] = "$Warning".into();
+        }
+    }
     responses.sort_by_key(|(status, _)| status.as_u64());
     operation["responses"] = Mapping::from_iter(responses).into();
     operation

@@ -8,6 +8,7 @@ use crate::admission::Class;
 use crate::auth::access::Need;
 use crate::auth::audit::Audit;
 use crate::problem::{Kind, Problem};
+use crate::request::path;
 use crate::router::{Body, OBJECTS};
 use crate::routes::table::{Handler, PATHS};
 use crate::telemetry::metrics::Operation;
@@ -32,10 +33,22 @@ impl Route {
         !is_log && !matches!(self.need, Need::Nothing | Need::Metrics)
     }
 
+    /// Whether it reads, writes or watches keys.
+    pub(crate) fn is_of_data(&self) -> bool {
+        self.metric.is_of_objects() || self.handler.covers_a_range()
+    }
+
     /// Whether the router refuses a body. Its sender would mean it to change or narrow what these requests do, and the handler would
     /// ignore it. A read, or the DELETE of one named thing, does what was meant in any case, and programs may rely on that.
     pub(crate) fn refuses_body(&self) -> bool {
         matches!(self.handler, Handler::addToObject | Handler::deleteObjects | Handler::deleteBucket)
+    }
+}
+
+impl Handler {
+    /// Whether it reads or changes keys that the request does not name.
+    pub(crate) fn covers_a_range(self) -> bool {
+        matches!(self, Self::listKeys | Self::deleteObjects | Self::watchBucket)
     }
 }
 
@@ -81,7 +94,12 @@ impl Path {
     fn not_allowed(&self) -> Problem {
         let methods = self.routes.iter().map(|route| if route.method == "GET" { "GET, HEAD" } else { route.method });
         let methods = methods.collect::<Vec<_>>().join(", ");
-        Problem::new(Kind::MethodNotAllowed, format!("this path supports {methods}")).allow(methods)
+        let mut detail = format!("this path supports {methods}");
+        if self.template == "/v1/kv/{bucket}" {
+            detail += "; it names a bucket, but no key. Every key is in a bucket, which you need not create: \
+                       PUT /v1/kv/{bucket}/{key} stores a value, as in /v1/kv/fruit/apple";
+        }
+        Problem::new(Kind::MethodNotAllowed, detail).allow(methods)
     }
 }
 
@@ -111,6 +129,16 @@ impl Found {
     /// The path from its first variable on.
     pub(crate) fn rest(self, path: &str) -> &str {
         self.path.and_then(|known| path.get(known.fixed.len()..)).unwrap_or_default()
+    }
+
+    /// The bucket in the path, if the route has one and its name is valid.
+    pub(crate) fn bucket(self, path: &str) -> Option<String> {
+        let Need::Bucket(_) = self.need() else { return None };
+        path::bucket(self.rest(path).split('/').next()?).ok()
+    }
+
+    pub(crate) fn handler(self) -> Option<Handler> {
+        self.route.map(|route| route.handler)
     }
 
     /// Only a client with a token learns that there is no such path. An unknown method needs what the last route of its path

@@ -16,6 +16,7 @@ use rondo_api::reports::{BOUNDS_US, RequestCounts};
 use rondo_metrics::{Metrics, gauge, total};
 
 use crate::admission::Reason;
+use crate::mistake::Mistake;
 
 /// The kind of a request, by which it is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -282,6 +283,11 @@ impl Collector for HttpCounters {
         let mut family = encoder.encode_descriptor("http_refusals", help, None, MetricType::Counter)?;
         for (reason, count) in Reason::counts() {
             family.encode_family(&[("reason", reason)])?.encode_counter::<NoLabelSet, u64, u64>(&count, None)?;
+        }
+        let help = "Likely mistakes in requests, which got a warning or were refused by a strict bucket, by kind";
+        let mut family = encoder.encode_descriptor("http_mistakes", help, None, MetricType::Counter)?;
+        for (kind, count) in Mistake::counts() {
+            family.encode_family(&[("kind", kind)])?.encode_counter::<NoLabelSet, u64, u64>(&count, None)?;
         }
         let requests = Vec::from_iter(OPERATIONS.into_iter().enumerate());
         let lines = LINE_OPS.map(|(op, operation)| (operation as usize, op));

@@ -69,6 +69,9 @@ pub struct Grant {
     /// Limits on the traffic of its users.
     #[serde(default)]
     pub limits: TrafficLimits,
+    /// Whether each request must name its keys: no listings, queries, watches or deletes of many keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub single_keys: bool,
 }
 
 impl Grant {
@@ -81,6 +84,10 @@ impl Grant {
     /// Whether the token may make backups, and know where they are.
     pub fn allows_backups(&self) -> bool {
         self.allows(Scope::Backup, None) || self.allows(Scope::Admin, None)
+    }
+
+    fn has_rights_of(&self, other: &Self) -> bool {
+        self.scopes == other.scopes && self.buckets == other.buckets && self.single_keys == other.single_keys
     }
 
     /// Whether the token is for this bucket.
@@ -140,6 +147,8 @@ pub struct InFlight {
     pub listings: AtomicU64,
     /// Bytes of uploads.
     pub upload_bytes: AtomicU64,
+    /// Bytes of transactions that wait for a key.
+    pub queued_bytes: AtomicU64,
     /// Expected bytes of the values that GETs wait for.
     pub read_bytes: AtomicU64,
     /// The bytes that are expected of the next GET.
@@ -203,6 +212,7 @@ impl FileToken {
             created_s: 0,
             expires_s: None,
             limits: TrafficLimits::default(),
+            single_keys: false,
         };
         Sender::new(self.name().into(), grant, AccessToken::hash(token.as_str()))
     }
@@ -265,11 +275,7 @@ impl AccessTokens {
     pub(crate) fn confirm(&self, sender: &Sender, now_s: u64) -> Result<(), TokenRefused> {
         let now = self.find_hash(sender.hash, now_s)?;
         // The request was allowed by rights that the token may have lost.
-        if (&now.grant.scopes, &now.grant.buckets) == (&sender.grant.scopes, &sender.grant.buckets) {
-            Ok(())
-        } else {
-            Err(TokenRefused::Unknown)
-        }
+        if now.grant.has_rights_of(&sender.grant) { Ok(()) } else { Err(TokenRefused::Unknown) }
     }
 
     fn find_hash(&self, hash: [u8; 32], now_s: u64) -> Result<Arc<Sender>, TokenRefused> {
@@ -394,7 +400,7 @@ mod tests {
     fn grant(scopes: &[Scope], buckets: &[&str]) -> Grant {
         let buckets = buckets.iter().map(ToString::to_string).collect();
         let limits = TrafficLimits::default();
-        Grant { scopes: scopes.to_vec(), buckets, created_s: 1, expires_s: Some(100), limits }
+        Grant { scopes: scopes.to_vec(), buckets, created_s: 1, expires_s: Some(100), limits, single_keys: false }
     }
 
     #[test]

@@ -335,6 +335,7 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
     let founding = defaults.founding();
     let bucket = founding.changed(&fields).ok()?;
     state.has_properties = !fields.is_empty();
+    state.has_own_strict = bucket.strict.is_some();
     (state.has_own_n, state.has_own_levels) = match has_default {
         Some(_) => (fields.contains_key("n"), fields.contains_key("r")),
         // Earlier releases wrote all properties. Those that differ from their defaults were set.
@@ -355,7 +356,7 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
 /// The fields of a bucket's entry in these entries. It needs none if there are none. In the catalogue, an entry leaves out
 /// what follows the defaults. Every release that has a catalogue reads it so.
 pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String, Value> {
-    let BucketState { has_properties, has_own_n, has_own_levels, first_default, .. } = bucket.state;
+    let BucketState { has_properties, has_own_n, has_own_levels, has_own_strict, first_default, .. } = bucket.state;
     let properties = has_properties.then(|| serde_json::to_value(bucket));
     let parts = properties.into_iter().chain([serde_json::to_value(bucket.state)]);
     let fields =
@@ -365,6 +366,7 @@ pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String
         fields.retain(|name, _| match name.as_str() {
             "n" => has_own_n,
             "r" | "w" => has_own_levels,
+            "strict" => has_own_strict,
             _ => true,
         });
         fields.insert(BEGAN_WITH_DEFAULT.into(), first_default.is_some().into());

@@ -1,4 +1,4 @@
-//! The default N, R and W, and the buckets that follow them (docs/decisions/0051-changing-the-defaults.md).
+//! The default N, R, W and `strict`, and the buckets that follow them (docs/decisions/0051-changing-the-defaults.md).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,6 +18,8 @@ struct Entry {
     n: ReplicationFactor,
     r: ConsistencyLevel,
     w: ConsistencyLevel,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    strict: Option<bool>,
     #[serde(flatten)]
     history: History,
 }
@@ -39,7 +41,7 @@ pub struct Defaults {
 
 impl Defaults {
     /// The properties whose defaults can change.
-    pub const FIELDS: [&str; 3] = ["n", "r", "w"];
+    pub const FIELDS: [&str; 4] = ["n", "r", "w", "strict"];
 
     /// Those of a cluster that was founded with these properties.
     pub(crate) fn founded(mut bucket: Bucket) -> Self {
@@ -50,8 +52,8 @@ impl Defaults {
     /// Those of the same cluster in these entries.
     pub(crate) fn of(&self, entries: &dyn Entries) -> Self {
         match entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok()) {
-            Some(Entry { n, r, w, history }) => {
-                Self { bucket: Arc::new(Bucket { n, r, w, ..self.founding() }), history }
+            Some(Entry { n, r, w, strict, history }) => {
+                Self { bucket: Arc::new(Bucket { n, r, w, strict, ..self.founding() }), history }
             }
             None => Self::founded(self.founding()),
         }
@@ -65,7 +67,7 @@ impl Defaults {
     /// The defaults with which the cluster was founded.
     pub(crate) fn founding(&self) -> Bucket {
         let quorum = ConsistencyLevel::Quorum;
-        Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, ..Bucket::clone(&self.bucket) }
+        Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, strict: None, ..Bucket::clone(&self.bucket) }
     }
 
     /// Whether N was ever another one than that of the founders.
@@ -84,6 +86,9 @@ impl Defaults {
         if !bucket.state.has_own_n {
             bucket.n = self.bucket.n;
         }
+        if !bucket.state.has_own_strict {
+            bucket.strict = self.bucket.strict;
+        }
         if !bucket.state.has_own_levels && !bucket.is_linearizable() {
             [bucket.r, bucket.w] = [self.bucket.r, self.bucket.w].map(|level| self.level_for(bucket.n, level));
         }
@@ -96,7 +101,7 @@ impl Defaults {
         level.check(n, LevelUse::Write).unwrap_or(ConsistencyLevel::All)
     }
 
-    /// Returns a bucket with these fields changed. `null` lets N, or R and W, follow the defaults again.
+    /// Returns a bucket with these fields changed. `null` lets N, R and W, or `strict` follow the defaults again.
     pub(crate) fn change_bucket(
         &self,
         current: &Bucket,
@@ -126,7 +131,9 @@ impl Defaults {
             let allowed = "a number, if the bucket is linearizable, or if its r or w is a number";
             return Err(vec![FieldError::new("n", &Value::Null, allowed)]);
         }
-        bucket.state = BucketState { has_own_n: has_own_n || needs_its_n, has_own_levels, ..bucket.state };
+        let has_own_strict = fields.get("strict").map_or(current.state.has_own_strict, |value| !value.is_null());
+        bucket.state =
+            BucketState { has_own_n: has_own_n || needs_its_n, has_own_levels, has_own_strict, ..bucket.state };
         Ok(self.applied_to(bucket))
     }
 
@@ -140,7 +147,8 @@ impl Defaults {
     /// Returns the defaults with these fields changed, in a cluster with these places.
     pub fn changed(&self, fields: &Map<String, Value>, places: &Places) -> Result<Self, Vec<FieldError>> {
         let others = fields.iter().filter(|(name, _)| !Self::FIELDS.contains(&name.as_str()));
-        let errors = Vec::from_iter(others.map(|(name, value)| FieldError::new(name, value, "the fields n, r and w")));
+        let errors =
+            Vec::from_iter(others.map(|(name, value)| FieldError::new(name, value, "the fields n, r, w and strict")));
         if !errors.is_empty() {
             return Err(errors);
         }
@@ -153,8 +161,8 @@ impl Defaults {
     }
 
     pub(crate) fn entry(&self) -> (String, Option<String>) {
-        let Bucket { n, r, w, .. } = *self.bucket;
-        let text = serde_json::to_string(&Entry { n, r, w, history: self.history.clone() });
+        let Bucket { n, r, w, strict, .. } = *self.bucket;
+        let text = serde_json::to_string(&Entry { n, r, w, strict, history: self.history.clone() });
         (ENTRY.into(), Some(text.expect("invariant: names and numbers have a JSON form")))
     }
 }

@@ -1,4 +1,4 @@
-//! Changes the default N, R and W. `catalogue/defaults.rs` has the rules.
+//! Changes the default N, R, W and `strict`. `catalogue/defaults.rs` has the rules.
 
 use rondo_ring::ClusterVersion;
 use serde_json::{Map, Value};
@@ -11,13 +11,18 @@ impl Service {
     /// Returns what [`set_defaults`](Self::set_defaults) would make of the defaults. Changes nothing.
     pub fn plan_defaults(&self, fields: &Map<String, Value>) -> Result<Defaults, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
-        if view.cluster_version() < ClusterVersion::CHANGING_DEFAULTS {
+        let needed = if fields.contains_key("strict") {
+            ClusterVersion::STRICT_BUCKETS
+        } else {
+            ClusterVersion::CHANGING_DEFAULTS
+        };
+        if view.cluster_version() < needed {
             return Err(BucketError::Upgrading);
         }
         self.buckets().chosen().changed(fields, view.topology().places()).map_err(BucketError::Refused)
     }
 
-    /// Changes the default N, R or W. Another N takes effect by a resize, which begins within seconds.
+    /// Changes the defaults. Another N takes effect by a resize, which begins within seconds.
     pub async fn set_defaults(&self, fields: Map<String, Value>) -> Result<Defaults, BucketError> {
         let (known, view) = (self.plan_defaults(&fields)?, self.view().ok_or(BucketError::NotServing)?);
         let edit = self.shared.membership.edit(move |entries, writes| {

@@ -58,7 +58,14 @@ impl Subject {
             Self::Field(bucket, field) => set_bucket(service, bucket, json!({ field: value })).await,
             Self::Token(number) if value == true => {
                 let (scopes, buckets, name) = (vec![Scope::Read], vec!["*".into()], format!("t{number}"));
-                let grant = Grant { scopes, buckets, created_s: 0, expires_s: None, limits: Default::default() };
+                let grant = Grant {
+                    scopes,
+                    buckets,
+                    created_s: 0,
+                    expires_s: None,
+                    limits: Default::default(),
+                    single_keys: false,
+                };
                 matches!(service.access().create_token(&name, &AccessToken::given(&name), grant).await, Ok(true))
             }
             Self::Token(number) => matches!(service.access().revoke_token(&format!("t{number}")).await, Ok(Some(_))),

@@ -6,6 +6,7 @@ mod backups;
 mod conditions;
 mod exposure;
 mod other_buckets;
+mod single_keys;
 mod transactions;
 
 use std::fs;
@@ -244,7 +245,7 @@ fn a_token_with_unfinished_uploads_leaves_room_for_others() {
 }
 
 #[test]
-fn the_results_of_a_batch_count_among_the_responses() {
+fn the_unread_results_of_batches_take_only_their_tokens_share_of_the_budget() {
     const KEYS: usize = 30;
     let guarded = small_node();
     let node = &guarded.cluster[0];
@@ -255,15 +256,17 @@ fn the_results_of_a_batch_count_among_the_responses() {
     let batch = request("POST", &node.url("/v1/batch")).token(&other).body(lines.clone()).send().text();
     assert_eq!(batch.matches(r#"{"status":200,"#).count(), KEYS, "a client that reads gets them all");
     let mut unread = Vec::new();
+    let dump = "/v1/kv/b?values=true&limit=1";
     eventually(6 * PATIENCE, "the token to have its share", || {
         if unread.len() < 8 {
             unread.push(begin_batch(node, &greedy, lines.len(), ""));
             unread.last_mut().unwrap().send(&lines);
         }
-        let answer = ask(node, "GET", "/v1/kv/b/0", &greedy);
-        holds(answer.status == 429 && answer.text().contains("its share"), || answer.status.to_string())
+        let answer = ask(node, "GET", &format!("{dump}&timeout=200ms"), &greedy);
+        holds(answer.status == 429 && answer.text().contains("memory budget"), || answer.status.to_string())
     });
     ask(node, "GET", "/v1/kv/b/0", &other).expect(200);
+    ask(node, "GET", dump, &other).expect(200);
 }
 
 #[test]

@@ -32,7 +32,8 @@ impl Properties {
             let limits = if before.limits.are_set() { before.limits } else { saved.limits };
             let indexes = if before.indexes.is_empty() { &saved.indexes } else { &before.indexes }.clone();
             let keep_changes = before.keep_changes.or(saved.keep_changes);
-            Bucket { n, limits, indexes, ttl: before.ttl.or(saved.ttl), keep_changes, ..saved.clone() }
+            let strict = if before.strict == defaults.strict { saved.strict } else { before.strict };
+            Bucket { n, limits, strict, indexes, ttl: before.ttl.or(saved.ttl), keep_changes, ..saved.clone() }
         } else {
             before.clone()
         };

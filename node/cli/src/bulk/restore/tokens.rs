@@ -3,7 +3,8 @@
 use http::Method;
 use rondo_api::backup::SavedToken;
 use rondo_backup::{BackupReader, Damage};
-use rondo_client::Endpoint;
+use rondo_client::{Endpoint, Request};
+use rondo_ring::ClusterVersion;
 use serde_json::json;
 
 use crate::bulk::backup::definitions;
@@ -52,11 +53,21 @@ impl Tokens {
     pub(super) async fn restore(&self, nodes: &Nodes<'_>, problems: &mut Vec<String>) -> usize {
         let mut restored = 0;
         for token in &self.new {
-            match nodes.send_json(Method::POST, "/v1/admin/tokens", json!(token)).await {
+            match send(nodes, token).await {
                 Ok(()) => restored += 1,
                 Err(failure) => problems.push(format!("token {} is not restored: {}", token.name, failure.message())),
             }
         }
         restored
     }
+}
+
+async fn send(nodes: &Nodes<'_>, token: &SavedToken) -> Result<(), Failure> {
+    // An earlier release would drop this limit, and restore a token that allows more.
+    let needed = (token.grant["single_keys"] == true).then(|| ClusterVersion::SINGLE_KEY_TOKENS.to_string());
+    let request = Request::new(Method::POST, "/v1/admin/tokens")
+        .header("Content-Type", "application/json")
+        .optional("Rondo-Min-Version", needed.as_deref())
+        .body(json!(token).to_string());
+    Ok(nodes.send(&request).await?.successful().map(drop)?)
 }

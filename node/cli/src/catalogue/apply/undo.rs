@@ -62,6 +62,8 @@ fn reset(bucket: &str, earlier: &mut Properties, later: &Properties, present: &P
             _ if property == "n" || property == "mode" || value == "merge" => {
                 say(&format!("bucket {bucket} keeps its {property}"))
             }
+            // With any other value, the bucket would no longer follow the default.
+            _ if property == "strict" => drop(earlier.insert(property.clone(), Value::Null)),
             _ => {
                 let off = if value.is_boolean() { false.into() } else { Value::Null };
                 earlier.insert(property.clone(), defaults.get(property).cloned().unwrap_or(off));

@@ -1,17 +1,51 @@
 //! `rondo bucket drop`: deletes the keys of a bucket.
 
+use clap::Args;
 use http::Method;
 use rondo_client::{Lines, Problem, Request, encoded};
 use rondo_text::counted;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::arguments::DropArgs;
+use crate::arguments::Target;
 use crate::connection::client::{for_streams, in_short, next_line};
 use crate::terminal::confirmation::agrees;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, print_json};
 use crate::terminal::progress::Progress;
+
+/// `rondo bucket drop`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct DropArgs {
+    /// The bucket's name
+    bucket: String,
+    /// Delete only keys that begin with this text. A strict bucket refuses an empty one
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Delete all keys. This is the default without --prefix
+    #[arg(long, conflicts_with = "prefix")]
+    all: bool,
+    /// Delete only keys after this one
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// Delete only keys before this one
+    #[arg(long, value_name = "KEY")]
+    end: Option<String>,
+    /// Owners of each partition that must list their keys [default: at least a majority, which a group only prefers]
+    #[arg(long)]
+    r: Option<String>,
+    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
+    #[arg(long, value_name = "KIND")]
+    quorum: Option<String>,
+    /// Do not ask. Needed without a terminal
+    #[arg(long)]
+    yes: bool,
+    /// Replicas that must acknowledge each delete [default: the bucket's]
+    #[arg(long)]
+    w: Option<String>,
+    #[command(flatten)]
+    target: Target,
+}
 
 /// A line of the response. Only the last one has `end`, or an error.
 #[derive(Debug, Default, Deserialize)]
@@ -28,14 +62,26 @@ pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
     if !is_agreed {
         return Err(Failure::Failed(format!("nothing was deleted; --yes deletes {what}")));
     }
-    let mut lines = for_streams(&args.target.endpoint)?.open_once(&request(args)).await?;
+    let mut lines = open(args).await?;
     let mut progress = Progress::new(None, "keys deleted");
     let deleted = follow(&mut lines, &mut progress).await;
     progress.finish();
     let deleted = deleted?;
+    let prefix = args.prefix.as_deref().unwrap_or_default();
     match args.target.output {
         Output::Table => print(&counted(deleted, "key deleted", "keys deleted")),
-        Output::Json => print_json(&json!({"bucket": args.bucket, "prefix": args.prefix, "deleted": deleted})),
+        Output::Json => print_json(&json!({"bucket": args.bucket, "prefix": prefix, "deleted": deleted})),
+    }
+}
+
+async fn open(args: &DropArgs) -> Result<Lines, Failure> {
+    let client = for_streams(&args.target.endpoint)?;
+    match client.open_once(&request(args)).await {
+        // Nodes before release 0.5.0 know only the empty prefix.
+        Err(error) if error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some("all")) => {
+            Ok(client.open_once(&request(&DropArgs { prefix: Some(String::new()), ..args.clone() })).await?)
+        }
+        opened => Ok(opened?),
     }
 }
 
@@ -68,7 +114,7 @@ async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failu
 }
 
 fn described(args: &DropArgs) -> String {
-    let keys = match args.prefix.as_str() {
+    let keys = match args.prefix.as_deref().unwrap_or_default() {
         "" => format!("all keys of the bucket {}", args.bucket),
         prefix => format!("the keys of the bucket {} that begin with {prefix:?}", args.bucket),
     };
@@ -77,7 +123,9 @@ fn described(args: &DropArgs) -> String {
 }
 
 fn request(args: &DropArgs) -> Request {
-    Request::new(Method::DELETE, format!("/v1/kv/{}?prefix={}", encoded(&args.bucket), encoded(&args.prefix)))
+    Request::new(Method::DELETE, format!("/v1/kv/{}", encoded(&args.bucket)))
+        .query("prefix", args.prefix.as_deref())
+        .flag("all", args.prefix.is_none())
         .query("after", args.after.as_deref())
         .query("end", args.end.as_deref())
         .optional("Rondo-R", args.r.as_deref())
@@ -99,11 +147,11 @@ mod tests {
     }
 
     #[test]
-    fn an_absent_prefix_is_an_empty_one() {
+    fn an_absent_prefix_means_all_keys() {
         let args = parsed("rondo bucket drop b --yes");
         assert_eq!(
             (request(&args).path, described(&args)),
-            ("/v1/kv/b?prefix=".into(), "all keys of the bucket b".into())
+            ("/v1/kv/b?all=true".into(), "all keys of the bucket b".into())
         );
         let args = parsed("rondo bucket drop b --prefix a/é&");
         assert_eq!(request(&args).path, "/v1/kv/b?prefix=a%2F%C3%A9%26");

@@ -265,6 +265,11 @@ impl PutArgs {
         Ok((ObjectName { bucket, key }, self.object.second.as_deref()))
     }
 
+    /// Whether there are just two words, as in `rondo put colour blue`. They look like key and value, but are bucket and key.
+    pub(crate) fn resembles_key_and_value(&self) -> bool {
+        self.object.second.is_some() && !self.new_key && matches!(self.name_and_value(), Ok((_, None)))
+    }
+
     pub(crate) fn name_and_value(&self) -> Result<(ObjectName<'_>, Option<&str>), Failure> {
         self.object.name_and(self.third.as_deref())
     }

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import TypedDict
 
 from ._calls import Level, escaped, query_of
-from ._errors import SkippedKeys
+from ._errors import RondoError, SkippedKeys
 from ._http import Response
 from ._lines import members, values_in
 from ._nodes import Attempts, Nodes, Plan, check_names
@@ -143,10 +143,29 @@ def names_in(page: Page, options: ListOptions) -> list[str]:
 
 
 def delete_many(nodes: Nodes, bucket: str, prefix: str, options: DeleteManyOptions) -> Plan[int]:
+    if not isinstance(prefix, str):
+        # Programs may catch this type.
+        raise ValueError("the prefix must be a text; use delete_all to empty a bucket")  # noqa: TRY004
+    return (yield from delete_range(nodes, bucket, prefix, options))
+
+
+def delete_all(nodes: Nodes, bucket: str, options: DeleteManyOptions) -> Plan[int]:
+    try:
+        return (yield from delete_range(nodes, bucket, None, options))
+    except RondoError as error:
+        if error.problem.get("parameter") != "all":
+            raise
+    # Nodes before release 0.5.0 know only the empty prefix.
+    return (yield from delete_range(nodes, bucket, "", options))
+
+
+def delete_range(nodes: Nodes, bucket: str, prefix: str | None, options: DeleteManyOptions) -> Plan[int]:
     check_names(options, DeleteManyOptions)
     # An empty variable must not widen the range.
-    if not isinstance(prefix, str) or not options.get("after", True) or not options.get("end", True):
-        raise ValueError("the prefix is a text, and neither `after` nor `end` may be empty")
-    query = f"?prefix={escaped(prefix)}" + query_of(options).replace("?", "&")
-    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped(bucket)}{query}", group_of_prefix(bucket, prefix))
+    if not options.get("after", True) or not options.get("end", True):
+        raise ValueError("neither `after` nor `end` may be empty")
+    group = group_of_prefix(bucket, prefix or "")
+    keys = "?all=true" if prefix is None else f"?prefix={escaped(prefix)}"
+    query = keys + query_of(options).replace("?", "&")
+    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped(bucket)}{query}", group)
     return int(end.json()["deleted"])

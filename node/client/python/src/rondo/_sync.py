@@ -21,7 +21,16 @@ from ._locks import Holder, Lock
 from ._nodes import Attempt, Nodes, Plan, Reply, Settings, T
 from ._pools import Pool, Pools, Use
 from ._racing import ThreadRace
-from ._ranges import DeleteManyOptions, Listing, ListOptions, PageOptions, delete_many, names_in, warn_of_skipped
+from ._ranges import (
+    DeleteManyOptions,
+    Listing,
+    ListOptions,
+    PageOptions,
+    delete_all,
+    delete_many,
+    names_in,
+    warn_of_skipped,
+)
 from ._routing import Name
 from ._transaction import transact, transaction
 from ._values import Entry, Head, Item, Page, Version
@@ -111,8 +120,12 @@ class Client:
         return self._run(transact(self._nodes, keys, decide))
 
     def delete_many(self, bucket: str, prefix: str, **options: Unpack[DeleteManyOptions]) -> int:
-        """Deletes the keys with a prefix, or all with an empty one. Returns how many the last attempt has deleted."""
+        """Deletes the keys with a prefix. Returns how many the last attempt has deleted."""
         return self._run(delete_many(self._nodes, bucket, prefix, options))
+
+    def delete_all(self, bucket: str, **options: Unpack[DeleteManyOptions]) -> int:
+        """Like `delete_many`, for all keys of a bucket. A strict bucket refuses an empty prefix for that."""
+        return self._run(delete_all(self._nodes, bucket, options))
 
     def count(self, bucket: str, prefix: str = "", **options: Unpack[ListOptions]) -> int:
         """Counts the keys and folders of a listing, or the hits in an `index`, without fetching them."""

@@ -57,8 +57,8 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 
 /// The properties of a bucket that do not follow the defaults, of those that can.
 fn own_fields(bucket: &Bucket) -> Vec<String> {
-    let BucketState { has_own_n, has_own_levels, .. } = bucket.state;
-    let fields = [("n", has_own_n), ("r", has_own_levels), ("w", has_own_levels)];
+    let BucketState { has_own_n, has_own_levels, has_own_strict, .. } = bucket.state;
+    let fields = [("n", has_own_n), ("r", has_own_levels), ("w", has_own_levels), ("strict", has_own_strict)];
     fields.into_iter().filter(|(_, is_own)| *is_own).map(|(name, _)| name.into()).collect()
 }
 

@@ -1,4 +1,4 @@
-//! `/v1/admin/defaults` changes the default N, R and W. `/v1/admin/spread` chooses them for the regions.
+//! `/v1/admin/defaults` changes the default N, R, W and `strict`. `/v1/admin/spread` chooses N, R and W for the regions.
 //!
 //! The response says what the change does to each bucket. With `?plan=true` nothing changes.
 
@@ -32,10 +32,11 @@ const BEGIN_INTERVAL: Duration = Duration::from_millis(50);
 #[serde(deny_unknown_fields)]
 struct NoFields {}
 
-/// `POST /v1/admin/defaults`: changes those of `n`, `r` and `w` that are in the body.
+/// `POST /v1/admin/defaults`: changes those of `n`, `r`, `w` and `strict` that are in the body.
 pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let command =
-        Command::read(state, parts, incoming, r#"{"n":3,"r":"quorum","w":"quorum"}, or a part of it"#).await?;
+        Command::read(state, parts, incoming, r#"{"n":3,"r":"quorum","w":"quorum","strict":true}, or a part of it"#)
+            .await?;
     let places = state.view()?.topology().places().clone();
     change(state, command, places).await
 }

@@ -27,8 +27,7 @@ use crate::routes::{Call, HandlerResult};
 use crate::state::HttpState;
 
 /// What the body of a request for a new token can be.
-const ALLOWED: &str =
-    r#"{"name":text,"scopes":["read","write","admin"],"buckets":["app-*"],"expires":"90d","limits":{…}}"#;
+const ALLOWED: &str = r#"{"name":text,"scopes":["read","write","admin"],"buckets":["app-*"],"expires":"90d","limits":{…},"single_keys":false}"#;
 /// Maximum number of buckets or patterns in a token.
 const BUCKETS_MAX: usize = 32;
 /// Maximum length of their names together, in bytes.
@@ -56,6 +55,9 @@ pub(crate) struct Wanted {
     expires: Option<Value>,
     #[serde(default)]
     limits: Value,
+    /// Allows no listings, queries, watches or deletes of many keys. Only with the scopes `read` and `write`.
+    #[serde(default)]
+    single_keys: bool,
 }
 
 /// Reads scopes in any letter case.
@@ -114,10 +116,13 @@ async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -
     Ok(response)
 }
 
-/// Refuses a token that a member of an earlier release would neither accept, nor list, nor revoke.
+/// Refuses a token that a member of an earlier release would not understand.
 fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
     if grant.scopes.contains(&Scope::Backup) && state.view()?.cluster_version() < ClusterVersion::BACKUP_SCOPE {
         return Err(Problem::parameter("scopes", "backup", "read, write and admin, until the upgrade is finished"));
+    }
+    if grant.single_keys && state.view()?.cluster_version() < ClusterVersion::SINGLE_KEY_TOKENS {
+        return Err(Problem::parameter("single_keys", "true", "false, until the upgrade is finished"));
     }
     Ok(())
 }
@@ -144,9 +149,9 @@ fn checked_saved(SavedToken { name, hash, grant }: &SavedToken) -> Result<(Strin
         return Err(Problem::parameter("hash", "…", "64 hex digits in lower case"));
     }
     let grant = Grant::deserialize(grant).map_err(|error| Problem::new(Kind::BadRequest, format!("grant: {error}")))?;
-    let Grant { scopes, buckets, created_s, expires_s, limits } = grant;
+    let Grant { scopes, buckets, created_s, expires_s, limits, single_keys } = grant;
     let (name, buckets) = (name.clone(), Some(buckets));
-    let wanted = Wanted { name, token: None, scopes, buckets, expires: None, limits: Value::Null };
+    let wanted = Wanted { name, token: None, scopes, buckets, expires: None, limits: Value::Null, single_keys };
     wanted.checked(created_s).map(|(name, grant)| (name, Grant { expires_s, limits, ..grant }))
 }
 
@@ -177,7 +182,7 @@ pub(crate) fn wanted(body: &[u8], now_s: u64) -> Result<(String, Grant), Problem
 
 impl Wanted {
     fn checked(self, now_s: u64) -> Result<(String, Grant), Problem> {
-        let Self { name, mut scopes, buckets, expires, limits, .. } = self;
+        let Self { name, mut scopes, buckets, expires, limits, single_keys, .. } = self;
         if !is_name(&name) {
             return Err(Problem::parameter("name", &name, "1 to 64 of A-Z a-z 0-9 . _ -"));
         }
@@ -185,6 +190,10 @@ impl Wanted {
         scopes.dedup();
         if scopes.is_empty() {
             return Err(Problem::parameter("scopes", "[]", "one or more of read, write, admin, backup"));
+        }
+        // An administrator could create another token, and a backup has all keys.
+        if single_keys && scopes.iter().any(|scope| matches!(scope, Scope::Admin | Scope::Backup)) {
+            return Err(Problem::parameter("single_keys", "true", "only with the scopes read and write"));
         }
         let buckets = buckets.unwrap_or_else(|| vec!["*".into()]);
         let is_pattern = |text: &&String| {
@@ -212,7 +221,7 @@ impl Wanted {
         let limits = TrafficLimits::default().changed(&limits);
         let limits = limits.map_err(|allowed| Problem::parameter("limits", "", allowed))?;
         let expires_s = expires.map(|ttl| now_s + u64::from(ttl.seconds()));
-        Ok((name, Grant { scopes, buckets, created_s: now_s, expires_s, limits }))
+        Ok((name, Grant { scopes, buckets, created_s: now_s, expires_s, limits, single_keys }))
     }
 }
 
@@ -231,6 +240,7 @@ pub(crate) fn described(name: String, grant: &Grant) -> AccessToken {
         requests_per_second: grant.limits.requests_per_second.map(NonZeroU64::get),
         bytes_per_second: grant.limits.bytes_per_second.map(NonZeroU64::get),
         value_bytes: grant.limits.value_bytes.map(NonZeroU64::get),
+        single_keys: grant.single_keys,
     }
 }
 
@@ -258,6 +268,7 @@ mod tests {
         for (body, named) in [
             (r#"{"name":"a b","scopes":["read"]}"#, "name"),
             (r#"{"name":"a","scopes":[]}"#, "scopes"),
+            (r#"{"name":"a","scopes":["read","admin"],"single_keys":true}"#, "single_keys"),
             (r#"{"name":"a","scopes":["read"],"buckets":["a*b"]}"#, "buckets"),
             (r#"{"name":"a","scopes":["read"],"buckets":[]}"#, "buckets"),
             (r#"{"name":"a","scopes":["read"],"expires":"1y"}"#, "expires"),

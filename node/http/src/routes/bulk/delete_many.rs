@@ -1,10 +1,11 @@
-//! `DELETE /v1/kv/{bucket}?prefix=`: deletes all keys that a listing would show.
+//! `DELETE /v1/kv/{bucket}?prefix=P` or `?all=true`: deletes all keys that a listing would show.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::Response;
-use rondo_coordinator::{ListAnswer, ListItem, Outcome, Trace};
+use rondo_coordinator::{Bucket, ListAnswer, ListItem, Outcome, Trace};
+use rondo_server::Reservation;
 use rondo_server::panics::contained;
 use rondo_storage::Key;
 use serde::Serialize;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::admission::{Class, Permit};
 use crate::auth::access::Client;
+use crate::mistake::{Mistake, Warning};
 use crate::problem::{Kind, Problem};
 use crate::request::params::{self, RequestOptions, RondoHeaders};
 use crate::request::path;
@@ -30,7 +32,7 @@ use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
 const PARAMS: SupportedParams =
-    SupportedParams { values: &["prefix", "after", "end", "r", "w", "quorum", "timeout"], flags: &[] };
+    SupportedParams { values: &["prefix", "after", "end", "r", "w", "quorum", "timeout"], flags: &["all"] };
 /// Maximum number of deletes of one request in progress.
 const CONCURRENT_MAX: usize = 64;
 /// The response gets a line after this many deletes, and after this time.
@@ -67,10 +69,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let Call { state, parts, rest, id, timing, permit, .. } = call;
     let (bucket, client, admitted) = (path::bucket(rest)?, Client::of(&parts.extensions), std::mem::take(permit));
     let query = Query::parse(parts.uri.query(), &PARAMS)?;
-    if !query.has("prefix") {
-        let detail = "prefix is missing: it names the keys to delete; an empty one, ?prefix=, deletes all keys";
-        return Err(Problem::new(Kind::BadParameter, detail).naming("prefix", "").allowing("a prefix, or ?prefix="));
-    }
+    let warning = check_prefix(&query, &state.service().bucket(&bucket))?;
     // An empty variable in a script must not widen the range.
     if query.has("after") && query.get("after").is_none() {
         return Err(Problem::parameter("after", "", "a key that begins with the prefix"));
@@ -80,17 +79,35 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     state.admit_to(&bucket, &client)?;
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
     let mut listing = listing.with_a_majority(state);
+    listing.loads_values = true;
     let options = listing.options;
     let first =
         listing.first_page(state, true, timing).await.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
     let (pieces, mut response) = stream::lines();
     add_votes(response.headers_mut(), first.votes);
+    if let Some(warning) = warning {
+        warning.add_to(response.headers_mut());
+    }
     let is_sloppy = first.votes.is_some_and(|votes| votes.sloppy);
     let next_line = Instant::now() + LINE_INTERVAL;
     let deletes =
         Deletes { state: state.clone(), listing, options, pieces, deleted: 0, is_sloppy, reported: 0, next_line };
     stream::spawn(deletes.pieces.clone(), id, deletes.run(first, id.to_owned(), admitted));
     Ok(response)
+}
+
+/// Requires either a prefix or `all`.
+fn check_prefix(query: &Query<'_>, bucket: &Bucket) -> Result<Option<Warning>, Problem> {
+    match (query.all("prefix").next(), query.has("all")) {
+        (Some(prefix), true) => Err(Problem::parameter("prefix", prefix, "prefix or all, not both")),
+        (Some(""), false) => Mistake::EmptyPrefix.check(bucket).map(Some),
+        (Some(_), false) | (None, true) => Ok(None),
+        (None, false) => {
+            let detail = "prefix is missing: this path names a bucket. Add /KEY to delete one key, ?prefix=TEXT for many, \
+                          or ?all=true for all";
+            Err(Problem::new(Kind::BadParameter, detail).naming("prefix", "").allowing("a prefix, or all=true"))
+        }
+    }
 }
 
 impl Deletes {
@@ -119,14 +136,17 @@ impl Deletes {
 
     /// Deletes these keys, several at a time.
     async fn delete_page(&mut self, items: Vec<ListItem>) -> Result<(), Stopped> {
-        let (mut items, mut running) = (items.into_iter(), JoinSet::new());
+        let (mut items, mut running) = (items.into_iter().peekable(), JoinSet::new());
         loop {
-            let free = CONCURRENT_MAX - running.len();
-            for ListItem { key, .. } in items.by_ref().take(free) {
-                let key = Key::new(&self.listing.bucket, &key).map_err(|e| Stopped::Failed(path::refused(e)))?;
+            while running.len() < CONCURRENT_MAX
+                && let Some(ListItem { key, bytes, .. }) = items.peek()
+                && let Some(memory) = self.listing.reserve_value(&self.state, *bytes, running.len())
+            {
+                let key = Key::new(&self.listing.bucket, key).map_err(|e| Stopped::Failed(path::refused(e)))?;
                 let ListingRequest { client, trace, .. } = &self.listing;
-                let delete = delete(self.state.clone(), client.clone(), key, self.options, trace.clone());
+                let delete = delete(self.state.clone(), client.clone(), key, self.options, trace.clone(), memory);
                 running.spawn(rondo_host::task(contained("a delete", delete)));
+                items.next();
             }
             match timeout_at(self.next_line, running.join_next()).await {
                 Ok(None) => return Ok(()),
@@ -168,6 +188,7 @@ async fn delete(
     key: Key,
     options: RequestOptions,
     trace: Option<Arc<Trace>>,
+    _memory: Reservation,
 ) -> Result<bool, Problem> {
     retried(|| async {
         let asked = ObjectRequest::of_many(&state, &client, key.clone(), options).await?;

@@ -115,7 +115,7 @@ operations:
 schemas:
   BucketProperties:
     type: object
-    description: A linearizable bucket has only `n`, `mode`, `durability`, `ttl`, `keep_changes`, `lease_reads` and `limits`.
+    description: A linearizable bucket has only `n`, `mode`, `durability`, `ttl`, `keep_changes`, `lease_reads`, `limits`, `indexes` and `strict`.
     required: [n, mode, durability, ttl]
     properties:
       n: &n
@@ -168,6 +168,9 @@ schemas:
         type: integer
         minimum: 1
         maximum: 315360000
+      strict:
+        type: boolean
+        description: Whether a likely mistake gets a 400 instead of a `Rondo-Warning`. Absent, and false, if it was never set.
       lease_reads: &lease_reads
         type: boolean
         description: 'Only in linearizable buckets: whether the leader of a key answers reads from its own copy.'
@@ -247,6 +250,9 @@ schemas:
       lease_reads: *lease_reads
       limits: *limits
       indexes: *indexes
+      strict:
+        type: [boolean, 'null']
+        description: Whether likely mistakes are refused. With `null`, the bucket follows the default.
     additionalProperties: false
     description: >-
       Any of these fields. The properties that are left out keep their values. R and W must not be above the resulting
@@ -274,6 +280,7 @@ schemas:
       n: *n
       r: {description: The default R., oneOf: [*count, *r_words]}
       w: {description: The default W., oneOf: [*count, *w_words]}
+      strict: {description: Whether buckets refuse likely mistakes. Needs cluster version 10., type: [boolean, 'null']}
     additionalProperties: false
     example: {n: 3, r: quorum, w: quorum}
   SpreadWanted: {type: object, description: It has no fields., additionalProperties: false, example: {}}

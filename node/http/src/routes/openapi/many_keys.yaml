@@ -126,9 +126,8 @@ operations:
     parameters:
       - name: prefix
         in: query
-        required: true
         allowEmptyValue: true
-        description: Deletes only keys that begin with this text. An empty one deletes all keys.
+        description: Deletes the keys that begin with this text. An empty one matches all, but a strict bucket refuses it.
         schema: {type: string, maxLength: 1024}
         example: old/
       - name: after
@@ -147,6 +146,10 @@ operations:
       - $RondoW
       - $RondoQuorum
       - $RondoTimeout
+      - name: all
+        in: query
+        description: Deletes all keys. A request needs either this or `prefix`.
+        schema: {type: boolean}
     responses:
       200:
         description: The number of deleted keys, while they are deleted.

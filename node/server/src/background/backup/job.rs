@@ -232,6 +232,7 @@ fn saved_properties(bucket: &Bucket, defaults: &Map<String, Value>) -> Map<Strin
     let is_set = |name: &str| match name {
         "n" => has_own_n,
         "r" | "w" => has_own_levels,
+        "strict" => bucket.state.has_own_strict,
         _ => false,
     };
     let mut saved = BackupBucket::own_properties(&all, defaults);

@@ -64,8 +64,14 @@ mod tests {
 
     /// Each letter gives one token that text, and `-` revokes it.
     fn after(steps: &str) -> Registry {
-        let grant =
-            Grant { scopes: vec![], buckets: vec![], created_s: 0, expires_s: None, limits: Default::default() };
+        let grant = Grant {
+            scopes: vec![],
+            buckets: vec![],
+            created_s: 0,
+            expires_s: None,
+            limits: Default::default(),
+            single_keys: false,
+        };
         let mut entries = Registry::default();
         for step in steps.chars() {
             let set = TokenChange::set("t", &AccessToken::given(&step.to_string()), grant.clone());

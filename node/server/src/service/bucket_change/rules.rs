@@ -82,7 +82,13 @@ impl Change {
 
     pub(super) fn wanted(&self, current: &Bucket, defaults: &Defaults) -> Result<Bucket, BucketError> {
         let Some(fields) = &self.request.fields(current)? else {
-            let state = BucketState { has_properties: false, has_own_n: false, has_own_levels: false, ..current.state };
+            let state = BucketState {
+                has_properties: false,
+                has_own_n: false,
+                has_own_levels: false,
+                has_own_strict: false,
+                ..current.state
+            };
             return Ok(Bucket { state, ..Bucket::clone(defaults.bucket()) });
         };
         let changed = defaults.change_bucket(current, fields).map_err(BucketError::Refused)?;

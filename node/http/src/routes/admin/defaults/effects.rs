@@ -27,6 +27,7 @@ impl Effects<'_> {
         let (before, after) = (copies(self.before, self.topology.places()), copies(self.after.bucket(), self.places));
         let mut warnings = self.of_clients(&after);
         warnings.extend(self.of_fewer_copies(&before, &after));
+        warnings.extend(self.of_strictness());
         warnings.extend(buckets.iter().filter(|bucket| bucket.after.n == bucket.before.n).filter_map(of_fewer_regions));
         let places = if self.places == self.topology.places() { Vec::new() } else { by_region(self.places) };
         DefaultsChange { changed: false, before, after, places, buckets, warnings }
@@ -100,6 +101,15 @@ impl Effects<'_> {
         let text = format!("The cluster has room for only {} of the {} copies.", self.owners(after), n.get());
         warn(self.owners(after) < n.get(), &text);
         warnings
+    }
+
+    fn of_strictness(&self) -> Option<String> {
+        let effect = match (self.before.is_strict(), self.after.bucket().is_strict()) {
+            (false, true) => "become strict: requests that get a Rondo-Warning now will get a 400",
+            (true, false) => "are no longer strict: likely mistakes are carried out, with a Rondo-Warning",
+            _ => return None,
+        };
+        Some(format!("Buckets that follow the default {effect}."))
     }
 
     fn of_fewer_copies(&self, before: &Copies, after: &Copies) -> Option<String> {

@@ -1,0 +1,157 @@
+//! The list of likely mistakes: requests that are valid, but probably do not mean what they say.
+//!
+//! Programs may rely on their results, so they are carried out with a [`Warning`]. A bucket with the property `strict` refuses
+//! them. `docs/reference/api.md` has their table.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
+use rondo_coordinator::Bucket;
+use serde::Serialize;
+
+use crate::problem::{Kind, Problem};
+
+const WARNING: HeaderName = HeaderName::from_static("rondo-warning");
+/// Limits on the number and the length of warnings. By default, nginx refuses a response whose head exceeds 4 KiB.
+const WARNINGS_MAX: usize = 4;
+const WARNING_BYTES_MAX: usize = 300;
+
+/// The labels of the metric. Each warning begins with one.
+const KINDS: [&str; 4] = ["empty-key", "empty-prefix", "empty-condition", "ignored-header"];
+static COUNTS: [AtomicU64; KINDS.len()] = [const { AtomicU64::new(0) }; KINDS.len()];
+
+/// A likely mistake. Most come from a variable that is not set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Mistake {
+    /// `GET /v1/kv/sessions/$COOKIE` lists the bucket.
+    EmptyKey,
+    /// `DELETE /v1/kv/orders?prefix=$CUSTOMER` empties the bucket.
+    EmptyPrefix,
+    /// The header or the field of a line with this name is null or empty, so a write has no condition.
+    EmptyCondition(&'static str),
+    /// A header looks like an option, but has no effect.
+    IgnoredHeader { name: String, advice: String },
+}
+
+/// What a client is told of its mistake, in `Rondo-Warning` or in the result of a line. Printable ASCII.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(crate) struct Warning(String);
+
+/// The mistakes in the head of a request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Mistakes(Vec<Mistake>);
+
+impl Mistake {
+    /// Counts the mistake, and returns its warning. In a strict bucket, returns a 400.
+    pub(crate) fn check(&self, bucket: &Bucket) -> Result<Warning, Problem> {
+        self.count();
+        if bucket.is_strict() { Err(self.refusal()) } else { Ok(self.warning()) }
+    }
+
+    /// Each kind, with its count since the start.
+    pub(crate) fn counts() -> impl Iterator<Item = (&'static str, u64)> {
+        KINDS.into_iter().zip(COUNTS.iter().map(|count| count.load(Ordering::Relaxed)))
+    }
+
+    /// The warning, without counting the mistake.
+    pub(crate) fn warning(&self) -> Warning {
+        let text = format!("{}: {}", KINDS[self.index()], self.explanation());
+        Warning(text.chars().filter(|letter| matches!(letter, ' '..='~')).take(WARNING_BYTES_MAX).collect())
+    }
+
+    fn count(&self) {
+        COUNTS[self.index()].fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn index(&self) -> usize {
+        match self {
+            Self::EmptyKey => 0,
+            Self::EmptyPrefix => 1,
+            Self::EmptyCondition(_) => 2,
+            Self::IgnoredHeader { .. } => 3,
+        }
+    }
+
+    /// What is wrong, and what to send instead.
+    fn explanation(&self) -> String {
+        match self {
+            Self::EmptyKey => "the key is empty; send a key, or omit the trailing slash to list the bucket".into(),
+            Self::EmptyPrefix => {
+                "an empty prefix matches every key; send a prefix, or all=true (--all, delete_all) to delete all keys"
+                    .into()
+            }
+            Self::EmptyCondition(name) => {
+                format!("{name} is null or empty, so it protects nothing; send the value from a read, or omit it")
+            }
+            Self::IgnoredHeader { name, advice } => format!("{name} has no effect; {advice}"),
+        }
+    }
+
+    fn refusal(&self) -> Problem {
+        let parameter = match self {
+            Self::EmptyKey => "key",
+            Self::EmptyPrefix => "prefix",
+            Self::EmptyCondition(name) => name,
+            Self::IgnoredHeader { name, .. } => name.as_str(),
+        };
+        let detail = format!("{}. The bucket is strict, so nothing was done", self.explanation());
+        Problem::new(Kind::BadParameter, detail).naming(parameter, "")
+    }
+}
+
+impl Warning {
+    /// Adds a `Rondo-Warning` to a response, unless that has the same one already, or too many.
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap) {
+        let value = HeaderValue::from_str(&self.0).expect("invariant: a warning is printable ASCII");
+        let present = headers.get_all(WARNING);
+        if present.iter().count() < WARNINGS_MAX && present.iter().all(|other| *other != value) {
+            headers.append(WARNING, value);
+        }
+    }
+}
+
+impl Mistakes {
+    /// Notes a mistake with its request. The router checks it once the client is authenticated.
+    pub(crate) fn add(extensions: &mut Extensions, mistake: Mistake) {
+        Arc::make_mut(extensions.get_or_insert_default::<Arc<Self>>()).0.push(mistake);
+    }
+
+    /// Like [`Mistake::check`] for each. A batch or a transaction has no bucket here.
+    pub(crate) fn check(&self, bucket: Option<&Bucket>) -> Result<Vec<Warning>, Problem> {
+        self.0.iter().for_each(Mistake::count);
+        if let Some(bucket) = bucket {
+            self.refuse_if_strict(bucket)?;
+        }
+        Ok(self.0.iter().map(Mistake::warning).collect())
+    }
+
+    /// Returns a 400 for the first mistake if the bucket is strict.
+    pub(crate) fn refuse_if_strict(&self, bucket: &Bucket) -> Result<(), Problem> {
+        match self.0.first() {
+            Some(mistake) if bucket.is_strict() => Err(mistake.refusal()),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_documentation_has_every_kind() {
+        let page = include_str!("../../../docs/reference/api.md");
+        KINDS.iter().for_each(|kind| assert!(page.contains(&format!("| `{kind}` |")), "{kind}"));
+    }
+
+    #[test]
+    fn warnings_fit_into_the_head_of_a_response() {
+        let mut headers = HeaderMap::new();
+        for number in 0..100 {
+            let mistake = Mistake::IgnoredHeader { name: format!("X-{number}"), advice: "é\r\na".repeat(1_000) };
+            mistake.warning().add_to(&mut headers);
+        }
+        assert_eq!(Vec::from_iter(headers.values().map(HeaderValue::len)), [WARNING_BYTES_MAX; WARNINGS_MAX]);
+    }
+}
