@@ -29,6 +29,14 @@ pub(crate) fn add_exports(server: &Server, metrics: &Metrics, name: &str) {
     server.add_check(move || STDERR.is_stalled().then(|| log.clone()));
 }
 
+/// Checks that no member with the same keys runs on the machine of this pod. Elsewhere, zones say what fails together.
+pub(crate) fn add_machine(server: &Server) {
+    let Some(machine) = std::env::var("KUBERNETES_NODE_NAME").ok().filter(|name| !name.is_empty()) else { return };
+    let service = server.service();
+    service.overview().set_machine(machine);
+    tokio::spawn(async move { service.overview().watch_machines().await });
+}
+
 /// Checks the certificate in use that ends first.
 pub(crate) fn add_certificates(
     server: &Server,

@@ -72,6 +72,7 @@
 mod assign;
 mod balance;
 mod blocks;
+pub mod capacity;
 pub mod cluster_version;
 pub mod ids;
 mod key_group;

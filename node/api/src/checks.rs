@@ -25,10 +25,16 @@ checks! {
     Member = "member", "warning";
     /// The StatefulSet has no pods for members that have data, or a pod lacks a right.
     Pods = "pods", "warning";
+    /// A pod was told to stop, and waits because that would cost some keys their quorum.
+    Stopping = "stopping", "warning";
     /// An N is above the number of members.
     Owners = "owners", "warning";
     /// A bucket is in only one of several regions, or members are in a region without places.
     Regions = "regions", "warning";
+    /// Replicas of the same keys share a machine, or a member runs outside its zone.
+    Placement = "placement", "warning";
+    /// A member stores more than its share, because its zone is too small.
+    Zones = "zones", "info";
     /// A disk has little room left.
     Space = "space", "warning";
     /// A disk fails, or its data is incomplete.

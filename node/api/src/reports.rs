@@ -38,6 +38,8 @@ pub enum Question {
     Reach,
     /// Asks for its [`Vitals`] of the last hour, in the steps of [`Question::History`]. Releases up to 0.4.0 send an empty answer.
     Vitals,
+    /// Asks for the name of its machine. The answer is an `Option<String>`. From cluster version 10 on.
+    Machine,
 }
 
 /// How the process and the disk of a member have performed over some time.

@@ -1,15 +1,10 @@
 //! What the lowest pod that is up tells Kubernetes about the cluster.
 
-use std::time::Duration;
-
 use rondo_kubernetes::{Kind, KubernetesError, Pod, Scaling};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::Follower;
-
-/// The CPU time of a move shows in the autoscaler's metrics for this long.
-const MEASURED_FOR: Duration = Duration::from_secs(60);
 
 /// The ConfigMap that empty pods and the chart read.
 pub(super) fn state_name(pod: &Pod) -> String {
@@ -22,13 +17,17 @@ fn optional(result: Result<(), KubernetesError>) -> Result<(), KubernetesError> 
 }
 
 impl Follower {
-    /// `moved`: when this node last saw partitions move.
-    pub(super) async fn publish(&self, moved: Option<Instant>) -> Result<(), KubernetesError> {
+    /// `moved`: when this node last saw partitions move. `low_since`: since when the load has allowed fewer pods.
+    pub(super) async fn publish(
+        &self,
+        moved: Option<Instant>,
+        low_since: &mut Option<Instant>,
+    ) -> Result<(), KubernetesError> {
+        // A round that ends early has not seen the load, so the wait begins again.
+        let was_low_since = low_since.take();
         let (Some(scaling), Some(cluster)) = (self.scaling(), self.service.cluster_id()) else { return Ok(()) };
-        let Pod { set, ordinal, api } = &self.pod;
-        if scaling.members.iter().filter(|member| !member.is_down).filter_map(|member| member.ordinal).min()
-            != Some(*ordinal)
-        {
+        let Pod { set, api, .. } = &self.pod;
+        if !self.is_lowest_up() {
             return Ok(());
         }
         optional(api.ensure(Kind::ConfigMap, &state_name(&self.pod), &self.state(cluster, &scaling)).await)?;
@@ -37,13 +36,7 @@ impl Follower {
                 api.ensure(Kind::ConfigMap, &format!("{set}-ca"), &json!({"data": {"ca.crt": certificates}})).await,
             )?;
         }
-        let has_moved = moved.is_some_and(|moved| moved.elapsed() < MEASURED_FOR);
-        // A move that waits for a member may never end, and the others then need help most.
-        let can_grow = !has_moved || scaling.members.iter().any(|member| member.is_down);
-        let [up, down] = [can_grow, !has_moved && scaling.can_shrink()]
-            .map(|can| json!({"selectPolicy": if can { "Max" } else { "Disabled" }}));
-        let policies = json!({"spec": {"behavior": {"scaleUp": up, "scaleDown": down}}});
-        let held = api.ensure(Kind::HorizontalPodAutoscaler, set, &policies).await;
+        let held = self.autoscale(&scaling, moved, was_low_since).await.map(|since| *low_since = since);
         if scaling.set.is_autoscaled() { held } else { optional(held) }
     }
 

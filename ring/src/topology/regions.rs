@@ -107,6 +107,12 @@ impl Topology {
         self.region(node).map_or(self.n.get(), |region| self.places.of(region)).into()
     }
 
+    /// How many replicas a bucket with this N has in a region, or in a cluster without regions. `None` if it has none there.
+    pub fn replicas_in(&self, region: Option<&str>, n: crate::ReplicationFactor) -> Option<usize> {
+        let replicas = region.map_or(n.get(), |region| self.places.of_bucket(n).of(region));
+        (replicas > 0).then_some(replicas.into())
+    }
+
     /// The most owners that a key can have, whatever the N of its bucket.
     pub fn owners_max(&self) -> usize {
         match self.places.is_empty() {

@@ -1,5 +1,6 @@
 //! Tests of the ring.
 
+mod capacity;
 mod common;
 mod fewest_copies;
 mod figure_8;

@@ -160,6 +160,14 @@ groups:
           summary: "The StatefulSet has fewer pods than the cluster has members, or they lack a right"
           description: "Run `kubectl scale -n {{ $labels.namespace }} statefulset/NAME --replicas=COUNT`. `rondo status` has the name and the count, or the right that is missing."
           runbook: docs/guides/alerts.md#rondopodsmissing
+      - alert: RondoStopWaits
+        expr: 'rondo_check_failing{check="stopping"} == 1'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} was told to stop, but the cluster cannot spare it"
+          description: "A rollout or an eviction waits for another node. `rondo status` says for which."
+          runbook: docs/guides/alerts.md#rondostopwaits
       - alert: RondoTooFewMembers
         expr: 'min by (namespace, job) (rondo_check_failing{check="owners"}) == 1'
         for: 1h
@@ -176,6 +184,22 @@ groups:
           summary: "A region has no copies of some buckets"
           description: "Buckets are in the first region only, or a region has members but no places."
           runbook: docs/guides/alerts.md#rondoregionunused
+      - alert: RondoReplicasMisplaced
+        expr: 'max by (namespace, job) (rondo_check_failing{check="placement"}) == 1'
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "One failure may take several replicas of a key"
+          description: "Members with the same keys share a machine, or a member runs outside its zone."
+          runbook: docs/guides/alerts.md#rondoreplicasmisplaced
+      - alert: RondoZonesUneven
+        expr: 'min by (namespace, job) (rondo_check_failing{check="zones"}) == 1'
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "A zone has too few nodes"
+          description: "Its members store more than their share. `rondo status` says where to add nodes."
+          runbook: docs/guides/alerts.md#rondozonesuneven
       - alert: RondoDiskAlmostFull
         expr: 'min by (namespace, job) (rondo_check_failing{check="space"}) == 1'
         for: 30m

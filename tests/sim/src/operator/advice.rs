@@ -24,9 +24,11 @@ impl Status {
         self.is_healthy() && self.0["moving"] == false && self.advice().is_empty()
     }
 
-    /// Each problem with its remedy. The free space is that of the real machine, so it is left out.
+    /// Each problem with its remedy. The free space is that of the real machine, so it is left out. So are the zones, which the
+    /// simulator deals to the machines: this operator cannot choose them.
     fn advice(&self) -> Vec<(&str, &str)> {
-        let all = self.0["advice"].as_array().into_iter().flatten().filter(|advice| advice["check"] != "space");
+        let is_left_out = |advice: &Value| matches!(advice["check"].as_str(), Some("space" | "zones" | "placement"));
+        let all = self.0["advice"].as_array().into_iter().flatten().filter(|advice| !is_left_out(advice));
         all.filter_map(|advice| advice["problem"].as_str().zip(advice["remedy"].as_str())).collect()
     }
 }

@@ -30,7 +30,7 @@ fn manual_the_pods_follow_the_load() {
         let began = Instant::now();
         load.set_pause(CALM);
         kubernetes.section("Automatic scaling");
-        for (pause, replicas, steps) in [(CALM, 3, 6), (Duration::ZERO, 5, 14), (CALM, 3, 6)] {
+        for (pause, replicas, steps) in [(CALM, 3, 6), (Duration::ZERO, 6, 14), (CALM, 3, 6)] {
             load.set_pause(pause);
             let (changed, mut left) = (Instant::now(), steps);
             while left > 0 {
@@ -47,7 +47,8 @@ fn manual_the_pods_follow_the_load() {
     });
     let mut counts: Vec<usize> = samples.iter().map(|(_, values)| values[2] as usize).collect();
     counts.dedup();
-    assert!(counts == [3, 5, 4, 3] || counts == [3, 4, 5, 4, 3], "{counts:?}");
+    // A sample may fall between a step of the autoscaler and its rounding by the nodes.
+    assert!(matches!(counts[..], [3, 6, 3] | [3, 4 | 5, 6, 3]), "{counts:?}");
 }
 
 fn measure(kubernetes: &Kubernetes, load: &Load) -> [f64; 3] {

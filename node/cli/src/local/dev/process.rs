@@ -24,8 +24,8 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 /// Number of log lines that are shown when a node fails.
 const LOG_LINES: usize = 15;
 /// Variables of the user's environment that the nodes do not inherit, because all nodes would get the same value.
-const NOT_INHERITED: [&str; 5] =
-    ["RONDO_CONFIG", "RONDO_ADVERTISE", "RONDO_ADVERTISE_CLIENT", "RONDO_ZONE", "RONDO_REGION"];
+const NOT_INHERITED: [&str; 6] =
+    ["RONDO_CONFIG", "RONDO_ADVERTISE", "RONDO_ADVERTISE_CLIENT", "RONDO_ZONE", "RONDO_REGION", "KUBERNETES_NODE_NAME"];
 /// So few partitions move at once, and `rondo spread` takes seconds. With 1,024, even empty ones take minutes over a slow link.
 const PARTITIONS_WITH_REGIONS: u16 = 32;
 /// Names that no page on the internet can have. Containers reach their host under `.internal`.

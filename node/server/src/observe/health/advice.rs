@@ -7,9 +7,6 @@ use rondo_api::{Advice, Check, Cluster, Member, Subject};
 use crate::observe::health::regions;
 use crate::observe::health::way_out::WayOut;
 
-/// A disk with less than this share of free space needs attention.
-const FREE_MIN: f64 = 0.1;
-
 /// Adds the problems to what is known about the cluster, and what to do about each. `down` names the members
 /// that are down, and `found` has the findings of other checks.
 pub(super) fn add_advice(
@@ -114,13 +111,6 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advi
             None => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
         };
         add(check, reason.clone(), remedy);
-    }
-    for member in &cluster.members {
-        let (used, free) = (member.disk.used_bytes as f64, member.disk.available_bytes as f64);
-        if used > 0.0 && free < FREE_MIN * (used + free) {
-            let problem = format!("the disk of {} is almost full", member.name);
-            add(Check::Space, problem, "Add a node, make the volume larger, or delete data".into());
-        }
     }
     for delay in &cluster.reaping_delays {
         let remedy = match delay.ends_with("does not answer") || delay.ends_with("was down") {
@@ -251,11 +241,10 @@ mod tests {
     fn each_problem_has_a_remedy() {
         let mut troubled = cluster("degraded", "down");
         troubled.reaping_delays.push("n3 does not answer".into());
-        troubled.members[0].disk = Disk { used_bytes: 95, available_bytes: 5 };
         let own = [Check::Disk.advice("a write failed", "Look")];
         let text = advised(troubled, WayOut::Replace, &own);
         let same_name = "start an empty node with the same name";
-        for part in ["n1 is down: Start it again", same_name, "almost full", "n3 does not answer", "a write failed"] {
+        for part in ["n1 is down: Start it again", same_name, "n3 does not answer", "a write failed"] {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(advised(cluster("degraded", "down"), WayOut::Remove, &[]).contains("rondo remove n1"));

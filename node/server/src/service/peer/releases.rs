@@ -156,6 +156,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Drain(_) => _ = recode::<bool>(answer),
             reports::Question::Checks => _ = recode::<reports::Findings>(answer),
             reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
+            reports::Question::Machine => _ = recode::<Option<String>>(answer),
             reports::Question::Lags => _ = recode::<reports::Lags>(answer),
             reports::Question::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
             reports::Question::Reach => _ = recode::<reports::Reach>(answer),
