@@ -10,8 +10,8 @@ spec:
   # Change it here. The next `kubectl apply` would undo a change in the cluster.
   suspend: true
   schedule: "30 * * * *"
-  # Two backups must not write to one place. The next one continues a backup that was interrupted.
-  concurrencyPolicy: Forbid
+  # A job whose pod cannot start never ends, so Forbid would skip all later backups. The new job resumes an unfinished backup.
+  concurrencyPolicy: Replace
   successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 3
   jobTemplate:

@@ -9,6 +9,7 @@ resources:
   - disruption.yaml
   - network.yaml
   - backup.yaml
+  - restore.yaml
 labels:
   - pairs:
       app.kubernetes.io/part-of: rondo

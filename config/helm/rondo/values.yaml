@@ -55,6 +55,7 @@ config:
 existingSecret: ""
 
 persistence:
+  # Raising it expands the existing volumes. They never shrink.
   size: 10Gi
   # The default is the cluster's own.
   storageClass: ""
@@ -69,8 +70,12 @@ tls:
   # Secret with tls.crt, tls.key and ca.crt. Without one, a job makes an authority and a certificate for ten years, under the
   # release's full name with "-tls".
   existingSecret: ""
-  # Further DNS names for the certificate, such as that of a load balancer. The chart's own one gets them only when it is made.
+  # Further DNS names for the certificate, such as that of a load balancer. A change reissues it.
   names: []
+  # Any new text, such as today's date, renews the chart's own certificate and CA for ten years.
+  renewal: ""
+  # Confirms that clients trust the new CA, if the key of the old one is not there (docs/guides/kubernetes.md#replacing-the-ca).
+  replaceCA: false
   # Lets cert-manager make and renew the secret. Nodes trust every certificate of the issuer, so it must have its own authority.
   certManager:
     enabled: false
@@ -86,7 +91,7 @@ ingress:
   hosts: []
   # Secret with the certificate for these hosts.
   tlsSecret: ""
-  # With tls.enabled, the controller must speak HTTPS to the pods. Only ingress-nginx is told so by default.
+  # With tls.enabled, the controller must speak HTTPS to the pods. See docs/guides/kubernetes.md#ingress.
   annotations: {}
 
 # The account of the nodes. The default name is the release's full name.
@@ -136,8 +141,8 @@ extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 initContainers: []
-# The time in which a pod that is scaled down must hand over its data.
-terminationGracePeriodSeconds: 3600
+# The time in which a pod that is scaled down must hand over its data, and the longest that a restart waits for other pods.
+terminationGracePeriodSeconds: 86400
 # For the pods of the hooks and of the backup, for example to keep a sidecar out.
 jobs: {podAnnotations: {}, podLabels: {}}
 
@@ -147,11 +152,13 @@ namespaceOverride: ""
 # {Service/rondo: {spec: {ports: [{name: client, nodePort: 30700}]}}}
 patches: {}
 
-# Copies the cluster to S3 (docs/guides/backup.md).
+# Copies the cluster to S3 or to a volume (docs/guides/backup.md).
 backup:
   enabled: false
   schedule: "30 * * * *"
   destination: s3://my-bucket/rondo
+  # A PersistentVolumeClaim to use instead of the destination. It is mounted at /backups, with a folder for each release's full name.
+  existingClaim: ""
   keep: 48
   # Whether transactions wait during the copy, so that a backup has each one whole or not at all.
   holdTransactions: false
@@ -162,3 +169,14 @@ backup:
   existingSecret: ""
   # An account of its own, for example for a role at a cloud.
   serviceAccount: {create: false, name: "", annotations: {}}
+
+# For `kubectl create job --from=cronjob/rondo-restore`. These values start no restore. The job has the backup's credentials and volume.
+restore:
+  # The default is where this release's backups go.
+  source: ""
+  # Further arguments of `rondo restore`. Example: [--bucket, carts, --at, 2h ago]
+  args: []
+  # For encrypted backups: a secret whose key "identity" is the private key.
+  identitySecret: ""
+  # After the loss of a cluster: follows the restore with `rondo backup --take-over`.
+  takeOver: false

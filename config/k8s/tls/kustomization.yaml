@@ -5,3 +5,4 @@ kind: Component
 patches:
   - path: statefulset.yaml
   - path: backup.yaml
+    target: {kind: CronJob, name: rondo-(backup|restore)}

@@ -60,7 +60,9 @@ fn run(command: Command, fork: Fork, server: RunServer) -> Result<(), Failure> {
         Command::Token(command) => on_one_thread(token::run(&command)),
         Command::Cert(args) => cert::run(&args),
         Command::Secret(command) => secret::run(&command),
-        Command::HelmHook { name, peer_tls } => on_one_thread(helm_hook::run(&name, peer_tls)),
+        Command::HelmHook { name, peer_tls, volume_size } => {
+            on_one_thread(helm_hook::run(&name, peer_tls, volume_size))
+        }
         Command::Completions { shell } => completions::run(shell),
         Command::Inspect(args) => on_one_thread(inspect::run(&args)),
         Command::Log(args) => on_one_thread(log::run(&args)),

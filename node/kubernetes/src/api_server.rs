@@ -48,7 +48,10 @@ pub enum Kind {
     StatefulSet,
     ConfigMap,
     Secret,
+    PersistentVolumeClaim,
     HorizontalPodAutoscaler,
+    Pod,
+    Event,
 }
 
 impl Kind {
@@ -56,7 +59,10 @@ impl Kind {
         let (group, plural) = match self {
             Self::StatefulSet => ("apis/apps/v1", "statefulsets"),
             Self::ConfigMap => ("api/v1", "configmaps"),
+            Self::Pod => ("api/v1", "pods"),
+            Self::Event => ("api/v1", "events"),
             Self::Secret => ("api/v1", "secrets"),
+            Self::PersistentVolumeClaim => ("api/v1", "persistentvolumeclaims"),
             Self::HorizontalPodAutoscaler => ("apis/autoscaling/v2", "horizontalpodautoscalers"),
         };
         format!("/{group}/namespaces/{namespace}/{plural}")
@@ -116,6 +122,24 @@ impl ApiServer {
         }
     }
 
+    /// Deletes the object with this `uid`. Returns false if it is gone, or another one has taken its name.
+    pub async fn delete(&self, kind: Kind, name: &str, uid: &Value) -> Result<bool, KubernetesError> {
+        let options = serde_json::json!({"preconditions": {"uid": uid}});
+        match self.call(Method::DELETE, kind, name, options.to_string().into()).await {
+            Err(KubernetesError::Status { status: 404 | 409, .. }) => Ok(false),
+            answer => answer.map(|_| true),
+        }
+    }
+
+    /// Deletes an object, but keeps its dependents, such as the pods of a StatefulSet.
+    pub(crate) async fn orphan(&self, kind: Kind, name: &str) -> Result<(), KubernetesError> {
+        let options = r#"{"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Orphan"}"#;
+        match self.call(Method::DELETE, kind, name, options.into()).await {
+            Err(KubernetesError::Status { status: 404, .. }) => Ok(()),
+            answer => answer.map(drop),
+        }
+    }
+
     /// The pod's namespace.
     pub async fn namespace(&self) -> Result<String, KubernetesError> {
         self.credential("namespace").await
@@ -143,6 +167,7 @@ impl ApiServer {
         let (verb, path, media_type) = match *method {
             Method::POST => ("create", all, "application/json"),
             Method::PATCH => ("patch", format!("{all}/{name}?fieldManager=rondo"), "application/merge-patch+json"),
+            Method::DELETE => ("delete", format!("{all}/{name}"), "application/json"),
             _ => ("get", format!("{all}/{name}"), "application/json"),
         };
         let request = Request::builder()

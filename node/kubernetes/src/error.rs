@@ -54,6 +54,17 @@ pub enum KubernetesError {
         /// The explanation of the API server.
         message: String,
     },
+    /// Kubernetes refuses to expand a volume.
+    #[error(
+        "cannot expand the claim {claim} ({message}); to change the size of new volumes only, \
+         delete the StatefulSet with --cascade=orphan, and repeat the command"
+    )]
+    NotExpandable {
+        /// The name of the PersistentVolumeClaim.
+        claim: String,
+        /// The explanation of the API server.
+        message: String,
+    },
     /// The answer is not the object that was asked for.
     #[error("the API server's answer is not the object that was asked for: {0}")]
     Invalid(#[from] serde_json::Error),

@@ -1,8 +1,12 @@
 //! `rondo apply`.
 
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::time::Duration;
 
-use rondo_tests::{Cluster, rondo};
+use rondo_tests::{Cluster, eventually, holds, rondo};
+use serde_json::json;
 
 #[test]
 fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
@@ -97,4 +101,57 @@ tokens: {app: {token_file: p}, leaked: {revoked: true}, renewed: {token_file: s}
     );
     let read = |text: &str| cluster[0].object("GET", "other", "k").token(&text.repeat(32)).send().status;
     assert_eq!(["p", "q", "r", "s"].map(read), [403, 401, 401, 404]);
+}
+
+#[test]
+fn a_bucket_with_a_new_feature_is_skipped_or_waits_for_the_upgrade() {
+    let builder = Cluster::builder(1).env("RONDO_N", 1);
+    let cluster = builder.env("RONDO_UPGRADE__HOLD", true).env("RONDO_UPGRADE__FOUNDING_VERSION", 8).start();
+    let file = cluster.directory().join("apply.yaml");
+    let apply = |action: &str, plain: &str| {
+        fs::write(&file, format!("buckets: {{new~grouped: {{ttl: 77}}, plain: {{{plain}}}}}")).unwrap();
+        rondo(["apply", file.to_str().unwrap(), "--during-upgrade", action, "--endpoint", &cluster.endpoints()])
+    };
+    let ttl = |bucket: &str| cluster[0].get(&format!("/v1/buckets/{bucket}")).expect(200).json()["ttl"].clone();
+    apply("fail", "ttl: 5").run().expect(6).says(&["finish the upgrade"]);
+    apply("skip", "ttl: 5").run().expect(0).says(&["bucket new~grouped is skipped"]);
+    assert_eq!(ttl("plain"), 5);
+    apply("skip", "tll: 5").run().expect(1).says(&["tll"]);
+
+    let waiting = apply("wait", "ttl: 6");
+    let waiting = std::thread::spawn(|| waiting.run());
+    eventually(Duration::from_secs(30), "the other bucket", || holds(ttl("plain") == 6, || ttl("plain").to_string()));
+    rondo(["upgrade", "finish", "--endpoint", &cluster.endpoints()]).run().expect(0);
+    waiting.join().unwrap().expect(0);
+    assert_eq!(ttl("new~grouped"), 77);
+}
+
+#[test]
+fn the_refusal_of_an_old_node_is_retried_until_an_upgraded_one_answers() {
+    let old = r#"{"upgrade": {"cluster_version": 9, "highest_version": 9, "state": "finished", "held": false, "waiting_for": []}}"#;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let mut refusals = ["malformed", "malformed", "finish the upgrade first"].into_iter();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map(Result::unwrap) {
+            let head =
+                Vec::from_iter(BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
+            let (status, body) = if head[0].contains("/v1/cluster") {
+                (200, old.to_string())
+            } else {
+                (
+                    400,
+                    json!({"type": "about:blank", "title": "Refused", "status": 400, "detail": refusals.next()})
+                        .to_string(),
+                )
+            };
+            write!(stream, "HTTP/1.1 {status} \r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+                .unwrap();
+        }
+    });
+    let apply = |action| {
+        rondo(["apply", "-", "--during-upgrade", action, "--endpoint", &endpoint]).stdin("buckets: {b: {}}").run()
+    };
+    apply("fail").expect(1).says(&["malformed", "earlier release"]);
+    apply("skip").expect(0).says(&["retrying b", "bucket b is skipped"]);
 }

@@ -2,6 +2,9 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod certificate;
+mod patches;
+
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -100,9 +103,24 @@ fn the_chart_renders_what_the_manifests_have() {
     assert!(copied.success());
     let kustomization = copy.join("kustomization.yaml");
     let text = std::fs::read_to_string(&kustomization).unwrap();
-    std::fs::write(&kustomization, text + "components: [tls]\n").unwrap();
+    std::fs::write(&kustomization, format!("{text}components: [tls]\n")).unwrap();
     let with_tls = output("kubectl", &["kustomize", copy.to_str().unwrap()]).unwrap();
     same(rendered("rondo", &[]), &with_tls);
+
+    std::fs::write(&kustomization, text + "components: [tls, backup-volume]\n").unwrap();
+    let with_volume = output("kubectl", &["kustomize", copy.to_str().unwrap()]).unwrap();
+    same(rendered("rondo", &["backup.existingClaim=rondo-backups"]), &with_volume);
+}
+
+/// Links would break a copy of the chart's folder.
+#[test]
+fn the_chart_has_current_copies_of_the_monitoring_files() {
+    for name in ["alerts.yaml", "dashboard.json"] {
+        let copy = workspace().join(CHART).join("files").join(name);
+        let original = std::fs::read(workspace().join("config/prometheus").join(name)).unwrap();
+        assert!(!copy.is_symlink());
+        assert!(std::fs::read(copy).unwrap() == original, "run: cp config/prometheus/{name} {CHART}/files");
+    }
 }
 
 #[test]
@@ -118,10 +136,9 @@ fn nodes_and_clients_accept_the_certificate_that_the_chart_makes() {
             server.variables(0).into_iter().fold(rondo(secrets_job(&all)), |job, (name, value)| job.env(name, value));
         assert_eq!(job.run().expect(0).text(), format!("rondo: {result}\nrondo-tls: {result}\n"));
     }
-    let secret = server.object("secrets/rondo-tls");
     let folder = tempfile::tempdir().unwrap();
     let [certificate, key, authority] = ["tls.crt", "tls.key", "ca.crt"].map(|name| {
-        let (path, text) = (folder.path().join(name), secret["stringData"][name].as_str().unwrap());
+        let (path, text) = (folder.path().join(name), certificate::entry(&server, name));
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o440).open(&path).unwrap();
         file.write_all(text.as_bytes()).unwrap();
         path.to_str().unwrap().to_owned()
@@ -199,6 +216,11 @@ fn values_do_what_their_names_say() {
     assert!(!secrets_job(&all).contains(&"--cluster"));
     assert_eq!(pod.spec["volumes"][0]["secret"]["secretName"], "mine");
     assert_eq!(all["CronJob rondo-backup"]["spec"]["suspend"], false);
+    assert_eq!(
+        all["CronJob rondo-backup"]["spec"]["concurrencyPolicy"], "Replace",
+        "a stuck job must not block others"
+    );
+    assert_eq!(all["CronJob rondo-restore"]["spec"]["suspend"], true);
     assert!(all["PrometheusRule rondo"]["spec"]["groups"][0]["rules"].as_array().unwrap().len() > 10);
     let labels = &all["ServiceMonitor rondo"]["spec"]["selector"]["matchLabels"];
     let service = &all["Service rondo-headless"]["metadata"]["labels"];
@@ -210,6 +232,9 @@ fn values_do_what_their_names_say() {
         ("config.seeds=a:1", "use founders"),
         ("founders=4", "at most replicaCount"),
         half_off,
+        ("patches.Service/rnodo.spec.type=NodePort", "Service/rondo-headless"),
+        ("patches.Service.spec.ports[0].nodePort=30700", "spec.ports: each item needs a name"),
+        ("restore.takeOver=true,restore.args={--dry-run}", "restore.takeOver"),
         ("backup.enable=true", "enable"),
         ("tokens.a.scopes={all}", "scopes"),
         ("ingress.enabled=true", "ingress.hosts"),
@@ -330,8 +355,8 @@ fn every_pod_has_the_digits_of_its_tag_and_the_user_that_the_platform_wants() {
     // A number in JSON is a float, as it is in a file and after `--reuse-values`.
     let own = text(&["--set-json", "image.tag=20261229,podSecurityContext.runAsUser=1000660000"]);
     assert_eq!(
-        ["image: ", "image: rondo:20261229\n", r#""runAsUser":1000660000"#].map(|part| own.matches(part).count()),
-        [5; 3]
+        ["image: ", "image: rondo:20261229\n", "runAsUser: 1000660000\n"].map(|part| own.matches(part).count()),
+        [6; 3]
     );
     assert!(!text(&["--api-versions", "security.openshift.io/v1"]).contains("65532"));
 }
@@ -409,8 +434,9 @@ fn the_chart_knows_the_autoscaler_whatever_its_program_is_called() {
         serde_json::json!({"metadata": {"managedFields": managers}})
     };
     let usual = "kube-controller-manager";
-    let sets = [set(usual, usual), set("k3s", "k3s"), set("k3s", "kubectl"), serde_json::json!({})];
+    let sets =
+        [set(usual, usual), set("k3s", "k3s"), set("k3s", "rondo"), set("k3s", "kubectl"), serde_json::json!({})];
     write("values.yaml", &serde_json::json!({ "sets": sets }).to_string());
     let shown = output("helm", &["template", chart.path().to_str().unwrap()]).unwrap();
-    assert!(shown.contains(r#"found: ["true","true","","",]"#), "{shown}");
+    assert!(shown.contains(r#"found: ["true","true","true","","",]"#), "{shown}");
 }

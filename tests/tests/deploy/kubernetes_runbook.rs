@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod autoscaling;
+mod day_two;
+mod disruptions;
 mod regions;
 mod slips;
 mod tls;
@@ -74,7 +76,7 @@ impl Kubernetes {
         let lines = section.lines().take_while(|line| !line.starts_with('#'));
         let commands: Vec<&str> = lines.filter_map(|line| line.strip_prefix("    ")).collect();
         assert!(!commands.is_empty(), "{heading} has no commands");
-        let commands = commands.into_iter().filter(|line| !line.starts_with("docker")).collect::<Vec<_>>().join("\n");
+        let commands = commands.into_iter().filter(|line| !line.contains("docker")).collect::<Vec<_>>().join("\n");
         eprintln!("$ {commands}");
         self.shell(&commands)
     }
@@ -200,7 +202,7 @@ fn manual_the_commands_of_the_page_run_and_no_client_notices() {
     kubernetes.under_load("upgrade", || drop(kubernetes.section("Upgrading")));
     kubernetes.under_load("up", || {
         kubernetes.section("Scaling");
-        kubernetes.members(5);
+        kubernetes.members(6);
     });
     kubernetes.under_load("down", || {
         kubernetes.shell("helm upgrade rondo config/helm/rondo -n rondo --reuse-values --set replicaCount=3");

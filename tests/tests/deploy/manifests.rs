@@ -190,7 +190,7 @@ fn everything_selects_the_pods() {
     assert_eq!(headless["spec"]["clusterIP"], "None");
     assert_eq!(headless["spec"]["publishNotReadyAddresses"], true, "unready nodes have to find each other");
     assert!(clients["spec"]["publishNotReadyAddresses"].is_null(), "clients go to ready nodes only");
-    assert_eq!(kubernetes().len(), 11);
+    assert_eq!(kubernetes().len(), 12);
 }
 
 /// `node/kubernetes` reads the StatefulSet when a pod is stopped.
@@ -204,7 +204,10 @@ fn a_pod_may_read_its_stateful_set_and_nothing_else() {
     assert!(subjects.iter().all(|subject| subject["kind"] == "ServiceAccount" && subject["name"] == account));
     assert_eq!((subjects.len(), binding["roleRef"]["kind"].as_str()), (1, Some("Role")));
     let role = object("Role", binding["roleRef"]["name"].as_str().unwrap());
-    let [set, maps] = &role["rules"].as_sequence().unwrap()[..] else { panic!("two rules: {role:?}") };
+    let [set, maps, events, pods] = &role["rules"].as_sequence().unwrap()[..] else { panic!("four rules: {role:?}") };
+    let others = [events, pods].map(|rule| ["resources", "verbs"].map(|list| texts(&rule[list]).join(" ")));
+    assert_eq!(others, [["events", "create"], ["pods", "get delete"]]);
+    assert_eq!(texts(&pods["resourceNames"]), Vec::from_iter((0..9).map(|pod| format!("rondo-{pod}"))));
     let allowed = [set, maps]
         .map(|rule| ["apiGroups", "resources", "resourceNames", "verbs"].map(|list| texts(&rule[list]).join(" ")));
     assert_eq!(

@@ -54,12 +54,12 @@ app.kubernetes.io/name: {{ include "rondo.name" . }}
 {{- end }}
 
 {{/* Not empty if an autoscaler has set the replicas of this StatefulSet. It runs in the program that also writes the set's status,
-whose name differs between distributions. */}}
+whose name differs between distributions. The nodes set the replicas only on its behalf. */}}
 {{- define "rondo.isAutoscaled" -}}
 {{- $managers := dig "metadata" "managedFields" list . }}
 {{- range $scaler := $managers }}
 {{- range $managers }}
-{{- if and (eq (toString $scaler.subresource) "scale") (eq (toString .subresource) "status") (eq (toString .manager) (toString $scaler.manager)) }}true{{ end }}
+{{- if and (eq (toString $scaler.subresource) "scale") (eq (toString .subresource) "status") (eq (toString $scaler.manager) (toString .manager) "rondo") }}true{{ end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -113,6 +113,44 @@ svc{{ with .Values.clusterDomain }}.{{ . }}{{ end }}
 {{- $names := list "localhost" $name $service (printf "%s.svc" $service) (printf "%s.svc.cluster.local" $service) $pods }}
 {{- with .Values.clusterDomain }}{{ $names = concat $names (list (printf "%s.svc.%s" $service .) (printf "%s.%s" $pods .)) | uniq }}{{ end }}
 {{- concat $names (.Values.tls.names | default list) | join "," }}
+{{- end }}
+
+{{/* What becomes of the chart's own certificate: "issue", "postpone", or nothing. Charts before 0.5.0 ignored later names and kept no
+CA key. An upgrade from them must neither fail for such names, nor change the CA unasked. */}}
+{{- define "rondo.certificateStep" -}}
+{{- $tls := .Values.tls }}
+{{- if and $tls.enabled (not $tls.existingSecret) (not $tls.certManager.enabled) }}
+{{- $secret := lookup "v1" "Secret" (include "rondo.namespace" .) (include "rondo.tlsSecret" .) }}
+{{- $issued := dig "metadata" "annotations" dict $secret }}
+{{- $chart := lookup "v1" "Service" (include "rondo.namespace" .) (include "rondo.name" .) | dig "metadata" "labels" "helm.sh/chart" "" }}
+{{- if not $secret }}issue
+{{- else if and $tls.renewal (ne (include "rondo.value" $tls.renewal) (get $issued "rondo/renewal")) }}issue
+{{- else if eq (include "rondo.dnsNames" .) (get $issued "rondo/names") }}
+{{- else if not (or (hasKey $issued "rondo/names") $tls.names .Values.clusterDomain) }}
+{{- else if and (regexMatch `-0\.[1-4]\.` $chart) (not $tls.replaceCA) }}postpone
+{{- else }}issue
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if a declared bucket may have to wait for an upgrade to finish: the image changes, or an earlier job still waits. */}}
+{{- define "rondo.defersBuckets" -}}
+{{- if .Values.buckets }}
+{{- $name := include "rondo.name" . }}
+{{- range lookup "apps/v1" "StatefulSet" (include "rondo.namespace" .) $name | dig "spec" "template" "spec" "containers" list }}
+{{- if and (eq .name "rondo") (ne .image (include "rondo.image" $)) }}true{{ end }}
+{{- end }}
+{{- range (lookup "batch/v1" "Job" (include "rondo.namespace" .) "").items }}
+{{- if and (hasPrefix (print $name "-buckets-") .metadata.name) (not (.status).succeeded) }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The size of the data volumes in a StatefulSet. */}}
+{{- define "rondo.volumeSize" -}}
+{{- range dig "spec" "volumeClaimTemplates" list . }}
+{{- if eq .metadata.name "data" }}{{ include "rondo.value" .spec.resources.requests.storage }}{{ end }}
+{{- end }}
 {{- end }}
 
 {{/* What the nodes have published of their cluster, as a JSON object. Empty before the founding, and in `helm template`. */}}

@@ -9,7 +9,8 @@ annotations: {{ toJson . }}
 {{- end }}
 
 {{/* A hook that runs one command. Takes a map: root, name, hook, args, and either the account with which it asks the API
-server, or the sources of further files in /etc/rondo for a client of the nodes. */}}
+server, or the sources of further files in /etc/rondo for a client of the nodes. Without a hook, it is an ordinary job of this revision.
+Newer options go into the map `env`, which an older image ignores. */}}
 {{- define "rondo.job" -}}
 {{- $values := .root.Values }}
 {{- $name := include "rondo.name" .root -}}
@@ -17,13 +18,18 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   # A job cannot be changed, so for `kubectl apply` other values make another one.
-  name: {{ $name }}-{{ .name }}-{{ list $values .root.Chart.Version | toJson | sha256sum | trunc 8 }}
+  {{- $inputs := list $values .root.Chart.Version }}
+  {{- if not .hook }}{{ $inputs = append $inputs .root.Release.Revision }}{{ end }}
+  name: {{ $name }}-{{ .name }}-{{ toJson $inputs | sha256sum | trunc 8 }}
   labels: {{- include "rondo.labels" .root | nindent 4 }}
+  {{- if .hook }}
   annotations:
     helm.sh/hook: {{ .hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+  {{- end }}
 spec:
+  {{- if .hook }}
   ttlSecondsAfterFinished: 600
   {{- /* While TLS is being turned off, a client exits with 1 if it reaches a pod that still has it. */}}
   {{- $mayHaveTls := or (contains "rollback" .hook) (hasKey (include "rondo.running" .root | fromJson) "RONDO_TLS_CA_FILE") }}
@@ -31,6 +37,11 @@ spec:
   # Exit codes that another attempt would give again.
   podFailurePolicy:
     rules: [{action: FailJob, onExitCodes: {operator: In, values: [{{ if not $meetsTls }}1, {{ end }}2, 6]}}]
+  {{- else }}
+  # It starts with the rollout, even with --wait, so any refusal may be temporary.
+  backoffLimit: 10
+  ttlSecondsAfterFinished: 604800
+  {{- end }}
   template:
     metadata: {{- include "rondo.jobPod" (list .root "job") | nindent 6 }}
     spec: {{- include "rondo.commandPod" . | nindent 6 }}
@@ -82,8 +93,13 @@ containers:
     args: {{ toJson .args }}
     resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {cpu: 500m, memory: 256Mi}}
     securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-{{- if not .account }}
+    {{- if or .env (not .account) }}
     env:
+    {{- end }}
+      {{- range $variable, $value := .env }}
+      - {name: {{ $variable }}, value: {{ quote $value }}}
+      {{- end }}
+{{- if not .account }}
       - {name: RONDO_ENDPOINT, value: "{{ $values.tls.enabled | ternary "https" "http" }}://{{ $name }}:7700"}
       - {name: RONDO_TOKEN_FILE, value: /etc/rondo/admin-token}
       {{- if $values.tls.enabled }}

@@ -68,7 +68,7 @@ Null changes nothing, because Helm uses it to unset a value, and does not always
 {{- define "rondo.checkPatches" }}
 {{- $accounts := list "" "-secrets" "-prepare" }}
 {{- $suffixes := dict "Service" (list "" "-headless") "ConfigMap" (list "-state" "-ca" "-apply" "-dashboard")
-  "CronJob" (list "-backup" "-restore") "Job" (list "-secrets" "-prepare" "-apply" "-undo") "Pod" (list "-test")
+  "CronJob" (list "-backup" "-restore") "Job" (list "-secrets" "-prepare" "-apply" "-buckets" "-undo") "Pod" (list "-test")
   "ServiceAccount" (append $accounts "-backup") "Role" $accounts "RoleBinding" $accounts }}
 {{- range list "StatefulSet" "PodDisruptionBudget" "NetworkPolicy" "HorizontalPodAutoscaler" "Ingress" "Certificate" "ServiceMonitor" "PrometheusRule" }}
 {{- $_ := set $suffixes . (list "") }}

@@ -20,11 +20,20 @@ metadata:
   labels: {{- include "rondo.labels" . | nindent 4 }}
 data:
   apply.json: {{ dict "buckets" (.Values.buckets | default dict) "tokens" $tokens | toJson | quote }}
+  buckets.json: {{ dict "buckets" (.Values.buckets | default dict) | toJson | quote }}
+{{- /* Helm gives a hook five minutes, which is less than an upgrade takes to finish. Other tools can wait. */}}
+{{- $env := include "rondo.isLive" . | empty | ternary (dict "CHART_DURING_UPGRADE" "wait") dict }}
+{{- if include "rondo.defersBuckets" . }}
+{{- $env = dict "CHART_DURING_UPGRADE" "skip" }}
+---
+{{ include "rondo.job" (dict "root" . "name" "buckets" "hook" "" "sources" (list (first $sources))
+  "args" (list "apply" "/etc/rondo/buckets.json") "env" (dict "CHART_DURING_UPGRADE" "wait")) }}
+{{- end }}
 {{- $args := list "apply" "/etc/rondo/apply.json" }}
 {{- if or .Values.buckets .Values.tokens }}
 {{- $hook := $canGoBack | empty | ternary "post-install,post-upgrade,post-rollback" "post-install,post-upgrade" }}
 ---
-{{ include "rondo.job" (dict "root" . "name" "apply" "hook" $hook "sources" $sources "args" $args) }}
+{{ include "rondo.job" (dict "root" . "name" "apply" "hook" $hook "sources" $sources "args" $args "env" $env) }}
 {{- end }}
 {{- if $canGoBack }}
 {{- /* The secret of a token that was revoked since may be gone. */}}

@@ -2,18 +2,25 @@
 {{- define "rondo.backup.yaml" }}
 {{- $name := include "rondo.name" . }}
 {{- $account := .Values.backup.serviceAccount | default dict }}
-{{- $accountName := $account.name | default ($account.create | default false | ternary (printf "%s-backup" $name) "") }}
 {{- if and $account.annotations (not $account.create) }}{{ fail "backup.serviceAccount.annotations: they need create=true" }}{{ end }}
 {{- if $account.create }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ $accountName }}
+  name: {{ include "rondo.backupAccount" . }}
   labels: {{- include "rondo.labels" . | nindent 4 }}
   annotations: {{- $account.annotations | default dict | toYaml | nindent 4 }}
 ---
 {{- end }}
-# Copies the cluster to S3 (docs/guides/backup.md).
+{{- $place := include "rondo.backupPlace" . }}
+{{- $options := list }}
+{{- if .Values.backup.holdTransactions }}{{ $options = append $options "--hold-transactions" }}{{ end }}
+{{- range .Values.backup.encryptTo }}{{ $options = concat $options (list "--encrypt-to" .) }}{{ end }}
+{{- $backup := dict "root" . "args" (concat (list "backup" $place "--since" "latest" "--keep" (include "rondo.value" .Values.backup.keep)) $options) }}
+{{- $token := get (.Values.tokens | default dict) "backup" | default dict }}
+{{- if and $token (not $token.revoked) }}
+{{- $_ := set $backup "token" (dict "name" ($token.existingSecret | default (printf "%s-token-backup" $name)) "key" "token") }}
+{{- end }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -24,69 +31,38 @@ metadata:
 spec:
   suspend: {{ not .Values.backup.enabled }}
   schedule: {{ .Values.backup.schedule | quote }}
-  # Two backups must not write to one place. The next one continues a backup that was interrupted.
-  concurrencyPolicy: Forbid
+  # A job whose pod cannot start never ends, so Forbid would skip all later backups. The new job resumes an unfinished backup.
+  concurrencyPolicy: Replace
   successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 3
   jobTemplate:
     spec:
       backoffLimit: 3
-      template:
-        metadata: {{- include "rondo.jobPod" (list . "backup") | nindent 10 }}
-        spec:
-          restartPolicy: Never
-          {{- with $accountName }}
-          serviceAccountName: {{ . }}
-          {{- end }}
-          automountServiceAccountToken: false
-          enableServiceLinks: false
-          {{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" }}
-          {{- with index $.Values $field }}
-          {{ $field }}: {{ toJson . }}
-          {{- end }}
-          {{- end }}
-          # fsGroup can read the certificate.
-          securityContext: {{ include "rondo.security" (list . (.Values.tls.enabled | ternary (dict "fsGroup" 65532) dict)) }}
-          containers:
-            - name: rondo
-              image: {{ include "rondo.image" . }}
-              args: [backup, {{ .Values.backup.destination | quote }}, --since, latest, --keep, {{ .Values.backup.keep | quote }}
-                {{- if .Values.backup.holdTransactions }}, --hold-transactions{{ end }}
-                {{- range .Values.backup.encryptTo }}, --encrypt-to, {{ quote . }}{{ end }}]
-              env:
-                # The service leads to any node that is ready.
-                - name: RONDO_ENDPOINT
-                  value: {{ .Values.tls.enabled | ternary "https" "http" }}://{{ $name }}:7700
-                {{- if .Values.tls.enabled }}
-                - name: RONDO_CA_FILE
-                  value: /etc/rondo-tls/ca.crt
-                {{- end }}
-                {{- $token := get (.Values.tokens | default dict) "backup" | default dict }}
-                {{- if and $token (not $token.revoked) }}
-                - name: RONDO_TOKEN
-                  valueFrom:
-                    secretKeyRef: {name: {{ $token.existingSecret | default (printf "%s-token-backup" $name) }}, key: token}
-                {{- end }}
-              envFrom:
-                - secretRef: {name: {{ .Values.backup.existingSecret | default (printf "%s-backup" $name) }}}
-              resources:
-                requests: {cpu: 100m, memory: 256Mi}
-                limits: {memory: 1Gi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
-              {{- if .Values.tls.enabled }}
-              volumeMounts:
-                - {name: tls, mountPath: /etc/rondo-tls, readOnly: true}
-              {{- end }}
-          {{- if .Values.tls.enabled }}
-          volumes:
-            - name: tls
-              secret:
-                secretName: {{ include "rondo.tlsSecret" . }}
-                defaultMode: 288
-                # Clients need only the authority.
-                items: [{key: ca.crt, path: ca.crt}]
-          {{- end }}
+      template: {{- include "rondo.backupPod" $backup | nindent 8 }}
+---
+{{- $wanted := .Values.restore | default dict }}
+{{- $source := $wanted.source | default $place }}
+{{- $args := concat (list "restore" $source) ($wanted.args | default list) }}
+{{- if $wanted.identitySecret }}{{ $args = concat $args (list "--identity" "/etc/rondo-identity/identity") }}{{ end }}
+{{- $restore := dict "root" . "args" $args "identity" $wanted.identitySecret "token" (dict "name" (include "rondo.secret" .) "key" "admin-token") }}
+{{- if $wanted.takeOver }}
+{{- if has "--dry-run" $args }}{{ fail "restore.takeOver: after --dry-run it would back up a cluster that lacks the data" }}{{ end }}
+{{- $_ := set $restore "then" (concat (list "backup" $place "--take-over") $options) }}
+{{- end }}
+# A template for `kubectl create job --from`. A Job in the release would run again after a rollback.
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-restore
+  labels:
+    app.kubernetes.io/name: {{ $name }}-backup
+    {{- include "rondo.chart" . | nindent 4 }}
+spec:
+  suspend: true
+  # February 31, in case someone resumes all CronJobs.
+  schedule: "0 0 31 2 *"
+  jobTemplate:
+    spec:
+      backoffLimit: 0
+      template: {{- include "rondo.backupPod" $restore | nindent 8 }}
 {{- end }}

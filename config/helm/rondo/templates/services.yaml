@@ -15,7 +15,13 @@ spec:
   {{- end }}
   selector: {{- include "rondo.selector" . | nindent 4 }}
   ports:
-    - {name: client, port: 7700, targetPort: client}
+    - name: client
+      port: 7700
+      targetPort: client
+      {{- /* For ingress controllers. Some load balancers would change their health checks because of it. */}}
+      {{- if and (.Values.ingress).enabled .Values.tls.enabled (ne .Values.service.type "LoadBalancer") }}
+      appProtocol: https
+      {{- end }}
 ---
 # The DNS names of the pods. They resolve before a pod is ready, because nodes must find each other to become ready.
 apiVersion: v1

@@ -16,7 +16,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::print;
 
 /// How long the authority is valid, in days.
-const AUTHORITY_DAYS: u16 = 3_650;
+pub(super) const AUTHORITY_DAYS: u16 = 3_650;
 
 /// `rondo cert`.
 #[derive(Clone, Debug, Args)]
@@ -33,9 +33,9 @@ pub(crate) struct CertArgs {
 }
 
 /// The key and the certificate of the authority.
-struct Authority {
+pub(super) struct Authority {
     key: KeyPair,
-    certificate: Certificate,
+    pub(super) certificate: Certificate,
 }
 
 pub(crate) fn run(args: &CertArgs) -> Result<(), Failure> {
@@ -72,13 +72,6 @@ fn failed(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::Failed(format!("{}: {error}", path.display()))
 }
 
-/// Returns the certificate of a new authority, one for these names, and the key of that one. The authority signs no other.
-pub(crate) fn with_own_authority(names: &[String]) -> Result<[String; 3], Failure> {
-    let authority = Authority::of(KeyPair::generate().map_err(refused(Path::new("the authority")))?)?;
-    let (certificate, key) = authority.sign(names, AUTHORITY_DAYS)?;
-    Ok([authority.certificate.pem(), certificate, key])
-}
-
 impl Authority {
     /// Reads the authority of a folder, or makes one. No file of an existing one is replaced.
     fn in_folder(dir: &Path) -> Result<Self, Failure> {
@@ -108,7 +101,7 @@ impl Authority {
     }
 
     /// Makes the certificate of an authority with this key.
-    fn of(key: KeyPair) -> Result<Self, Failure> {
+    pub(super) fn of(key: KeyPair) -> Result<Self, Failure> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "Rondo private authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -119,7 +112,7 @@ impl Authority {
     }
 
     /// Returns a certificate for these names, and its key.
-    fn sign(&self, names: &[String], days: u16) -> Result<(String, String), Failure> {
+    pub(super) fn sign(&self, names: &[String], days: u16) -> Result<(String, String), Failure> {
         let refused = refused(Path::new(&names[0]));
         let mut params = CertificateParams::new(names).map_err(&refused)?;
         params.distinguished_name.push(DnType::CommonName, names[0].as_str());

@@ -1,5 +1,6 @@
 //! `rondo secret`: changes the cluster's secret while the nodes run, and makes the secrets of a chart.
 
+mod certificate;
 mod kubernetes;
 
 use std::path::{Path, PathBuf};

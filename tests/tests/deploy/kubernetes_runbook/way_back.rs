@@ -173,7 +173,7 @@ fn manual_applications_and_backups_go_on_after_the_loss_of_all_volumes() {
     // The new pods have a user as OpenShift assigns one.
     kubernetes.set("podSecurityContext.runAsUser=1000660000,podSecurityContext.runAsGroup=0");
     assert_eq!(kubernetes.shell(&format!("{ROLLED_OUT} >&2; {RONDO} ls app-data")), "");
-    kubernetes.section("Restoring");
+    kubernetes.section("Restoring from your own machine");
     assert_eq!(keys(), before);
     kubernetes.section("Copies on your own machine");
     kubernetes.shows(&format!("{RONDO} status"), "Everything is all right");
