@@ -74,6 +74,11 @@ impl Call {
         Self { key: key.clone(), operation, generation: None, waits: false, was_attempted: false, is_held: false }
     }
 
+    /// A plain read.
+    pub fn read(key: &Key) -> Self {
+        Self::new(key, Operation::Read)
+    }
+
     /// For `request`, see [`Step::request`].
     fn step(id: &IntentId, request: u64, action: Action) -> Self {
         let step = Step { serial: id.serial, request, action };
@@ -94,7 +99,7 @@ pub struct Turn {
     pub answer: Option<TransactionResult>,
     /// The time to wait before the calls.
     pub pause: Duration,
-    /// The calls to make, all at once. Their replies go to [`Transaction::on_replies`]. If there are none, the work is done.
+    /// The calls to make, in any order. Their replies go to [`Transaction::on_replies`]. If there are none, the work is done.
     pub calls: Vec<Call>,
 }
 
@@ -248,7 +253,7 @@ impl Transaction {
 
     /// A read of each key. After a call that has timed out, only these tell which intents the transaction has left.
     pub fn look_at_keys(&self) -> Vec<Call> {
-        self.entries.iter().map(|entry| Call::new(&entry.key, Operation::Read)).collect()
+        self.entries.iter().map(|entry| Call::read(&entry.key)).collect()
     }
 
     /// Whether the present attempt has laid this intent.

@@ -94,7 +94,7 @@ pub use crate::versions::{
 };
 
 use crate::Key;
-use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions};
+use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions, Keyspace};
 use crate::versions::{ActorId, Object};
 use directory::disk_space;
 use directory::lifecycle::Lifecycle;
@@ -373,6 +373,12 @@ impl Store {
     pub fn try_read(&self, key: &Key, planned: Epoch) -> Result<Stored, StoreError> {
         let stored = self.inner.read(key, IoMode::NonBlocking).ok_or(StoreError::NeedsDisk)?;
         self.inner.unless_moved(key, planned, stored)
+    }
+
+    /// The approximate size of a key's row, without reading a large value. `None` if it would have to wait for the disk.
+    pub fn try_size(&self, key: &Key) -> Option<usize> {
+        let cached = self.inner.value_cache.get(key.row()).map(|envelope| envelope.len());
+        cached.or_else(|| self.inner.engine.size_from_memory(Keyspace::Objects, key.row()))
     }
 
     /// The published state of a key, whatever the topology. For inspections and tests. May wait for the disk.

@@ -271,6 +271,11 @@ impl Node {
         self.process_status("VmRSS:") * 1_024
     }
 
+    /// The resident memory that the system cannot reclaim, because no file backs it.
+    pub fn anonymous_bytes(&self) -> u64 {
+        self.process_status("RssAnon:") * 1_024
+    }
+
     /// The most memory that the process has had resident.
     pub fn peak_bytes(&self) -> u64 {
         self.process_status("VmHWM:") * 1_024

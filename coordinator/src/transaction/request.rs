@@ -88,6 +88,8 @@ pub enum Cause {
     TooEarly,
     /// The deadline has passed while the transaction waited for others.
     Contended,
+    /// The node's memory budget had no room for the values in time.
+    OverBudget,
 }
 
 impl TransactionFailure {

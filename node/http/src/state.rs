@@ -10,7 +10,7 @@ use rondo_config::{HttpLimits, Settings};
 use rondo_coordinator::Bucket;
 use rondo_metrics::Metrics;
 use rondo_ring::View;
-use rondo_server::{Readiness, Service, panics};
+use rondo_server::{Budget, Readiness, Service, panics};
 use rondo_storage::versions::ContextTokens;
 use tower_http::cors::CorsLayer;
 
@@ -33,7 +33,10 @@ pub struct SharedHttpState {
     metrics: Arc<Metrics>,
     pub(crate) counters: Arc<HttpCounters>,
     pub(crate) in_flight: Arc<Limits>,
+    pub(crate) budget: Arc<Budget>,
     pub(crate) writes: Arc<Backlog>,
+    /// Apart from the reads and writes, because transactions also wait for each other.
+    pub(crate) transactions: Arc<Backlog>,
     pub(crate) listings: Arc<Backlog>,
     pub(crate) spare_room: SpareRoom,
     pub(crate) catch_ups: Arc<CatchUps>,
@@ -65,6 +68,14 @@ impl SharedHttpState {
             unit,
             move || bytes.in_flight.upload_bytes.load(Ordering::Relaxed) as f64,
         );
+        let budget = Budget::new(limits.body_bytes_in_flight as usize);
+        let measured = budget.clone();
+        metrics.register_gauge(
+            "http_memory_reserved",
+            "Memory that listings, batches and transactions have reserved",
+            Some(prometheus_client::registry::Unit::Bytes),
+            move || measured.reserved() as f64,
+        );
         let cross_origin = cross_origin::allowing(&settings.cors_origins);
         let (public_metrics, slow) = (settings.public_metrics, SlowLog::new(settings.log.slow()));
         Arc::new(Self {
@@ -73,7 +84,9 @@ impl SharedHttpState {
             metrics,
             counters,
             in_flight,
+            budget,
             writes: Backlog::of_objects(),
+            transactions: Backlog::of_objects(),
             listings: Backlog::of_listings(),
             spare_room: SpareRoom::new(settings),
             cross_origin,

@@ -1,6 +1,7 @@
 //! What every layer may use: the handling of panics, background tasks, the event history, and limits on memory and traffic.
 
 pub(crate) mod aside;
+pub(crate) mod budget;
 pub(crate) mod events;
 pub mod memory;
 pub mod panics;

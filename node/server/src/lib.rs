@@ -34,6 +34,7 @@ pub use background::scrub::{ScrubStatus, Scrubber};
 pub use background::stability::{ReapingStatus, StabilityDriver};
 pub use background::usage::{BucketUsage, ClusterUsage, UsageCounter};
 pub use base::aside::aside;
+pub use base::budget::{Budget, Reservation};
 pub use base::events::{Event, EventKind, EventLog};
 pub use base::memory;
 pub use base::panics;
@@ -57,7 +58,7 @@ pub use observe::health;
 pub use observe::overview::{ClientRequests, Overview};
 pub use observe::staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
 pub use request::steps::Answered;
-pub use request::transaction::{TransactionStatus, Transactions};
+pub use request::transaction::{ReadyTransaction, TransactionStatus, Transactions};
 pub use request::watch::{
     CATCH_UP_BYTES, KeyStates, Missed, Place, Sent, Subscription, WatchEvent, WatchRefused, Watches,
 };

@@ -225,6 +225,11 @@ impl Engine for DiskEngine {
         }
     }
 
+    fn size_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+        self.check_open().ok()?;
+        self.core.catalogue.now().size(keyspace, key)
+    }
+
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.check_open()?;
         if key.is_empty() || key.len() > KEY_BYTES_MAX {

@@ -266,6 +266,12 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
+    /// The approximate length of a key's value, or 0 if it has none. Like [`get_from_memory`](Self::get_from_memory), it never
+    /// waits for the disk, and returns `None` instead. A large value is not read.
+    fn size_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+        Some(self.get_from_memory(keyspace, key)?.ok()?.map_or(0, |value| value.len()))
+    }
+
     /// Returns the last published value of a key.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 

@@ -58,7 +58,7 @@ pub(crate) struct Turn {
 }
 
 impl Backlog {
-    /// For reads, or for writes.
+    /// For reads, for writes, or for transactions.
     pub(crate) fn of_objects() -> Arc<Self> {
         Arc::new(Self(Mutex::new(State { requests_min: OBJECTS_MIN, ..State::default() })))
     }

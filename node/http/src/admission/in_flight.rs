@@ -23,8 +23,8 @@ pub(crate) struct Limits {
     bytes_max: u64,
 }
 
-/// Maximum number of listings in flight. Each holds pages of keys in memory.
-const LISTINGS_MAX: u64 = 128;
+/// Maximum number of listings in flight. Their pages count in the memory budget.
+const LISTINGS_MAX: u64 = 512;
 /// A GET holds its value about this many times: once from each owner, and in the response.
 const READ_COPIES: u64 = 4;
 /// This many GETs fit into the limit, whatever the size of their values. An access token has its share of them.
@@ -40,6 +40,8 @@ pub(super) enum Limited {
     UploadBytes,
     ReadBytes,
     ResponseBytes,
+    /// Transactions that wait for a hot key may have half of the uploads and requests. The rest stays for other keys.
+    QueuedBytes,
 }
 
 /// A part of a limit, until this is dropped.
@@ -59,6 +61,11 @@ impl Limits {
     pub(super) fn take(self: &Arc<Self>, what: Limited, amount: usize, client: &Client) -> Result<Held, Problem> {
         let mut held = Held { node: self.clone(), client: client.clone(), what, amount: 0 };
         held.grow_to(amount).map(|()| held)
+    }
+
+    /// The size at which an upload takes equal parts of the limits on bytes and on requests.
+    pub(super) fn bytes_per_request(&self) -> usize {
+        (self.bytes_max / self.requests_max) as usize
     }
 
     /// What a GET counts as. The size of its value is not known yet, so it counts like the client's recent ones.
@@ -90,6 +97,7 @@ impl Limited {
             Self::UploadBytes => &of.upload_bytes,
             Self::ReadBytes => &of.read_bytes,
             Self::ResponseBytes => &of.response_bytes,
+            Self::QueuedBytes => &of.queued_bytes,
         }
     }
 
@@ -103,6 +111,10 @@ impl Limited {
                 (node.bytes_max, ["expected byte of reads", "expected bytes of reads"], Reason::ReadBytes)
             }
             Self::ResponseBytes => (node.bytes_max, ["byte of responses", "bytes of responses"], Reason::ResponseBytes),
+            Self::QueuedBytes => {
+                let what = ["byte of queued transactions", "bytes of queued transactions"];
+                (node.bytes_max / 2, what, Reason::QueuedTransactions)
+            }
         }
     }
 }
@@ -157,6 +169,7 @@ mod tests {
             (Limited::Requests, 2, Reason::Requests),
             (Limited::Listings, LISTINGS_MAX, Reason::Listings),
             (Limited::ResponseBytes, 3, Reason::ResponseBytes),
+            (Limited::QueuedBytes, 1, Reason::QueuedTransactions),
             (Limited::UploadBytes, 3, Reason::UploadBytes),
         ] {
             held.extend((0..max).map(|_| limits.take(what, 1, ANY).unwrap()));

@@ -22,8 +22,10 @@ reasons! {
     UploadBytes = "upload_bytes",
     ReadBytes = "read_bytes",
     ResponseBytes = "response_bytes",
-    /// The access token has its share of one of the five limits above.
+    QueuedTransactions = "queued_transactions",
+    /// The access token has its share of one of the six limits above.
     TokenShare = "token_share",
+    MemoryBudget = "memory_budget",
     TokenRate = "token_rate",
     BucketRate = "bucket_rate",
     Backlog = "backlog",

@@ -11,7 +11,6 @@ use rondo_host::spawn_blocking;
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
-use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::Serial;
 
 use crate::base::workers::Worker;
@@ -51,9 +50,13 @@ pub(crate) async fn sweep(driver: Arc<Driver>, worker: Worker) {
         seen = ids.map(|id| seen.remove_entry(&id).unwrap_or((id, now))).collect();
         let older_than =
             |age: Duration| Vec::from_iter(seen.iter().filter(|(_, since)| now >= **since + age).map(|(id, _)| id));
-        let (due, stuck) = (older_than(patience + GRACE), older_than(STUCK_AFTER).len());
+        // An abort would only make a transaction on large values begin again.
+        let sizes = driver.local_sizes(seen.keys().map(|(key, _)| key));
+        let due = older_than(patience + GRACE + sizes.time_to_write());
+        let stuck = older_than(STUCK_AFTER + sizes.time_to_write()).len();
         driver.transactions.count(|status| (status.intents, status.stuck_intents) = (seen.len() as u64, stuck as u64));
-        for some in due.chunks(AT_ONCE) {
+        let chunks = Vec::from_iter(due.chunks(AT_ONCE).flat_map(|ids| sizes.chunks(ids.to_vec(), |id| &id.0)));
+        for some in chunks {
             let deadline = driver.clock.now() + patience + RESOLVING_MAX;
             let swept = join_all(some.iter().map(|(key, serial)| resolve(&driver, key, *serial, deadline))).await;
             if swept.contains(&false) {
@@ -77,15 +80,7 @@ fn owns(driver: &Driver, key: &Key) -> bool {
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now) -> bool {
     // This copy may be out of date, or have a version that no majority has accepted. Even a closed bucket tells that.
     let mut errand = Errand { deadline, trace: None, caller: Caller::Restore };
-    let read = Call {
-        key: key.clone(),
-        operation: Operation::Read,
-        generation: None,
-        waits: false,
-        was_attempted: false,
-        is_held: false,
-    };
-    let Ok(RegisterAnswer::Read(read)) = driver.call(read, &errand).await else { return false };
+    let Ok(RegisterAnswer::Read(read)) = driver.call(Call::read(key), &errand).await else { return false };
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
         return driver.clone().settle(key.clone(), 0).await.is_ok();
     };

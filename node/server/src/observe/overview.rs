@@ -5,6 +5,7 @@ mod checks;
 mod history;
 mod hot_buckets;
 mod lag;
+mod machines;
 mod samples;
 mod stalls;
 mod summary;
@@ -55,6 +56,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const REUSE_FOR: Duration = Duration::from_millis(500);
 /// Maximum number of keys whose copies are collected at the same time. Each copy may have several MiB.
 const INSPECTIONS_MAX: usize = 4;
+/// How long a further one waits for its turn.
+const INSPECTION_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Reads the numbers of client requests since the start.
 pub type ClientRequests = Box<dyn Fn() -> RequestCounts + Send + Sync>;
@@ -105,6 +108,7 @@ pub(crate) struct Reporter {
     collected: tokio::sync::Mutex<Option<(Now, Arc<Reports>)>>,
     inspections: Semaphore,
     checks: checks::Checks,
+    machines: machines::Machines,
 }
 
 /// The reports of the members that have answered.
@@ -124,6 +128,7 @@ impl Reporter {
             collected: tokio::sync::Mutex::default(),
             inspections: Semaphore::new(INSPECTIONS_MAX),
             checks: checks::Checks::default(),
+            machines: machines::Machines::default(),
         })
     }
 
@@ -241,6 +246,7 @@ impl Reporter {
             // A node that is starting has not judged its disk yet. With an answer it would count as a sound owner.
             Some(Question::Checks) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings()),
+            Some(Question::Machine) => encode(&self.machines.own()),
             Some(Question::Lags) => encode(&self.lags()),
             Some(Question::Holdings) => encode(&self.parts.regions.holdings(self.parts.node)),
             Some(Question::Reach) => encode(&self.reach()),
@@ -362,7 +368,8 @@ impl Overview<'_> {
     /// What the members hold of a key, as far as they answer within a second. All are asked, because any of them may
     /// keep a hint. `None` if too many such requests are in progress.
     pub async fn copies(&self, view: &View, key: &Key) -> Option<BTreeMap<NodeId, KeyCopy>> {
-        let _permit = self.reporter.inspections.try_acquire().ok()?;
+        let _permit =
+            tokio::time::timeout(INSPECTION_PATIENCE, self.reporter.inspections.acquire()).await.ok()?.ok()?;
         let question = Question::Copy(key.row().clone());
         let asking = self.ask::<Option<KeyCopy>>(view, others(view), &question);
         let (answers, own) = tokio::join!(asking, self.own_copy(key.clone()));

@@ -2,6 +2,7 @@
 
 mod queues;
 mod resolving;
+mod sizes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,18 +10,21 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rondo_coordinator::transaction::{
-    Call, Cause, Line, Manner, Moment, READS_AT_ONCE, Transaction, TransactionAnswer, TransactionFailure,
+    Call, Cause, Line, Manner, Moment, READS_AT_ONCE, Reply, Transaction, TransactionAnswer, TransactionFailure,
     TransactionRequest, TransactionResult,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer, Trace};
-use rondo_simulation::mutant;
+use rondo_simulation::{mutant, reached};
+use rondo_storage::store::Operation;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use crate::base::budget::Reservation;
 use crate::base::panics::vital;
 use crate::request::drive::Driver;
 use queues::{Queues, Turns};
 use resolving::span;
+use sizes::Sizes;
 
 pub(crate) use resolving::{Caller, Errand};
 
@@ -84,12 +88,32 @@ impl Transactions {
     }
 }
 
+/// A transaction that is first in this node's queues for all of its keys.
+pub struct ReadyTransaction {
+    request: TransactionRequest,
+    turns: Turns,
+    trace: Option<Arc<Trace>>,
+}
+
+/// A transaction that has its memory.
+struct Job {
+    request: TransactionRequest,
+    trace: Option<Arc<Trace>>,
+    sizes: Sizes,
+    memory: Arc<Reservation>,
+    client: oneshot::Sender<TransactionResult>,
+}
+
+fn over_budget() -> TransactionFailure {
+    TransactionFailure::not_applied(None, Cause::OverBudget)
+}
+
 impl Driver {
-    pub(crate) async fn transaction(
-        self: &Arc<Self>,
+    pub(crate) async fn queue_transaction(
+        &self,
         mut request: TransactionRequest,
         trace: Option<Arc<Trace>>,
-    ) -> TransactionResult {
+    ) -> Result<ReadyTransaction, TransactionFailure> {
         request.attempt.asked_us = self.local.store().clock().fastest_us();
         let keys = request.lines.iter().filter(|line| !line.reads()).map(|Line { key, .. }| key.clone()).collect();
         let on_wait = || self.transactions.count(|status| status.waits += 1);
@@ -97,23 +121,28 @@ impl Driver {
         let turns = self.transactions.queues.wait_in_time(keys, self.clock.instant(request.deadline), on_wait).await;
         drop(queued);
         let turns = turns.ok_or(TransactionFailure::not_applied(None, Cause::Contended))?;
+        Ok(ReadyTransaction { request, turns, trace })
+    }
+
+    pub(crate) async fn transaction(
+        self: &Arc<Self>,
+        ready: ReadyTransaction,
+        memory: Arc<Reservation>,
+    ) -> TransactionResult {
+        let ReadyTransaction { request, turns, trace } = ready;
+        let sizes = vital(self.reserve(&request, &memory)).await.ok_or_else(over_budget)?;
         let (client, answered) = oneshot::channel();
         self.transactions.count(|status| status.running += 1);
         // In a task of its own, so that a client that disconnects leaves no intents.
-        rondo_host::spawn(self.clone().coordinate_in_turn(request, turns, trace, client));
+        rondo_host::spawn(self.clone().coordinate_in_turn(Job { request, trace, sizes, memory, client }, turns));
         let cause = Cause::Key(Failure::TimedOut { required: 0, acked: 0, n: 0, outcome: Outcome::Unknown });
         answered.await.unwrap_or(Err(TransactionFailure { line: None, cause, outcome: Outcome::Unknown }))
     }
 
-    async fn coordinate_in_turn(
-        self: Arc<Self>,
-        request: TransactionRequest,
-        turns: Turns,
-        trace: Option<Arc<Trace>>,
-        client: oneshot::Sender<TransactionResult>,
-    ) {
+    async fn coordinate_in_turn(self: Arc<Self>, job: Job, turns: Turns) {
         // A transaction that is stuck on one key must not hold up those that only share another one. They may abort it by then.
-        let (patience, mut work) = (self.patience(), Box::pin(vital(self.coordinate(request, trace, client))));
+        let patience = self.patience() + job.sizes.time_to_write();
+        let mut work = Box::pin(vital(self.coordinate(job)));
         let is_done = tokio::time::timeout(patience, &mut work).await.is_ok();
         drop(turns);
         if !is_done {
@@ -122,12 +151,8 @@ impl Driver {
         self.transactions.count(|status| status.running -= 1);
     }
 
-    async fn coordinate(
-        self: &Arc<Self>,
-        request: TransactionRequest,
-        trace: Option<Arc<Trace>>,
-        client: oneshot::Sender<TransactionResult>,
-    ) {
+    async fn coordinate(self: &Arc<Self>, Job { request, trace, mut sizes, memory, client }: Job) {
+        let only_reads = request.lines.iter().all(Line::reads);
         let (mut errand, mut client) =
             (Errand { deadline: request.deadline, trace, caller: Caller::Client }, Some(client));
         let (mut transaction, mut turn) = Transaction::start(request, rondo_host::random(), self.clock.now());
@@ -141,6 +166,14 @@ impl Driver {
             if turn.calls.is_empty() {
                 break;
             }
+            // Sizes are unknown only in the first round of reads, so a transaction that waits here has no intents.
+            if only_reads
+                && !sizes.are_known()
+                && !self.resize_in_time(&memory, sizes.bytes_to_read(memory.budget()), errand.deadline).await
+            {
+                drop(client.map(|client| client.send(Err(over_budget()))));
+                return;
+            }
             if mutant("abandons transactions") && rondo_host::random() >> 61 == 0 {
                 return;
             }
@@ -148,11 +181,14 @@ impl Driver {
                 sleep(turn.pause).await;
             }
             if client.is_none() {
-                errand.deadline = self.clock.now() + TIDYING_MAX;
+                errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
             tracing::trace!(target: "rondo::transaction", "{}", transaction.step());
             let _span = span(errand.trace.as_deref(), transaction.step());
-            let replies = join_all(turn.calls.into_iter().map(|call| self.call_resolving(call, &errand))).await;
+            let replies = match turn.calls[0].operation {
+                Operation::Read => self.read_and_measure(turn.calls, &mut sizes, &memory, &errand).await,
+                _ => self.write_in_chunks(turn.calls, &sizes, &errand).await,
+            };
             has_timed_out |= replies.iter().any(|reply| matches!(reply, Err(Failure::TimedOut { .. })));
             let moment = Moment { now: self.clock.now(), wall_us: self.local.store().clock().now_us() };
             if client.as_ref().is_some_and(oneshot::Sender::is_closed) {
@@ -161,11 +197,48 @@ impl Driver {
             turn = transaction.on_replies(replies, moment);
         }
         if has_timed_out && !mutant("leaves intents at the deadline") {
-            for reads in transaction.look_at_keys().chunks(READS_AT_ONCE) {
-                errand.deadline = self.clock.now() + TIDYING_MAX;
-                join_all(reads.iter().map(|read| self.tidy(read.clone(), &transaction, &errand))).await;
+            for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
+                for reads in chunk.chunks(READS_AT_ONCE) {
+                    errand.deadline = self.clock.now() + TIDYING_MAX;
+                    join_all(reads.iter().map(|read| self.tidy(read.clone(), &transaction, &errand))).await;
+                }
             }
         }
+    }
+
+    async fn write_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &Errand) -> Vec<Reply> {
+        let mut replies = Vec::new();
+        let chunks = sizes.chunks(calls, |call| &call.key);
+        if chunks.len() > 1 {
+            reached("steps in chunks");
+        }
+        for chunk in chunks {
+            // After the deadline, no call waits for its reply. All remaining rows would be sent at once.
+            if !replies.is_empty() && self.clock.now() >= errand.deadline {
+                replies.extend(chunk.iter().map(|call| Err(self.not_sent(call))));
+            } else {
+                replies.extend(join_all(chunk.into_iter().map(|call| self.call_resolving(call, errand))).await);
+            }
+        }
+        replies
+    }
+
+    fn not_sent(&self, call: &Call) -> Failure {
+        let n = self.buckets.get(call.key.bucket()).n.get();
+        Failure::TimedOut { required: n / 2 + 1, acked: 0, n, outcome: Outcome::NotApplied }
+    }
+
+    async fn read_and_measure(
+        self: &Arc<Self>,
+        reads: Vec<Call>,
+        sizes: &mut Sizes,
+        memory: &Reservation,
+        errand: &Errand,
+    ) -> Vec<Reply> {
+        let replies = join_all(reads.iter().map(|read| self.call_resolving(read.clone(), errand))).await;
+        reads.into_iter().zip(&replies).for_each(|(read, reply)| sizes.note(read.key, reply));
+        memory.set(sizes.known_bytes());
+        replies
     }
 
     /// Resolves the intent that a transaction has left on one key, as any other request could. A deadline often passes in the

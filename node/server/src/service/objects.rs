@@ -8,6 +8,7 @@ use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{ConsistencyLevel, Failure, QuorumKind, ReadAnswer, Trace, WriteAnswer};
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
+use rondo_storage::Key;
 use rondo_storage::store::Attempt;
 use rondo_storage::versions::{CausalContext, Series};
 use tokio::time::timeout_at;
@@ -18,6 +19,11 @@ use crate::request::steps::Answered;
 use crate::service::{Service, SharedServices};
 
 impl Service {
+    /// The approximate size of what a key holds. `None` if this node has no replica of it, or would have to wait for its disk.
+    pub fn stored_bytes(&self, key: &Key) -> Option<usize> {
+        vital_call(|| self.driver.stored_bytes(key))
+    }
+
     /// How old the first attempt of a request may be, if its client has sent this age (V15).
     pub fn age_on_arrival(&self, sent: Duration) -> Duration {
         if mutant("takes a repetition for instant") {

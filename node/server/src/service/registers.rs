@@ -7,10 +7,11 @@ use rondo_coordinator::{Failure, Outcome, RegisterAnswer, RegisterRequest, Trace
 use rondo_ring::ClusterVersion;
 use rondo_storage::Key;
 
+use crate::base::budget::Reservation;
 use crate::base::panics::{vital, vital_call};
 use crate::request::register::without_owners;
 use crate::request::steps::Answered;
-use crate::request::transaction::Caller;
+use crate::request::transaction::{Caller, ReadyTransaction};
 use crate::service::Service;
 
 impl Service {
@@ -42,10 +43,20 @@ impl Service {
         vital_call(|| self.driver.local.store().registers().counter_reached(key))
     }
 
-    /// Carries out all lines or none, or reads all keys at one instant. The trace is sent with every operation to the peers.
-    pub async fn transaction(&self, request: TransactionRequest, trace: Option<Arc<Trace>>) -> TransactionResult {
+    /// Waits for this node's earlier transactions on the same keys. The trace is sent with every operation to the peers.
+    pub async fn queue_transaction(
+        &self,
+        request: TransactionRequest,
+        trace: Option<Arc<Trace>>,
+    ) -> Result<ReadyTransaction, TransactionFailure> {
         self.admit_transaction(&request)?;
-        let result = self.driver.transaction(request, trace).await;
+        let ready = self.driver.queue_transaction(request, trace).await;
+        ready.inspect_err(|_| self.driver.transactions.count(|status| status.failed += 1))
+    }
+
+    /// Carries out all lines or none, or reads all keys at one instant. `memory` is resized for the stored values.
+    pub async fn transaction(&self, ready: ReadyTransaction, memory: Arc<Reservation>) -> TransactionResult {
+        let result = self.driver.transaction(ready, memory).await;
         self.driver.transactions.count_result(&result);
         result
     }

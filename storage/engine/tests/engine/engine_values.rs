@@ -143,6 +143,24 @@ fn damage(dir: &Path, wanted: &[u8]) {
 
 /// Small tables make merges take steps. Values are first kept with their keys, and then converted by merges.
 #[test]
+fn the_size_of_a_value_is_known_wherever_it_is_and_however_well_it_compresses() {
+    let mut subject = Subject::apart(options());
+    let zeros = Write { keyspace: Keyspace::Objects, key: key(1), value: Some(vec![0; 30_000].into()) };
+    commit_with(&subject.engine, Batch::from_vec(vec![zeros]), Durability::Interval).unwrap();
+    subject.write(2, Some(LARGE));
+    subject.write(3, Some(100));
+    subject.write(4, None);
+    let hundreds = |number| {
+        // Brings the blocks into the page cache.
+        subject.engine.get(Keyspace::Objects, &key(number)).unwrap();
+        subject.engine.size_from_memory(Keyspace::Objects, &key(number)).unwrap() / 100
+    };
+    assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);
+    subject.flush();
+    assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);
+}
+
+#[test]
 #[ignore = "takes long: make test-all"]
 fn long_random_histories_agree_with_the_model() {
     let first = from_env("RONDO_TEST_SEED", 0);

@@ -19,6 +19,8 @@ pub struct TransactionPlan {
     pub followed_every: Option<Duration>,
     /// Whether coordinators drop some transactions at any step, until the faults end.
     pub are_abandoned: bool,
+    /// The memory budget of each node, if it is not the default.
+    pub budget_bytes: Option<u64>,
 }
 
 /// Clients use lists and accounts in the clusters and under the faults of other kinds. The clients of those kinds do little.
@@ -41,7 +43,7 @@ pub fn transactions(seed: u64) -> Setup {
     let are_abandoned = random.chance(300) && !drawn.plan.is_calm() && !drawn.has_only_broken_links();
     Setup {
         kind: "transactions",
-        transactions: Some(TransactionPlan { mix, followed_every, are_abandoned }),
+        transactions: Some(TransactionPlan { mix, followed_every, are_abandoned, budget_bytes: None }),
         clients: 3,
         think: drawn.think.max(drawn.heals_at / 100),
         workload: None,

@@ -13,7 +13,7 @@ const BOTH: &[Data] = &[Data::Lists, Data::Accounts];
 /// Clients contend for four keys, and nothing fails. The deadline passes before a waiter would abort anybody.
 fn contended(seed: u64, data: &'static [Data], seconds: u64) -> Setup {
     let mix = Mix { data, clients: 5, keys: 4, think: ms(100), timeout: ms(950) };
-    let transactions = Some(TransactionPlan { mix, followed_every: None, are_abandoned: false });
+    let transactions = Some(TransactionPlan { mix, followed_every: None, are_abandoned: false, budget_bytes: None });
     Setup { transactions, clients: 1, think: ms(300), ..quiet(seed, 4, (3, 2), seconds) }
 }
 
@@ -62,6 +62,16 @@ fn others_end_the_transactions_that_are_slow_or_abandoned() {
         setup
     };
     run_these([first(abandoned, 2), first(delayed_lists, 1)]).check(&["homes aborted", "intents resolved"]);
+}
+
+#[test]
+fn transactions_that_write_few_rows_at_a_time_stay_serializable() {
+    let with_small_budget = |seed| {
+        let mut setup = delayed(seed, BOTH);
+        setup.transactions.iter_mut().for_each(|plan| plan.budget_bytes = Some(2 << 10));
+        setup
+    };
+    run_these([first(with_small_budget, 2)]).check(&["steps in chunks", "transactions that appended"]);
 }
 
 #[test]

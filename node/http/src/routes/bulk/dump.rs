@@ -1,7 +1,7 @@
 //! `GET /v1/kv/{bucket}?values=true`: the keys of a bucket with their values, as lines that `POST /v1/batch` takes
 //! back.
 //!
-//! Several keys are read at a time, and their lines are sent in the order of the keys. The values in memory are bounded
+//! Several keys are read at a time, and their lines are sent in the order of the keys. Their memory is reserved
 //! by the sizes in the listing. In a group, the listing has brought most values already.
 
 use std::collections::VecDeque;
@@ -12,8 +12,8 @@ use http::HeaderMap;
 use rondo_api::push;
 use rondo_coordinator::{Failure, ListAnswer, ListItem, ReadAnswer, Trace};
 use rondo_lines::{Spelling, dump_line};
-use rondo_server::aside;
 use rondo_server::panics::contained;
+use rondo_server::{Reservation, aside};
 use rondo_storage::Key;
 use rondo_storage::index::Search;
 use rondo_storage::store::Selection;
@@ -36,8 +36,6 @@ use crate::telemetry::request_timing::RequestTiming;
 
 /// Maximum number of keys that a dump reads at a time.
 pub(crate) const CONCURRENT_MAX: usize = 16;
-/// Maximum size of the values that a dump reads at a time. A larger value is read alone.
-pub(crate) const BYTES_MAX: u64 = 8 << 20;
 /// Lines are sent once they have this many bytes, or when the next one is not ready.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -63,6 +61,7 @@ impl LineForm {
 struct RunningRead {
     bytes: u64,
     line: JoinHandle<Result<Vec<u8>, Problem>>,
+    _memory: Reservation,
 }
 
 impl Drop for RunningRead {
@@ -91,9 +90,7 @@ pub(crate) async fn send(
     let mut lines = Lines { pieces, running: VecDeque::new(), bytes: 0, out: Vec::new(), count: 0 };
     let selection = Arc::new(listing.selection().clone());
     for ListItem { key, bytes, .. } in &page.items {
-        while lines.running.len() >= CONCURRENT_MAX || lines.bytes > 0 && lines.bytes + bytes > BYTES_MAX {
-            lines.next().await?;
-        }
+        let memory = lines.make_room(state, listing, *bytes).await?;
         // A follower gets only what a read has settled.
         let envelope = page.envelopes.get(key).filter(|_| !listing.options.is_settled).cloned();
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
@@ -101,7 +98,7 @@ pub(crate) async fn send(
         let reading = line_of(state.clone(), client, (key, envelope), listing.options, trace, selection, form);
         let line = rondo_host::spawn(async { contained("a dump", reading).await? });
         lines.bytes += bytes;
-        lines.running.push_back(RunningRead { bytes: *bytes, line });
+        lines.running.push_back(RunningRead { bytes: *bytes, line, _memory: memory });
     }
     while !lines.running.is_empty() {
         lines.next().await?;
@@ -110,6 +107,25 @@ pub(crate) async fn send(
 }
 
 impl Lines<'_> {
+    /// Sends earlier lines until a value of this size may be read.
+    async fn make_room(
+        &mut self,
+        state: &HttpState,
+        listing: &ListingRequest,
+        bytes: u64,
+    ) -> Result<Reservation, Stopped> {
+        loop {
+            let fits_window = self.running.is_empty() || self.bytes + bytes <= state.shared.budget.window() as u64;
+            if fits_window
+                && self.running.len() < CONCURRENT_MAX
+                && let Some(memory) = listing.reserve_value(state, bytes, self.running.len())
+            {
+                return Ok(memory);
+            }
+            self.next().await?;
+        }
+    }
+
     /// Waits for the line of the first key that is being read.
     async fn next(&mut self) -> Result<(), Stopped> {
         let Some(RunningRead { line, .. }) = self.running.front_mut() else { return Ok(()) };

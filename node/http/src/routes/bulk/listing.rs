@@ -2,13 +2,13 @@
 
 mod count;
 mod hits;
+mod memory;
 mod scope;
 mod search;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
@@ -17,12 +17,12 @@ use rondo_coordinator::{
     ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QuorumKind, Trace,
 };
 use rondo_ring::KeyGroup;
-use rondo_server::{Place, Subscription};
+use rondo_server::{Place, Reservation, Subscription};
 use rondo_storage::store::Selection;
 use rondo_text::counted;
 use serde::Serialize;
 
-use crate::admission::{Class, Permit, Reason};
+use crate::admission::{Class, Permit, Reason, budget};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::params::{self, RequestOptions, RondoHeaders};
@@ -39,6 +39,7 @@ use crate::routes::kv::objects::answered;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
+use memory::LATER_PATIENCE;
 use scope::Scope;
 pub(crate) use scope::check_upgraded;
 
@@ -85,6 +86,10 @@ pub(crate) struct ListingRequest {
     /// The trace that every page's requests carry to the other nodes.
     pub(crate) trace: Option<Arc<Trace>>,
     pub(crate) client: Client,
+    /// Whether the request reads or deletes the values of the keys.
+    pub(crate) loads_values: bool,
+    /// For the present page.
+    memory: Arc<Reservation>,
 }
 
 /// A folder in a stream.
@@ -124,11 +129,10 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let (is_count, with_values) = (count::is_wanted(&query)?, query.has("values"));
     let form = if accepts_lines(&parts.headers) { LineForm::of_dump(&parts.headers) } else { LineForm::HITS };
     asked.values = with_values.then_some(form);
+    asked.loads_values = with_values;
     let as_lines = accepts_lines(&parts.headers) || with_values;
     let is_watched = query.has("watch") || asked.scope.watch_id.is_some();
     let mut asked = if with_values || is_watched { asked.with_a_majority(state) } else { asked };
-    let bytes = if with_values { dump::BYTES_MAX as usize } else { 0 };
-    let held = state.admit(Class::Response(bytes), &asked.client)?;
     // From now on the owners note the writes, and keep them for a while after each page.
     let group = asked.scope.selection.group(&asked.bucket).map(KeyGroup::token);
     let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket, group).await?) } else { None };
@@ -157,7 +161,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
                 stream::spawn(
                     pieces.clone(),
                     id,
-                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, held, watched)),
+                    asked.stream(state.clone(), first, pieces, id.to_owned(), (admitted, watched)),
                 );
             }
             response
@@ -176,7 +180,7 @@ pub(crate) fn add_votes(headers: &mut HeaderMap, votes: Option<ListVotes>) {
 }
 
 /// What a stream holds until it ends.
-type Kept = (Permit, Permit, Option<Subscription>);
+type Kept = (Permit, Option<Subscription>);
 
 fn accepts_lines(headers: &HeaderMap) -> bool {
     content_negotiation::ranges(headers).any(|(essence, weight)| weight > 0 && essence.eq_ignore_ascii_case(NDJSON))
@@ -197,7 +201,8 @@ impl ListingRequest {
         let scope = Scope::read(&bucket, &properties, query, state.service().wall_us())?;
         let limit = query.get("limit").map(limit).transpose()?;
         check_upgraded(&*state.view()?, query, "reverse")?;
-        Ok(Self { bucket, scope, limit, values: None, options, trace, client })
+        let memory = Arc::new(state.reservation(&client));
+        Ok(Self { bucket, scope, limit, values: None, options, trace, client, loads_values: false, memory })
     }
 
     /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one. A group only prefers that.
@@ -230,19 +235,24 @@ impl ListingRequest {
         let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
         let deadline = began + self.options.timeout;
         let turn = state.admit(Class::Page(ITEM_BYTES * limit), &self.client)?;
+        let mut request = self.request(state, self.scope.after.clone(), limit, deadline);
+        self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
         state.service().wait_for_page(self.options.timeout).await;
-        let first = self.list_first(state, limit, deadline).await;
+        let first = self.list_first(state, request).await;
         turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
-        self.confirmed(state, first.map_err(|failure| failed(&failure, self.options.timeout))?).await
+        let first = first.map_err(|failure| failed(&failure, self.options.timeout))?;
+        self.hold_page(&first, deadline.saturating_sub(state.service().now())).await?;
+        self.confirmed(state, first).await
     }
 
     /// Lists with the preferred R, or else with that of the request. The headers tell the client what the first page has got, so
     /// the rest of the response must get no less.
-    async fn list_first(&mut self, state: &HttpState, limit: usize, deadline: Now) -> Result<ListAnswer, Failure> {
-        let (service, request) = (state.service(), self.request(state, self.scope.after.clone(), limit, deadline));
+    async fn list_first(&mut self, state: &HttpState, mut request: ListRequest) -> Result<ListAnswer, Failure> {
+        let service = state.service();
+        request.now_us = service.wall_us();
         if let Some(RequestOptions { r, quorum, timeout, .. }) = self.options.preferred() {
-            let deadline = deadline.min(service.now() + timeout);
+            let deadline = request.deadline.min(service.now() + timeout);
             let preferred = ListRequest { r, quorum, deadline, ..request.clone() };
             if let Ok(page) = service.list(preferred, self.trace.clone()).await {
                 self.options = RequestOptions { r, preferred_r: None, quorum, ..self.options };
@@ -273,12 +283,17 @@ impl ListingRequest {
     }
 
     async fn page(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Problem> {
+        let mut request = self.request(state, after, limit, Now::ZERO);
+        self.reserve_page(state, &mut request, LATER_PATIENCE).await?;
         // Otherwise streams would fill the queue that new listings wait for.
         state.service().wait_for_page(self.options.timeout).await;
         self.client.confirm(state)?;
-        let deadline = state.service().now() + self.options.timeout;
-        let page = state.service().list(self.request(state, after, limit, deadline), self.trace.clone()).await;
-        self.confirmed(state, page.map_err(|failure| failed(&failure, self.options.timeout))?).await
+        request.deadline = state.service().now() + self.options.timeout;
+        request.now_us = state.service().wall_us();
+        let page = state.service().list(request, self.trace.clone()).await;
+        let page = page.map_err(|failure| failed(&failure, self.options.timeout))?;
+        self.hold_page(&page, LATER_PATIENCE).await?;
+        self.confirmed(state, page).await
     }
 
     /// The keys and their order.
@@ -310,7 +325,7 @@ impl ListingRequest {
         let folders = (!self.scope.selection.delimiter.is_empty()).then_some(page.folders[..].into());
         let items = page.items.iter().map(shown).collect();
         push_line(&mut body, &Page { items, folders, next, watch_id: self.watch_id(), skipped });
-        let mut response = Response::new(Either::Left(Full::new(Bytes::from(body))));
+        let mut response = Response::new(Either::Left(Full::new(budget::until_sent(self.memory.clone(), body))));
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         response
     }
@@ -324,7 +339,7 @@ impl ListingRequest {
             Err(Stopped::Gone) => return,
         }
         // An error means that the client is gone.
-        drop(pieces.send(last.into()).await);
+        drop(pieces.send(budget::until_sent(self.memory, last)).await);
     }
 
     /// Sends all lines but the last ones, which it returns.
@@ -343,7 +358,8 @@ impl ListingRequest {
             };
             count += sent;
             let full = self.limit.is_some_and(|limit| listed >= limit);
-            let next = match page.next {
+            // The page must not outlast its reservation.
+            let next = match std::mem::take(&mut page).next {
                 Some(next) if !full => next,
                 next => {
                     let next = next.map(|key| self.cursor(&key));

@@ -143,6 +143,7 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
         asked.client.confirm(state)?;
     }
     asked.restart_timeout(state);
+    let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     let operation = if let Some(body) = body { patch_of(parts, body).await? } else { Operation::Renew };
     let write = Write::of_body(state, &asked, operation, condition).await?;
@@ -158,6 +159,7 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let operation = Operation::Add(Addition { amount: query.required("add")?.into(), min, max });
     let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
     let timing = call.timing;
+    let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.

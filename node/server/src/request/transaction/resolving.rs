@@ -139,7 +139,15 @@ impl Driver {
     pub(crate) async fn resolve(self: &Arc<Self>, key: &Key, lock: &Lock, manner: Manner, errand: &Errand) -> Progress {
         let (mut resolution, mut progress) = Resolution::start(key, lock, manner);
         while let Progress::Ask(calls) = progress {
-            let replies = join_all(calls.into_iter().map(|call| self.call(call, errand))).await;
+            let mut replies = Vec::new();
+            let sizes = self.local_sizes(calls.iter().map(|call| &call.key));
+            for chunk in sizes.chunks(calls, |call| &call.key) {
+                replies.extend(join_all(chunk.into_iter().map(|call| self.call(call, errand))).await);
+                // One failure decides the step.
+                if replies.iter().any(Result::is_err) {
+                    break;
+                }
+            }
             progress = resolution.on_replies(&replies);
         }
         let is_resolved = matches!(progress, Progress::Resolved);

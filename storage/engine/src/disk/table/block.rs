@@ -123,6 +123,11 @@ pub(super) fn seal(content: &[u8], codec: Codec, table: u64, start: u64, out: &m
     place
 }
 
+/// The uncompressed length that the header of a block states.
+pub(super) fn content_len(header: &[u8]) -> usize {
+    u32_at(header, 8) as usize
+}
+
 /// Returns the content of a block if its checksum matches. Nothing is allocated for a length that the stored bytes cannot
 /// have.
 pub(super) fn unseal(stored: &Bytes, table: u64, place: BlockHandle) -> Option<Bytes> {
@@ -130,7 +135,7 @@ pub(super) fn unseal(stored: &Bytes, table: u64, place: BlockHandle) -> Option<B
     if xxh3_64_with_seed(covered, place.seed(table)) != u64_at(stored, 0) {
         return None;
     }
-    let (content_len, content) = (u32_at(stored, 8) as usize, stored.slice(HEADER_BYTES..));
+    let (content_len, content) = (content_len(stored), stored.slice(HEADER_BYTES..));
     if stored[12] == Codec::Plain as u8 {
         return (content.len() == content_len).then_some(content);
     }

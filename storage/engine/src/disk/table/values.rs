@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::Table;
-use super::block::{Block, BlockHandle};
+use super::block::{self, Block, BlockHandle};
 use crate::disk::row::{IoMode, ReadError};
 
 impl Table {
@@ -18,13 +18,24 @@ impl Table {
 
     /// Returns the value of a key, if the table has it.
     pub(in crate::disk) fn value_of(&self, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
+        self.place_of(key, mode)?.map(|place| self.value_at(key, place, mode)).transpose()
+    }
+
+    /// The uncompressed length of the block with a key's value, if its header is in memory. The checksum is not verified.
+    pub(in crate::disk) fn size_of(&self, key: &[u8]) -> Option<usize> {
+        let place = self.place_of(key, IoMode::NonBlocking).ok()??;
+        let header = self.content.as_ref()?.file.read(place.offset, block::HEADER_BYTES, IoMode::NonBlocking).ok()?;
+        Some(block::content_len(&header))
+    }
+
+    fn place_of(&self, key: &[u8], mode: IoMode) -> Result<Option<BlockHandle>, ReadError> {
         if !self.spans(key) {
             return Ok(None);
         }
         let top = self.top()?;
         let part = self.part(top, top.upper_bound(key), mode)?;
         let (found, place) = entry(&part, part.upper_bound(key));
-        (found == key).then(|| self.value_at(key, place, mode)).transpose()
+        Ok((found == key).then_some(place))
     }
 
     /// Returns the keys in order, each with the place of its value. Waits for the disk. After an error it continues with

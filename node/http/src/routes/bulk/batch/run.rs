@@ -2,22 +2,24 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::StatusCode;
+use rondo_coordinator::Outcome;
 use rondo_lines::batch::Line;
 use rondo_server::aside;
 use rondo_server::panics::{Panicked, contained};
 use rondo_simulation::reached;
+use rondo_storage::Key;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::BatchRequest;
 use super::line::{self, ObjectName, Parsed};
+use super::memory::LineMemory;
 use super::names::{LineName, Names};
 use super::width::{self, Ending, Rows, USUAL_LINES, Weight, Width};
-use crate::admission::Class;
 use crate::admission::spare_room::Room;
 use crate::problem::Kind;
 use crate::routes::bulk::stream::{BodySender, Stopped};
@@ -26,8 +28,6 @@ use crate::telemetry::metrics::Operation;
 use crate::telemetry::request_timing::RequestTiming;
 use crate::telemetry::slow;
 
-/// Maximum size of the results that wait for earlier ones. A larger value is read alone.
-const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Results are sent once they have this many bytes, or when the next one is not ready.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -37,6 +37,7 @@ struct RunningLine {
     /// Bucket and key, or `None` if the line could not be parsed.
     name: Option<ObjectName>,
     line_name: LineName,
+    value_bytes: usize,
     answer: JoinHandle<Answer>,
 }
 
@@ -50,26 +51,37 @@ struct Run {
     names: Names,
     running: VecDeque<RunningLine>,
     running_names: HashSet<ObjectName>,
-    /// [`WAITING_BYTES_MAX`], or less in a small node.
-    waiting_max: usize,
-    /// The size of the results that wait.
-    waiting: Arc<AtomicUsize>,
-    /// How many lines of any kind may be in progress. Large results lower it.
-    concurrent: usize,
+    /// The expected size of the values of the running lines.
+    running_bytes: usize,
+    /// The size of the largest recent result, which stands for values of unknown size.
+    recent_bytes: Option<usize>,
+    /// Whether the last line got a 429. The next one then does not wait for memory, or a batch could wait for hours.
+    was_refused: bool,
     width: Arc<Width>,
     out: Vec<u8>,
 }
 
 /// Stops when the client is gone, but completes lines that have begun.
 pub(super) async fn run(batch: Arc<BatchRequest>, state: Arc<HttpState>, pieces: BodySender) {
-    let waiting_max = WAITING_BYTES_MAX.min(state.limits().body_bytes_in_flight as usize / 8);
-    let (running, running_names, waiting, out) = Default::default();
-    let names = Names::new(batch.idempotency);
-    let timeout = Duration::from_millis(state.limits().timeout_default_ms);
-    let (concurrent, width) = (USUAL_LINES, Arc::new(Width::new(timeout)));
-    let run = Run { batch, state, pieces, names, running, running_names, waiting_max, waiting, concurrent, width, out };
+    let run = Run {
+        names: Names::new(batch.idempotency),
+        width: Arc::new(Width::new(line_timeout(&state))),
+        batch,
+        state,
+        pieces,
+        running: VecDeque::new(),
+        running_names: HashSet::new(),
+        running_bytes: 0,
+        recent_bytes: None,
+        was_refused: false,
+        out: Vec::new(),
+    };
     // An error means that the client is gone.
     drop(run.all_lines().await);
+}
+
+fn line_timeout(state: &HttpState) -> Duration {
+    Duration::from_millis(state.limits().timeout_default_ms)
 }
 
 async fn parse(batch: &BatchRequest, index: usize) -> Parsed {
@@ -82,12 +94,13 @@ impl Run {
         for index in 0..self.batch.lines.len() {
             let line = parse(&self.batch, index).await;
             let name = line::name(&line);
-            let weight = self.wait_for_turn(index, &line, name.as_ref()).await?;
-            let waiting_max = if self.running.is_empty() { usize::MAX } else { self.waiting_max };
+            let (weight, memory) = self.wait_for_turn(index, &line, name.as_ref()).await?;
+            let value_bytes = memory.value_bytes;
             let line_name = self.names.next(index, &line, self.state.view().ok().map(|view| view.cluster_version()));
-            let answer = self.begin(index, line, line_name, weight, waiting_max);
+            let answer = self.begin(index, line, line_name, weight, memory);
+            self.running_bytes += value_bytes;
             self.running_names.extend(name.clone());
-            self.running.push_back(RunningLine { index, name, line_name, answer });
+            self.running.push_back(RunningLine { index, name, line_name, value_bytes, answer });
         }
         while !self.running.is_empty() {
             self.send_next_result().await?;
@@ -101,16 +114,22 @@ impl Run {
         index: usize,
         line: &Parsed,
         name: Option<&ObjectName>,
-    ) -> Result<Weight, Stopped> {
+    ) -> Result<(Weight, LineMemory), Stopped> {
         // Lines on the same key wait for each other, because otherwise they would be concurrent writes.
         while name.is_some_and(|name| self.running_names.contains(name)) {
             self.send_next_result().await?;
         }
-        if let Some(room) = self.room_by_chance(index, line) {
+        let is_light = width::is_light(&self.state, &self.batch, line);
+        // Memory comes first: a line with spare room must not wait for earlier ones, whose second turns wait for that room.
+        let memory = self.wait_for_memory(line, is_light).await?;
+        Ok((self.wait_for_width(index, is_light).await?, memory))
+    }
+
+    async fn wait_for_width(&mut self, index: usize, is_light: bool) -> Result<Weight, Stopped> {
+        if is_light && let Some(room) = self.room_by_chance(index) {
             return Ok(Weight::Extra(room));
         }
-        let is_light = self.batch.lines.len() > USUAL_LINES && width::is_light(&self.state, &self.batch, line);
-        while self.running.len() >= self.concurrent {
+        while self.running.len() >= USUAL_LINES {
             if is_light
                 && self.width.allows_extra(self.running.len())
                 && let Some(room) = self.state.spare_room(self.batch.lines[index].len())
@@ -122,35 +141,76 @@ impl Run {
         Ok(if is_light { Weight::Light } else { Weight::Heavy })
     }
 
+    /// Sends the results of earlier lines until there is memory for this one, or it is the oldest.
+    async fn wait_for_memory(&mut self, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
+        loop {
+            let bytes = self.value_bytes(line, is_light);
+            if self.running.is_empty() {
+                return Ok(self.memory_of_oldest(bytes));
+            }
+            if self.running_bytes + bytes <= self.state.shared.budget.window()
+                && let Some(memory) = LineMemory::of_further(&self.state, &self.batch.client, bytes)
+            {
+                return Ok(memory);
+            }
+            self.send_next_result().await?;
+        }
+    }
+
+    fn memory_of_oldest(&self, value_bytes: usize) -> LineMemory {
+        let patience = if self.was_refused { Duration::ZERO } else { line_timeout(&self.state) };
+        LineMemory::of_oldest(&self.state, &self.batch.client, value_bytes, patience)
+    }
+
+    /// The size of the stored value that this node holds while it carries out a line.
+    fn value_bytes(&self, line: &Parsed, is_light: bool) -> usize {
+        let Ok(Some(line)) = line else { return 0 };
+        if is_light && self.batch.idempotency.is_none() {
+            return 0;
+        }
+        match Key::new(&line.bucket, &line.key).ok().and_then(|key| self.state.service().stored_bytes(&key)) {
+            Some(bytes) => bytes,
+            None if line.is_read() => self.recent_bytes.unwrap_or(self.state.shared.budget.unknown_value_bytes()),
+            // A node without a replica forwards the write.
+            None => 0,
+        }
+    }
+
     /// The batches of simulated clients are too short to have extra lines. So in a simulation, half of the light lines count as such.
-    fn room_by_chance(&self, index: usize, line: &Parsed) -> Option<Room> {
-        let is_candidate = rondo_simulation::is_running() && width::is_light(&self.state, &self.batch, line);
-        if !is_candidate || rondo_simulation::random()?.is_multiple_of(2) {
+    fn room_by_chance(&self, index: usize) -> Option<Room> {
+        if !rondo_simulation::is_running() || rondo_simulation::random()?.is_multiple_of(2) {
             return None;
         }
         reached("extra lines");
         self.state.spare_room(self.batch.lines[index].len())
     }
 
-    /// The result of a read is dropped if the waiting results would have more than `waiting_max` bytes with it.
+    /// The result of a read is dropped if it is larger than expected, and the budget has no room for it.
     fn begin(
         &self,
         index: usize,
         line: Parsed,
         line_name: LineName,
         weight: Weight,
-        waiting_max: usize,
+        memory: LineMemory,
     ) -> JoinHandle<Answer> {
-        let (state, batch, waiting) = (self.state.clone(), self.batch.clone(), self.waiting.clone());
+        let (state, batch) = (self.state.clone(), self.batch.clone());
         let (width, begun) = (self.width.clone(), self.width.begin(weight));
         rondo_host::spawn(async move {
-            let BatchRequest { client, request_id, trace, .. } = &*batch;
+            let BatchRequest { request_id, trace, .. } = &*batch;
             let (name, operation, began) = (line::name(&line), line::metric(&line), Instant::now());
             let mut timing = RequestTiming::of(trace.clone());
             let disk_jobs = state.service().disk_jobs_total();
             let failed =
                 |panicked: Panicked| (line::failed(name.as_ref(), panicked.into(), request_id), Ending::Failed);
-            let first = line::answer(&state, &batch, line, line_name, &begun.weight, &mut timing);
+            let first = async {
+                match memory.granted().await {
+                    Ok(()) => line::answer(&state, &batch, line, line_name, &begun.weight, &mut timing).await,
+                    Err(refused) => {
+                        (line::failed(name.as_ref(), refused.outcome(Outcome::NotApplied), request_id), Ending::Failed)
+                    }
+                }
+            };
             let ((mut status, mut text), ending) = contained(request_id, first).await.unwrap_or_else(failed);
             let rows = if state.service().disk_jobs_total() == disk_jobs { Rows::InMemory } else { Rows::OnDisk };
             if width.end(begun, ending, rows, began.elapsed()) {
@@ -161,43 +221,32 @@ impl Run {
                 let second = Box::pin(line::answer(&state, &batch, line, line_name, &Weight::Light, &mut timing));
                 (status, text) = contained(request_id, second).await.unwrap_or_else(failed).0;
             }
-            let (status, text) = match operation == Operation::Get {
-                // The result of a write must arrive in any case.
-                false => (status, text.into()),
-                // The line is read again, and counted then.
-                true if waiting.load(Ordering::Relaxed) + text.len() > waiting_max => return Err(text.len()),
-                true => match state.admit(Class::Response(text.len()), client) {
-                    Ok(permit) => (status, permit.attach(text.into())),
-                    Err(problem) => {
-                        let (status, text) = line::failed(name.as_ref(), problem, request_id);
-                        (status, text.into())
-                    }
-                },
-            };
+            // The line is read again, and counted then. The result of a write must arrive in any case.
+            if operation == Operation::Get && !memory.may_keep(text.len()) {
+                return Err(text.len());
+            }
             let took = began.elapsed();
             state.shard.record_line(operation, status, took);
             slow::log(&state, request_id, operation, status, took, &timing);
-            waiting.fetch_add(Bytes::len(&text), Ordering::Relaxed);
-            Ok((status, text))
+            Ok((status, memory.keep(text)))
         })
     }
 
     /// Waits for the oldest line's result and appends it to the output.
     async fn send_next_result(&mut self) -> Result<(), Stopped> {
-        let Some(RunningLine { index, name, line_name, mut answer }) = self.running.pop_front() else { return Ok(()) };
+        let Some(RunningLine { index, name, line_name, value_bytes, mut answer }) = self.running.pop_front() else {
+            return Ok(());
+        };
         if self.out.len() >= PIECE_BYTES || !answer.is_finished() {
             self.flush().await?;
         }
         let (status, text) = loop {
-            let result = answer.await.expect("a line is contained and not cancelled");
-            let bytes = result.as_ref().map_or_else(|bytes| *bytes, |(_, text)| text.len());
-            self.concurrent = (self.waiting_max / bytes.max(1)).clamp(1, self.concurrent);
-            match result {
+            match answer.await.expect("a line is contained and not cancelled") {
                 Ok(answered) => break answered,
                 // It waits for no other line any more.
-                Err(_) => {
+                Err(bytes) => {
                     let line = parse(&self.batch, index).await;
-                    answer = self.begin(index, line, line_name, Weight::Heavy, usize::MAX);
+                    answer = self.begin(index, line, line_name, Weight::Heavy, self.memory_of_oldest(bytes));
                 }
             }
         };
@@ -207,11 +256,13 @@ impl Run {
                 self.names.note_reuse(&name);
             }
         }
-        self.waiting.fetch_sub(text.len(), Ordering::Relaxed);
+        self.running_bytes -= value_bytes;
+        self.recent_bytes = Some(text.len().max(self.recent_bytes.unwrap_or(0) / 8 * 7));
+        self.was_refused = status == StatusCode::TOO_MANY_REQUESTS;
         if text.len() < PIECE_BYTES {
             self.out.extend_from_slice(&text);
         } else {
-            // A large result counts among the responses in flight until it is sent. A copy would not.
+            // A large result counts in the budget until it is sent. A copy would not.
             self.flush().await?;
             self.pieces.send(text).await.map_err(|_| Stopped::Gone)?;
         }

@@ -5,6 +5,7 @@ use rondo_coordinator::transaction::{Cause, TransactionAnswer, TransactionFailur
 use rondo_coordinator::{Failure, Outcome};
 
 use super::line::{CheckedLine, LineKind, in_line};
+use crate::admission::budget;
 use crate::problem::{Kind, Problem};
 use crate::request::params::RequestKind;
 use crate::routes::kv::{objects, registers};
@@ -26,6 +27,7 @@ pub(super) fn problem(state: &HttpState, lines: &[CheckedLine], failed: Transact
         (Cause::DuplicateKey, _) => bad("another line has the same key; each key may appear once"),
         (Cause::MixedReads, _) => bad("if one line is a get, all must be; read first, and then write with if_match"),
         (Cause::TooEarly, _) => too_early(),
+        (Cause::OverBudget, _) => budget::exhausted(),
         (Cause::Contended, _) => Problem::new(Kind::TimedOut, "other transactions had its keys for too long"),
     };
     let problem = problem.outcome(outcome);

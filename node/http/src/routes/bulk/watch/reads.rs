@@ -20,7 +20,7 @@ use crate::problem::Problem;
 use crate::request::params::RequestOptions;
 use crate::request::path;
 use crate::request::retry::retried;
-use crate::routes::bulk::dump::{self, BYTES_MAX, CONCURRENT_MAX};
+use crate::routes::bulk::dump::{self, CONCURRENT_MAX};
 use crate::state::HttpState;
 
 /// Maximum number of keys of which a watcher remembers that it has sent a later state than that of their last event.
@@ -54,10 +54,11 @@ impl Reader {
     /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.
     pub(super) async fn read(&self, events: &[Arc<WatchEvent>]) -> (usize, Objects) {
         let (mut sizes, mut count) = (BTreeMap::<&str, u64>::new(), 0);
+        let window = self.state.shared.budget.window() as u64;
         for event in events {
             if self.needs(event) && !self.was_sent(event) {
                 let bytes = event.object.siblings.iter().map(Sibling::summarized_bytes).sum();
-                let is_full = sizes.len() >= CONCURRENT_MAX || sizes.values().sum::<u64>() + bytes > BYTES_MAX;
+                let is_full = sizes.len() >= CONCURRENT_MAX || sizes.values().sum::<u64>() + bytes > window;
                 if is_full && !sizes.is_empty() {
                     break;
                 }
