@@ -71,7 +71,8 @@ fn each_line_is_answered_like_a_request_of_its_own() {
         ["put", "sum", "patched", "steps", "deleted"].map(|key| line("get", &format!("exact/all-{key}"), json!({})));
     let read = results(transaction(&cluster[2], &gets));
     for (read, written) in read.iter().zip(&written) {
-        assert_eq!((&read["key"], &read["etag"]), (&written["key"], &written["etag"]), "{read}");
+        let etag = written["etag"].as_str().unwrap_or("absent");
+        assert_eq!((&read["key"], &read["etag"]), (&written["key"], &json!(etag)), "{read}");
     }
     assert_eq!((&read[0]["text"], &read[0]["metadata"]["by"]), (&json!("t"), &json!("ann")));
     assert_eq!((read[0]["expires"].is_string(), &read[4]["status"]), (true, &json!(404)));
