@@ -375,10 +375,13 @@ impl Store {
         self.inner.unless_moved(key, planned, stored)
     }
 
-    /// The approximate size of a key's row, without reading a large value. `None` if it would have to wait for the disk.
-    pub fn try_size(&self, key: &Key) -> Option<usize> {
+    /// The approximate size of a key's row, without reading a large value. `None` if it cannot be read in this mode.
+    pub fn size(&self, key: &Key, mode: IoMode) -> Option<usize> {
         let cached = self.inner.value_cache.get(key.row()).map(|envelope| envelope.len());
-        cached.or_else(|| self.inner.engine.size_from_memory(Keyspace::Objects, key.row()))
+        cached.or_else(|| match mode {
+            IoMode::NonBlocking => self.inner.engine.size_from_memory(Keyspace::Objects, key.row()),
+            IoMode::Blocking => self.inner.engine.size(Keyspace::Objects, key.row()),
+        })
     }
 
     /// The published state of a key, whatever the topology. For inspections and tests. May wait for the disk.

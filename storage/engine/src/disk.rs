@@ -227,7 +227,12 @@ impl Engine for DiskEngine {
 
     fn size_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
         self.check_open().ok()?;
-        self.core.catalogue.now().size(keyspace, key)
+        self.core.catalogue.now().size(keyspace, key, IoMode::NonBlocking)
+    }
+
+    fn size(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+        self.check_open().ok()?;
+        self.core.catalogue.now().size(keyspace, key, IoMode::Blocking)
     }
 
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

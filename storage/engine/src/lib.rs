@@ -266,8 +266,12 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// The approximate length of a key's value, or 0 if it has none. Like [`get_from_memory`](Self::get_from_memory), it never
-    /// waits for the disk, and returns `None` instead. A large value is not read.
+    /// The approximate length of a key's value, or 0 if it has none. A large value is not read. `None` if a read fails.
+    fn size(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+        Some(self.get(keyspace, key).ok()?.map_or(0, |value| value.len()))
+    }
+
+    /// Like [`size`](Self::size), but returns `None` instead of waiting for the disk.
     fn size_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
         Some(self.get_from_memory(keyspace, key)?.ok()?.map_or(0, |value| value.len()))
     }

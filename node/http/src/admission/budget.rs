@@ -33,7 +33,7 @@ impl HttpState {
         key: &Key,
         timeout: Duration,
     ) -> Result<Option<Reservation>, Problem> {
-        let Some(bytes) = self.service().stored_bytes(key).filter(|bytes| *bytes >= LARGE_BYTES) else {
+        let Some(bytes) = self.service().measure(key).await.filter(|bytes| *bytes >= LARGE_BYTES) else {
             return Ok(None);
         };
         let memory = self.reservation(client);

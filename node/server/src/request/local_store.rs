@@ -18,6 +18,7 @@ use rondo_storage::store::{
 };
 use rondo_storage::versions::{ConcurrentDots, Dot, Round};
 use smallvec::SmallVec;
+use tokio::sync::oneshot;
 
 use crate::request::disk::{CallJob, Disk, MergeJob, ReadJob, UpdateJob};
 
@@ -269,6 +270,14 @@ impl LocalStore {
             Err(StoreError::NeedsDisk) => self.disk.submit(ReadJob::new(key, planned, read)),
             result => read(result),
         }
+    }
+
+    /// Asks a disk thread for the size of a key's row ([`Store::size`]). `None` if the disk is too slow.
+    pub(crate) async fn size_on_disk(&self, key: Key) -> Option<usize> {
+        let (sender, measured) = oneshot::channel();
+        let measure = move |store: &Store, mode, _: &dyn Fn() -> bool| Ok(store.size(&key, mode));
+        self.disk.submit(CallJob::new(measure, move |size| drop(sender.send(size))));
+        measured.await.ok()?.ok()?
     }
 
     /// Reads the hints that are kept for a key ([`Hints::read`]). The result is an error if the disk is too slow.

@@ -171,7 +171,7 @@ impl Driver {
                 && !sizes.are_known()
                 && !self.resize_in_time(&memory, sizes.bytes_to_read(memory.budget()), errand.deadline).await
             {
-                drop(client.map(|client| client.send(Err(over_budget()))));
+                drop(client.expect("invariant: the first round precedes the answer").send(Err(over_budget())));
                 return;
             }
             if mutant("abandons transactions") && rondo_host::random() >> 61 == 0 {

@@ -24,6 +24,11 @@ impl Service {
         vital_call(|| self.driver.stored_bytes(key))
     }
 
+    /// Like [`stored_bytes`](Self::stored_bytes), but waits for the disk if that is healthy.
+    pub async fn measure(&self, key: &Key) -> Option<usize> {
+        vital(self.driver.measure(key)).await
+    }
+
     /// How old the first attempt of a request may be, if its client has sent this age (V15).
     pub fn age_on_arrival(&self, sent: Duration) -> Duration {
         if mutant("takes a repetition for instant") {

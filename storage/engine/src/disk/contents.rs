@@ -55,13 +55,13 @@ impl Contents {
         Ok(RowLookup::InTables(row.map(|row| self.values.read(row, mode)).transpose()?.flatten()))
     }
 
-    /// See [`crate::Engine::size_from_memory`].
-    pub(super) fn size(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+    /// See [`crate::Engine::size`].
+    pub(super) fn size(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Option<usize> {
         if let Some(version) = self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key)) {
             return Some(version.value.map_or(0, |value| value.len()));
         }
-        let row = self.tables[keyspace as usize].get(key, IoMode::NonBlocking).ok()?;
-        row.map_or(Some(0), |row| self.values.size(&row))
+        let row = self.tables[keyspace as usize].get(key, mode).ok()?;
+        row.map_or(Some(0), |row| self.values.size(&row, mode))
     }
 
     /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`, removed ones included. Large

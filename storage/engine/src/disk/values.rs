@@ -116,13 +116,12 @@ impl Values {
         Arc::new(Self { tables, gap, is_used: true })
     }
 
-    /// The approximate length of a row's value. If that would need the disk, the compressed length stands for it.
-    pub(super) fn size(&self, row: &Row) -> Option<usize> {
+    /// The approximate length of a row's value. The reference has only the compressed length.
+    pub(super) fn size(&self, row: &Row, mode: IoMode) -> Option<usize> {
         let Some((reference, _)) = Reference::of(row).ok()? else {
             return Some(row.value.as_ref().map_or(0, Bytes::len));
         };
-        let uncompressed = self.table_of(reference).and_then(|table| table.size_of(&row.key));
-        Some(uncompressed.unwrap_or(reference.place.len as usize))
+        self.table_of(reference)?.size_of(&row.key, mode)
     }
 
     /// Returns the value of the newest row of a key, or `None` if the key has none.

@@ -150,11 +150,7 @@ fn the_size_of_a_value_is_known_wherever_it_is_and_however_well_it_compresses() 
     subject.write(2, Some(LARGE));
     subject.write(3, Some(100));
     subject.write(4, None);
-    let hundreds = |number| {
-        // Brings the blocks into the page cache.
-        subject.engine.get(Keyspace::Objects, &key(number)).unwrap();
-        subject.engine.size_from_memory(Keyspace::Objects, &key(number)).unwrap() / 100
-    };
+    let hundreds = |number| subject.engine.size(Keyspace::Objects, &key(number)).unwrap() / 100;
     assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);
     subject.flush();
     assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);

@@ -57,7 +57,12 @@ impl World {
         then: impl FnOnce(&mut Self, HttpResponse) + Send + 'static,
     ) {
         let http = self.process(node).http.clone();
-        let shared = || SharedHttpState::new(&DEFAULTS, Log::new("off", |_| (), Vec::new), Arc::new(Metrics::new()));
+        let budget_bytes = self.setup.transactions.as_ref().and_then(|plan| plan.budget_bytes);
+        let shared = move || {
+            let mut settings = DEFAULTS.clone();
+            settings.limits.body_bytes_in_flight = budget_bytes.unwrap_or(settings.limits.body_bytes_in_flight);
+            SharedHttpState::new(&settings, Log::new("off", |_| (), Vec::new), Arc::new(Metrics::new()))
+        };
         self.ask(
             node,
             move |service| exchange(http.get_or_init(|| Http::new(service, shared())).clone(), request),

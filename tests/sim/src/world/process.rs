@@ -204,10 +204,6 @@ impl World {
         settings.store.recent_bytes = [0, 4 << 20][index % 2];
         // A clock that jumps makes hints old.
         settings.store.hint_age_s = 60;
-        if let Some(bytes) = setup.transactions.as_ref().and_then(|plan| plan.budget_bytes) {
-            settings.limits.body_bytes_in_flight = bytes;
-            settings.limits.value_bytes = bytes / 2;
-        }
         settings
     }
 

@@ -1,5 +1,7 @@
 //! Every route with 64 concurrent clients, on nodes of 256 MiB: `make memory`.
 
+#![allow(clippy::print_stdout, reason = "the test reports its measurements")]
+
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

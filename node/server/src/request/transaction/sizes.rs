@@ -11,12 +11,13 @@ use futures_util::future::join_all;
 use rondo_coordinator::transaction::{Call, Line, READ_BYTES_MAX, Reply, TransactionRequest};
 use rondo_coordinator::{Now, RegisterAnswer};
 use rondo_storage::Key;
+use rondo_storage::store::IoMode;
 
 use super::{Caller, Errand};
 use crate::base::budget::{Budget, Reservation};
 use crate::request::drive::Driver;
 
-/// A transaction that writes more keys of unknown size than this first reads this many of them.
+/// How many keys of unknown size are measured on this node's disk. If more than that remain, a write also reads as many.
 const SAMPLE_KEYS: usize = 8;
 /// The window for resolving the intents of another coordinator.
 const RESOLVING_WINDOW_BYTES: usize = 2 << 20;
@@ -101,12 +102,26 @@ impl Sizes {
 impl Driver {
     /// See [`Service::stored_bytes`](crate::Service::stored_bytes).
     pub(crate) fn stored_bytes(&self, key: &Key) -> Option<usize> {
-        let view = (self.newest_view)()?;
-        let n = view.replication(key.bucket(), self.buckets.get(key.bucket()).first_n());
-        if view.owners(key.token(), n).contains(&view.this()) { self.local.store().try_size(key) } else { None }
+        if self.has_replica(key) { self.local.store().size(key, IoMode::NonBlocking) } else { None }
     }
 
-    /// What this node's own replicas tell.
+    /// See [`Service::measure`](crate::Service::measure).
+    pub(crate) async fn measure(&self, key: &Key) -> Option<usize> {
+        // Other owners carry out the request if this disk is sick, so it must not wait for that disk.
+        let is_healthy = || (self.newest_view)().is_some_and(|view| view.can_write());
+        match self.stored_bytes(key) {
+            None if self.has_replica(key) && is_healthy() => self.local.size_on_disk(key.clone()).await,
+            known => known,
+        }
+    }
+
+    fn has_replica(&self, key: &Key) -> bool {
+        let Some(view) = (self.newest_view)() else { return false };
+        let n = view.replication(key.bucket(), self.buckets.get(key.bucket()).first_n());
+        view.owners(key.token(), n).contains(&view.this())
+    }
+
+    /// What this node's own replicas tell without the disk.
     pub(crate) fn local_sizes<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> Sizes {
         Sizes { rows: keys.map(|key| (key.clone(), self.stored_bytes(key))).collect(), window: RESOLVING_WINDOW_BYTES }
     }
@@ -115,6 +130,9 @@ impl Driver {
     pub(super) async fn reserve(self: &Arc<Self>, request: &TransactionRequest, memory: &Reservation) -> Option<Sizes> {
         let mut sizes = self.local_sizes(request.lines.iter().map(|line| &line.key));
         sizes.window = memory.budget().window();
+        let on_disk = Vec::from_iter(sizes.unknown().filter(|key| self.has_replica(key)).take(SAMPLE_KEYS).cloned());
+        let measured = join_all(on_disk.iter().map(|key| self.measure(key))).await;
+        sizes.rows.extend(on_disk.into_iter().zip(measured));
         if request.lines.iter().all(Line::reads) {
             let bytes = sizes.bytes_to_read(memory.budget());
             return self.resize_in_time(memory, bytes, request.deadline).await.then_some(sizes);

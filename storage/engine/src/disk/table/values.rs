@@ -21,10 +21,10 @@ impl Table {
         self.place_of(key, mode)?.map(|place| self.value_at(key, place, mode)).transpose()
     }
 
-    /// The uncompressed length of the block with a key's value, if its header is in memory. The checksum is not verified.
-    pub(in crate::disk) fn size_of(&self, key: &[u8]) -> Option<usize> {
-        let place = self.place_of(key, IoMode::NonBlocking).ok()??;
-        let header = self.content.as_ref()?.file.read(place.offset, block::HEADER_BYTES, IoMode::NonBlocking).ok()?;
+    /// The uncompressed length of the block with a key's value. Only its header is read, so the checksum is not verified.
+    pub(in crate::disk) fn size_of(&self, key: &[u8], mode: IoMode) -> Option<usize> {
+        let place = self.place_of(key, mode).ok()??;
+        let header = self.content.as_ref()?.file.read(place.offset, block::HEADER_BYTES, mode).ok()?;
         Some(block::content_len(&header))
     }
 

@@ -53,8 +53,10 @@ struct Run {
     running_names: HashSet<ObjectName>,
     /// The expected size of the values of the running lines.
     running_bytes: usize,
-    /// The size of the largest recent result, which stands for values of unknown size.
+    /// The size of the largest recent result, which stands for reads of unknown size.
     recent_bytes: Option<usize>,
+    /// The last known size of a stored value, which does so for writes.
+    measured_bytes: usize,
     /// Whether the last line got a 429. The next one then does not wait for memory, or a batch could wait for hours.
     was_refused: bool,
     width: Arc<Width>,
@@ -73,6 +75,7 @@ pub(super) async fn run(batch: Arc<BatchRequest>, state: Arc<HttpState>, pieces:
         running_names: HashSet::new(),
         running_bytes: 0,
         recent_bytes: None,
+        measured_bytes: 0,
         was_refused: false,
         out: Vec::new(),
     };
@@ -121,7 +124,7 @@ impl Run {
         }
         let is_light = width::is_light(&self.state, &self.batch, line);
         // Memory comes first: a line with spare room must not wait for earlier ones, whose second turns wait for that room.
-        let memory = self.wait_for_memory(line, is_light).await?;
+        let memory = self.wait_for_memory(index, line, is_light).await?;
         Ok((self.wait_for_width(index, is_light).await?, memory))
     }
 
@@ -142,9 +145,10 @@ impl Run {
     }
 
     /// Sends the results of earlier lines until there is memory for this one, or it is the oldest.
-    async fn wait_for_memory(&mut self, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
+    async fn wait_for_memory(&mut self, index: usize, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
+        let known = self.value_bytes(index, line, is_light).await;
         loop {
-            let bytes = self.value_bytes(line, is_light);
+            let bytes = known.or(self.recent_bytes).unwrap_or(self.state.shared.budget.unknown_value_bytes());
             if self.running.is_empty() {
                 return Ok(self.memory_of_oldest(bytes));
             }
@@ -162,18 +166,20 @@ impl Run {
         LineMemory::of_oldest(&self.state, &self.batch.client, value_bytes, patience)
     }
 
-    /// The size of the stored value that this node holds while it carries out a line.
-    fn value_bytes(&self, line: &Parsed, is_light: bool) -> usize {
-        let Ok(Some(line)) = line else { return 0 };
+    /// The size of the stored value that a line loads. `None` for a read of unknown size.
+    async fn value_bytes(&mut self, index: usize, line: &Parsed, is_light: bool) -> Option<usize> {
+        let Ok(Some(line)) = line else { return Some(0) };
         if is_light && self.batch.idempotency.is_none() {
-            return 0;
+            return Some(0);
         }
-        match Key::new(&line.bucket, &line.key).ok().and_then(|key| self.state.service().stored_bytes(&key)) {
-            Some(bytes) => bytes,
-            None if line.is_read() => self.recent_bytes.unwrap_or(self.state.shared.budget.unknown_value_bytes()),
-            // A node without a replica forwards the write.
-            None => 0,
-        }
+        let Ok(key) = Key::new(&line.bucket, &line.key) else { return Some(0) };
+        // If each line waited for the disk here, they would no longer run at the same time.
+        let measured = match index.is_multiple_of(USUAL_LINES) {
+            true => self.state.service().measure(&key).await,
+            false => self.state.service().stored_bytes(&key),
+        };
+        self.measured_bytes = measured.unwrap_or(self.measured_bytes);
+        if line.is_read() { measured } else { Some(self.measured_bytes) }
     }
 
     /// The batches of simulated clients are too short to have extra lines. So in a simulation, half of the light lines count as such.
