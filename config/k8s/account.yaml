@@ -1,4 +1,4 @@
-# Nodes read their StatefulSet, and fill the ConfigMaps of state.yaml. The pods have no other rights at the API server.
+# Nodes read their StatefulSet, and fill the ConfigMaps of state.yaml. With more than nine pods, extend the list of their names.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -19,6 +19,14 @@ rules:
     resources: [configmaps]
     resourceNames: [rondo-state, rondo-ca]
     verbs: [get, patch]
+  # A rollout that waits says why, and updates a broken pod ahead of its turn by deleting it.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames: [rondo-0, rondo-1, rondo-2, rondo-3, rondo-4, rondo-5, rondo-6, rondo-7, rondo-8]
+    verbs: [get, delete]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -12,7 +12,8 @@ spec:
   podManagementPolicy: Parallel
   # Updates replace one pod at a time. A pod is ready when the other nodes reach it. Services need a few more seconds to
   # send clients to it.
-  updateStrategy: {type: RollingUpdate}
+  # With `rollingUpdate` present, a broken pod that is deleted ahead of its turn gets the new template.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: 5
   # The volumes hold the data. They are only deleted by hand.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
@@ -27,7 +28,7 @@ spec:
       automountServiceAccountToken: true
       # Service links would add variables that begin with RONDO_.
       enableServiceLinks: false
-      # A node that leaves the cluster first gives its data to the others. A restart needs only preStop, and a drain of
+      # A node keeps running until it has handed over its data, or until the cluster can spare it for a restart. A restart needs only preStop, and a drain of
       # up to 30 s.
       terminationGracePeriodSeconds: 3600
       securityContext:
@@ -113,7 +114,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
             terminationGracePeriodSeconds: 60
-          # The node is a member, has its layout and has caught up. It stays ready when another node fails.
+          # The node is a member, has its data and is not cut off. It stays ready when other nodes fail.
           readinessProbe:
             httpGet: {path: /readyz, port: client}
             periodSeconds: 2

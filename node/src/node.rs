@@ -76,6 +76,7 @@ impl Node {
         let data_dir = settings.data_dir.clone();
         let (server, ports) = Server::start(premises, settings, &metrics, latencies, requests)?;
         checks::add_set_aside(&server, &name, &data_dir);
+        checks::add_machine(&server);
         checks::add_exports(&server, &metrics, &name);
         checks::add_certificates(&server, &metrics, &name, tls.clone(), warning_days);
         let drain = Drain::default();

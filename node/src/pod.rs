@@ -1,6 +1,9 @@
 //! A node in a pod: it follows its StatefulSet by the rule of [`Scaling`].
 
+mod autoscale;
+mod isolation;
 mod publish;
+mod restart;
 
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
@@ -57,6 +60,8 @@ pub(crate) struct Follower {
     last: Mutex<Option<(String, StatefulSet)>>,
     /// The right that the last round of requests lacked.
     refusal: Mutex<Option<KubernetesError>>,
+    /// Why this node has not stopped, although it was told to.
+    waiting: Mutex<Option<Advice>>,
 }
 
 impl Follower {
@@ -67,22 +72,26 @@ impl Follower {
             authorities,
             last: Mutex::default(),
             refusal: Mutex::default(),
+            waiting: Mutex::default(),
         });
         let checking = Arc::downgrade(&this);
         server.add_check(move || checking.upgrade()?.check());
         tokio::spawn(this.clone().run());
+        tokio::spawn(this.clone().watch_for_isolation());
+        tokio::spawn(this.clone().keep_rollouts_moving());
         this
     }
 
     async fn run(self: Arc<Self>) {
         let (mut moved, mut was_failing) = (None, false);
+        let mut low_since = None;
         loop {
             if self.service.view().is_some_and(|view| view.topology().is_changing()) {
                 moved = Some(Instant::now());
             }
             let followed = async {
                 self.read().await?;
-                self.publish(moved).await
+                self.publish(moved, &mut low_since).await
             }
             .await;
             if let (Err(error), false) = (&followed, was_failing) {
@@ -118,8 +127,15 @@ impl Follower {
         Some(Scaling { set, members, owners: view.topology().members_needed(view.this()) })
     }
 
+    /// Whether this is the lowest pod that is up, which speaks to Kubernetes for all.
+    fn is_lowest_up(&self) -> bool {
+        let up = self.scaling().into_iter().flat_map(|scaling| scaling.members).filter(|member| !member.is_down);
+        up.filter_map(|member| member.ordinal).min() == Some(self.pod.ordinal)
+    }
+
     fn check(&self) -> Option<Advice> {
-        self.stranded().or_else(|| {
+        let waiting = self.waiting.lock().clone();
+        waiting.or_else(|| self.stranded()).or_else(|| {
             let problem = format!("Kubernetes refuses a request: {}", self.refusal.lock().as_ref()?);
             Some(Check::Pods.advice(problem, "Grant that right, or repeat the helm command that has failed"))
         })
@@ -134,10 +150,14 @@ impl Follower {
     /// Follows the rule after SIGTERM. Returns when the node should stop as a member, and never if it leaves.
     pub(crate) async fn until_it_may_stop(&self) {
         let (this, began, mut asked) = (self.service.node_id(), Instant::now(), None);
+        let mut reported = restart::Reported::default();
         loop {
-            if let Err(error) = self.read().await {
+            let read = self.read().await;
+            if let Err(error) = &read {
                 tracing::warn!(%error, "the StatefulSet counts as it was last read");
             }
+            // An uninstall deletes the pod's account too, so the pod never gets to see that its set is gone.
+            let is_uninstalled = matches!(read, Err(KubernetesError::Unauthorized | KubernetesError::Forbidden { .. }));
             let is_surplus =
                 self.last.lock().as_ref().is_some_and(|(_, set)| set.scale_down(self.pod.ordinal) == ScaleDown::Leave);
             let role = self.service.view().and_then(|view| Some(view.topology().member(this)?.role));
@@ -153,7 +173,10 @@ impl Follower {
                 _ if is_surplus => {
                     return tracing::error!("this node stays a member, with its data: the cluster cannot let it go");
                 }
-                _ => return tracing::info!("this pod is not scaled down, so its data stays here"),
+                _ if is_uninstalled || self.may_restart(&mut reported).await => {
+                    return tracing::info!("this pod is not scaled down, so its data stays here");
+                }
+                _ => {}
             }
             sleep(STOPPING_INTERVAL).await;
         }

@@ -3,8 +3,10 @@
 # each kubelet with a containerd of its own. Only the disks and the machines' kernels are shared.
 #
 #   cluster.sh up RONDO     starts it, with images that hold this binary, and prints the file for KUBECONFIG
+#   cluster.sh image RONDO TAG   adds an image with another binary
 #   cluster.sh metrics      serves the CPU use of pods, for autoscalers (needs Python 3.11)
 #   cluster.sh lose m3      ends a machine with everything on it, at once
+#   cluster.sh crash|cut|heal NAMESPACE POD   kills the node of a pod, cuts it off from all other pods, or connects it again
 #   cluster.sh down         ends it, and removes everything
 #
 # Needs Linux, root, docker with its containerd, iptables, and on the PATH: etcd, coredns, kubectl, kubeadm, kubelet,
@@ -37,6 +39,26 @@ lose() {
         pkill -9 -P "$shim" || true
         kill -9 "$shim" 2>/dev/null || true
     done
+}
+
+# The process id of the node in a pod, if it runs.
+process_of() {
+    local machine container
+    read -r machine container < <(kubectl get pod -n "$1" "$2" -o jsonpath='{.spec.nodeName} {.status.containerStatuses[0].containerID}{"\n"}')
+    ctr --address "$dir/$machine/containerd.sock" --namespace k8s.io tasks list | awk -v id="${container#*//}" '$1 == id && $3 == "RUNNING" { print $2 }'
+}
+
+crash() {
+    process_of "$@" | xargs -r kill -9
+}
+
+# The pod still reaches its machine and the API server.
+cut() {
+    nsenter --net --target "$(process_of "$@")" iptables -A INPUT --source 10.89.1.0/24 -j DROP
+}
+
+heal() {
+    nsenter --net --target "$(process_of "$@")" iptables -F INPUT
 }
 
 down() {
@@ -159,7 +181,6 @@ EOF
         ! ctr --address "$home/containerd.sock" version >/dev/null 2>&1 || break
         sleep 0.1
     done
-    ctr --address "$home/containerd.sock" --namespace k8s.io images import "$dir/images.tar" >/dev/null
     start "$name" kubelet kubelet --config "$home/kubelet.yaml" --kubeconfig "$KUBECONFIG" --hostname-override "$name" \
         --node-ip $address --root-dir "$home/kubelet" --cert-dir "$home/pki" \
         --node-labels "topology.kubernetes.io/zone=z$number"
@@ -178,26 +199,52 @@ weigh_pods() {
     fi
 }
 
-# Images without a registry: what the Dockerfile puts into its image, with the libraries of this machine.
-images() {
-    local binary=$1 root=$dir/image
-    mkdir -p "$root"/{usr/local/bin,tmp,etc/rondo,var/lib/rondo} "$dir/pause"
-    cp "$binary" "$root/usr/local/bin/rondo"
-    strip "$root/usr/local/bin/rondo"
-    ldd "$binary" | grep -o '/[^ ]*' | while read -r library; do
+# Copies programs into a folder, with the libraries of this machine that they need.
+install_programs() {
+    local root=$1 library
+    shift
+    install -D -t "$root/usr/local/bin" "$@"
+    for library in $(ldd "$@" | grep -v ':$' | grep -o '/[^ ]*' | sort -u); do
         install -D "$library" "$root$library"
     done
+}
+
+# Makes an image of a folder, and gives it to all machines, since there is no registry. Further arguments go to `docker import`.
+distribute() {
+    local root=$1 name=$2 machine
+    shift 2
+    tar -C "$root" -c . | docker import --change 'ENV PATH=/usr/local/bin' "$@" - "$name"
+    docker save "$name" >"$root.tar"
+    for machine in $machines; do
+        ctr --address "$dir/$machine/containerd.sock" --namespace k8s.io images import "$root.tar"
+    done
+    docker rmi "$name"
+    rm -r "$root" "$root.tar"
+}
+
+# What the Dockerfile puts into its image.
+image() {
+    local binary=$1 tag=$2 root=$dir/image-$2
+    mkdir -p "$root"/{tmp,etc/rondo,var/lib/rondo}
+    strip -o "$root/rondo" "$binary"
+    install_programs "$root" "$root/rondo"
+    rm "$root/rondo"
     chown 65532:65532 "$root/var/lib/rondo"
-    tar -C "$root" -c . | docker import --change 'ENTRYPOINT ["/usr/local/bin/rondo"]' --change 'CMD ["server"]' \
-        --change 'USER 65532:65532' --change 'ENV PATH=/usr/local/bin RONDO_DATA_DIR=/var/lib/rondo' \
-        --change 'ENV RONDO_CLIENT_ADDR=0.0.0.0:7700 RONDO_PEER_ADDR=0.0.0.0:7701' - registry.example/rondo:0.5.0
-    docker tag registry.example/rondo:0.5.0 registry.example/rondo:0.5.1
+    distribute "$root" "registry.example/rondo:$tag" --change 'ENTRYPOINT ["/usr/local/bin/rondo"]' --change 'CMD ["server"]' \
+        --change 'USER 65532:65532' --change 'ENV RONDO_DATA_DIR=/var/lib/rondo' \
+        --change 'ENV RONDO_CLIENT_ADDR=0.0.0.0:7700 RONDO_PEER_ADDR=0.0.0.0:7701'
+}
+
+images() {
+    mkdir "$dir/pause"
     echo 'int pause(void); int main(void) { for (;;) pause(); }' | cc -static -x c -o "$dir/pause/pause" -
-    tar -C "$dir/pause" -c . | docker import --change 'ENTRYPOINT ["/pause"]' - localhost/rondo-pause:1
-    local all="registry.example/rondo:0.5.0 registry.example/rondo:0.5.1 localhost/rondo-pause:1"
-    docker save $all >"$dir/images.tar"
-    docker rmi $all
-    rm -r "$root" "$dir/pause"
+    distribute "$dir/pause" localhost/rondo-pause:1 --change 'ENTRYPOINT ["/pause"]'
+    # A stand-in for the image of the guide's first example.
+    install_programs "$dir/curl" /usr/bin/curl /bin/{sh,cat,sleep}
+    install -d -m 1777 "$dir/curl/tmp"
+    distribute "$dir/curl" curlimages/curl:8.11.1 --change 'USER 100'
+    image "$1" 0.5.0
+    image "$1" 0.5.1
 }
 
 # Disks that can be attached to any machine, as those of a cloud.
@@ -209,7 +256,7 @@ metadata: {name: network, annotations: {storageclass.kubernetes.io/is-default-cl
 provisioner: kubernetes.io/no-provisioner
 volumeBindingMode: WaitForFirstConsumer
 EOF
-    for number in $(seq 12); do
+    for number in $(seq 24); do
         install -d -g 65532 -m 2775 "$dir/disks/$number"
         kubectl apply -f - <<EOF
 apiVersion: v1
@@ -249,7 +296,6 @@ EOF
 up() {
     mkdir -p "$dir/log"
     {
-        images "$1"
         certificates
         network
         control_plane
@@ -257,6 +303,7 @@ up() {
         for name in $machines; do
             machine "$name"
         done
+        images "$1"
         disks
     } >"$dir/log/up" 2>&1
     kubectl wait --for condition=Ready node --all --timeout 60s >>"$dir/log/up"

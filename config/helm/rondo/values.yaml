@@ -142,7 +142,7 @@ extraVolumes: []
 extraVolumeMounts: []
 initContainers: []
 # The time in which a pod that is scaled down must hand over its data, and the longest that a restart waits for other pods.
-terminationGracePeriodSeconds: 86400
+terminationGracePeriodSeconds: 3600
 # For the pods of the hooks and of the backup, for example to keep a sidecar out.
 jobs: {podAnnotations: {}, podLabels: {}}
 

@@ -1,6 +1,7 @@
 //! What a StatefulSet says about one of its pods that has to stop.
 
 use serde::Deserialize;
+use serde_json::Value;
 
 /// Whether a pod that has to stop will return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +31,14 @@ pub enum StayReason {
 pub struct StatefulSet {
     metadata: Metadata,
     spec: Spec,
+    #[serde(default)]
+    status: Status,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Metadata {
+    uid: Option<String>,
     deletion_timestamp: Option<String>,
     #[serde(default)]
     managed_fields: Vec<Manager>,
@@ -49,10 +53,22 @@ struct Manager {
 }
 
 #[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Spec {
     replicas: u32,
     #[serde(default)]
     ordinals: Ordinals,
+    #[serde(default)]
+    update_strategy: Value,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Status {
+    update_revision: Option<String>,
+    /// The pods that exist, and those of them that have the `update_revision`.
+    replicas: u32,
+    updated_replicas: u32,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -64,20 +80,41 @@ struct Ordinals {
 
 impl StatefulSet {
     pub(super) const DELETED: Self = Self {
-        metadata: Metadata { deletion_timestamp: Some(String::new()), managed_fields: Vec::new() },
-        spec: Spec { replicas: 0, ordinals: Ordinals { start: 0 } },
+        metadata: Metadata { uid: None, deletion_timestamp: Some(String::new()), managed_fields: Vec::new() },
+        spec: Spec { replicas: 0, ordinals: Ordinals { start: 0 }, update_strategy: Value::Null },
+        status: Status { update_revision: None, replicas: 0, updated_replicas: 0 },
     };
 
-    pub(super) fn replicas(&self) -> u32 {
+    pub(super) fn uid(&self) -> Option<&str> {
+        self.metadata.uid.as_deref()
+    }
+
+    /// The ordinal of the first pod.
+    pub fn first_ordinal(&self) -> u32 {
+        self.spec.ordinals.start
+    }
+
+    /// The revision that an unfinished rollout gives to this pod if it is recreated now.
+    pub(super) fn revision_for(&self, ordinal: u32) -> Option<&str> {
+        // Without a partition, Kubernetes recreates a pod from the old template until the rollout reaches it.
+        let partition = self.spec.update_strategy["rollingUpdate"]["partition"].as_u64()?;
+        let is_included = u64::from(ordinal) >= u64::from(self.first_ordinal()) + partition;
+        let is_unfinished = self.status.updated_replicas < self.status.replicas;
+        self.status.update_revision.as_deref().filter(|_| is_included && is_unfinished)
+    }
+
+    /// The number of pods that the set should have.
+    pub fn replicas(&self) -> u32 {
         self.spec.replicas
     }
 
     /// Whether an autoscaler has set the number of replicas. It runs in the program that also writes the set's status, whose name
-    /// differs between distributions.
+    /// differs between distributions. The nodes set the number only on its behalf.
     pub fn is_autoscaled(&self) -> bool {
         let managers = &self.metadata.managed_fields;
         let of = |subresource: &'static str| managers.iter().filter(move |by| by.subresource == subresource);
-        of("scale").any(|scaler| of("status").any(|controller| controller.manager == scaler.manager))
+        let is_controller = |name: &str| of("status").any(|controller| controller.manager == name);
+        of("scale").any(|scaler| scaler.manager == "rondo" || is_controller(&scaler.manager))
     }
 
     /// The number of replicas with which the set includes this ordinal.

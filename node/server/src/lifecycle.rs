@@ -8,6 +8,7 @@ pub(crate) mod fork;
 pub(crate) mod join;
 mod older_events;
 pub(crate) mod premises;
+mod rebuild;
 pub(crate) mod reexec;
 pub(crate) mod restores;
 pub(crate) mod start;

@@ -10,8 +10,10 @@ pub(crate) mod losses;
 mod objects;
 pub(crate) mod peer;
 mod registers;
+mod stopping;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
 use rondo_coordinator::{Bucket, ConsistencyLevel, Now};
@@ -80,6 +82,8 @@ pub(crate) struct SharedServices {
     pub(crate) tokens: ArcSwapOption<ContextTokens>,
     /// Readiness, as `/readyz` reports it.
     pub(crate) readiness: watch::Receiver<Readiness>,
+    /// Whether this node is known to be cut off from a majority that works.
+    pub(crate) is_cut_off: AtomicBool,
     /// Measurements for the estimate of staleness.
     pub(crate) staleness: Estimator,
 }
@@ -147,7 +151,23 @@ impl Service {
         if readiness == Readiness::Ready && own_role() == Some(Role::Leaving) {
             return Readiness::Waiting("the end of its membership: this node is leaving the cluster".into());
         }
+        if readiness == Readiness::Ready && self.is_cut_off() {
+            return Readiness::Waiting("a connection to the other members: this node is cut off from them".into());
+        }
         readiness
+    }
+
+    /// Whether this node is known to be cut off from a majority that works.
+    pub fn is_cut_off(&self) -> bool {
+        self.shared.is_cut_off.load(Ordering::Relaxed)
+    }
+
+    /// Records whether the members that this node cannot reach are alive. Only a third party, such as Kubernetes, can tell.
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        let was_cut_off = self.shared.is_cut_off.swap(is_cut_off, Ordering::Relaxed);
+        if is_cut_off && !was_cut_off {
+            tracing::warn!("this node is cut off from the other members, so it is not ready");
+        }
     }
 
     /// Describes the problem with this node's disk, if there is one.

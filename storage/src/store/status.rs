@@ -67,11 +67,14 @@ pub struct StoreStatus {
 }
 
 impl StoreStatus {
+    /// The [`trouble`](Self::trouble) of a full disk. Other nodes recognise it by this text, so it must not change.
+    pub const DISK_FULL: &str = "the disk is nearly full, and writes are refused";
+
     /// Describes the current problems, or returns `None`. Requests are still served.
     pub fn trouble(&self) -> Option<String> {
         let Self { untrusted_partitions, digests_failed, quarantined_engines, .. } = self;
         let troubles = [
-            self.low_disk.then(|| "the disk is nearly full, and writes are refused".into()),
+            self.low_disk.then(|| Self::DISK_FULL.into()),
             self.engine.trouble.clone(),
             (*untrusted_partitions > 0).then(|| {
                 let partitions = counted(untrusted_partitions, "partition", "partitions");

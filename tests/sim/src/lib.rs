@@ -23,4 +23,6 @@ mod world;
 pub use plan::kinds;
 pub use plan::setup::{BucketPlan, Setup};
 pub use rondo_ring::Random;
-pub use run::{Report, advised, aftermath, deaths, groups, many, run, sickness, sizes, slowness, starvation};
+pub use run::{
+    Report, advised, aftermath, deaths, groups, maintenance, many, run, sickness, sizes, slowness, starvation,
+};

@@ -5,6 +5,7 @@ pub mod aftermath;
 mod coverage;
 pub mod deaths;
 pub mod groups;
+pub mod maintenance;
 pub mod many;
 pub mod sickness;
 pub mod sizes;
@@ -61,6 +62,7 @@ pub struct Report {
 pub fn run(setup: Setup) -> Report {
     match setup.kind {
         deaths::KIND => run_with(setup, World::live_through_deaths),
+        maintenance::KIND => run_with(setup, World::live_through_maintenance),
         sickness::KIND => run_with(setup, World::live_beside_sick_node),
         sickness::FULL_KIND => run_with(setup, World::live_with_full_disks),
         slowness::KIND => run_with(setup, World::live_slowly),

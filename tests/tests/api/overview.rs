@@ -146,8 +146,13 @@ fn the_plan_of_a_drain_knows_other_drained_members_and_what_buckets_need() {
         eventually(SOON, "another plan", || holds(lost_without_n3() == lost, || format!("not {lost}")));
     };
     assert_eq!(lost_without_n3(), 0);
+    let wait_for_n3 = |limit| rondo(["drain", "--wait", "--timeout", limit, "--endpoint", &cluster[2].url("")]).run();
     drain_n2(false, 16);
+    wait_for_n3("1s").expect(7).says(&["n2 is drained"]);
+    cluster[2].get("/readyz").expect(200);
     drain_n2(true, 0);
+    wait_for_n3("1m").expect(0);
+    cluster[2].get("/readyz").expect(503);
     request("PUT", &cluster[0].url("/v1/buckets/cache")).body(r#"{"n":1}"#).send().expect(200);
     assert!((1..16).contains(&lost_without_n3()));
     for w in ["all", "each-quorum"] {

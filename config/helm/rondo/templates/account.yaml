@@ -27,7 +27,23 @@ rules:
     resources: [configmaps]
     resourceNames: [{{ $name }}-state, {{ $name }}-ca]
     verbs: [get, patch]
+  # A rollout that waits says why, and updates a broken pod ahead of its turn by deleting it.
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames:
+      {{- range max 9 .Values.replicaCount ((.Values.autoscaling).maxReplicas | default 0) | int | until }}
+      - {{ $name }}-{{ . }}
+      {{- end }}
+    verbs: [get, delete]
   {{- if (.Values.autoscaling).enabled }}
+  # With zones, the nodes round the autoscaler's steps. This right covers only the number of replicas.
+  - apiGroups: [apps]
+    resources: [statefulsets/scale]
+    resourceNames: [{{ $name }}]
+    verbs: [get, patch]
   - apiGroups: [autoscaling]
     resources: [horizontalpodautoscalers]
     resourceNames: [{{ $name }}]

@@ -20,7 +20,8 @@ spec:
   # All pods start at once, the first time and after a loss of the whole cluster: nodes need each other to become ready.
   podManagementPolicy: Parallel
   # Updates replace one pod at a time.
-  updateStrategy: {type: RollingUpdate}
+  # With `rollingUpdate` present, a broken pod that is deleted ahead of its turn gets the new template.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: 5
   # The volumes hold the data. They are only deleted by hand.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
@@ -39,7 +40,7 @@ spec:
       automountServiceAccountToken: true
       # Service links would add variables that begin with RONDO_.
       enableServiceLinks: false
-      # A node that leaves the cluster first gives its data to the others.
+      # A node keeps running until it has handed over its data, or until the cluster can spare it for a restart.
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 3600 | int }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -159,7 +160,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
             terminationGracePeriodSeconds: 60
-          # The node is a member, has its layout and has caught up. It stays ready when another node fails.
+          # The node is a member, has its data and is not cut off. It stays ready when other nodes fail.
           readinessProbe:
             httpGet: {path: /readyz, port: client{{ if .Values.tls.enabled }}, scheme: HTTPS{{ end }}}
             periodSeconds: 2

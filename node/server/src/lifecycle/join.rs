@@ -23,12 +23,13 @@ use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::disk_records::DiskRecords;
 use crate::lifecycle::older_events;
+use crate::lifecycle::rebuild;
 use crate::lifecycle::restores::Restores;
 use crate::membership::successor;
 use crate::service::{Readiness, SharedServices};
 use crate::time::Clock;
 
-/// How long a node that serves requests reports itself as not ready because it is being refilled.
+/// How long a node that is being refilled stays unready even if no other node could take its clients.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 /// A node without a cluster ends after this time if every node that answered has refused it.
 const REFUSED_AFTER: Duration = Duration::from_secs(5);
@@ -59,14 +60,26 @@ impl Joining {
         self.reached(&ready).await;
         self.inherit_events(&founding);
         self.catch_up(&ready).await;
-        ready.send_if_modified(|now| {
-            let starting = *now != Readiness::Draining;
-            if starting {
-                *now = Readiness::Ready;
+        let ((), never) = tokio::join!(biased; self.become_ready(&ready), self.keep_refilling());
+        never
+    }
+
+    /// Reports this node as ready once it has its data, however long the copy takes, and meanwhile only if clients need it.
+    async fn become_ready(&self, ready: &watch::Sender<Readiness>) {
+        let view = || self.shared.membership.now().view.clone();
+        while let Some(view) = view().filter(|view| rebuild::lacks_data(&self.store, view)) {
+            if rebuild::is_needed(&self.shared.reporter, &view).await {
+                set_ready(ready);
+            } else {
+                waiting(ready, "its data, which it is copying from the other replicas");
             }
-            starting
-        });
-        // This runs for as long as the process lives, because damage found later makes a partition untrusted again.
+            tokio::time::sleep(REFILL_INTERVAL).await;
+        }
+        set_ready(ready);
+    }
+
+    /// Runs for as long as the process lives, because damage found later makes a partition untrusted again.
+    async fn keep_refilling(&self) -> Result<Infallible, ServerError> {
         loop {
             self.refill().await;
             tokio::time::sleep(REFILL_INTERVAL).await;
@@ -163,9 +176,7 @@ impl Joining {
             && (view.region(view.this()).is_some() || reads_locally())
     }
 
-    /// Waits for the refill, up to [`CATCH_UP_MAX`]. Once this node is ready, the next one may be restarted, and a
-    /// quorum would be missing if the reads here did not count yet. But an absent source must not keep the node
-    /// unready.
+    /// Waits for the refill, up to [`CATCH_UP_MAX`]. If all nodes refill at once, as after a restore, their reads fail until then.
     async fn catch_up(&self, ready: &watch::Sender<Readiness>) {
         let partitions = self.store.recovery().untrusted().len();
         if partitions > 0 {
@@ -241,6 +252,16 @@ impl Joining {
             let _ = changes.changed().await;
         }
     }
+}
+
+fn set_ready(ready: &watch::Sender<Readiness>) {
+    ready.send_if_modified(|now| {
+        let was_waiting = matches!(now, Readiness::Waiting(_));
+        if was_waiting {
+            *now = Readiness::Ready;
+        }
+        was_waiting
+    });
 }
 
 fn waiting(ready: &watch::Sender<Readiness>, what: &str) {

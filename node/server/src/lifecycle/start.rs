@@ -273,6 +273,7 @@ impl Server {
             scrubber,
             tokens: ArcSwapOption::empty(),
             readiness,
+            is_cut_off: false.into(),
             staleness: Estimator::new(network.clone()),
         });
         let (ready, elections) = (Arc::new(ready), Arc::<Elections>::default());

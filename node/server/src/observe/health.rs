@@ -9,8 +9,10 @@ mod losses;
 mod quorum_check;
 mod regions;
 mod spread_check;
+mod stopping;
 mod upgrade;
 mod way_out;
+mod zone_check;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,6 +39,7 @@ use way_out::WayOut;
 
 pub use absence::absent;
 pub use quorum_check::partitions_without;
+pub(crate) use stopping::Survey;
 pub use way_out::{Writes, lost_partitions};
 
 /// The number of members that are named for what deleted objects wait for.
@@ -132,6 +135,8 @@ impl Observer<'_> {
         let of_members = of_members.map(|found| advice::shown(found, may_know));
         let found = links.advice().chain(judgement.advice).chain(of_members);
         let found = found.chain(spread_check::advice(self, &view, is_shown));
+        let of_zones = zone_check::advice(view.topology(), &self.buckets.in_force(), &self.membership.now().members);
+        let found = found.chain(of_zones);
         add_advice(&mut cluster, &names_of_down(&view), way_out, found);
         cluster.verdict = advice::verdict(&cluster, judgement.do_defaults_fail).into();
         // These members have given their own advice.
@@ -270,6 +275,7 @@ fn share(owned: usize, replicas: usize) -> f64 {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::quorum_check::tests::defaults;
+    pub(crate) use super::zone_check::tests::topology;
     use super::*;
     use std::collections::BTreeSet;
     use std::sync::Arc;
@@ -377,7 +383,7 @@ pub(crate) mod tests {
         assert_eq!(state(&without, NodeId(3), false), "down", "it cannot hand over anything");
     }
 
-    fn info(id: u128) -> NodeInfo {
+    pub(super) fn info(id: u128) -> NodeInfo {
         NodeInfo {
             id: NodeId(id),
             name: format!("n{id}"),

@@ -33,7 +33,7 @@ impl World {
             }
             self.trace.event(self.now, node, "incident", incident as u64, || format!("{incident:?}"));
             self.incidents.push((incident, node));
-            simulated::on(Arc::<Machine>::default(), || self.strike(incident, node));
+            self.cause_incident(incident, node);
             if incident.destroys() && self.has_several_losses() {
                 self.note_destroyed_writes();
                 self.forget_destroyed_changes();
@@ -44,6 +44,10 @@ impl World {
             }
             self.run_for(pause).await;
         }
+    }
+
+    pub(crate) fn cause_incident(&mut self, incident: Incident, node: usize) {
+        simulated::on(Arc::<Machine>::default(), || self.strike(incident, node));
     }
 
     /// Whether incidents have destroyed enough to take all copies of a write or a decision.

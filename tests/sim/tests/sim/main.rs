@@ -8,6 +8,7 @@ mod dense;
 mod distance;
 mod followers;
 mod growth;
+mod maintenance;
 mod mutants;
 mod scenes;
 mod seeds;

@@ -68,11 +68,20 @@ impl Cluster {
             ("create", None) => (201, self.objects.entry(key).or_insert(request.body().clone()).to_string()),
             (_, None) => refusal(404, "not found"),
             (_, Some(object)) => {
-                // The nodes' patches have whole sections.
-                object.as_object_mut().unwrap().extend(request.body().as_object().cloned().unwrap_or_default());
+                if verb == "patch" {
+                    merge(object, request.body());
+                }
                 (200, object.to_string())
             }
         }
+    }
+}
+
+/// Applies a merge patch that removes no field.
+fn merge(object: &mut Value, patch: &Value) {
+    match patch.as_object() {
+        Some(fields) => fields.iter().for_each(|(name, value)| merge(&mut object[name], value)),
+        None => *object = patch.clone(),
     }
 }
 

@@ -4,6 +4,8 @@
 
 mod certificates;
 pub(super) mod fake;
+mod placement;
+mod restarts;
 mod scaled_down;
 
 use std::net::TcpListener;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use rondo_tests::{Cluster, Node, eventually, holds, request};
+use rondo_tests::{Builder, Cluster, Node, eventually, holds, request};
 use serde_json::{Value, json};
 
 use super::fake::ApiServer;
@@ -25,7 +25,7 @@ fn members(node: &Node) -> Result<Vec<(String, String)>, String> {
 }
 
 #[track_caller]
-fn shows(node: &Node, name: &str, state: Option<&str>) {
+pub(super) fn shows(node: &Node, name: &str, state: Option<&str>) {
     eventually(CHANGED, "a member to change", || {
         let members = members(node)?;
         let found = members.iter().find(|(member, _)| member == name).map(|(_, state)| state.as_str());
@@ -80,8 +80,12 @@ async fn a_pod_that_does_not_come_back_gives_its_data_to_the_others() {
 }
 
 /// Founds a cluster of empty pods.
-fn pods(server: &ApiServer, count: usize) -> Cluster {
-    let mut cluster = Cluster::for_faults(count).expect(count + 1).env("RONDO_PARTITIONS", 16).bind();
+pub(super) fn pods(server: &ApiServer, count: usize) -> Cluster {
+    as_pods(server, Cluster::for_faults(count), count)
+}
+
+pub(super) fn as_pods(server: &ApiServer, nodes: Builder, count: usize) -> Cluster {
+    let mut cluster = nodes.expect(count + 1).env("RONDO_PARTITIONS", 16).bind();
     cluster.nodes_mut().iter_mut().for_each(Node::kill);
     for (ordinal, node) in (0..).zip(cluster.nodes_mut()) {
         node.rename(&format!("rondo-{ordinal}"));
@@ -124,7 +128,12 @@ async fn the_members_follow_the_set_whatever_the_order_of_events() {
         cluster[4].begin_terminate();
         shows(&cluster[0], "rondo-4", Some("leaving"));
         scale(&server, 5);
-        assert_eq!(cluster[4].wait_end().code(), Some(0));
+        // If it shares a partition with the pod that is down, its restart then waits for a second signal.
+        eventually(CHANGED, "the pod to turn to its restart", || {
+            let log = cluster[4].log_text();
+            holds(log.contains("is waiting to stop") || log.contains("is not scaled down"), || log)
+        });
+        assert_eq!(cluster[4].terminate().code(), Some(0));
         scale(&server, 4);
         advises(&cluster[0], true);
         autoscaler_is(["Max", "Disabled"]);

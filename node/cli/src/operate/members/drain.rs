@@ -1,7 +1,10 @@
 //! `rondo drain`: a member tells clients to go elsewhere.
 
+use std::time::{Duration, Instant};
+
 use clap::Args;
 use rondo_api::Drained;
+use rondo_client::Answer;
 use rondo_text::counted;
 use serde_json::json;
 
@@ -9,6 +12,11 @@ use super::{admin, send};
 use crate::arguments::Target;
 use crate::operate::cluster::show;
 use crate::terminal::failure::Failure;
+use crate::terminal::output::say;
+use crate::terminal::typed;
+
+/// The pause between two attempts of `--wait`.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// `rondo drain`.
 #[derive(Clone, Debug, Args)]
@@ -18,19 +26,60 @@ pub(crate) struct DrainArgs {
     /// Let the member take clients again
     #[arg(long)]
     undo: bool,
+    /// First wait until the member can stop without costing any key its quorum. Members that wait together take turns
+    #[arg(long, conflicts_with = "undo")]
+    wait: bool,
+    /// Give up waiting after this time, such as 90s or 30m, and exit with 7 [default: no limit]
+    #[arg(long, value_name = "DURATION", requires = "wait", value_parser = typed::seconds)]
+    timeout: Option<Duration>,
     #[command(flatten)]
     target: Target,
 }
 
 pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
-    let answer = send(&args.target, admin("drain", &json!({"node": args.member, "undo": args.undo}))).await?;
+    let answer = match args.wait {
+        true => drain_when_safe(args).await?,
+        false => send(&args.target, admin("drain", &json!({"node": args.member, "undo": args.undo}))).await?,
+    };
     let Drained { node, drained, if_stopped, .. } = answer.json()?;
     show(&args.target, &answer, || match (drained, if_stopped.below_quorum) {
         (false, _) => format!("{node} takes clients again"),
         (true, 0) => format!("{node} is drained. Every partition keeps its quorum if you stop it"),
+        (true, lost) if args.wait => format!(
+            "{node} is drained. While it is stopped, {lost} will have no quorum in some bucket. Waiting would not change that",
+            lost = counted(lost, "partition", "partitions")
+        ),
         (true, lost) => format!(
             "{node} is drained. Do not stop it: {lost} would be without a quorum",
             lost = counted(lost, "partition", "partitions")
         ),
     })
+}
+
+async fn drain_when_safe(args: &DrainArgs) -> Result<Answer, Failure> {
+    // Any of them might answer, and the caller would then stop another node than the drained one.
+    if args.member.is_none() && args.target.endpoint.len() > 1 {
+        return Err(Failure::Usage("with several endpoints, name the member: rondo drain NAME --wait".into()));
+    }
+    let began = Instant::now();
+    let mut last_reason = String::new();
+    loop {
+        let reason = match send(&args.target, admin("drain", &json!({"node": args.member, "if_safe": true}))).await {
+            Err(Failure::Conflict(reason) | Failure::Unavailable(reason)) => reason,
+            // The node that has answered so far may be having its own turn.
+            Err(Failure::Unreachable(reason)) if !last_reason.is_empty() => reason,
+            Err(Failure::Failed(reason)) if reason.contains("if_safe") => {
+                return Err(Failure::Failed("--wait needs an --endpoint that runs Rondo 0.5.0 or later".into()));
+            }
+            outcome => return outcome,
+        };
+        if args.timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+            return Err(Failure::Unavailable(reason));
+        }
+        if reason != last_reason {
+            say(&format!("waiting: {reason}"));
+            last_reason = reason;
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
 }

@@ -16,7 +16,7 @@ use crate::router::json;
 use crate::routes::{Call, HandlerResult};
 
 /// What the body can be.
-const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, or {"node":"n2","undo":true}"#;
+const ALLOWED: &str = r#"{} for this node, {"node":"n2"}, {"node":"n2","if_safe":true}, or {"node":"n2","undo":true}"#;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -26,6 +26,9 @@ pub(crate) struct DrainWanted {
     /// True if the member takes clients again.
     #[serde(default)]
     undo: bool,
+    /// True to drain the member only if it may stop now. Otherwise the response is a 409 that says what it has to wait for.
+    #[serde(default)]
+    if_safe: bool,
 }
 
 /// `POST /v1/admin/drain`
@@ -37,13 +40,19 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let nodes = service.overview().nodes(|_| false).await.ok_or_else(|| state.not_ready())?;
     let (name, drained) = (&member.name, !body.undo);
     let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
-    if drained && others_ready.is_empty() {
+    if drained && body.if_safe {
+        let outcome =
+            if is_plan { service.may_stop(member.id).await } else { service.drain_if_safe(member.id, &by).await };
+        outcome.map_err(|reason| Problem::new(Kind::ChangeRefused, format!("{name} must not stop yet: {reason}")))?;
+    } else if drained && others_ready.is_empty() {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that takes clients")));
-    }
-    if !is_plan && !service.overview().set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await {
+    } else if !is_plan
+        && !service.overview().set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await
+    {
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} does not answer, or runs an earlier release")));
     }
     // The others were drained to be stopped too.
+    let nodes = service.overview().nodes(|_| false).await.unwrap_or(nodes);
     let stopped = view.topology().members().iter().filter(|one| one.id == member.id || is_drained(&nodes, &one.name));
     let if_stopped = partitions_without(&service.observer(), &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
     let mut response = json(&Drained { node: name.clone(), drained, others_ready, if_stopped });

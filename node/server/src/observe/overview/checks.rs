@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rondo_antientropy::transfer::Obstacle;
+use rondo_api::backup::{decode, encode};
 use rondo_api::reports::{Findings, Lags, Question, Reach};
 use rondo_api::{Advice, Check};
 use rondo_coordinator::Now;
@@ -19,6 +20,7 @@ use super::{Overview, REUSE_FOR, Reporter, others};
 use crate::background::backup::name_of;
 use crate::background::usage::GroupUsage;
 use crate::base::memory;
+use crate::observe::health::Survey;
 use crate::observe::transactions::stuck_intents;
 
 /// Hints, and copies that meet an obstacle, are stuck after this time without progress.
@@ -99,6 +101,7 @@ impl Reporter {
         advice.extend(self.parts.usage.large_groups().iter().map(|group| large_group(&this, group)));
         advice.extend(kept_documents(&view, &this, &store));
         advice.extend(self.wrong_clock(&this));
+        advice.extend(self.machines.advice(&view));
         advice.extend(self.stuck_votes(&view, &this));
         advice.extend(self.stuck_move(&view, &this));
         advice.extend(self.stuck_hints(&view, &this, store.hints_delivered_total));
@@ -112,6 +115,11 @@ impl Reporter {
             lags: self.lags(),
             reach: Some(self.reach()),
         }
+    }
+
+    /// Asks another member for its findings. `None` if it does not answer.
+    pub(crate) async fn findings_of(&self, node: NodeId) -> Option<Findings> {
+        decode(&self.parts.peers.overview(node, &encode(&Question::Checks)).await?)
     }
 
     pub(super) fn reach(&self) -> Reach {
@@ -258,6 +266,19 @@ impl Overview<'_> {
             *collected = Some((self.driver.clock.now(), found));
         }
         collected.iter().flat_map(|(_, found)| found.clone()).chain(self.own_findings()).collect()
+    }
+
+    /// Asks all members now. An answer from a moment ago could miss that a member is about to stop.
+    pub(crate) async fn survey(&self, view: &View) -> Survey {
+        let (mut reports, mut findings) =
+            tokio::join!(biased; self.ask(view, others(view), &Question::Report), self.findings_of_others(view));
+        if view.cluster_version() < ClusterVersion::UPGRADES {
+            // These releases have no checks.
+            findings.values_mut().for_each(|found| found.is_silent = false);
+        }
+        reports.insert(view.this(), self.reporter.report());
+        findings.extend(self.own_findings());
+        Survey { reports, findings }
     }
 
     async fn findings_of_others(&self, view: &View) -> BTreeMap<NodeId, Findings> {

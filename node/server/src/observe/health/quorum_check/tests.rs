@@ -22,7 +22,7 @@ pub(in crate::observe::health) fn defaults(n: u8) -> Group {
 }
 
 /// The members 1 to 3 are in `eu`, 4 to 6 in `us`, and 7 is in `za`.
-fn regions(this: u128, members: u8, down: &[u128]) -> View {
+pub(in crate::observe::health) fn regions(this: u128, members: u8, down: &[u128]) -> View {
     let zone = |id| ["eu/a", "us/a", "za/a"][(id as usize - 1) / 3].into();
     let all = (1..=members.into()).map(|id| Member { id: NodeId(id), zone: zone(id), weight: 1 }).collect();
     let layout = Layout::found(all, PartitionCount::new(4).unwrap(), ReplicationFactor::new(members).unwrap());
