@@ -94,6 +94,7 @@ pub(super) enum Command {
     /// Write a value to stdout, byte for byte
     Get(GetArgs),
     /// Store a value from an argument, a file or stdin
+    #[command(alias = "set")]
     Put(PutArgs),
     /// Change fields of a JSON document, by a JSON Merge Patch or a JSON Patch
     Patch(PatchArgs),

@@ -90,7 +90,8 @@ fn a_mistake_gets_a_warning_or_in_a_strict_bucket_a_refusal() {
         }
         send(node, &format!("DELETE {strict}?all&prefix=")).problem(400);
         assert_eq!(send(node, &format!("GET {strict}/k")).text(), "kept");
-        assert_eq!(send(node, &format!("DELETE {strict}?all")).json()["deleted"], 1);
+        send(node, &format!("DELETE {strict}?all=")).problem(400);
+        assert_eq!(send(node, &format!("DELETE {strict}?all=true")).json()["deleted"], 1);
     }
 }
 

@@ -84,6 +84,10 @@ fn value_to_put(
              to give it as an argument: rondo put BUCKET KEY VALUE"
         ));
     }
+    let named_file = argument.and_then(|text| text.strip_prefix('@')).filter(|file| Path::new(file).is_file());
+    if let Some(file) = named_file {
+        say(&format!("rondo: note: the value is the text @{file}; to store that file, use --file"));
+    }
     let (value, content_type) = read(name, argument, args.file.as_deref())?;
     if is_stdin && value.is_empty() {
         say(&format!("rondo: warning: stdin is empty, so {name} gets an empty value"));

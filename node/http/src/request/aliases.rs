@@ -66,6 +66,9 @@ pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: Found) {
 impl Translation<'_> {
     fn add(&mut self, meaning: Meaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
         let option = meaning.option();
+        if let Meaning::Standard(name) = meaning {
+            return if self.parts.headers.contains_key(name) { Ok(()) } else { Err("omit the X- of its name".into()) };
+        }
         let own = HeaderName::try_from(format!("rondo-{option}")).map_err(|error| error.to_string())?;
         if self.is_overridden(meaning, &own) || self.is_irrelevant(option) {
             return Ok(());

@@ -121,7 +121,9 @@ impl Found {
     pub(crate) fn route(self, path: &str) -> Result<&'static Route, Problem> {
         let not_found = || {
             let path: String = path.chars().take(100).collect();
-            Problem::new(Kind::NoSuchRoute, format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}"))
+            let others = "see also /v1/buckets, /v1/batch, /v1/transaction, /v1/cluster, /readyz and /openapi.json";
+            let detail = format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}; {others}");
+            Problem::new(Kind::NoSuchRoute, detail)
         };
         self.route.ok_or_else(|| self.path.map_or_else(not_found, Path::not_allowed))
     }

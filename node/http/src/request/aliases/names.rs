@@ -13,6 +13,8 @@ pub(super) enum Meaning<'a> {
     Level(&'a str),
     /// Never obeyed, because its unit or format is unknown, or because it may be meant for a proxy.
     Similar(&'a str),
+    /// A standard header with an `X-` before it. Never obeyed, because writes that succeed today would be refused.
+    Standard(&'a str),
 }
 
 impl<'a> Meaning<'a> {
@@ -34,6 +36,9 @@ impl<'a> Meaning<'a> {
             "w" | "write-quorum" | "quorum-w" | "quorum-write" => Some(Self::Quorum("w")),
             "write-consistency" | "write-consistency-level" | "write-concern" => Some(Self::Quorum("w")),
             "consistency" | "consistency-level" | "quorum" => Some(Self::Level(level)),
+            "if-match" | "if-none-match" | "idempotency-key" if prefixed.is_none() => {
+                name.strip_prefix("x-").map(Self::Standard)
+            }
             _ if prefixed.is_some() => prefixed.map(Self::Prefixed),
             // Web applications send `Expires: 0` to get past caches.
             "expires" if name == "expires" => None,
@@ -42,7 +47,11 @@ impl<'a> Meaning<'a> {
     }
 
     pub(super) fn option(self) -> &'a str {
-        let (Self::Prefixed(option) | Self::Quorum(option) | Self::Level(option) | Self::Similar(option)) = self;
+        let (Self::Prefixed(option)
+        | Self::Quorum(option)
+        | Self::Level(option)
+        | Self::Similar(option)
+        | Self::Standard(option)) = self;
         option
     }
 }
@@ -79,6 +88,8 @@ mod tests {
             (Some(Meaning::Similar("ttl")), "TTL X-TTL X-TTL-Seconds X-Expires Expires-In X-Delete-After"),
             (Some(Meaning::Similar("context")), "X-Riak-Vclock X-Context Vector-Clock"),
             (Some(Meaning::Similar("w")), "X-Riak-W Rondo_W X-Ms-Consistency-Level X-Replicas"),
+            (Some(Meaning::Standard("idempotency-key")), "X-Idempotency-Key"),
+            (None, "Idempotency-Key If-Match If-None-Match"),
             (None, "Rondo-W Rondo-Meta-Ttl X-Rondo-Path Expires Cache-Control X-Forwarded-For X-Amz-Expires"),
             (None, "X-Cloud-Trace-Context Request-Context Correlation-Context X-Ot-Span-Context X-Throttle"),
         ] {

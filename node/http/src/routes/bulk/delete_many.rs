@@ -100,6 +100,8 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
 fn check_prefix(query: &Query<'_>, bucket: &Bucket) -> Result<Option<Warning>, Problem> {
     match (query.all("prefix").next(), query.has("all")) {
         (Some(prefix), true) => Err(Problem::parameter("prefix", prefix, "prefix or all, not both")),
+        // Other flags need no value, but `all=$UNSET` must not delete anything.
+        (None, true) if query.get("all") == Some("") => Err(Problem::parameter("all", "", "true or false")),
         (Some(""), false) => Mistake::EmptyPrefix.check(bucket).map(Some),
         (Some(_), false) | (None, true) => Ok(None),
         (None, false) => {

@@ -156,7 +156,11 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let key = path::key(rest)?;
     let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
     let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
-    let operation = Operation::Add(Addition { amount: query.required("add")?.into(), min, max });
+    let amount = query.get("add").ok_or_else(|| {
+        let detail = "add is missing: a POST to a key adds to a number, as in ?add=1. To store a value, send a PUT";
+        Problem::new(Kind::BadParameter, detail).naming("add", "")
+    })?;
+    let operation = Operation::Add(Addition { amount: amount.into(), min, max });
     let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Edit, key, &query)?;
     let timing = call.timing;
     let _memory = state.reserve_edit(&asked.client, &asked.key, asked.options.timeout).await?;
