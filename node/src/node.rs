@@ -93,7 +93,7 @@ impl Node {
         let Self { server, ports, http, tls, workers, drain, follower } = self;
         tls.map(|identity| tokio::spawn(identity.follow(|| ())));
         let open = OpenConnections::default();
-        tokio::spawn(accept_peers(ports.peer, workers.clone(), open.clone(), drain.peers.subscribe()));
+        tokio::spawn(accept_peers(ports.peer, workers.clone(), open.clone(), drain.clients.subscribe()));
         let (dealing, entering, closed) = (workers.clone(), open.clone(), drain.listeners.subscribe());
         tokio::spawn(async move {
             let deal = |stream, permit| dealing.serve_client(stream, permit, entering.count_one());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-/// How long the node serves its peers after SIGTERM, before it closes their connections.
+/// How long the node waits after SIGTERM before it closes the idle connections of its peers.
 const DRAIN_NOTICE: Duration = Duration::from_millis(500);
 /// The client port closes once no client has connected for this long.
 const QUIET: Duration = Duration::from_millis(500);
@@ -85,8 +85,8 @@ pub(crate) struct Drain {
     pub(crate) listeners: watch::Sender<bool>,
 }
 
-/// Drains the node. Every answer to a client is now the last one of its connection. Connections of peers end a moment
-/// later. The node listens until its clients have gone elsewhere, because a refused connection is a lost request.
+/// Drains the node. Every answer is now the last one of its connection, and the peer port closes. Idle connections of peers end
+/// a moment later. The node listens until its clients have gone elsewhere, because a refused connection is a lost request.
 pub(crate) async fn drain_node(drain: &Drain, open: &OpenConnections) {
     drain.clients.send_replace(true);
     tokio::time::sleep(DRAIN_NOTICE).await;

@@ -3,9 +3,13 @@
 //! Kubernetes updates pods from the highest ordinal down, and waits for each. If that pod in turn waits for a lower one that only the
 //! update can fix, neither ever moves. Deleting the broken pod makes Kubernetes recreate it from the new template.
 
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::{Kind, KubernetesError, Pod, StatefulSet};
+
+/// The time that an orderly shutdown usually needs.
+const SHUTDOWN: SignedDuration = SignedDuration::from_secs(5);
 
 impl Pod {
     /// Deletes the pod with this ordinal if it is not ready and the rollout has yet to update it. Returns whether it did.
@@ -21,9 +25,17 @@ impl Pod {
         self.api.delete(Kind::Pod, &name, &pod["metadata"]["uid"]).await
     }
 
+    /// Whether this pod's grace period is about to end. `kubectl delete --now` shortens it, but a kubelet that is already waiting for
+    /// the container does not act on that.
+    pub async fn is_out_of_time(&self) -> Result<bool, KubernetesError> {
+        let pod = self.api.get(Kind::Pod, &format!("{}-{}", self.set, self.ordinal)).await?.unwrap_or_default();
+        let deadline = pod["metadata"]["deletionTimestamp"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
+        Ok(deadline.is_some_and(|deadline| Timestamp::now().duration_until(deadline) <= SHUTDOWN))
+    }
+
     /// Records a warning that `kubectl describe statefulset` and `kubectl events` show.
     pub async fn warn(&self, set: &StatefulSet, reason: &str, message: &str) -> Result<(), KubernetesError> {
-        let now = jiff::Timestamp::now();
+        let now = Timestamp::now();
         let namespace = self.api.namespace().await?;
         let event = json!({
             "type": "Warning",

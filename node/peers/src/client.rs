@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -46,6 +47,8 @@ pub struct Network {
     pub(super) own_pace: Arc<OwnPace>,
     /// When a peer last asked this node to step down.
     pub(super) asked_to_step_down_at: Mutex<Option<Now>>,
+    /// See [`Self::announce_shutdown`].
+    pub(super) is_shutting_down: AtomicBool,
     refusals: RefusalLog,
     origin: Instant,
     pub(super) store: OnceLock<Arc<Store>>,
@@ -74,6 +77,7 @@ impl Network {
             health,
             own_pace: OwnPace::new(origin.into()),
             asked_to_step_down_at: Mutex::default(),
+            is_shutting_down: AtomicBool::new(false),
             refusals,
             origin,
             store,
@@ -119,6 +123,13 @@ impl Network {
     /// Resolver for addresses that contain host names.
     pub fn resolver(&self) -> &Arc<Resolver> {
         &self.resolver
+    }
+
+    /// Makes each answer to a peer the last one of its connection. Closing a busy connection without notice would race with the peer's
+    /// next request, and leave the outcome of a forwarded write unknown.
+    pub fn announce_shutdown(&self) {
+        self.resolver().close();
+        self.is_shutting_down.store(true, Ordering::Relaxed);
     }
 
     /// The IP address from which this node connects to other nodes.

@@ -150,7 +150,11 @@ impl Session {
 
     pub(super) async fn answer(&self, request: Request<Incoming>) -> HttpAnswer {
         let (head, body) = request.into_parts();
-        self.respond(&head.method, head.uri.path(), |max| self.read(body, max)).await.map(Full::new)
+        let mut answer = self.respond(&head.method, head.uri.path(), |max| self.read(body, max)).await;
+        if self.server.network.is_shutting_down.load(Ordering::Relaxed) {
+            answer.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        answer.map(Full::new)
     }
 
     /// `read` reads a body of at most that many bytes.

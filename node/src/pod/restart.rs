@@ -45,6 +45,10 @@ impl Follower {
         if self.are_all_stopping(&view).await {
             return true;
         }
+        if self.pod.is_out_of_time().await.unwrap_or(false) {
+            tracing::error!("the grace period is over, so this node stops although {reason}");
+            return true;
+        }
         let advice = self.waiting_advice(&namespace, &reason);
         let problem = advice.problem.clone();
         *self.waiting.lock() = Some(advice);

@@ -31,6 +31,8 @@ metadata:
 spec:
   {{- if .hook }}
   ttlSecondsAfterFinished: 600
+  # Without a deadline, a job whose image cannot be pulled would never finish, and never be removed.
+  activeDeadlineSeconds: 86400
   {{- /* While TLS is being turned off, a client exits with 1 if it reaches a pod that still has it. */}}
   {{- $mayHaveTls := or (contains "rollback" .hook) (hasKey (include "rondo.running" .root | fromJson) "RONDO_TLS_CA_FILE") }}
   {{- $meetsTls := and (not .account) (not $values.tls.enabled) $mayHaveTls }}

@@ -250,6 +250,16 @@ async fn draining_finishes_the_request_at_hand() {
 }
 
 #[tokio::test]
+async fn a_node_that_shuts_down_ends_each_connection_with_an_answer() {
+    let (one, two, peers) = pair().await;
+    two.network.announce_shutdown();
+    for number in 0..3 {
+        assert!(is_answer_to(number, &one.ask(&peers, two.id(), read(number), FAR).await.unwrap()));
+        eventually(|| two.server.connections() == 0).await;
+    }
+}
+
+#[tokio::test]
 async fn an_idle_connection_is_closed_and_replaced_when_needed() {
     let one = Node::member(1);
     let mut two = node_with(2, |options| options.server.idle_timeout = Duration::from_millis(20));

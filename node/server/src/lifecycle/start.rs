@@ -432,7 +432,7 @@ impl Server {
 
     /// Reports this node as draining.
     pub fn drain(&self) {
-        self.network.resolver().close();
+        self.network.announce_shutdown();
         self.ready.send_replace(Readiness::Draining);
     }
 

@@ -55,6 +55,7 @@ fn manual_rollouts_wait_for_the_quorum_and_always_finish() {
         kubernetes.shows("kubectl get pod -n rondo rondo-2", "Image");
         kubernetes.shell(&format!("kubectl rollout undo -n rondo statefulset/rondo && {ROLLED_OUT}"));
     });
+    stop_anyway(&kubernetes);
     cut_off(&kubernetes);
     break_two_pods(&kubernetes);
 
@@ -63,6 +64,13 @@ fn manual_rollouts_wait_for_the_quorum_and_always_finish() {
     kubernetes.shell(&format!("helm uninstall rondo -n rondo && {ALL_GONE}"));
     kubernetes.set("replicaCount=3");
     kubernetes.shell(&format!("{ROLLED_OUT} && kubectl delete namespace rondo --wait=false && {ALL_GONE}"));
+}
+
+fn stop_anyway(kubernetes: &Kubernetes) {
+    let delete = "kubectl delete pod -n rondo";
+    kubernetes.shell(&format!("kubectl cordon m1 m2 m3 && {delete} rondo-1 && {delete} rondo-2 --wait=false"));
+    kubernetes.shows(&format!("{RONDO} status"), &format!("{delete} rondo-2 --now"));
+    kubernetes.shell(&format!("{delete} rondo-2 --now --timeout 30s && kubectl uncordon m1 m2 m3 && {ROLLED_OUT}"));
 }
 
 fn cut_off(kubernetes: &Kubernetes) {
