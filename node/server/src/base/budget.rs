@@ -22,6 +22,8 @@ use tokio::time::timeout;
 const SHARE_FACTOR: usize = 3;
 /// The [window](Budget::window) in a large node.
 const WINDOW_BYTES_MAX: usize = 8 << 20;
+/// The [reservation for a value of unknown size](Budget::unknown_value_bytes) in a large node.
+const UNKNOWN_VALUE_BYTES_MAX: usize = 512 << 10;
 
 /// The budget of a node. All sizes are in bytes.
 #[derive(Debug)]
@@ -81,9 +83,16 @@ impl Budget {
         self.window
     }
 
-    /// What to reserve for reading a value while nothing is known about its size.
+    /// The least to reserve for reading a value of unknown size, however small other values were. This limits the number of
+    /// such reads in the node.
     pub fn unknown_value_bytes(&self) -> usize {
-        self.window / 8
+        UNKNOWN_VALUE_BYTES_MAX.min(self.window / 8)
+    }
+
+    /// Whether optional reads of unknown size may begin. They leave half of the budget for values that turn out to be larger.
+    pub fn has_room_for_unknown(&self) -> bool {
+        let state = self.state.lock();
+        state.used <= state.limit / 2
     }
 
     /// The sum of all reservations.

@@ -84,6 +84,25 @@ fn requests_that_each_exceed_the_budget_all_succeed_and_give_it_back() {
 }
 
 #[test]
+fn small_results_do_not_lower_the_reservations_for_remote_keys() {
+    const UNKNOWN_VALUE_BYTES: f64 = (4 * MIB / 64) as f64;
+    let cluster = small_cluster(2);
+    let node = &cluster[0];
+    cluster.make_linearizable("pages");
+    cluster[1].pause();
+    // Invalid lines have small results, and need no replica.
+    let lines = [lines("invalid", "pages/", 40, &json!({})), lines("get", "pages/", 1_000, &json!({}))].concat();
+    let body = json!(lines).to_string();
+    let mut client = RawClient::connect(node.client_addr());
+    client.send(format!("POST /v1/batch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len()));
+    // This is more than 32 reads of small values reserve, and more reads than a batch begins with.
+    eventually(SOON, "many reads of unknown size", || {
+        let reserved = node.metric("rondo_http_memory_reserved_bytes");
+        holds(reserved > 11.0 * UNKNOWN_VALUE_BYTES, || reserved.to_string())
+    });
+}
+
+#[test]
 fn transactions_that_wait_for_a_key_leave_room_for_other_buckets() {
     let cluster = Cluster::builder(3).env("RONDO_LIMITS__REQUESTS_IN_FLIGHT", 400).start();
     let node = &cluster[0];

@@ -11,34 +11,61 @@ use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::state::HttpState;
 
+/// The size of the stored value that a line loads, in bytes.
+#[derive(Clone, Copy)]
+pub(super) enum ValueSize {
+    Known(usize),
+    /// From the results of earlier lines, so the value may be much larger.
+    Estimated(usize),
+}
+
+impl ValueSize {
+    pub(super) fn expected(self) -> usize {
+        let (Self::Known(bytes) | Self::Estimated(bytes)) = self;
+        bytes
+    }
+
+    fn to_reserve(self, budget: &Budget) -> usize {
+        match self {
+            Self::Known(bytes) => bytes,
+            Self::Estimated(bytes) => bytes.max(budget.unknown_value_bytes()),
+        }
+    }
+}
+
 /// The memory of one line.
 pub(super) struct LineMemory {
     reservation: Reservation,
-    pub(super) value_bytes: usize,
+    pub(super) size: ValueSize,
     /// Set for the oldest line in progress. No other one waits for memory.
     patience: Option<Duration>,
 }
 
 impl LineMemory {
     /// For a line that has no earlier one in progress.
-    pub(super) fn of_oldest(state: &HttpState, client: &Client, value_bytes: usize, patience: Duration) -> Self {
-        Self { reservation: state.reservation(client), value_bytes, patience: Some(patience) }
+    pub(super) fn of_oldest(state: &HttpState, client: &Client, size: ValueSize, patience: Duration) -> Self {
+        Self { reservation: state.reservation(client), size, patience: Some(patience) }
     }
 
     /// For a further line, if there is room now.
-    pub(super) fn of_further(state: &HttpState, client: &Client, value_bytes: usize) -> Option<Self> {
-        Some(Self { reservation: state.try_reserve(client, value_bytes)?, value_bytes, patience: None })
+    pub(super) fn of_further(state: &HttpState, client: &Client, size: ValueSize) -> Option<Self> {
+        let budget = &state.shared.budget;
+        if matches!(size, ValueSize::Estimated(_)) && !budget.has_room_for_unknown() {
+            return None;
+        }
+        Some(Self { reservation: state.try_reserve(client, size.to_reserve(budget))?, size, patience: None })
     }
 
     /// Waits until the line may begin, or returns a 429.
     pub(super) async fn granted(&self) -> Result<(), Problem> {
         let Some(patience) = self.patience else { return Ok(()) };
-        budget::reserve(&self.reservation, OPERATION_BYTES + self.value_bytes, patience).await
+        let value_bytes = self.size.to_reserve(self.reservation.budget());
+        budget::reserve(&self.reservation, OPERATION_BYTES + value_bytes, patience).await
     }
 
     /// Whether the result of a read may wait for earlier lines. Base64 and escapes make it somewhat larger than its value.
     pub(super) fn may_keep(&self, bytes: usize) -> bool {
-        let is_expected = bytes <= Budget::SMALL_BYTES.max(2 * self.value_bytes);
+        let is_expected = bytes <= Budget::SMALL_BYTES.max(2 * self.size.expected());
         is_expected || self.patience.is_some() || self.reservation.try_resize(bytes)
     }
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::BatchRequest;
 use super::line::{self, ObjectName, Parsed};
-use super::memory::LineMemory;
+use super::memory::{LineMemory, ValueSize};
 use super::names::{LineName, Names};
 use super::width::{self, Ending, Rows, USUAL_LINES, Weight, Width};
 use crate::admission::spare_room::Room;
@@ -98,7 +98,7 @@ impl Run {
             let line = parse(&self.batch, index).await;
             let name = line::name(&line);
             let (weight, memory) = self.wait_for_turn(index, &line, name.as_ref()).await?;
-            let value_bytes = memory.value_bytes;
+            let value_bytes = memory.size.expected();
             let line_name = self.names.next(index, &line, self.state.view().ok().map(|view| view.cluster_version()));
             let answer = self.begin(index, line, line_name, weight, memory);
             self.running_bytes += value_bytes;
@@ -148,12 +148,14 @@ impl Run {
     async fn wait_for_memory(&mut self, index: usize, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
         let known = self.value_bytes(index, line, is_light).await;
         loop {
-            let bytes = known.or(self.recent_bytes).unwrap_or(self.state.shared.budget.unknown_value_bytes());
+            let budget = &self.state.shared.budget;
+            let estimate = self.recent_bytes.unwrap_or(budget.unknown_value_bytes());
+            let size = known.map_or(ValueSize::Estimated(estimate), ValueSize::Known);
             if self.running.is_empty() {
-                return Ok(self.memory_of_oldest(bytes));
+                return Ok(self.memory_of_oldest(size));
             }
-            if self.running_bytes + bytes <= self.state.shared.budget.window()
-                && let Some(memory) = LineMemory::of_further(&self.state, &self.batch.client, bytes)
+            if self.running_bytes + size.expected() <= budget.window()
+                && let Some(memory) = LineMemory::of_further(&self.state, &self.batch.client, size)
             {
                 return Ok(memory);
             }
@@ -161,9 +163,9 @@ impl Run {
         }
     }
 
-    fn memory_of_oldest(&self, value_bytes: usize) -> LineMemory {
+    fn memory_of_oldest(&self, size: ValueSize) -> LineMemory {
         let patience = if self.was_refused { Duration::ZERO } else { line_timeout(&self.state) };
-        LineMemory::of_oldest(&self.state, &self.batch.client, value_bytes, patience)
+        LineMemory::of_oldest(&self.state, &self.batch.client, size, patience)
     }
 
     /// The size of the stored value that a line loads. `None` for a read of unknown size.
@@ -252,7 +254,8 @@ impl Run {
                 // It waits for no other line any more.
                 Err(bytes) => {
                     let line = parse(&self.batch, index).await;
-                    answer = self.begin(index, line, line_name, Weight::Heavy, self.memory_of_oldest(bytes));
+                    let memory = self.memory_of_oldest(ValueSize::Known(bytes));
+                    answer = self.begin(index, line, line_name, Weight::Heavy, memory);
                 }
             }
         };
