@@ -393,7 +393,7 @@ fn the_commands_in_the_documentation_work() {
 #[test]
 fn the_cron_job_makes_a_backup() {
     let job = object("CronJob", "rondo-backup")["spec"].clone();
-    assert_eq!((&job["suspend"], &job["concurrencyPolicy"]), (&true.into(), &"Forbid".into()));
+    assert_eq!((&job["suspend"], &job["concurrencyPolicy"]), (&true.into(), &"Replace".into()));
     let container = &job["jobTemplate"]["spec"]["template"]["spec"]["containers"][0];
     let (variable, service) = (&container["env"][0], object("Service", "rondo"));
     assert_eq!(
