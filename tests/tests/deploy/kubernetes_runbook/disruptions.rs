@@ -94,7 +94,7 @@ fn break_two_pods(kubernetes: &Kubernetes) {
     kubernetes.script(&["crash", "rondo", "rondo-1"]);
     kubernetes.shows(&format!("{last} members | grep -c down"), "2");
     kubernetes.shows(READY_PODS, "1 ready");
-    let service = "--endpoint https://rondo.rondo:7700";
+    let service = "--endpoint https://rondo.rondo:7700 --token-file /etc/rondo/admin-token";
     kubernetes.shell(&format!("{last} put last/k v --w 1 {service} && {last} get last/k --r 1 {service}"));
     kubernetes.shell(&format!("kubectl rollout restart -n rondo statefulset/rondo && {ROLLED_OUT}"));
 }
