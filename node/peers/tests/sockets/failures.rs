@@ -252,11 +252,14 @@ async fn draining_finishes_the_request_at_hand() {
 #[tokio::test]
 async fn a_node_that_shuts_down_ends_each_connection_with_an_answer() {
     let (one, two, peers) = pair().await;
+    two.script.hold();
+    let sent = one.ask(&peers, two.id(), read(0), FAR);
+    eventually(|| two.script.held() == 1).await;
     two.network.announce_shutdown();
-    for number in 0..3 {
-        assert!(is_answer_to(number, &one.ask(&peers, two.id(), read(number), FAR).await.unwrap()));
-        eventually(|| two.server.connections() == 0).await;
-    }
+    two.script.release();
+    assert!(is_answer_to(0, &sent.await.unwrap()));
+    eventually(|| two.server.connections() == 0).await;
+    assert_eq!(one.ask(&peers, two.id(), read(1), FAR).await.unwrap().unwrap_err(), ReplicaError::NotSent);
 }
 
 #[tokio::test]
