@@ -113,6 +113,9 @@ fn a_rolling_restart_breaks_no_request() {
             assert!(node.terminate().success());
             node.start();
             node.wait_ready();
+            // On a busy machine, the clients need longer than a restart for their share of the requests.
+            let goal = answered.load(Ordering::Relaxed) + 334;
+            ticks(3_000, Duration::from_millis(10)).find(|_| answered.load(Ordering::Relaxed) >= goal);
         }
         over.store(true, Ordering::Relaxed);
         let broken: Vec<_> = clients.into_iter().filter_map(|client| client.join().unwrap().err()).collect();
