@@ -21,7 +21,7 @@ def first_load(tab, cluster):
     }).observe(document, { childList: true, subtree: true })""")
     policy = tab.page.goto(cluster.url()).headers["content-security-policy"]
     assert tab.page.url == f"{cluster.url()}/ui/" and "default-src 'none'" in policy and "unsafe" not in policy, policy
-    tab.shows("Everything is all right.")
+    tab.shows("Add a node in zone north.")
     entries = tab.page.evaluate("performance.getEntries().map((entry) => entry.toJSON())")
     loaded = [entry for entry in entries if "decodedBodySize" in entry]
     assert all(one["name"].startswith(cluster.url()) for one in loaded), "it needs another machine"

@@ -240,7 +240,12 @@ impl Pods {
 
     #[track_caller]
     pub(crate) fn wait_ready(&self, number: usize) {
-        eventually(READY, "a ready pod", || {
+        self.wait_ready_within(number, READY);
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_ready_within(&self, number: usize, limit: Duration) {
+        eventually(limit, "a ready pod", || {
             let state = inspect(self.container(number))["State"].clone();
             assert_eq!(state["Running"], true, "{}", logs(self.container(number)));
             let answer = self.ask(number, "/readyz")?;

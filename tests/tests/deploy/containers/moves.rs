@@ -64,7 +64,8 @@ fn a_first_pod_that_lost_its_volume_founds_no_second_cluster_and_comes_back() {
     let seen = pods.under_load(&[1, 2], "lost", |pods| {
         pods.lose_volume(0);
         pods.create_again(0);
-        pods.wait_ready(0);
+        // An empty pod is ready only at the end of its move.
+        pods.wait_ready_within(0, 5 * READY);
     });
     for number in [0, 1] {
         assert_eq!(pods.cluster_id(number), id);
@@ -83,7 +84,7 @@ fn a_first_pod_that_lost_its_volume_founds_no_second_cluster_and_comes_back() {
         assert_eq!(pods.cluster_id(number), id);
         pods.verify(number, "lost", &seen);
     }
-    pods.wait_ready(0);
+    pods.wait_ready_within(0, 5 * READY);
     assert_eq!(pods.cluster_id(0), id);
     pods.verify(0, "lost", &seen);
     pods.under_load(&[0, 1, 2], "later", |_| {});
