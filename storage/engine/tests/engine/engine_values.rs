@@ -141,7 +141,6 @@ fn damage(dir: &Path, wanted: &[u8]) {
     }
 }
 
-/// Small tables make merges take steps. Values are first kept with their keys, and then converted by merges.
 #[test]
 fn the_size_of_a_value_is_known_wherever_it_is_and_however_well_it_compresses() {
     let mut subject = Subject::apart(options());
@@ -156,6 +155,7 @@ fn the_size_of_a_value_is_known_wherever_it_is_and_however_well_it_compresses() 
     assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);
 }
 
+/// Small tables make merges take steps. Values are first kept with their keys, and then converted by merges.
 #[test]
 #[ignore = "takes long: make test-all"]
 fn long_random_histories_agree_with_the_model() {
