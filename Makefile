@@ -187,7 +187,8 @@ k8s-validate: ## checks config/k8s against the API schemas of Kubernetes (needs 
 	tests/k8s/validate.sh
 
 kubernetes: ## runs the commands of docs/guides/kubernetes.md in a real cluster (needs root, docker and the programs of Kubernetes)
-	$(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
+	cargo build --release -p rondo-node --bin rondo
+	RONDO_TEST_BINARY=$(abspath $(TARGET_DIR))/release/rondo $(SYSTEM_TEST) deploy::kubernetes_runbook:: --test-threads=1
 
 memory: ## runs every route with 64 concurrent clients on nodes of 256 MiB (needs unshare)
 	$(SYSTEM_TEST) api::memory::concurrent_clients::
