@@ -211,13 +211,11 @@ install_programs() {
 
 # Makes an image of a folder, and gives it to all machines, since there is no registry. Further arguments go to `docker import`.
 distribute() {
-    local root=$1 name=$2 machine
+    local root=$1 name=$2
     shift 2
     tar -C "$root" -c . | docker import --change 'ENV PATH=/usr/local/bin' "$@" - "$name"
     docker save "$name" >"$root.tar"
-    for machine in $machines; do
-        ctr --address "$dir/$machine/containerd.sock" --namespace k8s.io images import "$root.tar"
-    done
+    printf '%s\n' $machines | xargs -P 0 -I {} ctr --address "$dir/{}/containerd.sock" --namespace k8s.io images import "$root.tar"
     docker rmi "$name"
     rm -r "$root" "$root.tar"
 }
@@ -244,7 +242,9 @@ images() {
     install -d -m 1777 "$dir/curl/tmp"
     distribute "$dir/curl" curlimages/curl:8.11.1 --change 'USER 100'
     image "$1" 0.5.0
-    image "$1" 0.5.1
+    for machine in $machines; do
+        ctr --address "$dir/$machine/containerd.sock" --namespace k8s.io images tag registry.example/rondo:0.5.{0,1}
+    done
 }
 
 # Disks that can be attached to any machine, as those of a cloud.
@@ -258,7 +258,8 @@ volumeBindingMode: WaitForFirstConsumer
 EOF
     for number in $(seq 24); do
         install -d -g 65532 -m 2775 "$dir/disks/$number"
-        kubectl apply -f - <<EOF
+        cat <<EOF
+---
 apiVersion: v1
 kind: PersistentVolume
 metadata: {name: disk-$number}
@@ -268,7 +269,7 @@ spec:
   accessModes: [ReadWriteOnce]
   hostPath: {path: $dir/disks/$number}
 EOF
-    done
+    done | kubectl create -f -
 }
 
 metrics() {
