@@ -36,6 +36,9 @@ pub struct WriteAnswer {
     pub citations: Citations,
     /// The total after an increment.
     pub sum: Option<i64>,
+    /// True if an earlier request with the same `Idempotency-Key` was carried out, and this is its answer. False if that attempt
+    /// may be one that a node has made for the present request. Only from cluster version 10 on.
+    pub is_replayed: bool,
 }
 
 /// The result of a read that has R votes.

@@ -76,6 +76,10 @@ impl ClusterVersion {
     pub const SINGLE_KEY_TOKENS: Self = Self(10);
     /// Members tell each other on which machine they run.
     pub const MACHINES: Self = Self(10);
+    /// The answer to a write says whether it is replayed.
+    pub const REPLAYED_ANSWERS: Self = Self(10);
+    /// A transaction that writes validates its checks by reading, and any of its written keys can recognise a retry.
+    pub const OPTIMISTIC_CHECKS: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
     pub const RICH_UPDATES: Self = Self(9);
     /// Release 0.4.0: a key can have nine owners, and the regions nine places.

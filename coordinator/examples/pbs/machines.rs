@@ -270,5 +270,6 @@ fn updated() -> Updated {
         hinted: 0,
         has_counters: false,
         citations: Default::default(),
+        is_replayed: false,
     }
 }

@@ -1,9 +1,10 @@
 //! What the client is told, and when.
 
+use rondo_ring::ClusterVersion;
 use rondo_ring::view::NodeList;
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{StoreError, Updated};
-use rondo_storage::versions::Object;
+use rondo_storage::versions::{Metadata, Object};
 
 use super::kind::is_increment;
 use super::{Origin, Phase, Stall, Write};
@@ -46,8 +47,18 @@ impl Write {
             hinted: round.hint_count(),
             sloppy: quorum.counts_fallbacks() || is_incomplete,
             sum: is_increment(&self.request.change).then(|| self.sum(version)).flatten(),
+            is_replayed: version.is_replayed && self.may_mark_replay(),
         };
         self.answer(Ok(answer), actions);
+    }
+
+    /// Whether an earlier attempt that the store has found counts as one of the client. A node that has forwarded the write knows
+    /// which other owners it has asked, and takes the mark back if need be.
+    fn may_mark_replay(&self) -> bool {
+        let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
+        let is_only_attempt = self.elsewhere == Outcome::NotApplied;
+        let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
+        has_idempotency_key && is_only_attempt && is_understood
     }
 
     /// The total after an increment. A repetition gets that of the attempt which was carried out.

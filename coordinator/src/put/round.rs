@@ -21,6 +21,8 @@ impl Write {
                 self.phase = Phase::FirstRound(FirstRound { round, rivals });
             }
             Phase::SecondRound(second) if second.round.here == Here::Rewriting => {
+                // The receipt that a second round finds may be that of its own first round.
+                let version = Updated { is_replayed: second.round.version.is_replayed, ..version };
                 (second.round.version, second.round.here) = (version, Here::Committing);
             }
             _ => unreachable!("C1: a write gets one dot, and another one only in a second round"),

@@ -308,6 +308,7 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             sloppy,
             sum: None,
             has_counters: hinted % 2 == 1,
+            is_replayed: siblings % 2 == 1,
             citations: Citations(vec![n; 24 * usize::from(acks % 3)].into()),
         },
     );

@@ -473,3 +473,15 @@ fn the_last_writer_is_the_last_whatever_the_clocks_say() {
         assert_eq!(read.shown(0, Conflict::Lww).map(|s| s.dot).collect::<Vec<_>>(), [late.dot]);
     }
 }
+
+#[test]
+fn only_the_retry_of_a_write_with_an_idempotency_key_is_replayed() {
+    let marks = |version, write_id| {
+        let (cluster, metadata) = (Cluster::at(version), Metadata { write_id, ..Metadata::default() });
+        let write = Change { metadata, ..change(Some("red")) };
+        [1, 1, 2].map(|node| cluster.write(node, write.clone()).unwrap().is_replayed)
+    };
+    assert_eq!(marks(ClusterVersion::HIGHEST, 1 << 63), [false, true, true]);
+    assert_eq!(marks(ClusterVersion::HIGHEST, 77), [false; 3], "an id that a node has chosen");
+    assert_eq!(marks(ClusterVersion::PREVIOUS, 1 << 63), [false; 3], "earlier releases refuse the flag");
+}

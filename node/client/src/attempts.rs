@@ -3,7 +3,7 @@
 mod race;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
@@ -100,6 +100,7 @@ pub struct Attempts {
     described: Option<Error>,
     /// Set if the last attempt was a race whose loser may have written something.
     pub(crate) loser_in_doubt: Option<Error>,
+    has_resent: AtomicBool,
 }
 
 struct Candidate {
@@ -171,6 +172,7 @@ impl Attempts {
             idempotency_key: None,
             series: Mutex::default(),
             loser_in_doubt: None,
+            has_resent: AtomicBool::new(false),
             in_doubt: None,
             attempted: Instant::now(),
             is_repeatable: true,
@@ -241,6 +243,11 @@ impl Attempts {
     /// Whether an attempt so far may have been carried out.
     pub(crate) fn maybe_applied(&self) -> bool {
         self.in_doubt.is_some()
+    }
+
+    /// Whether a write was retried or hedged, so that one attempt may have got the answer of another.
+    pub(crate) fn has_resent(&self) -> bool {
+        self.has_resent.load(Ordering::Relaxed)
     }
 
     /// Lets the time of [`Client::retrying_for`] begin again.
@@ -342,6 +349,7 @@ impl Attempts {
         let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
         let age =
             key.filter(|_| sending.is_hedge || self.maybe_applied()).map(|_| milliseconds(self.attempted.elapsed()));
+        self.has_resent.fetch_or(age.is_some(), Ordering::Relaxed);
         let request = &*request.after(self.began.elapsed());
         // A series lets the nodes forget a write once it is answered. The caller may repeat one with its own key later.
         let series = key.and(self.series.lock().as_ref()).filter(|_| !request.has_header(KEY)).and_then(Series::header);

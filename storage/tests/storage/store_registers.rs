@@ -182,11 +182,29 @@ fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
     let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
     lead(&store, &pear, 1);
     let keyed = |change| proposal(&pear, Operation::Write(named(1 << 63, change)));
-    let first = decide(&store, &keyed(put("first")), 1, None).judgement;
+    let dot = Round(1).dot(counter(&decide(&store, &keyed(put("first")), 1, None)) as u32);
     for other in [put("second"), delete()] {
         assert_eq!(propose(&store, &keyed(other), None).unwrap_err(), StoreError::IdempotencyKeyReused);
     }
-    assert_eq!(propose(&store, &keyed(put("first")), None).unwrap().judgement, first);
+    assert_eq!(propose(&store, &keyed(put("first")), None).unwrap().judgement, Judgement::Replayed { dot, sum: None });
+}
+
+#[test]
+fn only_the_answer_to_an_earlier_request_of_the_client_is_replayed() {
+    let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
+    lead(&store, &pear, 1);
+    let is_replayed = |id, asked_us, attempted_after| {
+        let mut change = named(id, put("green"));
+        change.attempt.asked_us = asked_us;
+        let proposal = Proposal { attempted_after, ..proposal(&pear, Operation::Write(change)) };
+        matches!(decide(&store, &proposal, 1, None).judgement, Judgement::Replayed { .. })
+    };
+    let (keyed, later_us) = (1 << 63, NOW_US + 1_000_000);
+    assert!(!is_replayed(keyed, NOW_US, None), "the first attempt");
+    assert!(!is_replayed(keyed, NOW_US, Some(0)), "a node sends the same request again");
+    assert!(is_replayed(keyed, later_us, None), "the client retries");
+    assert!(is_replayed(keyed, later_us, Some(0)), "a node sends that retry again");
+    assert!(!is_replayed(7, NOW_US, None) && !is_replayed(7, later_us, None), "a write without a key");
 }
 
 #[test]

@@ -176,6 +176,8 @@ pub struct Updated {
     pub has_counters: bool,
     /// The receipts that the client's token must cite (V14).
     pub citations: Citations,
+    /// Whether this is the answer of an earlier attempt. The store cannot tell if the client or a node has made that one.
+    pub is_replayed: bool,
 }
 
 impl Updated {

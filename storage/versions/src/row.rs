@@ -71,12 +71,12 @@ fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated
     if let Some(memory) = &mut memory
         && let Some(first_answer) = memory.repeat(row, change, facts)?
     {
-        return Ok(first_answer);
+        return Ok(Updated { is_replayed: true, ..first_answer });
     }
     match &change.condition {
         Some(condition) => {
             if let Verdict::AlreadyWritten(version) = judge(condition, row, change, facts)? {
-                return Ok(answer::of_version(row, change, version, now_us));
+                return Ok(Updated { is_replayed: true, ..answer::of_version(row, change, version, now_us) });
             }
         }
         None => document::check_is_current(row, change, facts)?,

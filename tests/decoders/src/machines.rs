@@ -217,6 +217,7 @@ fn updated() -> Updated {
         hinted: 0,
         has_counters: false,
         citations: Default::default(),
+        is_replayed: false,
     }
 }
 

@@ -120,6 +120,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         sloppy: true,
         has_counters: false,
         citations: Default::default(),
+        is_replayed: false,
     };
     let rows = [("apple", Some(several.clone().summary())), ("fig", None)];
     let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary, envelope: None }).into();

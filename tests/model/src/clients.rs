@@ -216,6 +216,11 @@ impl Clients {
         let mut replies = Vec::from_iter(calls.iter().map(reply_to));
         for (open, reply) in open.iter_mut().zip(&mut replies) {
             let call = &mut self.histories[key].calls[open.call];
+            if reply.is_replayed && !(has_key && attempts > 1) {
+                // This answer is not lost on purpose, so that the judge sees it.
+                reply.answer = Answer::Unexpected("a replayed answer to a request that is no retry".into());
+                continue;
+            }
             open.may_be_running |= reply.answer == Answer::Unknown;
             if is_lost {
                 call.is_first_answer_lost |= !matches!(reply.answer, Answer::NotApplied | Answer::Unknown);

@@ -267,3 +267,26 @@ fn a_put_and_a_patch_with_the_same_key_and_body_are_different_writes() {
         }
     }
 }
+
+/// With four nodes, one of them forwards each write.
+#[test]
+fn the_answer_to_a_retry_is_marked_as_replayed() {
+    let cluster = Cluster::start(4);
+    cluster.make_linearizable("registers");
+    cluster[0].set_bucket("merge", &json!({"conflict": "merge"})).expect(200);
+    for bucket in ["siblings", "merge", "registers"] {
+        let mark = |request: Request| request.send().expect(204).header("Idempotency-Replayed").map(String::from);
+        let put = |node: usize| at(&cluster[node], "PUT", &format!("{bucket}/k")).body("{}");
+        let line = json!({"op": "delete", "bucket": bucket, "key": "k"}).to_string();
+        let batch = |node: usize| {
+            let request = request("POST", &cluster[node].url("/v1/batch")).header("Idempotency-Key", "batch");
+            request.body(line.clone()).send().expect(200).json()["replayed"].clone()
+        };
+        assert_eq!([mark(put(0)), mark(put(0).header("Idempotency-Key", "put"))], [None, None], "{bucket}");
+        assert_eq!(batch(0), json!(null), "{bucket}");
+        for node in 0..4 {
+            assert_eq!(mark(put(node).header("Idempotency-Key", "put")).as_deref(), Some("true"), "{bucket}");
+            assert_eq!(batch(node), true, "{bucket}");
+        }
+    }
+}

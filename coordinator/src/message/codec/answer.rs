@@ -9,8 +9,12 @@ use super::{moved, put_context, take_context};
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::wire::{WireError, put_bytes, take_u8, take_u16, take_u32, take_u64};
 
+/// In the flags of an answer. Only from cluster version 10 on.
+const REPLAYED: u8 = 8;
+
 pub(super) fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {
     let is_citing = !answer.citations.0.is_empty();
+    let replayed = if answer.is_replayed { REPLAYED } else { 0 };
     out.extend_from_slice(&answer.dot.actor.0.to_le_bytes());
     out.extend_from_slice(&answer.dot.counter.to_le_bytes());
     out.extend_from_slice(&answer.siblings.to_le_bytes());
@@ -20,7 +24,7 @@ pub(super) fn put_answer(out: &mut Vec<u8>, answer: &WriteAnswer) {
         answer.acks,
         answer.n,
         answer.hinted,
-        u8::from(answer.sloppy) | u8::from(answer.has_counters) << 1 | u8::from(is_citing) << 2,
+        u8::from(answer.sloppy) | u8::from(answer.has_counters) << 1 | u8::from(is_citing) << 2 | replayed,
     ]);
     put_context(out, &answer.context);
     edit::put_citations(out, &answer.citations.0);
@@ -35,8 +39,8 @@ pub(super) fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
     let siblings = take_u32(input)?;
     let (modified_us, expires_us) = (take_u64(input)?, take_u64(input)?);
     let (acks, n, hinted) = (take_u8(input)?, take_u8(input)?, take_u8(input)?);
-    let (sloppy, has_counters, is_citing) = match take_u8(input)? {
-        flags @ 0..8 => (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0),
+    let (sloppy, has_counters, is_citing, is_replayed) = match take_u8(input)? {
+        flags @ 0..16 => (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0, flags & REPLAYED != 0),
         _ => return Err(WireError::Value("kind of quorum")),
     };
     let context = take_context(input)?;
@@ -53,6 +57,7 @@ pub(super) fn take_answer(input: &mut Bytes) -> Result<WriteAnswer, WireError> {
         has_counters,
         citations: take_citations(input, is_citing)?,
         sum: None,
+        is_replayed,
     })
 }
 

@@ -165,7 +165,12 @@ impl Forwarding {
         if is_unmarked {
             self.unmarked = Unmarked::None;
         }
-        match Report::of(result, context.plan.epoch) {
+        let mut report = Report::of(result, context.plan.epoch);
+        if let Report::Written(answer) = &mut report {
+            // The receipt that this owner has found may come from another one that was asked for the same request.
+            answer.is_replayed &= self.written.is_none() && self.outcome() == Outcome::NotApplied;
+        }
+        match report {
             // This node has asked A, and after a silence B. A succeeds, while B's attempt may be stored where no quorum sees it. The
             // owners soon forget the receipt of an unmarked attempt. B's could then surface as a write of its own, and bring back
             // a value that the client has replaced. So A is asked again with the mark, which makes the receipt last (C17).

@@ -232,3 +232,18 @@ fn a_condition_is_judged_by_the_next_owner_in_the_order_of_all_nodes() {
     let actions = write.on_event(Event::Updated(Err(StoreError::Distrusted)), ms(1));
     assert_eq!(forwards(&actions).pop().unwrap().0, owners[1]);
 }
+
+/// The second owner may have found the receipt that the silent one has left for this very request.
+#[test]
+fn an_answer_stays_replayed_only_if_no_other_owner_may_have_begun_the_write() {
+    let (_, view, owners) = views(0);
+    let refused = Ok(ReplicaReply::Refused(Refusal::Damaged));
+    for (first, is_replayed) in [(refused, true), (Err(ReplicaError::Lost), false)] {
+        let (mut write, _) = put(&view, 2, client());
+        write.on_event(Event::Reply { from: owners[0], result: first }, ms(1));
+        write.on_event(Event::Wake, ms(400));
+        let replayed = ReplicaReply::Forwarded(Ok(WriteAnswer { is_replayed: true, ..success() }));
+        let actions = write.on_event(reply(owners[1], replayed), ms(400));
+        assert_eq!(write_answer(&actions), Some(Ok(WriteAnswer { is_replayed, ..success() })));
+    }
+}

@@ -93,6 +93,7 @@ fn updated() -> Updated {
         hinted: 0,
         has_counters: false,
         citations: Default::default(),
+        is_replayed: false,
     }
 }
 
@@ -113,6 +114,7 @@ fn success() -> WriteAnswer {
         sum,
         has_counters,
         citations,
+        is_replayed: false,
     }
 }
 

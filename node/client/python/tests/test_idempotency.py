@@ -79,6 +79,29 @@ def test_an_update_counts_once_or_is_refused(db, name):
         db.update(name, "k", pay, idempotency_key="own")
 
 
+@pytest.mark.parametrize(
+    ("trouble", "reads"), [("none", [1, 1]), ("lost answer", [2, 2]), ("earlier cluster version", [2, 2])]
+)
+def test_an_update_reads_again_only_if_the_mark_does_not_tell(cluster, connect, db, name, trouble, reads):
+    seen = []
+
+    def decide(_, forward):
+        seen.append((forward.method, forward.path))
+        is_first_write = forward.method == "POST" and seen.count(seen[-1]) == 1
+        if is_first_write and trouble == "earlier cluster version":
+            problem = '{"type":"urn:rondo:problem:bad-parameter","status":400,"parameter":"Rondo-Min-Version"}'
+            return answer(problem, status=400)
+        answered = forward()
+        return None if is_first_write and trouble == "lost answer" else answered
+
+    with relay(cluster, decide) as url:
+        for expected, count in zip(("done", "open"), reads, strict=True):
+            seen.clear()
+            updated = connect(url).update("counters", name, lambda _: "done", idempotency_key="own")
+            assert (updated.value.data, seen.count(("GET", f"/v1/kv/counters/{name}"))) == (expected.encode(), count)
+            db.put("counters", name, "open")
+
+
 def test_an_age_grows_with_each_attempt_and_an_empty_key_is_none(connect):
     def sent_for(**options):
         sent = []

@@ -18,7 +18,7 @@ use crate::{Attempts, Call, Client, Error, ErrorKind, Request, Result};
 /// How many repetitions the nodes may leave open. They do not say whether that is because they have forgotten.
 const UNDECIDED_MAX: usize = 5;
 
-const MIN_VERSION: &str = "Rondo-Min-Version";
+pub(super) const MIN_VERSION: &str = "Rondo-Min-Version";
 /// After a refusal of that header, the client does without receipts for this long.
 const WITHOUT_RECEIPTS_FOR: Duration = Duration::from_secs(60);
 
@@ -31,12 +31,17 @@ impl Client {
 
     /// Whether the error is the refusal of such a request. The client then remembers it.
     pub(super) fn refuses_receipts(&self, error: &Error) -> bool {
-        let is_refused = error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some(MIN_VERSION));
+        let is_refused = refuses_min_version(error);
         if is_refused {
             *self.shared.lacked_receipts.lock() = Some(Instant::now());
         }
         is_refused
     }
+}
+
+/// Whether the cluster has a lower version than the request has asked for.
+pub(super) fn refuses_min_version(error: &Error) -> bool {
+    error.problem().is_some_and(|problem| problem.parameter.as_deref() == Some(MIN_VERSION))
 }
 
 impl Call<Add> {

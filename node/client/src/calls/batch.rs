@@ -132,6 +132,17 @@ struct Slot {
     /// The node's line from which the result is.
     answer: Option<Bytes>,
     is_open: bool,
+    /// Whether the line was retried or hedged.
+    was_resent: bool,
+}
+
+/// The success of a write that was sent as a line.
+pub(super) struct WrittenLine {
+    pub(super) version: Version,
+    /// Whether the node has marked it as the answer of an earlier attempt.
+    pub(super) is_replayed: bool,
+    /// Whether this call has retried or hedged the write.
+    pub(super) was_resent: bool,
 }
 
 impl Client {
@@ -175,10 +186,13 @@ impl Client {
     }
 
     /// Sends a write as a batch of one line, which takes over its idempotency key.
-    pub(super) async fn write_line(&self, mut operation: Operation) -> Result<Version> {
-        let marks = Vec::from_iter(operation.headers.extract_if(.., |(name, _)| is_mark(name)));
+    pub(super) async fn write_line(&self, mut operation: Operation, headers: &[(&str, &str)]) -> Result<WrittenLine> {
+        let mut marks = Vec::from_iter(operation.headers.extract_if(.., |(name, _)| is_mark(name)));
+        marks.extend(headers.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
         let slots = slots([BatchLine::of(Ok(operation))])?;
-        Ok(self.carry_out(slots, &marks).await?.remove(0).result?.version)
+        let Slot { result, answer, was_resent, .. } = self.carry_out(slots, &marks).await?.remove(0);
+        let answer = answer.and_then(|answer| serde_json::from_slice::<Stored>(&answer).ok());
+        Ok(WrittenLine { version: result?.version, is_replayed: answer.is_some_and(|it| it.replayed), was_resent })
     }
 
     async fn carry_out(&self, mut slots: Vec<Slot>, marks: &Marks) -> Result<Vec<Slot>> {
@@ -210,6 +224,7 @@ impl Client {
             let mut request = exact.unwrap_or_else(|| request(slots, marks));
             request.may_overlap &= has_receipts || !has_additions;
             let result = attempts.attempt(&request).await;
+            slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.was_resent = attempts.has_resent());
             if let Some(doubt) = &attempts.loser_in_doubt {
                 slots.iter_mut().filter(|slot| slot.is_open).for_each(|slot| slot.note(Err(doubt.clone()), None));
             }
@@ -319,7 +334,7 @@ pub(super) fn result_of(line: &Line, mut stored: Stored) -> Option<Result<Entry>
 impl Slot {
     fn new(line: Line) -> Self {
         let unsent = Error::new(ErrorKind::Unavailable, "the operation was not sent, because earlier ones have failed");
-        Self { line, result: Err(unsent), answer: None, is_open: true }
+        Self { line, result: Err(unsent), answer: None, is_open: true, was_resent: false }
     }
 
     fn maybe_applied(&self) -> bool {

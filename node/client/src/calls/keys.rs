@@ -139,7 +139,9 @@ impl<K> Call<K> {
 
     async fn write(self) -> Result<Version> {
         let operation = self.operation?;
-        let Some(request) = operation.request() else { return self.client.write_line(operation).await };
+        let Some(request) = operation.request() else {
+            return Ok(self.client.write_line(operation, &[]).await?.version);
+        };
         let mut attempts = Attempts::new(&self.client, &request);
         let answer = attempts.send(&request).await?;
         let is_absent = answer.status == StatusCode::PRECONDITION_FAILED && answer.etag().is_none();

@@ -17,6 +17,7 @@ pub(crate) struct Stored {
     pub(crate) key: Option<String>,
     pub(crate) error: Option<Problem>,
     pub(crate) etag: Option<String>,
+    pub(crate) replayed: bool,
     context: Option<String>,
     siblings: Vec<Stored>,
     #[serde(deserialize_with = "also_null")]

@@ -2,11 +2,37 @@
 
 use tokio::time::sleep;
 
+use super::add::{MIN_VERSION, refuses_min_version};
+use super::batch::WrittenLine;
+use super::operation::Operation;
 use crate::attempts::Pauses;
-use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request, Result, Value, encoded};
+use crate::{Client, Entry, Error, ErrorKind, IdempotencyKey, IntoValue, Request, Result, Value, Version, encoded};
 
 /// Most calls of the function.
 pub(super) const ATTEMPTS_MAX: usize = 100;
+/// From this cluster version on, nodes mark the answer to a retry as replayed.
+const REPLAYS_VERSION: &str = "10";
+
+/// The call that has stored the value of an update.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StoredBy {
+    ThisCall,
+    /// A call with the same idempotency key has computed the same value before, and this one has got its answer.
+    EarlierCall,
+    /// The answer does not tell.
+    Either,
+}
+
+impl StoredBy {
+    fn of(written: &WrittenLine) -> Self {
+        match (written.is_replayed, written.was_resent) {
+            (false, _) => Self::ThisCall,
+            (true, false) => Self::EarlierCall,
+            // The answer may be that of this call's own first attempt.
+            (true, true) => Self::Either,
+        }
+    }
+}
 
 impl Client {
     /// Passes a key's entry to `change`, and stores the result unless the key was written meanwhile. Then it begins again.
@@ -46,9 +72,21 @@ impl Client {
         self.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?.successful()?.json()
     }
 
-    /// A repetition that computes the same value as the first call gets the answer of that call. Only the key shows that it stored
-    /// nothing. The write has succeeded, so a failure of this read is not passed on.
-    async fn is_unchanged(&self, bucket: &str, key: &str, old: &Entry) -> bool {
+    /// Writes under the caller's idempotency key. That is always a line, because a node does not take a line for the repetition
+    /// of a plain request.
+    async fn write_with_key(&self, put: Operation) -> Result<(Version, StoredBy)> {
+        match self.write_line(put.clone(), &[(MIN_VERSION, REPLAYS_VERSION)]).await {
+            Ok(written) => Ok((written.version.clone(), StoredBy::of(&written))),
+            // Below that version, the absence of the mark means nothing.
+            Err(error) if refuses_min_version(&error) => {
+                Ok((self.write_line(put, &[]).await?.version, StoredBy::Either))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The write has succeeded, so a failure of this read is not passed on.
+    async fn still_holds(&self, bucket: &str, key: &str, old: &Entry) -> bool {
         self.get(bucket, key).await.is_ok_and(|present| present.version.etag == old.version.etag)
     }
 
@@ -69,13 +107,18 @@ impl Client {
             let put = writer.put(bucket, key, new.clone()).if_unchanged(&old);
             let put = put.set(|operation| operation.is_expiry_exact = kept.is_some());
             let written = match &name {
-                // Always a line, because a node does not take a line for the repetition of a plain request.
-                Some(name) => writer.write_line(put.idempotency_key(name.clone()).operation?).await,
-                None => put.await,
+                Some(name) => writer.write_with_key(put.idempotency_key(name.clone()).operation?).await,
+                None => put.await.map(|version| (version, StoredBy::ThisCall)),
             };
             match written {
-                Ok(version) if version.etag.is_some() => {
-                    let is_repetition = name.is_some() && self.is_unchanged(bucket, key, &old).await;
+                Ok((version, stored_by)) if version.etag.is_some() => {
+                    let is_repetition = match stored_by {
+                        // This call has read the very version that it is told of, so it has not written that.
+                        _ if version.etag == old.version.etag => true,
+                        StoredBy::ThisCall => false,
+                        StoredBy::EarlierCall => true,
+                        StoredBy::Either => self.still_holds(bucket, key, &old).await,
+                    };
                     return Ok(if is_repetition { old } else { Entry { version, values: vec![new] } });
                 }
                 // The value has expired meanwhile, and nothing was written.

@@ -54,5 +54,6 @@ pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_u
         hinted: 0,
         has_counters: row.has_counters(),
         citations: row.citations(),
+        is_replayed: false,
     }
 }

@@ -75,6 +75,7 @@ pub(super) fn write(
         hinted: 0,
         has_counters: row.has_counters(),
         citations: row.citations(),
+        is_replayed: false,
     })
 }
 

@@ -106,6 +106,13 @@ pub enum Judgement {
         /// The new number after an addition.
         sum: Option<i64>,
     },
+    /// Like `Written`, if it is certain that the client has sent the attempt that was carried out in an earlier request.
+    Replayed {
+        /// The name of the version.
+        dot: Dot,
+        /// The new number after an addition.
+        sum: Option<i64>,
+    },
     /// The condition does not hold, or there is a later version than the client has seen. Nothing was written.
     Refused {
         /// The ETag of the present value.
@@ -240,7 +247,11 @@ pub fn judge<'a>(
     let memory = facts.keeps_receipts(current).then_some(memory);
     if let Some(earlier) = earlier {
         let renewed = current.register().filter(|version| change.renews() && earlier.follows(version));
-        let judgement = Judgement::Written { dot: renewed.map_or(earlier.dot, Sibling::name), sum: earlier.sum };
+        let (dot, sum) = (renewed.map_or(earlier.dot, Sibling::name), earlier.sum);
+        let judgement = match is_of_earlier_request(&earlier, change, attempted_after) {
+            true => Judgement::Replayed { dot, sum },
+            false => Judgement::Written { dot, sum },
+        };
         return Ok(match repeated {
             // A majority must learn that the request was repeated, so that the receipt outlasts a further attempt.
             Some((_, version)) => {
@@ -312,6 +323,14 @@ fn recall(
         return Err(Refusal::OutcomeForgotten);
     }
     if memory.may_lack_repetition(change, facts) { Err(Refusal::OutcomeForgotten) } else { Ok(None) }
+}
+
+/// Whether an earlier request of the client has left this receipt, and not the present one at another leader or in another round.
+fn is_of_earlier_request(earlier: &Receipt, change: &Change, attempted_after: Option<u64>) -> bool {
+    let is_first_attempt = attempted_after.is_none();
+    // No attempt leaves a receipt below the time of its request.
+    let is_older = earlier.at_us < change.attempt.asked_us;
+    Metadata::is_chosen_by_client(earlier.id) && (is_first_attempt || is_older)
 }
 
 /// Whether the register still has the version of this receipt, and that shows another request under the same id.

@@ -55,6 +55,7 @@ pub(super) fn write(
         hinted: 0,
         has_counters: false,
         citations: memory.map(|memory| memory.receipts.citations()).unwrap_or_default(),
+        is_replayed: false,
     })
 }
 

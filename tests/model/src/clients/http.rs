@@ -46,6 +46,8 @@ pub(super) struct Reply {
     pub(super) is_forgotten: bool,
     /// Whether it has refused a line because a later one has taken effect.
     pub(super) is_overtaken: bool,
+    /// Whether it has marked the answer as that of an earlier attempt.
+    pub(super) is_replayed: bool,
 }
 
 impl Reply {
@@ -130,6 +132,7 @@ impl Codec {
             is_sloppy: is_sloppy && has_succeeded,
             is_forgotten: problem == "outcome-forgotten",
             is_overtaken: problem == "overtaken",
+            is_replayed: line["replayed"] == true,
         }
     }
 
@@ -250,6 +253,7 @@ fn as_line(history: &KeyHistory, request: &Request, response: &HttpResponse, mut
         _ => json!({ "siblings": body.get_mut("siblings").map(Value::take), "error": body }),
     };
     line["status"] = response.status.into();
+    line["replayed"] = response.headers.contains_key("idempotency-replayed").into();
     for (name, header) in [("context", "rondo-context"), ("etag", "etag"), ("expires", "rondo-expires")] {
         line[name] = json!(response.headers.get(header).map(|text| text.trim_matches('"')));
     }

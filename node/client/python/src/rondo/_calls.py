@@ -24,6 +24,7 @@ from ._nodes import (
     MIN_VERSION,
     READS,
     RECEIPTS_VERSION,
+    REPLAYS_VERSION,
     Attempts,
     Failure,
     Nodes,
@@ -371,14 +372,16 @@ def update(
             new = replace(old.values[-1], data=new.data, content_encoding=encoding)
             line = with_options(line_of(bucket, key, new), {"if_unchanged": old})
         try:
-            headers = aged(marks, time.monotonic() - began)
-            attempts = Attempts(nodes, is_write=True, name=line.name, headers=headers, needs_certainty=True)
-            # With the caller's key, all calls must write in one form, whatever the value is by then.
-            written = yield from (write_line(attempts, line) if marks else write(nodes, line, attempts))
+            if marks:
+                written = yield from write_with_key(nodes, line, old, aged(marks, time.monotonic() - began))
+            else:
+                attempts = Attempts(nodes, is_write=True, name=line.name, needs_certainty=True)
+                written = yield from write(nodes, line, attempts)
+            if written is None:
+                return old
             # Without an ETag, the value has expired meanwhile and nothing was written.
             if written.etag:
-                stored = Entry(written.etag, written.context, (new,))
-                return old if marks and (yield from is_unchanged(nodes, bucket, key, old)) else stored
+                return Entry(written.etag, written.context, (new,))
         except ConditionFailed as error:
             # If an earlier attempt was carried out, the change would be made twice.
             if error.maybe_applied:
@@ -393,8 +396,34 @@ def update(
         failures += 1
 
 
-def is_unchanged(nodes: Nodes, bucket: str, key: str, old: Entry) -> Plan[bool]:
-    """A repetition that computes the same value as the first call gets the answer of that call. Only the key shows that it stored nothing."""
+def write_with_key(nodes: Nodes, line: Line, old: Entry, marks: Mapping[str, str]) -> Plan[Version | None]:
+    """The write of an update. `None` if an earlier call with these marks has stored the same value.
+
+    It is always a line: all calls must write in one form, whatever the value is by then.
+    """
+    began, headers = time.monotonic(), {**marks, MIN_VERSION: REPLAYS_VERSION}
+    attempts = Attempts(nodes, is_write=True, name=line.name, headers=headers, needs_certainty=True)
+    try:
+        written = yield from write_line(attempts, line)
+        # After a retry, the answer may be that of this call's own first attempt.
+        is_in_doubt = line.is_replayed and attempts.has_resent
+    except RondoError as error:
+        if error.problem.get("parameter") != MIN_VERSION:
+            raise
+        # Below that version, the absence of the mark means nothing.
+        headers, is_in_doubt = dict(aged(marks, time.monotonic() - began)), True
+        attempts = Attempts(nodes, is_write=True, name=line.name, headers=headers, needs_certainty=True)
+        written = yield from write_line(attempts, Line(line.fields))
+    if not written.etag:
+        return written
+    # This call has read the very version that it is told of, so it has not written that.
+    if written.etag == old.etag:
+        return None
+    is_repetition = (yield from still_holds(nodes, *line.name, old)) if is_in_doubt else line.is_replayed
+    return None if is_repetition else written
+
+
+def still_holds(nodes: Nodes, bucket: str, key: str, old: Entry) -> Plan[bool]:
     try:
         return (yield from get(nodes, bucket, key)).etag == old.etag
     except RondoError:

@@ -40,6 +40,8 @@ class Line:
         self.fields, self.headers = fields, headers or {}
         self.op, self.name, self.encoded = fields["op"], (fields["bucket"], fields["key"]), b""
         self.is_open, self.maybe_applied = True, False
+        # Whether the node has marked its result as that of an earlier attempt.
+        self.is_replayed = False
         self.result: Entry | RondoError = Unavailable("the call was not sent, because earlier ones have failed")
 
     def text(self) -> bytes:
@@ -53,6 +55,7 @@ class Line:
             answer = members(reply.body.decode())
             status, version = int(answer["status"]), {name: json.loads(answer.get(name, "null")) for name in VERSION}
             problem = json.loads(answer.get("error", "{}")) | version
+            self.is_replayed = json.loads(answer.get("replayed", "false")) is True
         except (ValueError, LookupError, TypeError):
             return replace(reply, status=502, body=b"")
         is_answer = problem.get("type") in ANSWERS if self.op == "get" else confirms_absence(self.fields, problem)
@@ -74,7 +77,7 @@ class Line:
 def send(attempts: Attempts, lines: Sequence[Line], min_version: int | None) -> Plan[Result]:
     body = b"\n".join(line.text() if line.is_open else DONE for line in lines)
     attempts.may_overlap = may_overlap(lines, min_version)
-    result = yield from attempts.make("POST", BATCH, {MIN_VERSION: min_version}, body)
+    result = yield from attempts.make("POST", BATCH, {MIN_VERSION: min_version} if min_version else {}, body)
     if attempts.has_loser_in_doubt:
         for line in lines:
             line.maybe_applied |= line.is_open and line.op != "get"

@@ -32,6 +32,8 @@ FAILED_CONDITIONS = {f"urn:rondo:problem:{name}" for name in ("out-of-bounds", "
 MIN_VERSION, RECEIPTS_VERSION = "Rondo-Min-Version", 8
 # After such a refusal, the client does without receipts for this long.
 WITHOUT_RECEIPTS_SECONDS = 60
+# From this cluster version on, nodes mark the answer to a retry as replayed.
+REPLAYS_VERSION = 10
 NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.LocalProtocolError)
 
 
@@ -235,6 +237,8 @@ class Attempts:
         self.may_overlap = False
         # Whether the last attempt was a race whose loser may have written something.
         self.has_loser_in_doubt = False
+        # Whether a write was retried or hedged, so that one attempt may have got the answer of another.
+        self.has_resent = False
         self.nodes, self.is_write, self.name, self.headers = nodes, is_write, name, headers or {}
         self.began = time.monotonic()
         self.deadline = self.began + (nodes.timeout if timeout is None else timeout)
@@ -268,6 +272,7 @@ class Attempts:
         """Makes the next attempt, and hedges it if it is late."""
 
         def request_to(node: Address, *, is_repeated: bool) -> Request:
+            self.has_resent |= is_repeated
             given = {**self.headers, **headers}
             given |= self.marks(marks_among(given), is_repeated=is_repeated)
             # A node that hangs must leave time for another one.

@@ -68,6 +68,9 @@ pub(crate) async fn succeeded(name: Option<&ObjectName>, reply: Reply) -> Vec<u8
     let mut out = begun(reply.status().as_u16(), name);
     push_text(&mut out, "etag", reply.etag.as_ref().map(ETag::as_str));
     push_text(&mut out, "context", reply.context.as_deref());
+    if reply.is_replayed {
+        out.extend_from_slice(br#","replayed":true"#);
+    }
     match reply.payload {
         Payload::Value(Sibling { value, metadata, .. }) => {
             let content_type = content_type(&metadata);

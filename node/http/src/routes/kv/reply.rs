@@ -10,7 +10,9 @@ use crate::mistake::Warning;
 use crate::request::conditions::{PREFERENCE_APPLIED, REPRESENTATION};
 use crate::request::representation_headers::{add_times, confine, describe};
 use crate::routes::kv::documents::CONFLICTS;
-use crate::routes::kv::objects::{self, ACKS, CONTEXT, EXPIRES, HINTED, QUORUM, SIBLINGS, header_text, quoted};
+use crate::routes::kv::objects::{
+    self, ACKS, CONTEXT, EXPIRES, HINTED, IDEMPOTENCY_REPLAYED, QUORUM, SIBLINGS, header_text, quoted,
+};
 use crate::routes::kv::siblings;
 
 /// Number of headers of a usual response. They are reserved so that the map does not have to grow.
@@ -32,6 +34,8 @@ pub(crate) struct Reply {
     pub(crate) expires_us: u64,
     /// Whether a write returns the value, as `Prefer` has asked.
     pub(crate) is_representation: bool,
+    /// Whether a write gets the answer of an earlier request with its `Idempotency-Key`.
+    pub(crate) is_replayed: bool,
     pub(crate) warning: Option<Warning>,
 }
 
@@ -90,6 +94,9 @@ impl Reply {
         }
         if self.is_representation {
             headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static(REPRESENTATION));
+        }
+        if self.is_replayed {
+            headers.insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
         if let Some(warning) = self.warning {
             warning.add_to(&mut headers);

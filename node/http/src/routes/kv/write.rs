@@ -65,7 +65,8 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
     if (kind, preferred) == (WriteKind::Patch, PreferredReturn::Representation)
         && let Ok(read) = Box::pin(read_back(state, asked, &written.answer, timing)).await
     {
-        return Ok(Reply { is_representation: true, warning: asked.warning.clone(), ..read });
+        let is_replayed = written.answer.is_replayed;
+        return Ok(Reply { is_representation: true, is_replayed, warning: asked.warning.clone(), ..read });
     }
     let mut sight = if let Some(fields) = sent { written.sight(state, fields).await } else { Vec::new() };
     if written.answer.has_counters {
@@ -275,6 +276,7 @@ fn renewed_before(read: &ReadAnswer, earlier: &Receipt) -> Written {
         has_counters: false,
         citations: read.object.citations(),
         sum: None,
+        is_replayed: true,
     };
     Written { answer, content: None }
 }
@@ -319,6 +321,7 @@ async fn read_back(
 fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Reply {
     let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum, .. } =
         written.answer;
+    let is_replayed = written.answer.is_replayed;
     let payload = match (kind, written.content.map(|content| *content)) {
         (WriteKind::Put | WriteKind::Renew, Some((value, metadata))) => {
             Payload::Value(Sibling { dot, value, metadata: Metadata { modified_us, expires_us, ..metadata } })
@@ -330,6 +333,7 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8])
     let has_siblings = siblings > u32::from(leaves_value) && !matches!(kind, WriteKind::Add(..));
     Reply {
         is_representation: matches!(payload, Payload::Value(_)),
+        is_replayed,
         payload,
         etag: ETag::of(leaves_value.then_some(dot)),
         context: Some(asked.tokens.seal_with_sight(&asked.key, &context, sight)),

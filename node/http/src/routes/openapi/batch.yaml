@@ -181,6 +181,9 @@ schemas:
         key: {type: string}
         etag: {oneOf: [$ETag, {type: 'null'}]}
         context: $Context
+        replayed:
+          type: boolean
+          description: True if an earlier request with the same `Idempotency-Key` has carried out this write. Otherwise absent.
         siblings: {type: array, minItems: 2, items: $Sibling}
         conflicts: {type: integer, description: The concurrent values that a document does not show.}
         content_type: {type: string}

@@ -303,6 +303,10 @@ headers:
   Hinted:
     description: Number of unreachable owners for which the write is durably kept as a hint. Absent if there are none.
     schema: {type: integer, minimum: 1, maximum: 9}
+  Replayed:
+    description: >-
+      An earlier request with the same `Idempotency-Key` was carried out, and this is its answer. Nothing was written again.
+    schema: {enum: ['true']}
   Siblings:
     description: Number of versions. Absent if there is only one, or after a DELETE none.
     schema: {type: integer, minimum: 1}

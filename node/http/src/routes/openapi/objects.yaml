@@ -21,6 +21,7 @@ operations:
         description: 'The value was stored. With `Prefer: return=representation` the response contains it.'
         headers: {Location: $Location, ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum,
           Rondo-Hinted: $Hinted, Rondo-Siblings: $Siblings, Preference-Applied: $PreferenceAppliedSometimes,
+          Idempotency-Replayed: $Replayed,
           Last-Modified: $LastModifiedSometimes, Rondo-Expires: $Expires, Content-Encoding: $ContentEncodingOut}
     errors: [TooManySiblings, NameReused, UnavailableWrite, TimedOut, LowDisk]
   getObject:
@@ -76,6 +77,7 @@ operations:
       200:
         description: 'The value was stored, and the response contains it (`Prefer: return=representation`).'
         headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Idempotency-Replayed: $Replayed,
           Rondo-Siblings: $Siblings, Last-Modified: $LastModified, Rondo-Expires: $Expires,
           Content-Encoding: $ContentEncodingOut, Preference-Applied: $PreferenceApplied}
         content: *bytes
@@ -83,6 +85,7 @@ operations:
       204:
         description: The value was stored.
         headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Idempotency-Replayed: $Replayed,
           Rondo-Siblings: $Siblings}
         links: *written
     errors: [TooManySiblings, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
@@ -138,6 +141,7 @@ operations:
       200:
         description: The new number.
         headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Idempotency-Replayed: $Replayed,
           Rondo-Expires: $Expires}
         content: {text/plain: {schema: {type: string}, example: "42\n"}}
     errors: [NotANumber, TooLarge, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
@@ -160,12 +164,14 @@ operations:
         description: 'The value was changed, and the response contains it (`Prefer: return=representation`).'
         headers: {Rondo-Conflicts: $Conflicts,
           ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Idempotency-Replayed: $Replayed,
           Last-Modified: $LastModified, Rondo-Expires: $Expires, Content-Encoding: $ContentEncodingOut,
           Preference-Applied: $PreferenceApplied}
         content: *bytes
       204:
         description: The value was changed.
         headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Idempotency-Replayed: $Replayed,
           Rondo-Expires: $Expires}
         links: {read: $Read, local: $Local}
     errors: [NotFound, BodyStalled, PatchRefused, MediaType, NameReused, ConditionFailed, UnavailableWrite, TimedOut, LowDisk]
@@ -182,6 +188,7 @@ operations:
         description: >-
           The value was deleted, or there was none. `Rondo-Siblings` is present if a concurrent version survives.
         headers: {Rondo-Context: $Context, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum, Rondo-Hinted: $Hinted,
+          Idempotency-Replayed: $Replayed,
           Rondo-Siblings: $Siblings}
         links: {read: $Read, local: $Local}
     errors: [TooManySiblings, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]

@@ -17,6 +17,7 @@ operations:
     responses:
       200:
         description: The transaction has happened. One line with the result of each operation.
+        headers: {Idempotency-Replayed: $Replayed}
         content: {application/x-ndjson: {schema: $BatchAnswer}}
     errors: [LineRefused, ConditionFailed, MediaType, NameReused, UnavailableTransaction, TimedOut, LowDisk]
 

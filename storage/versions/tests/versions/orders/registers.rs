@@ -81,7 +81,10 @@ impl Leader {
             Verdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.sent.len() as u32)),
         };
         self.row = Object::decode(&self.row.encode()).unwrap();
-        if let Judgement::Written { sum, .. } = judgement { Ok(sum) } else { Err(()) }
+        match judgement {
+            Judgement::Written { sum, .. } | Judgement::Replayed { sum, .. } => Ok(sum),
+            _ => Err(()),
+        }
     }
 
     fn operation(&self, request: Request, is_repeated: bool) -> Operation {

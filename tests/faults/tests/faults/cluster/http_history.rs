@@ -47,6 +47,7 @@ pub(crate) fn written(tokens: &ContextTokens, key: &Key, answer: &Answer) -> Res
         sloppy: is_sloppy(answer),
         has_counters: false,
         citations: Default::default(),
+        is_replayed: answer.header("Idempotency-Replayed").is_some(),
     })
 }
 

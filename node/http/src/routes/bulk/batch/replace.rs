@@ -45,12 +45,13 @@ pub(super) async fn replace(
         return write::answer(state, line.write(state, &mut asked, 0).await?, timing).await;
     }
     let found = Found::read(state, &mut asked, &line, timing).await?;
-    let Stored { dots, context, citations } = match state.view()?.cluster_version() >= ClusterVersion::EXACT_BATCHES {
+    let is_one_write = state.view()?.cluster_version() >= ClusterVersion::EXACT_BATCHES;
+    let Stored { dots, context, citations, is_replayed } = match is_one_write {
         true => write_at_once(state, &mut asked, &line, &found, timing).await?,
         false => one_by_one::write(state, &mut asked, &line, &found, timing).await?,
     };
     let token = asked.tokens.seal_with_sight(&asked.key, &context, &citations.0);
-    Ok(Reply { etag: ETag::of(dots), context: Some(token), ..Reply::default() })
+    Ok(Reply { etag: ETag::of(dots), context: Some(token), is_replayed, ..Reply::default() })
 }
 
 /// What the client is told of its line.
@@ -59,6 +60,7 @@ struct Stored {
     dots: Vec<Dot>,
     context: CausalContext,
     citations: Citations,
+    is_replayed: bool,
 }
 
 /// Stores the versions with one write of the store: that of the last one, with the others beside it.
@@ -78,10 +80,10 @@ async fn write_at_once(
     let all = line.write(state, asked, last).await?.with_beside(beside.into());
     let written = carry_out(state, all, timing).await?.answer;
     let citations = answer_citations(state, asked, &written);
-    let WriteAnswer { dot, context, .. } = written;
+    let WriteAnswer { dot, context, is_replayed, .. } = written;
     let shown_beside = if asked.bucket.conflict == Conflict::Siblings { last as u64 } else { 0 };
     let dots = (dot.counter.saturating_sub(shown_beside)..=dot.counter).map(|counter| Dot { counter, ..dot }).collect();
-    Ok(Stored { dots, context, citations })
+    Ok(Stored { dots, context, citations, is_replayed })
 }
 
 /// What a quorum has of the key before the line.

@@ -44,5 +44,5 @@ pub(super) async fn write(
         context.join(&written.context);
         citations = answer_citations(state, asked, &written).with(&citations.0);
     }
-    Ok(Stored { dots, context, citations })
+    Ok(Stored { dots, context, citations, is_replayed: false })
 }
