@@ -10,6 +10,8 @@ from relay import relay
 
 import rondo
 from rondo import Batch, ConditionFailed
+from rondo._exchange import Line
+from rondo._transaction import primary
 
 BUCKET = "counters"
 
@@ -19,6 +21,15 @@ def read(db, *keys):
     for key in keys:
         calls.get(BUCKET, key)
     return [entry.value.json() if entry else None for entry in db.transaction(calls)]
+
+
+def test_the_primary_is_the_lowest_key_that_is_written():
+    def primary_of(*calls):
+        return primary([Line({"op": op, "bucket": bucket, "key": key}) for op, bucket, key in calls])
+
+    assert primary_of(("check", "a", "a"), ("put", "b", "é"), ("add", "b", "z")) == ("b", "z")
+    assert primary_of(("put", "a-b", "a"), ("delete", "a", "z")) == ("a", "z")
+    assert primary_of(("get", "b", "b"), ("get", "b", "a")) == ("b", "a")
 
 
 def test_all_calls_take_effect_or_none(db, name):

@@ -1,8 +1,11 @@
 //! Calls on several keys of which all take effect, or none (docs/reference/api-transactions.md).
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use http::Method;
 use rondo_api::transaction::{FailedLine, PATH};
+use serde::Deserialize;
 
 use super::batch::{Line, result_of};
 use super::keys::kinds::Check;
@@ -58,7 +61,7 @@ impl Client {
         request.is_write = lines.iter().any(|line| line.verb != Verb::Get);
         request.may_overlap = true;
         request.keys = lines.len().max(1);
-        request.token = lines.first().map(|line| line.token);
+        request.token = primary(lines).map(|line| line.token);
         let request = key.into_iter().try_fold(request, Request::idempotency_key)?;
         let mut attempts = Attempts::new(self, &request);
         let body = attempts.succeed(&request).await?.body;
@@ -84,6 +87,27 @@ pub(super) fn lines(calls: impl IntoIterator<Item = impl Into<BatchLine>>) -> Re
     calls.into_iter().map(|call| call.into().0.and_then(without_refusal_as_answer)).collect()
 }
 
+/// The line of the transaction's primary: the lowest key that is written, or else the lowest key. Its leader has most of the steps,
+/// so a request that goes there needs the fewest messages.
+fn primary(lines: &[Line]) -> Option<&Line> {
+    #[derive(Deserialize)]
+    struct Names<'a> {
+        #[serde(borrow)]
+        op: Cow<'a, str>,
+        #[serde(borrow)]
+        bucket: Cow<'a, str>,
+        #[serde(borrow)]
+        key: Cow<'a, str>,
+    }
+
+    let ranked = lines.iter().filter_map(|line| {
+        let Names { op, bucket, key } = serde_json::from_slice(&line.text).ok()?;
+        let only_reads = line.verb == Verb::Get || rondo_text::is_word(&op, "check");
+        Some(((only_reads, bucket, key), line))
+    });
+    ranked.min_by(|(one, _), (other, _)| one.cmp(other)).map(|(_, line)| line)
+}
+
 /// Alone, the delete of a key that must be absent is a write whose refusal is its success. That would end a transaction.
 fn without_refusal_as_answer(line: Line) -> Result<Line> {
     if !line.only_confirms_absence {
@@ -92,4 +116,28 @@ fn without_refusal_as_answer(line: Line) -> Result<Line> {
     let mut members = line.members()?;
     members.remove("if_match");
     Line::with_texts(members, &[("op", "check"), ("if_none_match", "*")])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn place_of_primary(calls: &[(&str, &str, &str)]) -> Option<usize> {
+        let line = |&(op, bucket, key): &(&str, &str, &str)| {
+            Line::of_text(json!({"op": op, "bucket": bucket, "key": key}).to_string()).unwrap()
+        };
+        let lines = Vec::from_iter(calls.iter().map(line));
+        let token = primary(&lines)?.token;
+        lines.iter().position(|line| line.token == token)
+    }
+
+    #[test]
+    fn the_primary_is_the_lowest_key_that_is_written() {
+        assert_eq!(place_of_primary(&[("check", "a", "a"), ("put", "b", "é"), ("add", "b", "z")]), Some(2));
+        assert_eq!(place_of_primary(&[("put", "a-b", "a"), ("delete", "a", "z")]), Some(1));
+        assert_eq!(place_of_primary(&[("get", "b", "b"), ("get", "b", "a")]), Some(1));
+        assert_eq!(place_of_primary(&[("check", "b", "b"), ("check", "b", "a")]), Some(1));
+    }
 }

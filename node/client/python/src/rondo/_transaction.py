@@ -31,7 +31,7 @@ def commit(
         return []
     lines = [without_refusal_as_answer(line) for line in lines]
     is_write = any(line.op != "get" for line in lines)
-    attempts = Attempts(nodes, is_write=is_write, name=lines[0].name, headers=marks, needs_certainty=needs_certainty)
+    attempts = Attempts(nodes, is_write=is_write, name=primary(lines), headers=marks, needs_certainty=needs_certainty)
     attempts.may_overlap = True
     body = b"\n".join(line.text() for line in lines)
     reply = yield from attempts.send("POST", "/v1/transaction", {"Content-Type": "application/x-ndjson"}, body)
@@ -44,6 +44,14 @@ def commit(
             raise Failure.of(result).error(url, is_write)
         entries.append(result)
     return entries
+
+
+def primary(lines: Sequence[Line]) -> Name:
+    """The lowest key that is written, or else the lowest key. Its leader has most of the steps of the transaction.
+
+    Nodes compare bytes of UTF-8, which have the order of their code points.
+    """
+    return min(lines, key=lambda line: (line.op in ("get", "check"), line.name)).name
 
 
 def without_refusal_as_answer(line: Line) -> Line:
