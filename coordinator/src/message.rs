@@ -29,6 +29,8 @@ pub enum ReplicaRequest {
         key: Key,
         /// The envelope to merge.
         object: Bytes,
+        /// See [`Updated::base`](rondo_storage::store::Updated::base). Only from cluster version 10 on.
+        base: Option<u64>,
         /// The durability to wait for.
         durability: Durability,
     },

@@ -78,6 +78,8 @@ impl ClusterVersion {
     pub const MACHINES: Self = Self(10);
     /// The answer to a write says whether it is replayed.
     pub const REPLAYED_ANSWERS: Self = Self(10);
+    /// A merge can name the row on which its write was built.
+    pub const MERGE_BASES: Self = Self(10);
     /// A transaction that writes validates its checks by reading, and any of its written keys can recognise a retry.
     pub const OPTIMISTIC_CHECKS: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.

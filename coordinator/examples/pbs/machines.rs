@@ -271,5 +271,6 @@ fn updated() -> Updated {
         has_counters: false,
         citations: Default::default(),
         is_replayed: false,
+        base: None,
     }
 }

@@ -156,7 +156,7 @@ impl Read {
             if to == self.plan.this {
                 actions.push(Action::MergeHere { step: StepNumber::default(), key, object, durability });
             } else {
-                let request = ReplicaRequest::Merge { key, object, durability };
+                let request = ReplicaRequest::Merge { key, object, base: None, durability };
                 actions.push(Action::Send {
                     step: StepNumber::default(),
                     to,

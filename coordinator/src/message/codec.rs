@@ -30,14 +30,18 @@ use crate::wire::{
 const USER_FIELDS_MAX: usize = 64;
 /// More than the fixed fields of any message take, without key and metadata texts.
 const OVERHEAD_BYTES: usize = 128;
+/// The kind of a merge that has a base.
+const MERGE_WITH_BASE: u8 = 10;
 
 impl ReplicaRequest {
     /// Appends the encoded request to `out`.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
         out.reserve(self.bytes_expected());
         match self {
-            Self::Merge { key, object, durability } => {
-                out.extend_from_slice(&[VERSION, 1, durability_code(*durability)]);
+            Self::Merge { key, object, base, durability } => {
+                let kind = if base.is_some() { MERGE_WITH_BASE } else { 1 };
+                out.extend_from_slice(&[VERSION, kind, durability_code(*durability)]);
+                base.iter().for_each(|digest| out.extend_from_slice(&digest.to_le_bytes()));
                 put_key(out, key);
                 put_bytes(out, object);
             }
@@ -80,10 +84,11 @@ impl ReplicaRequest {
     pub fn decode(input: &mut Bytes) -> Result<Self, WireError> {
         check_version(input)?;
         match take_u8(input)? {
-            1 => {
+            kind @ (1 | MERGE_WITH_BASE) => {
                 let durability = take_durability(input)?;
+                let base = (kind == MERGE_WITH_BASE).then(|| take_u64(input)).transpose()?;
                 let key = take_key(input)?;
-                Ok(Self::Merge { key, object: take_bytes(input, "object", OBJECT_BYTES_MAX)?, durability })
+                Ok(Self::Merge { key, object: take_bytes(input, "object", OBJECT_BYTES_MAX)?, base, durability })
             }
             2 => {
                 let want = match take_u8(input)? {

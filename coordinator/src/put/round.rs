@@ -1,7 +1,7 @@
 //! A round: the version goes to the owners, and their acknowledgements are counted.
 
 use bytes::Bytes;
-use rondo_ring::NodeId;
+use rondo_ring::{ClusterVersion, NodeId};
 use rondo_storage::store::Updated;
 use rondo_storage::versions::CausalContext;
 
@@ -14,7 +14,7 @@ use crate::{Action, Actions, Now, StepNumber};
 impl Write {
     /// Sends the version that this node's store has queued to the other owners.
     pub(super) fn on_updated(&mut self, version: Updated, now: Now, actions: &mut Actions) {
-        self.send_to_others(&version.object, now, actions);
+        let object = version.object.clone();
         match &mut self.phase {
             Phase::Updating => {
                 let (round, rivals) = (Round::new(version), CausalContext::default());
@@ -27,6 +27,7 @@ impl Write {
             }
             _ => unreachable!("C1: a write gets one dot, and another one only in a second round"),
         }
+        self.send_to_others(&object, now, actions);
         if self.request.quorum == QuorumKind::Sloppy {
             self.send_to_fallbacks(now, actions);
         }
@@ -49,9 +50,12 @@ impl Write {
         }
     }
 
+    /// `object` is the version of the present round.
     pub(super) fn merge_action(&self, step: StepNumber, to: NodeId, object: &Bytes, deadline: Now) -> Action {
         let (key, object, durability) = (self.request.key.clone(), object.clone(), self.request.change.durability);
-        Action::Send { step, to, request: ReplicaRequest::Merge { key, object, durability }, deadline }
+        let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::MERGE_BASES;
+        let base = self.phase.round().and_then(|round| round.version.base).filter(|_| is_understood);
+        Action::Send { step, to, request: ReplicaRequest::Merge { key, object, base, durability }, deadline }
     }
 
     /// Until when a replica may reply. That is worth waiting for after the client's deadline too, because it saves a hint.

@@ -224,11 +224,8 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
     let want = prop_oneof![Just(Want::Object), Just(Want::Digest), Just(Want::Hinted)];
     let forward = (key(), change(), 1..=9_u8, level(), any::<(bool, bool)>(), any::<u32>(), any::<u32>());
     prop_oneof![
-        (key(), bytes(300), durability()).prop_map(|(key, object, durability)| ReplicaRequest::Merge {
-            key,
-            object,
-            durability
-        }),
+        (key(), bytes(300), any::<Option<u64>>(), durability())
+            .prop_map(|(key, object, base, durability)| ReplicaRequest::Merge { key, object, base, durability }),
         (key(), want).prop_map(|(key, want)| ReplicaRequest::Read { key, want }),
         query().prop_map(|query| ReplicaRequest::List(Box::new(query))).boxed(),
         (any::<u128>(), key(), bytes(300), durability()).prop_map(|(target, key, object, durability)| {
@@ -432,7 +429,8 @@ fn an_object_is_a_slice_of_the_body() {
     let object = Bytes::from(vec![7; 1 << 20]);
     let key = Key::new("b", "k").unwrap();
     let mut out = Vec::new();
-    ReplicaRequest::Merge { key, object: object.clone(), durability: Durability::Fsync }.encode_into(&mut out);
+    ReplicaRequest::Merge { key, object: object.clone(), base: None, durability: Durability::Fsync }
+        .encode_into(&mut out);
     let body = Bytes::from(out);
     let range = body.as_ptr_range();
     let ReplicaRequest::Merge { object: received, .. } = ReplicaRequest::decode(&mut body.clone()).unwrap() else {

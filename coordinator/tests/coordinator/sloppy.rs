@@ -169,7 +169,7 @@ impl World {
 
     fn serve(&self, node: NodeId, request: ReplicaRequest) -> ReplicaReply {
         match request {
-            ReplicaRequest::Merge { key, object, durability } => {
+            ReplicaRequest::Merge { key, object, durability, .. } => {
                 ReplicaReply::to_merge(self.merge(node, &key, &object, durability))
             }
             ReplicaRequest::Deliver { key, object } => {

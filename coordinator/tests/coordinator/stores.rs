@@ -93,7 +93,7 @@ impl Cluster {
                     events.extend(queued.then(|| Event::Durable(is_done.recv().unwrap())));
                 }
                 Action::MergeHere { key, object, durability, .. } => {
-                    events.push(Event::MergedHere(self.merge(node, &key, &object, durability).map(drop)));
+                    events.push(Event::MergedHere(self.merge(node, &key, &object, None, durability).map(drop)));
                 }
                 Action::CatchUp(_, mut read) => {
                     let actions = read.begin(|_| Some(Now::from_millis(1)), Now::ZERO);
@@ -127,13 +127,14 @@ impl Cluster {
         node: NodeId,
         key: &Key,
         object: &Bytes,
+        base: Option<u64>,
         durability: Durability,
     ) -> Result<ConcurrentDots, rondo_storage::store::StoreError> {
         let (done, is_done) = channel();
         let done = |concurrent| -> Option<rondo_storage::store::WriteCallback> {
             Some(Box::new(move |result: Result<(), _>| done.send(result.map(|()| concurrent)).unwrap()))
         };
-        self.store(node).merge(key, object, durability, Epoch::ANY, IoMode::Blocking, done)?;
+        self.store(node).merge_built_on(key, object, base, durability, Epoch::ANY, IoMode::Blocking, done)?;
         Ok(is_done.recv().unwrap()?)
     }
 
@@ -142,8 +143,8 @@ impl Cluster {
         let mut wire = Vec::new();
         request.encode_into(&mut wire);
         let reply = match ReplicaRequest::decode(&mut Bytes::from(wire)).unwrap() {
-            ReplicaRequest::Merge { key, object, durability } => {
-                let concurrent = self.merge(node, &key, &object, durability).unwrap();
+            ReplicaRequest::Merge { key, object, base, durability } => {
+                let concurrent = self.merge(node, &key, &object, base, durability).unwrap();
                 ReplicaReply::Merged.with_concurrent(concurrent)
             }
             ReplicaRequest::Read { key, want } => {

@@ -22,7 +22,7 @@ use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
 use crate::versions::register::Appearance;
-use crate::versions::row::{self, Merged, Row, Sender};
+use crate::versions::row::{self, Base, Merged, Row, Sender};
 use crate::versions::{ConcurrentDots, Object};
 
 /// The disk space that a merge may use.
@@ -48,7 +48,24 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        self.inner.merge(key, incoming, (Sender::Any, Cause::Write, Space::Free), durability, planned, mode, claim)
+        self.merge_built_on(key, incoming, None, durability, planned, mode, claim)
+    }
+
+    /// Like [`merge`](Self::merge), with the [base](super::Updated::base) of the envelope. If the stored row has that digest, no
+    /// receipt is decoded.
+    #[allow(clippy::too_many_arguments, reason = "the parts of one message, and how to carry it out")]
+    pub fn merge_built_on(
+        &self,
+        key: &Key,
+        incoming: &Bytes,
+        base: Option<u64>,
+        durability: Durability,
+        planned: Epoch,
+        mode: IoMode,
+        claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
+    ) -> Result<MergeOutcome, StoreError> {
+        let from = (Sender::Any, Cause::Write, Space::Free);
+        self.inner.merge(key, incoming, base, from, durability, planned, mode, claim)
     }
 
     /// Like [`merge`](Self::merge), for a node that copies the row from an owner because it lacks some: what it has not
@@ -73,7 +90,7 @@ impl Store {
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
         let from = (Sender::Source, Cause::Copy(origin), Space::Free);
-        self.inner.merge(key, incoming, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
+        self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
     /// Like [`merge`](Self::merge), for a version of a register that a majority has: every owner may have it.
@@ -86,7 +103,7 @@ impl Store {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
         let from = (Sender::Witness, Cause::Write, Space::Free);
-        self.inner.merge(key, incoming, from, Durability::Fsync, planned, mode, |_| claim())
+        self.inner.merge(key, incoming, None, from, Durability::Fsync, planned, mode, |_| claim())
     }
 }
 
@@ -111,6 +128,7 @@ impl Inner {
         self: &Arc<Self>,
         key: &Key,
         incoming: &Bytes,
+        base: Option<u64>,
         (sender, cause, space): (Sender, Cause, Space),
         durability: Durability,
         planned: Epoch,
@@ -150,7 +168,9 @@ impl Inner {
         let sender = if is_missed { Sender::Source } else { sender };
         let cause = if sender == Sender::Source { cause } else { inner.cause_of_merge(&state, &object) };
         let (row, old) = OldRow::take_apart(state);
-        let merged = row::merge(row, object, sender, &stable, expected.as_deref()).map_err(|it| inner.refused(it))?;
+        let base = if base.map(ReplacedRow::Digest) == Some(old.replaced) { Base::HeldRow } else { Base::Unknown };
+        let merged =
+            row::merge(row, object, sender, base, &stable, expected.as_deref()).map_err(|it| inner.refused(it))?;
         let as_sent = || match sender {
             _ if has_dropped_values => None,
             // Rows of a page have buffers of their own.

@@ -178,7 +178,7 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
         let from = (Sender::Leader { n, round }, Cause::Write, Space::Free);
-        self.inner.merge(key, object, from, durability, planned, mode, |_| claim()).map(drop)
+        self.inner.merge(key, object, None, from, durability, planned, mode, |_| claim()).map(drop)
     }
 
     /// Like [`accept`](Self::accept), even if the free space is below the reserve.
@@ -194,7 +194,7 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
         let from = (Sender::Leader { n, round }, Cause::Write, Space::Reserve);
-        self.inner.merge(key, object, from, Durability::Fsync, planned, mode, |_| claim()).map(drop)
+        self.inner.merge(key, object, None, from, Durability::Fsync, planned, mode, |_| claim()).map(drop)
     }
 
     /// Like [`accept`](Self::accept), for a version that is here already, or was replaced by a later one.

@@ -164,7 +164,12 @@ impl Inner {
         let before = IndexEntries::of(&object);
         let knowledge = self.knowledge_of(key)?;
         let facts = knowledge.facts(access.session, self.clock.now_us());
-        let Applied { row, mut updated } = row::apply(object, change, &facts).map_err(|it| self.refused(it))?;
+        let Applied { row, mut updated, includes_old_receipts } =
+            row::apply(object, change, &facts).map_err(|it| self.refused(it))?;
+        updated.base = match replaced {
+            ReplacedRow::Digest(digest) if includes_old_receipts => Some(digest),
+            _ => None,
+        };
         let mut index = IndexChange { before: Some(before), after: IndexEntries::of(&row) };
         index.forget_unless(facts.is_trusted);
         let hints = self.hints_for_batch(key, &updated.object, hints);

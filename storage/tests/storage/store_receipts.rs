@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rondo_ring::{ClusterVersion, Random};
-use rondo_storage::store::{Attempt, Change, Condition, Findings, Store, StoreError, Stored, Ttl};
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{Attempt, Change, Condition, Findings, IoMode, Store, StoreError, Stored, Ttl};
 use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object, Receipts, Series};
 
 use crate::store_reaping::settle;
@@ -403,4 +404,23 @@ fn a_context_with_the_first_round_of_an_overwrite_replaces_its_second() {
         write(&b, &key("a"), Change { context: Some(context), ..delete() });
         assert_eq!(heal(&[&a, &b]), left);
     }
+}
+
+#[test]
+fn a_write_names_its_base_unless_a_merge_with_that_could_change_its_receipts() {
+    let ([a, b, _], _) = owners();
+    let digest = || Object::digest(&held(&a).encode());
+    assert_eq!(write(&a, &key("a"), keyed(1, put("first"))).base, None, "there was no receipt");
+    send(&a, &b);
+    let (old, second) = (digest(), write(&a, &key("a"), keyed(2, put("second"))));
+    assert_eq!(second.base, old);
+    let done = |_| Some(WriteResults::default().done());
+    b.merge_built_on(&key("a"), &second.object, old, Durability::Fsync, ANY, IoMode::Blocking, done).unwrap();
+    assert_eq!(held(&b).encode(), second.object);
+
+    assert_eq!(write(&a, &key("a"), keyed(2, put("second"))).base, None, "a retry");
+    write(&b, &key("a"), keyed(3, put("third")));
+    let findings = Findings { learnt: Some(Arc::new(held(&b))), ..Findings::default() };
+    let fourth = write(&a, &key("a"), Change { findings, ..keyed(4, put("fourth")) });
+    assert_eq!(fourth.base, None, "it is built on what another owner has");
 }

@@ -178,6 +178,9 @@ pub struct Updated {
     pub citations: Citations,
     /// Whether this is the answer of an earlier attempt. The store cannot tell if the client or a node has made that one.
     pub is_replayed: bool,
+    /// The digest of the row that the write has replaced, if the new one
+    /// [includes its receipts](crate::row::Applied::includes_old_receipts). The store sets it.
+    pub base: Option<u64>,
 }
 
 impl Updated {

@@ -293,10 +293,24 @@ impl Object {
 
     /// Returns true if merging `other` would change nothing.
     pub fn dominates(&self, other: &Self) -> bool {
+        self.dominates_if(other, || self.has_receipts_of(other))
+    }
+
+    /// Like [`dominates`](Self::dominates), for a row whose receipts this object is known to include. The proof would decode the
+    /// receipts of both, which is most of the work of a merge.
+    pub(crate) fn dominates_its_base(&self, base: &Self) -> bool {
+        self.dominates_if(base, || {
+            debug_assert!(self.has_receipts_of(base), "a write names its base only if it includes its receipts");
+            true
+        })
+    }
+
+    #[inline]
+    fn dominates_if(&self, other: &Self, has_receipts: impl FnOnce() -> bool) -> bool {
         if self.generation != other.generation {
             return self.generation > other.generation;
         }
-        if !self.context.covers(&other.context) || !self.has_receipts_of(other) {
+        if !self.context.covers(&other.context) || !has_receipts() {
             return false;
         }
         if self.is_document() || other.is_document() {

@@ -26,7 +26,7 @@ mod repetition;
 mod value;
 
 pub use facts::{Facts, Node};
-pub use merge::{Merged, Row, Sender, merge};
+pub use merge::{Base, Merged, Row, Sender, merge};
 pub use refusal::Refusal;
 
 use crate::{Change, Condition, Object, Sibling, Updated};
@@ -39,56 +39,58 @@ pub struct Applied {
     pub row: Object,
     /// Its envelope, and the answer for the client.
     pub updated: Updated,
+    /// Whether the row had receipts, and a merge with them is certain to leave the new ones as they are. An owner that has the old
+    /// row then need not prove that ([`Base::HeldRow`]).
+    pub includes_old_receipts: bool,
 }
 
 /// Carries out a client's write on the row of its coordinating owner. A key without a row is an [empty](Object::empty) object.
 #[inline]
 pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Applied, Refusal> {
-    let updated = write_as_owner(&mut row, change, facts)?;
-    Ok(Applied { row, updated })
+    let has_learnt = match change.findings.learnt.as_deref() {
+        Some(learnt) => merge::learn(&mut row, learnt, facts)?,
+        None => false,
+    };
+    let change = &*repetition::under_stored_id(change, &row);
+    if row.reuses_write_id(change.metadata.write_id) {
+        return Err(Refusal::IdempotencyKeyReused);
+    }
+    let (updated, includes_row) = write(&mut row, change, facts)?;
+    Ok(Applied { row, updated, includes_old_receipts: includes_row && !has_learnt })
 }
 
 /// Like [`apply`], for a fallback that reaches no owner. `hinted` is the merge of its hints for the key.
 pub fn apply_to_hints(mut hinted: Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
-    write(&mut hinted, change, facts)
+    write(&mut hinted, change, facts).map(|(updated, _)| updated)
 }
 
-fn write_as_owner(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
-    if let Some(learnt) = change.findings.learnt.as_deref() {
-        merge::learn(row, learnt, facts)?;
-    }
-    let change = &*repetition::under_stored_id(change, row);
-    if row.reuses_write_id(change.metadata.write_id) {
-        return Err(Refusal::IdempotencyKeyReused);
-    }
-    write(row, change, facts)
-}
-
-fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
+/// Also returns whether the new receipts are certain to include those that the row had.
+fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<(Updated, bool), Refusal> {
     let now_us = change.edit.as_ref().map_or(facts.now_us, |edit| edit.time(row, facts.now_us));
     let facts = &Facts { now_us, ..*facts };
     let mut memory = Memory::if_needed(row, change, facts);
     if let Some(memory) = &mut memory
         && let Some(first_answer) = memory.repeat(row, change, facts)?
     {
-        return Ok(Updated { is_replayed: true, ..first_answer });
+        return Ok((Updated { is_replayed: true, ..first_answer }, false));
     }
     match &change.condition {
         Some(condition) => {
             if let Verdict::AlreadyWritten(version) = judge(condition, row, change, facts)? {
-                return Ok(Updated { is_replayed: true, ..answer::of_version(row, change, version, now_us) });
+                return Ok((Updated { is_replayed: true, ..answer::of_version(row, change, version, now_us) }, false));
             }
         }
         None => document::check_is_current(row, change, facts)?,
     }
     facts.stable.forget_actors(row, &Object::default());
+    let includes_row = memory.as_ref().is_some_and(|memory| memory.includes_row);
     let updated = match &change.edit {
         Some(_) if change.beside.is_some() => document::write_all(row, change, facts)?,
         Some(edit) => document::write(row, change, edit, memory, facts)?,
         None => value::write(row, change, memory, facts)?,
     };
     debug_assert!(row.context.contains(updated.dot), "a row's context covers its writes");
-    Ok(updated)
+    Ok((updated, includes_row))
 }
 
 /// The decision on a write with a condition.

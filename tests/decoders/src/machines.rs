@@ -108,7 +108,7 @@ fn serve_from(store: &Store, request: ReplicaRequest) {
         drop(store.read(key, Epoch::ANY));
     };
     match request {
-        ReplicaRequest::Merge { key, object, durability } => merge(&key, &object, durability),
+        ReplicaRequest::Merge { key, object, durability, .. } => merge(&key, &object, durability),
         ReplicaRequest::Deliver { key, object } => merge(&key, &object, Durability::Fsync),
         ReplicaRequest::Hint { target, key, object, durability } => {
             drop(store.hints().keep(target, &key, &object, durability, done));
@@ -218,6 +218,7 @@ fn updated() -> Updated {
         has_counters: false,
         citations: Default::default(),
         is_replayed: false,
+        base: None,
     }
 }
 

@@ -91,7 +91,8 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
         RegisterMessage::Sync,
     ];
     let requests = [
-        ReplicaRequest::Merge { key: key.clone(), object: object.clone(), durability },
+        ReplicaRequest::Merge { key: key.clone(), object: object.clone(), base: None, durability },
+        ReplicaRequest::Merge { key: key.clone(), object: object.clone(), base: Some(7), durability },
         ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
         ReplicaRequest::Forward(Box::new(write)),
         ReplicaRequest::List(Box::new(ListQuery { range, rows_max: 10, want: Want::Object })),

@@ -94,6 +94,7 @@ fn updated() -> Updated {
         has_counters: false,
         citations: Default::default(),
         is_replayed: false,
+        base: None,
     }
 }
 

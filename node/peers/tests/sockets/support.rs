@@ -209,7 +209,7 @@ pub(crate) fn read(number: usize) -> ReplicaRequest {
 }
 
 pub(crate) fn merge(number: usize, object: Bytes) -> ReplicaRequest {
-    ReplicaRequest::Merge { key: key(number), object, durability: Durability::Fsync }
+    ReplicaRequest::Merge { key: key(number), object, base: None, durability: Durability::Fsync }
 }
 
 pub(crate) fn is_answer_to(number: usize, result: &OpResult) -> bool {

@@ -332,7 +332,7 @@ impl<M: Machine> RunningMachine<M> {
             Action::MergeHere { key, object, durability, .. } => {
                 let event = |merged: Result<_, _>| Event::MergedHere(merged.map(drop));
                 let merged = self.deliver_commit(step, self.store_event(&key, event));
-                local.merge(key, object, durability, planned, merged);
+                local.merge(key, object, None, durability, planned, merged);
             }
             Action::ReadHere { key } => {
                 let event = |read: Result<_, _>| read.map_or(Event::NotReadHere, Event::ReadHere);

@@ -101,6 +101,7 @@ impl LocalStore {
         &self,
         key: Key,
         object: Bytes,
+        base: Option<u64>,
         durability: Durability,
         planned: Epoch,
         merged: impl FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static,
@@ -114,10 +115,11 @@ impl LocalStore {
                 call(&later, result.map(|()| concurrent).map_err(StoreError::from));
             }))
         };
-        match self.store.merge(&key, &object, durability, planned, IoMode::NonBlocking, claim) {
+        match self.store.merge_built_on(&key, &object, base, durability, planned, IoMode::NonBlocking, claim) {
             Ok(_) => {}
             Err(StoreError::NeedsDisk) => {
-                self.disk.submit(MergeJob::new(key, object, durability, planned, move |result| call(&merged, result)));
+                let reply = move |result| call(&merged, result);
+                self.disk.submit(MergeJob::new(key, object, base, durability, planned, reply));
             }
             Err(error) => call(&merged, Err(error)),
         }

@@ -97,7 +97,9 @@ fn serve(
     let Some(view) = view else { return reply(Ok(ReplicaReply::Refused(Refusal::Storage))) };
     let Arrival { planned, trace, .. } = arrival;
     match request {
-        ReplicaRequest::Merge { key, object, durability } => merge(driver, key, object, durability, planned, reply),
+        ReplicaRequest::Merge { key, object, base, durability } => {
+            merge(driver, key, object, base, durability, planned, reply);
+        }
         // This node has left its cluster, and will end.
         ReplicaRequest::Hint { .. } if view.topology().member(view.this()).is_none() => {
             reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
@@ -118,7 +120,7 @@ fn serve(
         ReplicaRequest::Deliver { key, object } => {
             // A hint of an ended generation would be refused for ever. Without a plan, the store keeps it as a late write.
             let planned = if driver.local.store().buckets().is_open_for(&key, &object) { planned } else { Epoch::ANY };
-            merge(driver, key, object, Durability::Fsync, planned, reply);
+            merge(driver, key, object, None, Durability::Fsync, planned, reply);
         }
         ReplicaRequest::Read { key, want: Want::Hinted } => {
             let read = move |read: Result<KeyHints, _>| reply(Ok(value(read.map(|hints| hints.stored), Want::Hinted)));
@@ -146,9 +148,17 @@ fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: Reply
     });
 }
 
-fn merge(driver: &Arc<Driver>, key: Key, object: Bytes, durability: Durability, planned: Epoch, reply: ReplyTo) {
+fn merge(
+    driver: &Arc<Driver>,
+    key: Key,
+    object: Bytes,
+    base: Option<u64>,
+    durability: Durability,
+    planned: Epoch,
+    reply: ReplyTo,
+) {
     let (local, driver) = (driver.local.clone(), driver.clone());
-    local.merge(key.clone(), object, durability, planned, move |merged| {
+    local.merge(key.clone(), object, base, durability, planned, move |merged| {
         if let Some(owners) = driver.moved_owners(&merged, &key, planned) {
             return reply(Ok(ReplicaReply::Moved(owners)));
         }

@@ -50,14 +50,17 @@ impl Receipts {
         self.kept.retain(|receipt| receipt.at_us > self.answered_us || !is_passed(receipt));
     }
 
-    /// Forgets the receipts of answered requests, except the latest. `kept` returns their number.
-    pub(crate) fn forget_answered(&mut self, kept: impl FnOnce() -> usize) {
+    /// Forgets the receipts of answered requests, except the latest. `kept` returns their number. Returns whether the time
+    /// has risen up to which they are forgotten.
+    pub(crate) fn forget_answered(&mut self, kept: impl FnOnce() -> usize) -> bool {
         let is_answered = self.answered();
         let mut answered = self.iter().rev().filter(|receipt| is_answered(receipt)).peekable();
         let last_us = answered.peek().is_some().then(|| answered.nth(kept())).flatten().map(|last| last.at_us);
         drop(answered);
-        self.answered_us = self.answered_us.max(last_us.unwrap_or(0));
+        let before_us = self.answered_us;
+        self.answered_us = before_us.max(last_us.unwrap_or(0));
         self.drop_forgotten(is_answered);
+        self.answered_us > before_us
     }
 
     /// Tells for each of the present receipts whether its client has the answer, and no other attempt is known.

@@ -55,5 +55,6 @@ pub(super) fn of_version(row: &Object, change: &Change, version: &Sibling, now_u
         has_counters: row.has_counters(),
         citations: row.citations(),
         is_replayed: false,
+        base: None,
     }
 }

@@ -76,6 +76,7 @@ pub(super) fn write(
         has_counters: row.has_counters(),
         citations: row.citations(),
         is_replayed: false,
+        base: None,
     })
 }
 

@@ -36,6 +36,15 @@ pub enum Sender {
     Witness,
 }
 
+/// The row on which the write was built that an object brings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Base {
+    /// Nothing is known of it.
+    Unknown,
+    /// It is the row that this owner holds, and the object [includes its receipts](super::Applied::includes_old_receipts).
+    HeldRow,
+}
+
 /// The row after a merge.
 #[derive(Clone, Debug)]
 pub enum Merged {
@@ -68,6 +77,7 @@ pub fn merge(
     mut row: Row,
     mut incoming: Object,
     sender: Sender,
+    base: Base,
     stable: &StableContext,
     expected: Option<&StableContext>,
 ) -> Result<Merged, Refusal> {
@@ -82,7 +92,9 @@ pub fn merge(
         Row::Found(held) if !by_row && held.dominates(&incoming) => {
             Merged::Unchanged { concurrent: held.concurrent_with(&incoming) }
         }
-        Row::Found(held) if incoming.dominates(&held) => Merged::Replaced { row: incoming, is_as_sent: !by_incoming },
+        Row::Found(held) if replaces(&incoming, &held, base) => {
+            Merged::Replaced { row: incoming, is_as_sent: !by_incoming }
+        }
         Row::Found(mut row) => {
             row.merge(incoming.clone());
             debug_assert!(row.generation > incoming.generation || row.context.covers(&incoming.context));
@@ -92,11 +104,19 @@ pub fn merge(
     })
 }
 
-/// Merges what the other owners have told the coordinator of a client's write.
-pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Result<(), Refusal> {
+/// Whether the object that arrives has all that the row has.
+fn replaces(incoming: &Object, held: &Object, base: Base) -> bool {
+    match base {
+        Base::Unknown => incoming.dominates(held),
+        Base::HeldRow => incoming.dominates_its_base(held),
+    }
+}
+
+/// Merges what the other owners have told the coordinator of a client's write. Returns whether any of it was new.
+pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Result<bool, Refusal> {
     // The bucket has changed its mode since the read. Nothing of another generation may get into the row.
     if learnt.generation != row.generation || row.dominates(learnt) {
-        return Ok(());
+        return Ok(false);
     }
     if may_be_replaced(learnt, Some(row), facts.expected) {
         return Err(Refusal::Late);
@@ -104,7 +124,7 @@ pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Res
     let mut learnt = learnt.clone();
     facts.stable.drop_replaced(&mut learnt, row);
     row.merge(learnt);
-    Ok(())
+    Ok(true)
 }
 
 /// Whether the versions of an object may have been replaced, although this node cannot tell yet.

@@ -56,6 +56,7 @@ pub(super) fn write(
         has_counters: false,
         citations: memory.map(|memory| memory.receipts.citations()).unwrap_or_default(),
         is_replayed: false,
+        base: None,
     })
 }
 

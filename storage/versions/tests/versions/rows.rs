@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use rondo_storage_engine::Durability;
-use rondo_storage_versions::row::{self, Facts, Merged, Node, Row, Sender};
+use rondo_storage_versions::row::{self, Base, Facts, Merged, Node, Row, Sender};
 use rondo_storage_versions::{ActorId, BlindPut, Change, Conflict, Metadata, Object, StableContext};
 
 pub(crate) const SECOND: u64 = 1_000_000;
@@ -85,7 +85,7 @@ pub(crate) fn id_of_key(key: u64) -> u64 {
 /// The row after an object has arrived from another node. An empty object stands for a key without a row.
 pub(crate) fn received(held: &Object, incoming: Object, stable: &StableContext) -> Object {
     let row = if *held == Object::default() { Row::Missing } else { Row::Found(held.clone()) };
-    match row::merge(row, incoming, Sender::Any, stable, None).unwrap() {
+    match row::merge(row, incoming, Sender::Any, Base::Unknown, stable, None).unwrap() {
         Merged::Missing | Merged::Unchanged { .. } => held.clone(),
         Merged::Replaced { row, .. } | Merged::Joined { row, .. } => row,
     }

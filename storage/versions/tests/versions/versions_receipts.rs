@@ -2,10 +2,11 @@
 
 use std::num::NonZeroU32;
 
-use rondo_storage_versions::row::{self, Merged, Row, Sender};
+use rondo_simulation::Random;
+use rondo_storage_versions::row::{self, Base, Merged, Row, Sender};
 use rondo_storage_versions::{Object, Series, StableContext};
 
-use crate::rows::{Instance, SECOND, change, id_of_key};
+use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
 /// V5, V13. If an owner dropped a receipt that the coordinator keeps, their digests would differ. The next read of the key would
 /// take a further round trip, and a repair.
@@ -19,8 +20,39 @@ fn the_other_owners_store_the_row_of_a_numbered_write_as_it_was_sent() {
         write.metadata.write_id = id_of_key(place.into());
         write.attempt.series = Some(Series { name, number: NonZeroU32::new(place).unwrap() });
         let sent = row::apply(held.clone(), &write, &instance.facts(SECOND + u64::from(place), &stable)).unwrap().row;
-        let merged = row::merge(Row::Found(held), sent.clone(), Sender::Any, &stable, None).unwrap();
+        let merged = row::merge(Row::Found(held), sent.clone(), Sender::Any, Base::Unknown, &stable, None).unwrap();
         assert!(matches!(merged, Merged::Replaced { is_as_sent: true, .. }), "write {place}: {merged:?}");
         held = sent;
     }
+}
+
+/// An owner that has the old row stores the new one without a proof. Two owners with different clocks take the writes here, so
+/// the receipts of a series are not in the order of its requests, and forgotten requests come again.
+#[test]
+fn a_write_that_claims_to_include_the_old_receipts_does() {
+    let (mut random, mut claims) = (Random::new(1), 0);
+    for _ in 0..20 {
+        let instances = [Instance::new(1, 0), Instance::new(2, 0)];
+        let (mut rows, mut now_us) = ([Object::default(), Object::default()], 1_000 * SECOND);
+        for number in 1..=100_u32 {
+            now_us += random.index(6) as u64 * SECOND;
+            let stable = StableContext { expired_us: now_us - 30 * SECOND, ..StableContext::default() };
+            let (at, mut write) = (random.index(2), change(Some("value")));
+            if random.chance(200) {
+                write.metadata.write_id = id_of_key(1 + random.index(number as usize) as u64);
+            } else {
+                write.metadata.write_id = id_of_key(number.into());
+                write.attempt.series = Series::from_bits(u64::from(number) << 32 | random.index(4) as u64);
+            }
+            let facts = instances[at].facts(now_us + at as u64 * 20 * SECOND, &stable);
+            let Ok(applied) = row::apply(rows[at].clone(), &write, &facts) else { continue };
+            claims += usize::from(applied.includes_old_receipts);
+            assert!(!applied.includes_old_receipts || applied.row.dominates(&rows[at]), "{rows:?}, {applied:?}");
+            rows[at] = applied.row;
+            if random.chance(500) {
+                rows[1 - at] = received(&rows[1 - at], rows[at].clone(), &stable);
+            }
+        }
+    }
+    assert!(claims > 500, "only {claims} of 2,000 writes");
 }

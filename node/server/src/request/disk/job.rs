@@ -178,6 +178,7 @@ where
 pub(crate) struct MergeJob<F> {
     key: Key,
     object: Bytes,
+    base: Option<u64>,
     durability: Durability,
     stored_for: StoredFor,
     planned: Epoch,
@@ -186,14 +187,21 @@ pub(crate) struct MergeJob<F> {
 
 impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> MergeJob<F> {
     /// `reply` is called once. `Ok` means that the object is durable. It lists the versions that were kept beside it.
-    pub(crate) fn new(key: Key, object: Bytes, durability: Durability, planned: Epoch, reply: F) -> Self {
-        Self { key, object, durability, stored_for: StoredFor::ThisNode, planned, reply: OnceReply::new(reply) }
+    pub(crate) fn new(
+        key: Key,
+        object: Bytes,
+        base: Option<u64>,
+        durability: Durability,
+        planned: Epoch,
+        reply: F,
+    ) -> Self {
+        Self { key, object, base, durability, stored_for: StoredFor::ThisNode, planned, reply: OnceReply::new(reply) }
     }
 
     /// Keeps the envelope as a hint for another node.
     pub(crate) fn hint(target: NodeId, key: Key, object: Bytes, durability: Durability, reply: F) -> Self {
         let (stored_for, planned) = (StoredFor::Hint(target), Epoch::ANY);
-        Self { key, object, durability, stored_for, planned, reply: OnceReply::new(reply) }
+        Self { key, object, base: None, durability, stored_for, planned, reply: OnceReply::new(reply) }
     }
 
     fn answer(&self, result: Result<ConcurrentDots, StoreError>) {
@@ -217,10 +225,10 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
                 })
             })
         };
-        let Self { key, object, durability, .. } = &*self;
+        let Self { key, object, base, durability, .. } = &*self;
         let merged = match self.stored_for {
             StoredFor::ThisNode => {
-                store.merge(key, object, *durability, self.planned, IoMode::Blocking, claim).map(|_| ())
+                store.merge_built_on(key, object, *base, *durability, self.planned, IoMode::Blocking, claim).map(|_| ())
             }
             StoredFor::Hint(target) => store.hints().keep(target, key, object, *durability, || claim(None)),
         };

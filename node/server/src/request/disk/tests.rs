@@ -107,7 +107,7 @@ impl Bench {
     fn merge(&self, object: Bytes) {
         let answer = self.answers.0.clone();
         let merged = move |result: Result<_, _>| answer.send(JobAnswer::Merged(result.map(drop))).unwrap();
-        self.disk.submit(MergeJob::new(key(), object, Durability::Fsync, Epoch::ANY, merged));
+        self.disk.submit(MergeJob::new(key(), object, None, Durability::Fsync, Epoch::ANY, merged));
     }
 
     fn next(&self) -> JobAnswer {

@@ -126,7 +126,7 @@ impl<'a> Owners<'a> {
         *instance.last.get_mut() = stable.seen.highest(instance.actor);
         let facts = instance.facts(sent.moment.clock_us(sent.place), &stable);
         let facts = Facts { has_exact_writes: self.scenario.bucket.has_exact_writes, ..facts };
-        let Applied { row, updated } = row::apply(self.object(sent.row), &change, &facts)?;
+        let Applied { row, updated, .. } = row::apply(self.object(sent.row), &change, &facts)?;
         assert_eq!(updated.object, row.encode());
         let mut notes = match change.edit.as_ref().map(|edit| &edit.action) {
             Some(Action::Replace(fields)) => fields.sight(),

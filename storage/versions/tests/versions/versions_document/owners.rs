@@ -106,7 +106,7 @@ impl Owners {
         };
         let facts = self.instances[at].facts(self.now_us + 3_000 * at as u64, &self.stable);
         let facts = Facts { has_exact_writes: self.is_exact, ..facts };
-        let Applied { row, updated } = match row::apply(self.copies[at].clone(), &change, &facts) {
+        let Applied { row, updated, .. } = match row::apply(self.copies[at].clone(), &change, &facts) {
             Ok(applied) => applied,
             Err(Refusal::Document(error)) => return Err(error),
             Err(refusal) => panic!("{refusal:?}"),
