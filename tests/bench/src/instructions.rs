@@ -11,9 +11,16 @@ use std::path::Path;
 use crate::process::{get, json, local, program, request, wait};
 use crate::{Result, Sizes};
 use callgrind::{BUDGETS, Counted, LAYERS, Layers};
-use client::{Client, KEYS, Operation};
+use client::{Client, Operation};
 
-const OPERATIONS: [Operation; 3] = [Operation::Get, Operation::Put, Operation::Patch];
+/// The name of each column, and its operation. A row keeps the latest receipt of each series, and four earlier ones.
+const OPERATIONS: [(&str, Operation); 5] = [
+    ("GET", Operation::Get),
+    ("PUT", Operation::Put),
+    ("patch", Operation::Patch),
+    ("PUT, 5 receipts", Operation::KeyedPut(1)),
+    ("PUT, 68 receipts", Operation::KeyedPut(64)),
+];
 const CLUSTERS: [u16; 2] = [1, 3];
 /// Comparisons and reaping would fall into some of the counts and not into others. Few partitions make an idle node quiet.
 const SETTINGS: [(&str, &str); 4] = [
@@ -38,10 +45,9 @@ pub(crate) fn run(sizes: &Sizes) -> Result<String> {
     };
     let ours = all(&program("rondo")?, "rondo")?;
     let total = |column: &Column| column.layers.iter().sum::<f64>();
-    let mut table =
-        "| instructions | GET | PUT | patch | three nodes: GET | PUT | patch | budget on one: GET | PUT |\n"
-            .to_string();
-    table.push_str("|---|---|---|---|---|---|---|---|---|");
+    let names = OPERATIONS.map(|(name, _)| name).join(" | ");
+    let mut table = format!("| instructions | {names} | three nodes: {names} | budget on one: GET | PUT |\n|");
+    table.push_str(&"---|".repeat(1 + ours.len() + BUDGETS[0].len()));
     for (at, (layer, _)) in LAYERS.iter().enumerate() {
         table.push_str(&row(layer, 0, ours.iter().map(|column| column.layers[at]).chain(BUDGETS[at].map(f64::from))));
     }
@@ -86,9 +92,9 @@ fn cluster(sizes: &Sizes, binary: &Path, name: &str, count: u16) -> Result<Vec<C
     wait(|| clients.iter().all(has_documents), "there is no bucket for documents")?;
     let mut client = Client::connect(clients[0])?;
     client.store_keys()?;
-    let column = |operation| {
+    let column = |(_, operation): (&str, Operation)| {
         eprintln!("{name}: {operation:?}, {count} of the nodes");
-        let response = client.send(operation, KEYS)?;
+        let response = client.warm_up(operation)?;
         let layers = callgrind::count(&mut nodes, sizes.requests, || client.send(operation, sizes.requests).map(drop))?;
         Ok(Column { operation, layers, response })
     };
@@ -104,7 +110,7 @@ fn bare_hyper(sizes: &Sizes, Column { operation, response, .. }: &Column) -> Res
     })?;
     wait(|| get(address, "/").is_some(), "bare hyper does not answer")?;
     let mut client = Client::connect(address)?;
-    client.send(*operation, KEYS)?;
+    client.warm_up(*operation)?;
     let layers = callgrind::count(&mut [server], sizes.requests, || client.send(*operation, sizes.requests).map(drop))?;
     Ok(layers.iter().sum())
 }

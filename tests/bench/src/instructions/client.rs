@@ -8,7 +8,9 @@ use serde_json::Value;
 
 use crate::Result;
 
-pub(super) const KEYS: u64 = 200;
+const KEYS: u64 = 200;
+/// Keyed PUTs have few keys. Under callgrind, receipts would expire before all series had written many.
+const KEYED_KEYS: u64 = 8;
 /// The fields of a document of 1 KiB.
 const FIELDS: u64 = 32;
 const RESPONSE_WITHIN: Duration = Duration::from_secs(60);
@@ -20,6 +22,8 @@ pub(super) enum Operation {
     Put,
     /// Changes one field of a document.
     Patch,
+    /// Like `Put`, with an `Idempotency-Key`. This many series write each key in turn.
+    KeyedPut(u64),
 }
 
 pub(super) struct Client {
@@ -38,28 +42,44 @@ impl Client {
     pub(super) fn store_keys(&mut self) -> Result<()> {
         let document = Value::from_iter((0..FIELDS).map(|field| (format!("field-{field:02}"), "x".repeat(18))));
         for _ in 0..KEYS {
-            self.ask("PUT", "documents", "Content-Type: application/json\r\n", &document.to_string())?;
+            self.ask("PUT", "documents", KEYS, "Content-Type: application/json\r\n", &document.to_string())?;
         }
         self.send(Operation::Put, KEYS).map(drop)
+    }
+
+    /// Sends enough requests to fill the caches, and to give each row all its receipts. Returns the last response.
+    pub(super) fn warm_up(&mut self, operation: Operation) -> Result<String> {
+        match operation {
+            Operation::KeyedPut(series) => self.send(operation, KEYS + KEYED_KEYS * series),
+            _ => self.send(operation, KEYS),
+        }
     }
 
     /// Returns the last response.
     pub(super) fn send(&mut self, operation: Operation, times: u64) -> Result<String> {
         (0..times).try_fold(String::new(), |_, _| {
             let (number, field) = (self.sent, self.sent / KEYS % FIELDS);
+            let value = || format!("{number:016}").repeat(64);
             match operation {
-                Operation::Get => self.ask("GET", "values", "", ""),
-                Operation::Put => self.ask("PUT", "values", "", &format!("{number:016}").repeat(64)),
+                Operation::Get => self.ask("GET", "values", KEYS, "", ""),
+                Operation::Put => self.ask("PUT", "values", KEYS, "", &value()),
                 Operation::Patch => {
-                    self.ask("PATCH", "documents", "", &format!(r#"{{"field-{field:02}":"{number:018}"}}"#))
+                    self.ask("PATCH", "documents", KEYS, "", &format!(r#"{{"field-{field:02}":"{number:018}"}}"#))
+                }
+                Operation::KeyedPut(series) => {
+                    let (name, place) = (number / KEYED_KEYS % series, number + 1);
+                    let marks =
+                        format!("Idempotency-Key: {number:032x}\r\nIdempotency-Series: {name:016x}:{place}\r\n");
+                    self.ask("PUT", &format!("keyed-{series}"), KEYED_KEYS, &marks, &value())
                 }
             }
         })
     }
 
-    fn ask(&mut self, method: &str, bucket: &str, headers: &str, body: &str) -> Result<String> {
+    /// Asks for the next of the bucket's `keys`.
+    fn ask(&mut self, method: &str, bucket: &str, keys: u64, headers: &str, body: &str) -> Result<String> {
         let length = if body.is_empty() { String::new() } else { format!("Content-Length: {}\r\n", body.len()) };
-        let line = format!("{method} /v1/kv/{bucket}/{:016} HTTP/1.1", self.sent % KEYS);
+        let line = format!("{method} /v1/kv/{bucket}/{:016} HTTP/1.1", self.sent % keys);
         self.sent += 1;
         self.stream
             .get_mut()
