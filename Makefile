@@ -198,11 +198,11 @@ monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prom
 
 ##@ Benchmarks
 
-bench-instructions: ## counts the instructions of a GET, a PUT and a patch, by layer (needs valgrind; BENCH_OTHER=another rondo)
+bench-instructions: ## counts the instructions of a GET, a patch, and plain and keyed PUTs, by layer (needs valgrind; BENCH_OTHER=another rondo)
 	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_hyper
 	$(BENCH_SUITE) instructions
 
-bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server; BENCH_ROWS=headline: only etcd)
+bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server; BENCH_ROWS=headline: only etcd; BENCH_SYSTEMS)
 	$(BENCH_SUITE) peers
 
 bench-faults: ## latency and failures while one node is sick, beside etcd (needs python3, etcd and strace; BENCH_FAULTS, BENCH_NODES, BENCH_SYSTEMS=rondo)

@@ -73,8 +73,13 @@ pub(crate) fn preload(sizes: &Sizes, endpoints: &str, line: &str) -> Result<()> 
 
 /// Makes the linearizable bucket `registers`, and stores all keys in it.
 pub(crate) fn preload_registers(sizes: &Sizes, cluster: &Cluster) -> Result<()> {
-    cluster.rondo(&["bucket", "set", "registers", "mode=linearizable"])?;
-    let line = format!("--keys {} --preload --mix get --bucket registers", sizes.keys);
+    preload_linearizable(sizes, cluster, "registers")
+}
+
+/// Makes a linearizable bucket, and stores all keys in it.
+pub(crate) fn preload_linearizable(sizes: &Sizes, cluster: &Cluster, bucket: &str) -> Result<()> {
+    cluster.rondo(&["bucket", "set", bucket, "mode=linearizable"])?;
+    let line = format!("--keys {} --preload --mix get --bucket {bucket}", sizes.keys);
     run_requests(sizes, &cluster.endpoints(), sizes.keys, &line).map(drop)
 }
 

@@ -5,6 +5,7 @@ use std::env;
 use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use crate::Result;
 
@@ -17,6 +18,10 @@ pub(crate) struct Sizes {
     pub(crate) warmup: String,
     /// `BENCH_OVERLOAD`: duration of the overload in `overload`.
     pub(crate) overload: String,
+    /// `BENCH_SUSTAINED`: duration of the row `sustained` in `peers`, for each system.
+    pub(crate) sustained: Duration,
+    /// `BENCH_SUSTAINED_KEYS`: number of its keys. Its bursts have `BENCH_KEYS`.
+    pub(crate) sustained_keys: u64,
     /// `BENCH_ROUNDS`: number of runs of each kind. The median is shown.
     pub(crate) rounds: usize,
     /// `BENCH_CONNECTIONS`: number of connections.
@@ -47,7 +52,7 @@ pub(crate) struct Sizes {
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
     pub(crate) parts: usize,
     /// `BENCH_ROWS`: the measurements of `regions`, separated by commas. Empty: all. For `indexes`, `builds` measures only
-    /// the memory of builds. For `peers`, it is `requests`, `headline` or `transfers`.
+    /// the memory of builds. `peers/choice.rs` has the names for `peers`, and `BENCH_SYSTEMS`.
     pub(crate) rows: String,
     /// `BENCH_REQUESTS`: number of requests of each kind in `instructions`.
     pub(crate) requests: u64,
@@ -67,6 +72,8 @@ impl Sizes {
             duration: read("BENCH_DURATION", "10s")?,
             warmup: read("BENCH_WARMUP", "2s")?,
             overload: read("BENCH_OVERLOAD", "60s")?,
+            sustained: duration(&read::<String>("BENCH_SUSTAINED", "5m")?)?,
+            sustained_keys: read("BENCH_SUSTAINED_KEYS", "300000")?,
             rounds: read::<NonZeroUsize>("BENCH_ROUNDS", "3")?.get(),
             connections: read("BENCH_CONNECTIONS", "64")?,
             keys: read("BENCH_KEYS", "10000")?,
@@ -93,6 +100,10 @@ impl Sizes {
     pub(crate) fn join_bytes(&self) -> u64 {
         (self.join_gib * f64::from(1 << 30)) as u64
     }
+}
+
+pub(crate) fn duration(text: &str) -> Result<Duration> {
+    rondo_text::duration(text).ok_or_else(|| format!("{text:?} is no duration such as 500ms, 2s or 5m").into())
 }
 
 pub(crate) fn read<T: FromStr>(name: &str, default: &str) -> Result<T> {

@@ -17,6 +17,7 @@ use tokio::task::{JoinSet, LocalSet};
 
 use crate::bench::Figures;
 use crate::process::Running;
+use crate::sizes::duration;
 use crate::{Result, Sizes};
 
 pub(crate) const VALUE_BYTES: usize = 1024;
@@ -24,6 +25,8 @@ pub(crate) const VALUE_BYTES: usize = 1024;
 const POOL_BYTES: usize = 1 << 20;
 /// A system that has not finished a run after this time hangs.
 const OVERTIME_MAX: Duration = Duration::from_secs(60);
+/// A preload may take as long as it would at this many keys a second.
+const PRELOAD_RATE_MIN: u64 = 500;
 
 /// Which copy may answer a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +48,50 @@ pub(crate) struct Workload {
 impl Workload {
     pub(crate) const GET: Self = Self { put_percent: 0, read: Read::Latest, zipf: None };
     pub(crate) const PUT: Self = Self { put_percent: 100, ..Self::GET };
+}
+
+/// How a run sends its workload.
+#[derive(Clone, Copy)]
+pub(crate) struct Plan {
+    pub(crate) workload: Workload,
+    pub(crate) keys: u64,
+    pub(crate) connections: u16,
+    /// `None`: each key is used once.
+    pub(crate) duration: Option<Duration>,
+    /// Requests a second on a fixed schedule, with latencies that count from when they were due. `None`: at full speed.
+    pub(crate) rate: Option<u32>,
+    /// Runs with the same seed use the same keys in the same order.
+    pub(crate) seed: u64,
+    /// How many requests of one connection may fail before the run does.
+    pub(crate) failures_max: u64,
+}
+
+impl Plan {
+    /// Uses each key once, at full speed.
+    pub(crate) fn new(workload: Workload, keys: u64, connections: u16) -> Self {
+        Self { workload, keys, connections, duration: None, rate: None, seed: 0, failures_max: 0 }
+    }
+}
+
+/// The requests of a run.
+#[derive(Default)]
+pub(crate) struct Tally {
+    /// Those of the successful requests. In the result of a run, they are sorted.
+    pub(crate) latencies: Vec<Duration>,
+    pub(crate) failures: u64,
+}
+
+impl Tally {
+    fn sum(parts: Vec<Self>) -> Self {
+        let failures = parts.iter().map(|part| part.failures).sum();
+        let mut latencies = Vec::from_iter(parts.into_iter().flat_map(|part| part.latencies));
+        latencies.sort_unstable();
+        Self { latencies, failures }
+    }
+
+    pub(crate) fn quantile_ms(&self, share: f64) -> f64 {
+        self.latencies.get((self.latencies.len() as f64 * share) as usize).map_or(0.0, Duration::as_secs_f64) * 1e3
+    }
 }
 
 /// A connection to one system, in its own protocol.
@@ -85,7 +132,7 @@ impl<P: Protocol> Servers<P> {
         let version = String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned();
         let (running, clients) = P::start(sizes, directory).map_err(|error| format!("{version}: {error}"))?;
         let servers = Self { version, running, clients, protocol: PhantomData };
-        servers.load(sizes, Workload::PUT, None)?;
+        servers.load(Plan::new(Workload::PUT, sizes.keys, sizes.connections))?;
         Ok(servers)
     }
 
@@ -94,75 +141,85 @@ impl<P: Protocol> Servers<P> {
         &self.clients
     }
 
+    /// Returns the CPU time that all servers have used since their start, in seconds.
+    pub(crate) fn cpu_seconds(&self) -> Result<f64> {
+        self.running.iter().map(Running::cpu_seconds).sum()
+    }
+
     pub(crate) fn run(&self, sizes: &Sizes, workload: Workload) -> Result<Figures> {
-        let duration = |text| rondo_text::duration(text).ok_or("a duration is not valid");
-        let cpu_seconds = || self.running.iter().map(Running::cpu_seconds).sum::<Result<f64>>();
-        self.load(sizes, workload, Some(duration(&sizes.warmup)?))?;
-        let (cpu, begin) = (cpu_seconds()?, Instant::now());
-        let mut latencies = self.load(sizes, workload, Some(duration(&sizes.duration)?))?;
-        let (elapsed, cpu) = (begin.elapsed().as_secs_f64(), cpu_seconds()? - cpu);
-        latencies.sort_unstable();
-        let count = latencies.len().max(1) as f64;
-        let quantile = |share: f64| latencies.get((count * share) as usize).map_or(0.0, Duration::as_secs_f64) * 1e3;
+        let lasting = |time| Plan { duration: Some(time), ..Plan::new(workload, sizes.keys, sizes.connections) };
+        self.load(lasting(duration(&sizes.warmup)?))?;
+        let (cpu, begin) = (self.cpu_seconds()?, Instant::now());
+        let tally = self.load(lasting(duration(&sizes.duration)?))?;
+        let (elapsed, cpu) = (begin.elapsed().as_secs_f64(), self.cpu_seconds()? - cpu);
+        let count = tally.latencies.len().max(1) as f64;
         Ok(Figures {
             requests_per_second: count / elapsed,
             cpu_us: cpu * 1e6 / count,
-            p99_ms: quantile(0.99),
-            p999_ms: quantile(0.999),
+            p99_ms: tally.quantile_ms(0.99),
+            p999_ms: tally.quantile_ms(0.999),
         })
     }
 
-    /// Returns the latency of each request. Without a duration, each key is used once.
-    fn load(&self, sizes: &Sizes, workload: Workload, duration: Option<Duration>) -> Result<Vec<Duration>> {
+    pub(crate) fn load(&self, plan: Plan) -> Result<Tally> {
         let mut pool = vec![0; POOL_BYTES];
         SmallRng::seed_from_u64(1).fill_bytes(&mut pool);
-        let run = Rc::new(Run { workload, duration, keys: sizes.keys, connections: sizes.connections.into(), pool });
+        let run = Rc::new(Run { plan, pool });
         let all = async {
             let (mut opened, mut connections) = (Vec::<P>::new(), JoinSet::new());
-            for (number, address) in self.clients.iter().cycle().take(sizes.connections.into()).enumerate() {
+            for (number, address) in self.clients.iter().cycle().take(plan.connections.into()).enumerate() {
                 let shared = opened.get(number % self.clients.len()).and_then(P::share);
                 opened.push(if let Some(shared) = shared { shared } else { connect(*address).await? });
             }
             for (number, connection) in (0..).zip(opened) {
                 connections.spawn_local(run.clone().send(number, connection));
             }
-            let limit = duration.unwrap_or_default() + OVERTIME_MAX;
+            let limit = plan.duration.unwrap_or(Duration::from_secs(plan.keys / PRELOAD_RATE_MIN)) + OVERTIME_MAX;
             tokio::time::timeout(limit, connections.join_all()).await?.into_iter().collect::<Result<Vec<_>>>()
         };
-        Ok(block_on(all).map_err(|error| format!("{}: {error}", P::PROGRAM))?.concat())
+        Ok(Tally::sum(block_on(all).map_err(|error| format!("{}: {error}", P::PROGRAM))?))
     }
 }
 
 /// What the connections of a run share.
 struct Run {
-    workload: Workload,
-    duration: Option<Duration>,
-    keys: u64,
-    connections: u64,
+    plan: Plan,
     pool: Vec<u8>,
 }
 
 impl Run {
-    async fn send<P: Protocol>(self: Rc<Self>, number: u64, mut connection: P) -> Result<Vec<Duration>> {
-        let zipf = self.workload.zipf.map(|exponent| Zipf::new(self.keys as f64, exponent)).transpose()?;
-        let (mut random, mut latencies, begin) = (SmallRng::seed_from_u64(number), Vec::new(), Instant::now());
-        loop {
-            let (sent, next) = (Instant::now(), number + self.connections * latencies.len() as u64);
-            let key = match (self.duration, zipf) {
-                (None, _) if next >= self.keys => return Ok(latencies),
+    async fn send<P: Protocol>(self: Rc<Self>, number: u64, mut connection: P) -> Result<Tally> {
+        let Plan { workload, keys, connections, duration, rate, seed, failures_max } = self.plan;
+        let zipf = workload.zipf.map(|exponent| Zipf::new(keys as f64, exponent)).transpose()?;
+        let mut random = SmallRng::seed_from_u64((seed << u16::BITS) + number);
+        let (mut tally, begin) = (Tally::default(), Instant::now());
+        for next in (number..).step_by(connections.into()) {
+            let due = rate.map_or_else(Instant::now, |rate| begin + Duration::from_secs(next) / rate);
+            let key = match (duration, zipf) {
+                (None, _) if next >= keys => break,
                 (None, _) => next,
-                (Some(duration), _) if sent - begin >= duration => return Ok(latencies),
-                (Some(_), Some(zipf)) => (random.sample(zipf) as u64).clamp(1, self.keys) - 1,
-                (Some(_), None) => random.random_range(0..self.keys),
+                (Some(duration), _) if due.max(Instant::now()) - begin >= duration => break,
+                (Some(_), Some(zipf)) => (random.sample(zipf) as u64).clamp(1, keys) - 1,
+                (Some(_), None) => random.random_range(0..keys),
             };
-            let key = format!("{key:016}");
-            if random.random_range(0..100) < self.workload.put_percent {
-                let start = random.random_range(0..POOL_BYTES - VALUE_BYTES);
-                connection.put(&key, &self.pool[start..start + VALUE_BYTES]).await?;
-            } else {
-                connection.get(&key, self.workload.read).await?;
+            if rate.is_some() {
+                tokio::time::sleep_until(due.into()).await;
             }
-            latencies.push(sent.elapsed());
+            match self.request(&mut connection, &format!("{key:016}"), &mut random).await {
+                Ok(()) => tally.latencies.push(due.elapsed()),
+                Err(_) if tally.failures < failures_max => tally.failures += 1,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(tally)
+    }
+
+    async fn request<P: Protocol>(&self, connection: &mut P, key: &str, random: &mut SmallRng) -> Result<()> {
+        if random.random_range(0..100) < self.plan.workload.put_percent {
+            let start = random.random_range(0..POOL_BYTES - VALUE_BYTES);
+            connection.put(key, &self.pool[start..start + VALUE_BYTES]).await
+        } else {
+            connection.get(key, self.plan.workload.read).await
         }
     }
 }

@@ -15,6 +15,8 @@ const SUCCESS: u8 = 2;
 const FAILURE: u8 = 3;
 /// The `target` of a comparison with the revision of the last write.
 const MOD_REVISION: u64 = 2;
+/// That revision, for a key that does not exist.
+const ABSENT: u64 = 0;
 
 struct Account {
     revision: u64,
@@ -31,8 +33,9 @@ impl Etcd {
         Ok(read.first().ok_or("an account was not read")?.balance)
     }
 
-    /// A `Txn` that fails reads the accounts, so that each further attempt is one request.
-    pub(crate) async fn transfer(&mut self, from: &str, to: &str) -> Result<()> {
+    /// A `Txn` that fails reads the accounts, so that each further attempt is one request. It also compares `flag`, which
+    /// must never exist.
+    pub(crate) async fn transfer(&mut self, from: &str, to: &str, flag: Option<&str>) -> Result<()> {
         let mut answer = self.txn(reads(SUCCESS, &[from, to])).await?;
         loop {
             let mut request = reads(FAILURE, &[from, to]);
@@ -40,6 +43,9 @@ impl Etcd {
             for ((key, amount), account) in [(from, -1), (to, 1)].into_iter().zip(read) {
                 field(&mut request, COMPARE, &is_unchanged(key, account.revision));
                 field(&mut request, SUCCESS, &write(key, account.balance + amount));
+            }
+            if let Some(flag) = flag {
+                field(&mut request, COMPARE, &is_unchanged(flag, ABSENT));
             }
             answer = self.txn(request).await?;
             let has_succeeded = answer.number(2) != 0;
