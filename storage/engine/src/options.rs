@@ -40,7 +40,7 @@ pub struct EngineOptions {
     /// is running. After that the process ends: the cluster recovers from a node that is down, but not from one that
     /// hangs. 100 to 600,000 ms.
     pub stall_limit_ms: u64,
-    /// Time without a flush after which the engine looks for space that deletes and overwrites have freed. Tables of large
+    /// Time without heavy writes after which the engine looks for space that deletes and overwrites have freed. Tables of large
     /// values do not wait for it, and no table does on a disk that is nearly full. 0 to 3,600,000 ms.
     pub reclaim_after_ms: u64,
 }

@@ -17,7 +17,7 @@ use crate::disk::levels::{Levels, Merge};
 use crate::disk::signal::BackgroundWork;
 use crate::disk::values::ValueTable;
 
-/// The share of garbage at which a table is rewritten: between flushes that follow each other closely, otherwise, and on a
+/// The share of garbage at which a table is rewritten: under load, otherwise, and on a
 /// full disk. A rewrite at the share `s` writes `1/s - 1` bytes for each byte that it frees.
 const SHARE_BUSY: f64 = 1.0 / 3.0;
 const SHARE_CALM: f64 = 1.0 / 4.0;
@@ -32,6 +32,8 @@ const SURVEY_PAUSE: f64 = 96.0;
 const SMALL_RUN: usize = 4;
 /// The engine is quiet if it logs less than this part of a memtable in an interval.
 const QUIET_PER_MEMTABLE: u64 = 64;
+/// The engine is under load for an interval after each flush, and after it has logged this part of a memtable.
+const LOAD_PER_MEMTABLE: u64 = 16;
 /// A flush that frees less than this part of a memtable is never worth it.
 const GAIN_PER_MEMTABLE: u64 = 1_024;
 
@@ -42,6 +44,24 @@ struct Estimate {
     /// The number of flushes before it. Only a flush adds garbage.
     flushes: u64,
     made: Instant,
+}
+
+/// The last sign of load. Flushes alone would not show it: at a few megabytes a second they are further apart than the interval,
+/// and the tables would be rewritten after each of them.
+struct Load {
+    flushes: u64,
+    logged_bytes: u64,
+    at: Instant,
+}
+
+impl Load {
+    /// Takes the current totals, and returns the time since the last sign of load.
+    fn note(&mut self, flushes: u64, logged_bytes: u64, memtable_bytes: u64, now: Instant) -> Duration {
+        if flushes != self.flushes || logged_bytes - self.logged_bytes >= memtable_bytes / LOAD_PER_MEMTABLE {
+            *self = Self { flushes, logged_bytes, at: now };
+        }
+        now - self.at
+    }
 }
 
 enum Rewrite {
@@ -55,8 +75,7 @@ pub(super) struct Reclaimer<'a> {
     keyspace: Keyspace,
     estimates: HashMap<u64, Estimate>,
     next_survey: Instant,
-    /// The number of flushes, and since when it is known.
-    flushes: (u64, Instant),
+    load: Load,
     /// The bytes written to the log until the last look at the memtable or the last flush, and its time.
     logged: (u64, Instant),
 }
@@ -64,7 +83,8 @@ pub(super) struct Reclaimer<'a> {
 impl<'a> Reclaimer<'a> {
     pub(super) fn new(core: &'a Core, keyspace: Keyspace) -> Self {
         let now = Instant::now();
-        Self { core, keyspace, estimates: HashMap::new(), next_survey: now, flushes: (0, now), logged: (0, now) }
+        let load = Load { flushes: 0, logged_bytes: 0, at: now };
+        Self { core, keyspace, estimates: HashMap::new(), next_survey: now, load, logged: (0, now) }
     }
 
     /// Rewrites one table, or samples some. Returns true if it should be called again at once.
@@ -99,11 +119,11 @@ impl<'a> Reclaimer<'a> {
 
     fn is_busy(&mut self) -> bool {
         let flushes = self.core.counters.flushes.load(Ordering::Relaxed);
-        if flushes != self.flushes.0 {
-            self.flushes = (flushes, Instant::now());
-            self.logged = (self.core.log.bytes_total.load(Ordering::Relaxed), Instant::now());
+        let (logged_bytes, now) = (self.core.log.bytes_total.load(Ordering::Relaxed), Instant::now());
+        if flushes != self.load.flushes {
+            self.logged = (logged_bytes, now);
         }
-        self.flushes.1.elapsed() < self.interval()
+        self.load.note(flushes, logged_bytes, self.core.options.memtable_bytes, now) < self.interval()
     }
 
     /// Returns the levels and the value tables. Those above a running flush are left out: the origin of its values would
@@ -143,7 +163,7 @@ impl<'a> Reclaimer<'a> {
 
     /// Renews the oldest estimates that are out of date. Returns true if there were any, and all tables could be read.
     fn survey(&mut self, candidates: &[Candidate<'_>], levels: &Levels, tolerated: f64) -> bool {
-        let (began, samples, flushes) = (Instant::now(), (HITS / tolerated) as u64, self.flushes.0);
+        let (began, samples, flushes) = (Instant::now(), (HITS / tolerated) as u64, self.load.flushes);
         if began < self.next_survey && tolerated > SHARE_FULL {
             return false;
         }
@@ -233,4 +253,22 @@ impl<'a> Reclaimer<'a> {
 fn are_small(run: &[ValueTable], full_bytes: u64) -> bool {
     let bytes: u64 = run.iter().map(|it| it.table.info.bytes).sum();
     bytes <= full_bytes && run.iter().all(|it| 2 * it.table.info.bytes <= bytes && !it.table.has_damage())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_writes_are_load_although_flushes_are_rare() {
+        const MIB: u64 = 1 << 20;
+        let began = Instant::now();
+        let mut load = Load { flushes: 0, logged_bytes: 0, at: began };
+        let mut calm_s = |second, flushes, logged_bytes| {
+            load.note(flushes, logged_bytes, 64 * MIB, began + Duration::from_secs(second)).as_secs()
+        };
+        assert!((1..=30).all(|second| calm_s(second, 0, second * 2 * MIB) <= 1));
+        assert_eq!(calm_s(40, 0, 61 * MIB), 10, "a trickle");
+        assert_eq!(calm_s(41, 1, 61 * MIB), 0, "a flush");
+    }
 }
