@@ -1,31 +1,37 @@
 //! Transactions: several registers change together, or not at all (docs/decisions/0099-transactions.md).
 //!
-//! The protocol is Percolator's (Peng and Dabek, OSDI 2010) without timestamps. Each line lays an
-//! [intent](rondo_storage::versions::intent) on its key. The one on the lowest key is the *home*, and records the decision. The
-//! client's node coordinates, and stores nothing. [`Transaction`] is its part, and each step is a request on a register:
+//! The protocol is Percolator's (Peng and Dabek, OSDI 2010) without timestamps. Each write lays an
+//! [intent](rondo_storage::versions::intent) on its key, which locks it. The intent on the lowest key is the *primary*, and records
+//! the decision. The others are *secondaries*. The client's node coordinates, and stores nothing. [`Transaction`] is its part, and
+//! each step is a request on a register:
 //!
-//! 1. Prepare the home, and then all other keys at once (`preparing.rs`).
-//! 2. Commit the home, which lists the other intents in it. Now the transaction has happened (`ending.rs`).
-//! 3. Apply the others, answer, and release the home.
+//! 1. Prepare the primary, and then all secondaries concurrently (`preparing.rs`).
+//! 2. Validate the checks by reading their keys (`reading.rs`).
+//! 3. Commit the primary, which lists the secondaries in it. Now the transaction has happened (`ending.rs`).
+//! 4. Apply the secondaries, answer, and release the primary.
 //!
 //! Any request that meets an intent can complete or abort its transaction (`resolution.rs`). Clocks decide only when to abort.
 //!
-//! - **N1** Every line lays an intent, also a check. A write or a prepare that meets an intent is refused as `Locked`, resolves it, and
-//!   tries again. A repeated prepare of the same attempt gets its own intent back.
-//! - **N2** The home is acknowledged before other intents are sent. An intent's id has the counter of the version that laid it. So a
-//!   home that is gone never returns.
-//! - **N3** Commit and abort act only on an undecided home with that id.
-//! - **N4** An intent is applied if its home is committed and lists it. It is removed if the home is gone, or does not list it.
-//! - **N5** The client is answered, and the home is released, only when all listed intents are applied.
-//! - **N6** A read that meets a new version in a member asks the home. If that is undecided, the old value is the answer. Otherwise it
-//!   resolves the intent and reads again. It waits for a coordinator only if the value has expired beside the intent.
-//! - **N7** Before a transaction waits for a key, it removes its intents from higher keys. So waits form no circle.
-//! - **N8** Commit and apply leave receipts, and a prepare does not. A repetition has the same home, and stops at its receipt there.
-//!   An attempt begins again only if it is certain that it has not committed.
-//! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the home. Otherwise another attempt of
-//!   the request may have caused a refusal, and keys may have changed between two checks.
-//! - **N10** A read of several keys reads all twice, and compares how they appear. If they differ, it reads them under checks (`reading.rs`).
+//! - **N1** A write or a prepare that meets an intent is refused as `Locked`, resolves it, and tries again. A repeated prepare of the
+//!   same attempt gets its own intent back.
+//! - **N2** The primary is acknowledged before other intents are sent. An intent's id has the counter of the version that laid it.
+//!   So a primary that is gone never returns.
+//! - **N3** Commit and abort act only on an undecided primary with that id.
+//! - **N4** An intent is applied if its primary is committed and lists it. It is removed if the primary is gone, or does not list it.
+//! - **N5** The client is answered, and the primary is released, only when all listed intents are applied.
+//! - **N6** A read that meets a new version in a secondary asks the primary. If that is undecided, the old value is the answer.
+//!   Otherwise it resolves the intent and reads again. It waits for a coordinator only under N12, or if the value has expired.
+//! - **N7** A transaction waits for a key only while it holds no higher key. So waits form no circle.
+//! - **N8** Commit and apply leave receipts, and a prepare does not. A receipt on any key stops a retry. An attempt commits, or is
+//!   refused, only if a written key has no receipt and cannot have forgotten it (`retries.rs`). An attempt begins again only if it
+//!   is certain that it has not committed.
+//! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the primary. Otherwise another attempt
+//!   of the request may have caused a refusal, and locked keys may have changed.
+//! - **N10** Checks and reads lock nothing at first. Their keys are read before and after the intents are laid, and must appear the
+//!   same. Keys that have changed are locked in the next attempt, and all keys in the last one, so no transaction starves.
 //! - **N11** A refusal names the first line that does not hold. Earlier lines without an intent are judged after the abort (`refusing.rs`).
+//! - **N12** A transaction with unlocked checks takes effect when it validates them, which is before its commit. So reads wait for
+//!   its intents. A read may ignore an intent that was laid after it began, so it waits for one transaction at most.
 
 mod ending;
 mod preparing;
@@ -33,24 +39,29 @@ mod reading;
 mod refusing;
 mod request;
 mod resolution;
+mod retries;
 
 use std::time::Duration;
 
+use rondo_ring::ClusterVersion;
+use rondo_simulation::reached;
 use rondo_storage::Key;
-use rondo_storage::store::Operation;
+use rondo_storage::store::{Change, Operation};
 use rondo_storage::versions::Generation;
 use rondo_storage::versions::intent::{Action, Intent, IntentId, Serial, Step};
 
 use crate::Now;
-use crate::answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
+use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::register::RegisterAnswer;
-use reading::Round;
+use reading::{Round, Sighting};
+use refusing::Inquiry;
+use retries::Committer;
 
 pub use reading::READS_AT_ONCE;
 pub use request::{
     Cause, LINES_MAX, Line, READ_BYTES_MAX, TransactionAnswer, TransactionFailure, TransactionRequest, VALUE_BYTES_MAX,
 };
-pub use resolution::{Manner, Progress, Resolution, Waiter, beside_expired_value, obstacle};
+pub use resolution::{Manner, Obstacle, Obstacles, Progress, Resolution, Waiter};
 
 /// A request on a register that the driver carries out for a transaction.
 #[derive(Clone, Debug)]
@@ -63,9 +74,9 @@ pub struct Call {
     pub generation: Option<Generation>,
     /// Whether the driver waits for other transactions. Otherwise it only resolves intents that are decided.
     pub waits: bool,
-    /// True for a commit that may have been carried out before.
+    /// True for a commit that may have been carried out before, and for a question about its outcome.
     pub was_attempted: bool,
-    /// True for a read of a key that the transaction itself has checked. The intent that it meets is its own.
+    /// True for a read of a key that the transaction itself has locked. The intent that it meets is its own.
     pub is_held: bool,
 }
 
@@ -76,7 +87,7 @@ impl Call {
 
     /// A plain read.
     pub fn read(key: &Key) -> Self {
-        Self::new(key, Operation::Read)
+        Self { waits: true, ..Self::new(key, Operation::Read) }
     }
 
     /// For `request`, see [`Step::request`].
@@ -112,17 +123,30 @@ pub struct Moment {
     pub wall_us: u64,
 }
 
+/// What the driver knows of the circumstances of a transaction.
+#[derive(Clone, Copy, Debug)]
+pub struct Terms {
+    /// The cluster version when the transaction arrived.
+    pub cluster_version: ClusterVersion,
+    /// How many checked keys may be read concurrently, given their sizes. At least 1.
+    pub checks_at_once: usize,
+    /// Whether this node knows the time. Otherwise it leaves checks of values with a TTL to their leaders.
+    pub knows_time: bool,
+}
+
 /// The state machine of one transaction.
 #[derive(Clone, Debug)]
 pub struct Transaction {
-    /// By bucket and key. The first is the home.
+    /// By bucket and key.
     entries: Vec<Entry>,
+    /// The entry with the primary of this attempt, if it locks any key.
+    primary: usize,
     /// The write id of all lines.
     id: u64,
     /// Tells the intents of this attempt from all others.
     attempt: u64,
     kind: Kind,
-    began: Now,
+    terms: Terms,
     deadline: Now,
     phase: Phase,
     /// The entries whose replies are awaited, in the order of the calls.
@@ -138,8 +162,14 @@ struct Entry {
     key: Key,
     /// A write, an addition or a check. The line of a read is a check too.
     operation: Operation,
+    /// Whether it needs an intent. Otherwise it is validated by reading.
+    locks: bool,
     /// The intent of this attempt.
     held: Option<Serial>,
+    /// Whether the key may have forgotten an earlier attempt when it took that intent.
+    is_in_doubt: bool,
+    /// The last read of an unlocked key.
+    sighting: Option<Sighting>,
     written: Option<WriteAnswer>,
 }
 
@@ -153,34 +183,37 @@ enum Kind {
 /// What the calls under way are for.
 #[derive(Clone, Debug)]
 enum Phase {
-    /// The round has read these of the first entries.
-    Reading(Round, Vec<ReadAnswer>),
+    Reading(Round),
     Preparing,
     /// The intents above this entry are removed, to wait for it.
     GivingWay(usize),
     Committing {
         was_attempted: bool,
     },
+    /// The primary has forgotten the outcome of the commit, so all written keys are asked.
+    Doubting(TransactionFailure),
     Applying,
     Aborting(Ending),
     /// The intents of an attempt that has not committed are removed.
     Removing(Sequel),
-    /// The lines before this refused one are judged.
-    Trying(TransactionFailure),
-    /// The results of an earlier attempt are collected.
-    Recalling,
+    /// Other keys are asked whether a refusal is the true answer.
+    Inquiring(Inquiry),
+    /// The results of a commit are collected from the receipts.
+    Recalling(Committer),
     Releasing,
 }
 
 /// Why an attempt ends without a commit.
 #[derive(Clone, Debug)]
 enum Ending {
-    /// This is the answer, if the home is still there (N9).
+    /// This is the answer, if the primary is still there (N9).
     Answer(TransactionResult),
-    /// This line does not hold, if the home is still there (N9).
+    /// This line does not hold, if the primary is still there (N9).
     Refused(TransactionFailure),
     /// A key has the receipt of the request.
     Repeated,
+    /// Unlocked keys have changed, or other transactions hold them.
+    Invalidated,
     /// The client has been told of a failure.
     Failed,
 }
@@ -189,40 +222,63 @@ enum Ending {
 #[derive(Clone, Debug)]
 enum Sequel {
     End,
-    /// These entries come before the refused line, and are not judged yet.
-    Try(Vec<usize>, TransactionFailure),
+    Inquire(Inquiry),
     BeginAgain,
-    Recall,
+    Recall(Committer),
 }
+
+/// After this many restarts, a transaction locks all of its keys (N10).
+const OPTIMISTIC_RESTARTS_MAX: u32 = 2;
 
 impl Transaction {
     /// Starts a request that has passed its [check](TransactionRequest::check). `random` must differ for each call.
-    pub fn start(request: TransactionRequest, random: u64, now: Now) -> (Self, Turn) {
+    pub fn start(request: TransactionRequest, terms: Terms, random: u64, moment: Moment) -> (Self, Turn) {
+        assert!(terms.checks_at_once > 0, "invariant: each turn makes progress");
         let (kind, deadline) = (request.kind(), request.deadline);
-        let (id, entries) = request.into_entries();
+        let (id, entries) = request.into_entries(terms.cluster_version);
         let (phase, asked) = (Phase::Preparing, Vec::new());
-        let mut this = Self { entries, id, attempt: random, kind, began: now, deadline, phase, asked, restarts: 0 };
-        let turn = if kind == Kind::Reads { this.read_on(Round::First, Vec::new()) } else { this.prepare_home(now) };
+        let mut this =
+            Self { entries, primary: 0, id, attempt: random, kind, terms, deadline, phase, asked, restarts: 0 };
+        let turn = this.begin(moment);
         (this, turn)
     }
 
     /// Handles the replies to the calls of the last turn, in their order.
     pub fn on_replies(&mut self, replies: Vec<Reply>, moment: Moment) -> Turn {
         assert_eq!(replies.len(), self.asked.len(), "invariant: each call has one reply");
-        let (mut replies, now) = (Vec::from_iter(std::mem::take(&mut self.asked).into_iter().zip(replies)), moment.now);
-        let mut only_reply = || replies.pop().expect("invariant: a step of the home is one call").1;
+        let mut replies = Vec::from_iter(std::mem::take(&mut self.asked).into_iter().zip(replies));
+        let mut only_reply = || replies.pop().expect("invariant: a step of the primary is one call").1;
         match std::mem::replace(&mut self.phase, Phase::Releasing) {
-            Phase::Committing { was_attempted } => self.on_commit(only_reply(), was_attempted, now),
-            Phase::Aborting(ending) => self.on_abort(only_reply(), ending, now),
-            Phase::Reading(round, reads) => self.on_reads(replies, round, reads, moment),
+            Phase::Committing { was_attempted } => self.on_commit(only_reply(), was_attempted, moment),
+            Phase::Aborting(ending) => self.on_abort(only_reply(), ending, moment),
+            Phase::Reading(round) => self.on_reads(replies, round, moment),
             Phase::Preparing => self.on_prepared(replies, moment),
             Phase::GivingWay(entry) => self.on_given_way(replies, entry),
-            Phase::Applying => self.on_applied(replies, now),
-            Phase::Removing(sequel) => self.go_on(sequel, now),
-            Phase::Trying(refusal) => self.on_tried(replies, refusal),
-            Phase::Recalling => self.on_recalled(replies),
+            Phase::Doubting(failure) => self.on_doubted(&replies, failure, moment),
+            Phase::Applying => self.on_applied(replies, moment.now),
+            Phase::Removing(sequel) => self.go_on(sequel, moment),
+            Phase::Inquiring(inquiry) => self.on_inquired(replies, inquiry),
+            Phase::Recalling(committer) => self.on_recalled(replies, committer),
             Phase::Releasing => Turn::default(),
         }
+    }
+
+    /// Begins an attempt.
+    fn begin(&mut self, moment: Moment) -> Turn {
+        assert!(self.entries.iter().all(|entry| entry.held.is_none()), "invariant: an attempt begins without intents");
+        if moment.now >= self.deadline {
+            return Turn::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
+        }
+        if self.needs_first_round() { self.read_first_round(moment) } else { self.lock_keys(moment) }
+    }
+
+    fn begin_again(&mut self, moment: Moment) -> Turn {
+        reached("transactions begun again");
+        (self.attempt, self.restarts) = (self.attempt.wrapping_add(1), self.restarts + 1);
+        if self.restarts > OPTIMISTIC_RESTARTS_MAX {
+            self.entries.iter_mut().for_each(|entry| entry.locks = true);
+        }
+        self.begin(moment)
     }
 
     /// Notes that the client has disconnected. No commit is sent from now on: it could replace what that client writes next.
@@ -234,26 +290,37 @@ impl Transaction {
     pub fn step(&self) -> &'static str {
         match self.phase {
             Phase::Reading(..) => "read",
-            Phase::Preparing if self.entries[0].held.is_none() => "prepare the home",
-            Phase::Preparing => "prepare the others",
+            Phase::Preparing if !self.holds_primary() => "prepare the primary",
+            Phase::Preparing => "prepare the secondaries",
             Phase::GivingWay(_) | Phase::Removing(_) => "drop",
             Phase::Committing { .. } => "commit",
             Phase::Applying => "finish",
             Phase::Aborting(_) => "abort",
-            Phase::Trying(_) => "judge earlier lines",
-            Phase::Recalling => "recall",
+            Phase::Inquiring(_) => "confirm the refusal",
+            Phase::Doubting(_) | Phase::Recalling(_) => "recall",
             Phase::Releasing => "release",
         }
     }
 
-    /// How often the transaction has begun again, because another node had aborted it.
+    /// The key of the primary, once the last turn has begun to apply the secondaries. The next transaction on their keys can
+    /// follow immediately, because a leader takes its requests in order.
+    pub fn last_key(&self) -> Option<&Key> {
+        matches!(self.phase, Phase::Applying).then(|| &self.entries[self.primary].key)
+    }
+
+    /// Whether [`on_replies`](Self::on_replies) will parse the values that the last turn reads.
+    pub fn parses_values(&self) -> bool {
+        matches!(self.phase, Phase::Reading(_)) && self.asked.iter().any(|&at| self.entries[at].change().reads_json())
+    }
+
+    /// How often the transaction has begun again, because a key that it read had changed or another node had aborted it.
     pub fn restarts(&self) -> u32 {
         self.restarts
     }
 
-    /// A read of each key. After a call that has timed out, only these tell which intents the transaction has left.
+    /// A read of each locked key. After a call that has timed out, only these tell which intents the transaction has left.
     pub fn look_at_keys(&self) -> Vec<Call> {
-        self.entries.iter().map(|entry| Call::read(&entry.key)).collect()
+        self.entries.iter().filter(|entry| entry.locks).map(|entry| Call::read(&entry.key)).collect()
     }
 
     /// Whether the present attempt has laid this intent.
@@ -278,6 +345,15 @@ impl Transaction {
         IntentId { key: key.clone(), serial: held.expect("invariant: the entry has an intent") }
     }
 
+    fn holds_primary(&self) -> bool {
+        self.entries[self.primary].held.is_some()
+    }
+
+    /// The entries that meet a condition.
+    fn entries_where(&self, condition: impl Fn(&Entry) -> bool) -> Vec<usize> {
+        (0..self.entries.len()).filter(|&entry| condition(&self.entries[entry])).collect()
+    }
+
     /// The entries after this one that have an intent.
     fn held_after(&self, entry: usize) -> Vec<usize> {
         (entry + 1..self.entries.len()).filter(|&later| self.entries[later].held.is_some()).collect()
@@ -300,6 +376,16 @@ impl Transaction {
         let mut items = Vec::from_iter(self.entries.iter().map(|entry| entry.line).zip(items));
         items.sort_by_key(|(line, _)| *line);
         items.into_iter().map(|(_, item)| item).collect()
+    }
+}
+
+impl Entry {
+    fn change(&self) -> &Change {
+        self.operation.change().expect("invariant: a line is a write, an addition or a check")
+    }
+
+    fn writes(&self) -> bool {
+        !matches!(self.operation, Operation::Check(_))
     }
 }
 

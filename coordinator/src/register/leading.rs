@@ -316,8 +316,10 @@ impl Register {
         }
         let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
         let attempted_after = match proposed.judgement {
-            Judgement::Written { dot, .. } => Some(dot.counter.saturating_sub(1)),
-            Judgement::Intent(IntentAnswer::Laid(_) | IntentAnswer::Removed) => Some(self.request.reached),
+            Judgement::Written { dot, .. } | Judgement::Replayed { dot, .. } => Some(dot.counter.saturating_sub(1)),
+            Judgement::Intent(IntentAnswer::Laid(_) | IntentAnswer::LaidInDoubt(_) | IntentAnswer::Removed) => {
+                Some(self.request.reached)
+            }
             _ => None,
         };
         if let Some(after) = attempted_after {
@@ -428,7 +430,8 @@ impl Register {
             Judgement::Intent(answer) => Ok(RegisterAnswer::Intent(*answer)),
             Judgement::NotANumber => Err(Failure::NotANumber),
             Judgement::Invalid(error) => Err(Failure::Document(error.clone())),
-            Judgement::Written { dot, sum } => {
+            Judgement::Written { dot, sum } | Judgement::Replayed { dot, sum } => {
+                let marks_replays = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
                 let version = object.register().filter(|version| version.name() == *dot);
                 let (modified_us, expires_us) =
                     version.map_or((0, 0), |version| (version.metadata.modified_us, version.metadata.expires_us));
@@ -447,6 +450,7 @@ impl Register {
                     sum: None,
                     has_counters: false,
                     citations: Default::default(),
+                    is_replayed: marks_replays && matches!(proposed.judgement, Judgement::Replayed { .. }),
                 };
                 Ok(RegisterAnswer::Written { write, sum: *sum })
             }

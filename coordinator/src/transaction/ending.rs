@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use rondo_simulation::{mutant, reached};
-use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Serial};
+use rondo_storage::versions::intent::{Action, IntentAnswer};
 
-use super::{Call, Ending, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure, Turn};
+use super::retries::Committer;
+use super::{Call, Ending, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure, Turn};
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::register::RegisterAnswer;
@@ -16,52 +16,57 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Transaction {
     pub(super) fn commit(&mut self, was_attempted: bool) -> Turn {
-        let members = Vec::from_iter((1..self.entries.len()).map(|entry| self.id_of(entry)));
-        self.ask(Phase::Committing { was_attempted }, vec![0], |this, home| {
-            let commit = Call::step(&this.id_of(home), this.id, Action::Commit(members.clone()));
+        assert!(self.is_known_to_be_new(), "invariant: a request commits once (N8)");
+        let is_held = self.entries.iter().all(|entry| entry.held.is_some() || !entry.writes());
+        assert!(is_held, "invariant: each write of a commit has its intent (N4)");
+        let secondaries = Vec::from_iter(self.held_after(self.primary).into_iter().map(|entry| self.id_of(entry)));
+        self.ask(Phase::Committing { was_attempted }, vec![self.primary], |this, primary| {
+            let commit = Call::step(&this.id_of(primary), this.id, Action::Commit(secondaries.clone()));
             Call { was_attempted, waits: was_attempted, ..commit }
         })
     }
 
-    pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, now: Now) -> Turn {
+    pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: Moment) -> Turn {
         let may_have_committed = match &reply {
             Ok(RegisterAnswer::Written { .. }) => {
                 reached("transactions committed");
-                self.note_result(0, reply);
-                return self.apply(self.held_after(0));
+                self.note_result(self.primary, reply);
+                return self.apply(self.held_after(self.primary));
             }
-            Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => return self.remove_members(Sequel::BeginAgain, now),
-            // If it was this attempt, its members are applied by now, and the removal does nothing.
-            Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => return self.remove_members(Sequel::Recall, now),
+            Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => {
+                return self.remove_secondaries(Sequel::BeginAgain, moment);
+            }
+            // If it was this attempt, its secondaries are applied by now, and the removal does nothing.
+            Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => {
+                return self.remove_secondaries(Sequel::Recall(Committer::This), moment);
+            }
             Err(Failure::OutcomeForgotten) => {
-                let failure = self.failure(0, reply, Outcome::Unknown);
-                // The home is gone, so no intent that is left counts.
-                return self.remove_members(Sequel::End, now).after(Err(failure));
+                return self.doubt(self.failure(self.primary, reply, Outcome::Unknown), moment);
             }
-            // Some attempt of the request has committed, and has yet to apply its members.
+            // Some attempt of the request has committed, and has yet to apply its secondaries.
             Err(Failure::Locked(_)) | Ok(_) => true,
             Err(failure) => was_attempted || failure.outcome() == Outcome::Unknown,
         };
         if !may_have_committed {
-            let failure = self.failure(0, reply, Outcome::NotApplied);
+            let failure = self.failure(self.primary, reply, Outcome::NotApplied);
             return self.fail(failure);
         }
-        if now + RETRY_PAUSE >= self.deadline {
-            // Only the home knows what becomes of the members. A request that meets them asks it.
-            return Turn::last(Err(self.failure(0, reply, Outcome::Unknown)));
+        if moment.now + RETRY_PAUSE >= self.deadline {
+            // Only the primary knows what becomes of the secondaries. A request that meets them asks it.
+            return Turn::last(Err(self.failure(self.primary, reply, Outcome::Unknown)));
         }
         Turn { pause: RETRY_PAUSE, ..self.commit(true) }
     }
 
-    fn apply(&mut self, members: Vec<usize>) -> Turn {
-        if members.is_empty() || mutant("releases the home early") {
-            let release = self.ask_for_step(Phase::Releasing, vec![0], &Action::Remove);
-            return release.after(Ok(self.written()));
+    fn apply(&mut self, secondaries: Vec<usize>) -> Turn {
+        if secondaries.is_empty() || mutant("releases the primary early") {
+            let release = self.ask_for_step(Phase::Releasing, vec![self.primary], &Action::Remove);
+            return release.after(Ok(TransactionAnswer::Written(self.results())));
         }
         if mutant("answers at the commit") {
-            return Turn::last(Ok(self.written()));
+            return Turn::last(Ok(TransactionAnswer::Written(self.results())));
         }
-        self.ask_for_step(Phase::Applying, members, &Action::Apply)
+        self.ask_for_step(Phase::Applying, secondaries, &Action::Apply)
     }
 
     pub(super) fn on_applied(&mut self, replies: Vec<(usize, Reply)>, now: Now) -> Turn {
@@ -77,100 +82,75 @@ impl Transaction {
         }
     }
 
-    fn note_result(&mut self, entry: usize, reply: Reply) {
+    pub(super) fn note_result(&mut self, entry: usize, reply: Reply) {
         let entry = &mut self.entries[entry];
         if let Ok(RegisterAnswer::Written { write, sum }) = reply
-            && !matches!(entry.operation, Operation::Check(_))
+            && entry.writes()
         {
             entry.written = Some(WriteAnswer { sum, ..write });
         }
     }
 
-    pub(super) fn written(&self) -> TransactionAnswer {
-        TransactionAnswer::Written(self.by_line(self.entries.iter().map(|entry| entry.written.clone())))
+    /// The result of each line, as far as it is known.
+    pub(super) fn results(&self) -> Vec<Option<WriteAnswer>> {
+        self.by_line(self.entries.iter().map(|entry| entry.written.clone()))
     }
 
     /// Answers with a failure at once, and then removes the intents. No commit of this attempt may be under way.
     pub(super) fn fail(&mut self, failure: TransactionFailure) -> Turn {
-        let turn = match self.entries[0].held {
-            Some(_) => self.abort_home(Ending::Failed),
-            None => Turn::default(),
-        };
+        let turn = if self.holds_primary() { self.abort_primary(Ending::Failed) } else { Turn::default() };
         turn.after(Err(failure))
     }
 
     /// Ends an attempt that has sent no commit.
-    pub(super) fn abort(&mut self, ending: Ending, now: Now) -> Turn {
-        match self.entries[0].held {
-            Some(_) => self.abort_home(ending),
-            // The home itself has ended it. Its leader has looked at the receipts and at the value in one step.
-            None => self.conclude(ending, now),
-        }
+    pub(super) fn abort(&mut self, ending: Ending, moment: Moment) -> Turn {
+        if self.holds_primary() { self.abort_primary(ending) } else { self.conclude(ending, moment) }
     }
 
-    pub(super) fn abort_home(&mut self, ending: Ending) -> Turn {
-        self.ask_for_step(Phase::Aborting(ending), vec![0], &Action::Abort)
+    fn abort_primary(&mut self, ending: Ending) -> Turn {
+        self.ask_for_step(Phase::Aborting(ending), vec![self.primary], &Action::Abort)
     }
 
-    pub(super) fn on_abort(&mut self, reply: Reply, ending: Ending, now: Now) -> Turn {
+    pub(super) fn on_abort(&mut self, reply: Reply, ending: Ending, moment: Moment) -> Turn {
         match (reply, ending) {
-            (_, Ending::Failed) => self.remove_members(Sequel::End, now),
-            (Ok(RegisterAnswer::Intent(IntentAnswer::Removed)), ending) => self.conclude(ending, now),
-            (Ok(_), ending) if mutant("refuses without its home") => self.conclude(ending, now),
-            (Ok(_), _) => self.remove_members(Sequel::BeginAgain, now),
+            (_, Ending::Failed) => self.remove_secondaries(Sequel::End, moment),
+            (Ok(RegisterAnswer::Intent(IntentAnswer::Removed)), ending) => self.conclude(ending, moment),
+            (Ok(_), ending) if mutant("refuses without its primary") => self.conclude(ending, moment),
+            (Ok(_), _) => self.remove_secondaries(Sequel::BeginAgain, moment),
             (failed, ending) => {
                 let outcome = if matches!(ending, Ending::Repeated) { Outcome::Unknown } else { Outcome::NotApplied };
-                let failure = self.failure(0, failed, outcome);
-                self.remove_members(Sequel::End, now).after(Err(failure))
+                let failure = self.failure(self.primary, failed, outcome);
+                self.remove_secondaries(Sequel::End, moment).after(Err(failure))
             }
         }
     }
 
-    fn conclude(&mut self, ending: Ending, now: Now) -> Turn {
+    fn conclude(&mut self, ending: Ending, moment: Moment) -> Turn {
         match ending {
-            Ending::Answer(answer) => self.remove_members(Sequel::End, now).after(answer),
-            Ending::Refused(refusal) => self.refuse(refusal, now),
-            Ending::Repeated => self.remove_members(Sequel::Recall, now),
-            Ending::Failed => self.remove_members(Sequel::End, now),
+            Ending::Answer(answer) => self.remove_secondaries(Sequel::End, moment).after(answer),
+            Ending::Refused(refusal) => self.refuse(refusal, moment),
+            Ending::Repeated => self.remove_secondaries(Sequel::Recall(Committer::Earlier), moment),
+            Ending::Invalidated => self.remove_secondaries(Sequel::BeginAgain, moment),
+            Ending::Failed => self.remove_secondaries(Sequel::End, moment),
         }
     }
 
-    /// Removes the members of a home that is gone, or will never commit. If that fails, a request or the sweeper does it (N4).
-    pub(super) fn remove_members(&mut self, sequel: Sequel, now: Now) -> Turn {
-        let members = self.held_after(0);
-        if members.is_empty() {
-            return self.go_on(sequel, now);
+    /// Removes the secondaries of a primary that is gone, or will never commit. If that fails, a request or the sweeper does it (N4).
+    pub(super) fn remove_secondaries(&mut self, sequel: Sequel, moment: Moment) -> Turn {
+        let secondaries = self.held_after(self.primary);
+        if secondaries.is_empty() {
+            return self.go_on(sequel, moment);
         }
-        self.ask_for_step(Phase::Removing(sequel), members, &Action::Remove)
+        self.ask_for_step(Phase::Removing(sequel), secondaries, &Action::Remove)
     }
 
-    pub(super) fn go_on(&mut self, sequel: Sequel, now: Now) -> Turn {
+    pub(super) fn go_on(&mut self, sequel: Sequel, moment: Moment) -> Turn {
         self.entries.iter_mut().for_each(|entry| entry.held = None);
         match sequel {
             Sequel::End => Turn::default(),
-            Sequel::Try(entries, refusal) => self.try_lines(entries, refusal),
-            Sequel::BeginAgain => {
-                reached("transactions begun again");
-                (self.attempt, self.restarts) = (self.attempt.wrapping_add(1), self.restarts + 1);
-                self.prepare_home(now)
-            }
-            Sequel::Recall => {
-                let writes = |entry: &usize| !matches!(self.entries[*entry].operation, Operation::Check(_));
-                let writes = Vec::from_iter((0..self.entries.len()).filter(writes));
-                if writes.is_empty() {
-                    return Turn::last(Ok(self.written()));
-                }
-                self.ask(Phase::Recalling, writes, |this, entry| {
-                    let id = IntentId { key: this.entries[entry].key.clone(), serial: Serial::default() };
-                    Call { generation: None, ..Call::step(&id, this.id, Action::Recall) }
-                })
-            }
+            Sequel::Inquire(inquiry) => self.inquire(inquiry),
+            Sequel::BeginAgain => self.begin_again(moment),
+            Sequel::Recall(committer) => self.recall(committer),
         }
-    }
-
-    /// The transaction has taken effect, whether or not its keys still know their results.
-    pub(super) fn on_recalled(&mut self, replies: Vec<(usize, Reply)>) -> Turn {
-        replies.into_iter().for_each(|(entry, reply)| self.note_result(entry, reply));
-        Turn::last(Ok(self.written()))
     }
 }

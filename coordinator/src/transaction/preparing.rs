@@ -1,11 +1,10 @@
-//! Lays the intents of an attempt: the home first (N2), and then the others, without waiting in a circle (N7).
+//! Lays the intents of an attempt: the primary first (N2), and then the others, without waiting in a circle (N7).
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare};
+use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare, Purpose};
 
-use super::{Call, Cause, Ending, Kind, Moment, Phase, Reply, Round, Transaction, TransactionFailure, Turn};
-use crate::Now;
+use super::{Call, Cause, Ending, Moment, Phase, Reply, Transaction, TransactionFailure, Turn};
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
 
@@ -19,13 +18,15 @@ struct Findings {
 }
 
 impl Transaction {
-    /// Begins an attempt.
-    pub(super) fn prepare_home(&mut self, now: Now) -> Turn {
-        assert!(self.entries.iter().all(|entry| entry.held.is_none()), "invariant: an attempt begins without intents");
-        if now >= self.deadline {
-            return Turn::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
+    /// Lays the intents of an attempt, if it needs any.
+    pub(super) fn lock_keys(&mut self, moment: Moment) -> Turn {
+        match self.entries.iter().position(|entry| entry.locks) {
+            Some(lowest) => {
+                self.primary = lowest;
+                self.wait_for(lowest)
+            }
+            None => self.validate(moment),
         }
-        self.wait_for(0)
     }
 
     /// Prepares one entry, however long its key is locked.
@@ -36,8 +37,12 @@ impl Transaction {
     }
 
     fn prepare(&self, entry: usize) -> Call {
-        let (line, home) = (self.entries[entry].operation.clone(), (entry > 0).then(|| self.id_of(0)));
-        let prepare = Prepare { line, attempt: self.attempt, home, is_trial: false };
+        let primary = (entry != self.primary).then(|| self.id_of(self.primary));
+        let purpose = match self.can_ask_any_key() {
+            true => Purpose::Lay { blocks_reads: self.entries.iter().any(|entry| !entry.locks) },
+            false => Purpose::LayOrRefuse,
+        };
+        let prepare = Prepare { line: self.entries[entry].operation.clone(), attempt: self.attempt, primary, purpose };
         Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)))
     }
 
@@ -45,10 +50,10 @@ impl Transaction {
         let Findings { is_repeated, refused, failed, locked } = self.note_prepared(replies);
         if is_repeated {
             reached("repeated transactions");
-            return self.abort(Ending::Repeated, moment.now);
+            return self.abort(Ending::Repeated, moment);
         }
         if let Some(refusal) = refused {
-            return self.abort(Ending::Refused(refusal), moment.now);
+            return self.abort(Ending::Refused(refusal), moment);
         }
         if let Some(failure) = failed {
             return self.fail(failure);
@@ -60,27 +65,34 @@ impl Transaction {
         if let Some(entry) = locked {
             return self.give_way(entry);
         }
-        let open = Vec::from_iter((0..self.entries.len()).filter(|&entry| self.entries[entry].held.is_none()));
-        match self.kind {
-            _ if !open.is_empty() => self.ask(Phase::Preparing, open, Self::prepare),
-            Kind::Writes => self.commit(false),
-            Kind::Checks => self.abort(Ending::Answer(Ok(self.written())), moment.now),
-            Kind::Reads => self.read_on(Round::Held(moment.wall_us), Vec::new()),
+        let open = self.entries_where(|entry| entry.locks && entry.held.is_none());
+        if !open.is_empty() {
+            return self.ask(Phase::Preparing, open, Self::prepare);
         }
+        if !self.is_known_to_be_new() {
+            return self.abort(Ending::Answer(Err(self.forgotten())), moment);
+        }
+        self.validate(moment)
     }
 
     fn note_prepared(&mut self, replies: Vec<(usize, Reply)>) -> Findings {
         let mut found = Findings::default();
         for (entry, reply) in replies.into_iter().rev() {
             match reply {
-                Ok(RegisterAnswer::Intent(IntentAnswer::Laid(serial))) => self.entries[entry].held = Some(serial),
+                Ok(RegisterAnswer::Intent(IntentAnswer::Laid(serial))) => {
+                    (self.entries[entry].held, self.entries[entry].is_in_doubt) = (Some(serial), false);
+                }
+                Ok(RegisterAnswer::Intent(IntentAnswer::LaidInDoubt(serial))) => {
+                    reached("keys that may have forgotten a transaction");
+                    (self.entries[entry].held, self.entries[entry].is_in_doubt) = (Some(serial), true);
+                }
                 Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => found.is_repeated = true,
                 Err(Failure::Locked(_)) => found.locked = Some(entry),
                 Err(Failure::ConditionFailed { .. } | Failure::NotANumber | Failure::Document(_)) => {
                     let refusal = self.failure(entry, reply, Outcome::NotApplied);
                     found.refused = found.refused.into_iter().chain([refusal]).min_by_key(|refusal| refusal.line);
                 }
-                // The key may have an intent all the same. No home will ever list it.
+                // The key may have an intent all the same. No primary will ever list it.
                 _ => found.failed = Some(self.failure(entry, reply, Outcome::NotApplied)),
             }
         }
@@ -98,7 +110,7 @@ impl Transaction {
 
     pub(super) fn on_given_way(&mut self, replies: Vec<(usize, Reply)>, locked: usize) -> Turn {
         for (entry, reply) in replies {
-            // The next prepare could get the same intent back, and the removal could take effect after the home has listed it.
+            // The next prepare could get the same intent back, and the removal could take effect after the primary has listed it.
             if reply.is_err() {
                 let failure = self.failure(entry, reply, Outcome::NotApplied);
                 return self.fail(failure);

@@ -1,87 +1,178 @@
-//! Reads several keys at one instant (N10). Keys that do not change meanwhile cost two rounds of reads, and no sync.
+//! Reads and checks keys without locking them (N10). Keys that do not change meanwhile cost two rounds of reads, and no sync.
+//!
+//! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). If a key appears the same in both rounds, it had that value
+//! when the second one began. The transaction held all its intents at that instant, and so takes effect there.
 
 use rondo_simulation::{mutant, reached};
-use rondo_storage::store::Operation;
-use rondo_storage::versions::Receipt;
 use rondo_storage::versions::register::Appearance;
+use rondo_storage::versions::{Conflict, Receipt};
 
 use super::{
-    Call, Cause, Ending, Moment, Phase, READ_BYTES_MAX, Reply, Transaction, TransactionAnswer, TransactionFailure, Turn,
+    Call, Cause, Ending, Entry, Kind, Moment, Phase, READ_BYTES_MAX, Reply, Transaction, TransactionAnswer,
+    TransactionFailure, Turn,
 };
 use crate::Now;
-use crate::answer::{Outcome, ReadAnswer};
+use crate::answer::{Failure, Outcome, ReadAnswer};
 use crate::register::RegisterAnswer;
 
 /// How many keys of unknown size are read at the same time. Only these can be read in excess of [`READ_BYTES_MAX`].
 pub const READS_AT_ONCE: usize = 16;
 
-/// One read of each key.
+/// How a key appeared in a round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sighting {
+    appearance: Appearance,
+    /// When that round began.
+    after: Now,
+}
+
+impl Sighting {
+    /// Whether the key has certainly not changed since.
+    fn still_holds(&self, appearance: Appearance, now: Now) -> bool {
+        // A key that was written, deleted and reaped appears as before. The receipt of the delete delays that by its window.
+        let is_recent = now < self.after + Now::from_micros(Receipt::window_us(0) / 2);
+        self.appearance == appearance && (is_recent || appearance != Appearance::default())
+    }
+}
+
+/// One read of each unlocked key, and of every key whose value the client wants.
 #[derive(Clone, Debug)]
-pub(super) enum Round {
-    First,
-    /// The keys appeared like this, and the last of them had been read at this time in µs since 1970.
-    Second(Vec<Appearance>, u64),
-    /// All keys have a check, since this time at the latest.
-    Held(u64),
+pub(super) struct Round {
+    /// Whether the intents are laid, and the keys are compared with an earlier round.
+    validates: bool,
+    /// Its time decides which values have expired.
+    began: Moment,
+    /// The entries that were not asked yet.
+    open: Vec<usize>,
+    /// The values for the client.
+    reads: Vec<ReadAnswer>,
+    /// The entries that cannot be validated by reading, and must be locked.
+    contended: Vec<usize>,
 }
 
 impl Transaction {
-    /// Reads the next keys of a round, which has these reads so far.
-    pub(super) fn read_on(&mut self, round: Round, reads: Vec<ReadAnswer>) -> Turn {
-        // Later rounds follow one that has kept within the limit. The quicker they are, the less can change.
-        let at_once = if matches!(round, Round::First) { READS_AT_ONCE } else { self.entries.len() };
-        let next = (reads.len()..self.entries.len()).take(at_once).collect();
-        let is_held = matches!(round, Round::Held(_));
-        self.ask(Phase::Reading(round, reads), next, |this, entry| Call {
-            is_held,
-            ..Call::new(&this.entries[entry].key, Operation::Read)
+    /// Whether the unlocked keys need a read to compare with. A single check does not: it holds at the instant of its read.
+    pub(super) fn needs_first_round(&self) -> bool {
+        let is_unseen = self.entries.iter().any(|entry| !entry.locks && entry.sighting.is_none());
+        is_unseen && self.compares()
+    }
+
+    fn compares(&self) -> bool {
+        let checks = self.entries.iter().filter(|entry| !entry.locks).count();
+        self.kind == Kind::Reads || checks > 1 && !mutant("reads several checks once")
+    }
+
+    pub(super) fn read_first_round(&mut self, moment: Moment) -> Turn {
+        self.read_on(self.round(false, moment), moment)
+    }
+
+    /// Reads the unlocked keys while all other keys have their intents.
+    pub(super) fn validate(&mut self, moment: Moment) -> Turn {
+        let is_prepared = self.entries.iter().all(|entry| entry.locks == entry.held.is_some());
+        assert!(is_prepared, "invariant: checks are validated after the intents are laid (N10)");
+        self.read_on(self.round(true, moment), moment)
+    }
+
+    fn round(&self, validates: bool, began: Moment) -> Round {
+        let open = self.entries_where(|entry| !entry.locks || self.kind == Kind::Reads);
+        Round { validates, began, open, reads: Vec::new(), contended: Vec::new() }
+    }
+
+    /// Reads the next keys of a round, or ends it.
+    fn read_on(&mut self, mut round: Round, moment: Moment) -> Turn {
+        if round.open.is_empty() {
+            round.contended.iter().for_each(|&entry| self.entries[entry].locks = true);
+            return if round.validates { self.on_validated(round, moment) } else { self.on_first_round(round, moment) };
+        }
+        let at_once = match self.kind {
+            // An earlier round has kept within the limit. The quicker this one is, the less can change.
+            Kind::Reads if round.validates => round.open.len(),
+            Kind::Reads => READS_AT_ONCE,
+            Kind::Checks | Kind::Writes => self.terms.checks_at_once,
+        };
+        let next = round.open.drain(..at_once.min(round.open.len())).collect();
+        self.ask(Phase::Reading(round), next, |this, entry| Call {
+            is_held: this.entries[entry].held.is_some(),
+            waits: this.held_after(entry).is_empty() || mutant("validates with higher keys"),
+            ..Call::read(&this.entries[entry].key)
         })
     }
 
-    pub(super) fn on_reads(
-        &mut self,
-        replies: Vec<(usize, Reply)>,
-        round: Round,
-        mut reads: Vec<ReadAnswer>,
-        moment: Moment,
-    ) -> Turn {
-        for (entry, reply) in replies {
-            match reply {
-                Ok(RegisterAnswer::Read(read)) => reads.push(read),
-                other => return self.fail(self.failure(entry, other, Outcome::NotApplied)),
-            }
+    pub(super) fn on_reads(&mut self, mut replies: Vec<(usize, Reply)>, mut round: Round, moment: Moment) -> Turn {
+        if self.kind != Kind::Reads {
+            // So that a refusal names the first line.
+            replies.sort_by_key(|(entry, _)| self.entries[*entry].line);
         }
-        if reads.iter().map(|read| read.object.values_bytes()).sum::<usize>() > READ_BYTES_MAX {
+        for (entry, reply) in replies {
+            let read = match reply {
+                Ok(RegisterAnswer::Read(read)) => read,
+                // Waiting could close a circle (N7), for example with a transaction that checks a key of this one.
+                Err(Failure::Locked(_)) if !self.held_after(entry).is_empty() => {
+                    round.contended.push(entry);
+                    continue;
+                }
+                other => return self.fail(self.failure(entry, other, Outcome::NotApplied)),
+            };
+            if self.kind != Kind::Reads && !self.terms.knows_time && read.object.expiries_us().next().is_some() {
+                round.contended.push(entry);
+                continue;
+            }
+            if let Some(refusal) = self.entries[entry].refusal(&read, round.began.wall_us) {
+                return self.abort(Ending::Refused(self.failure(entry, Err(refusal), Outcome::NotApplied)), moment);
+            }
+            self.note_sighting(entry, read.object.appearance(), &mut round, moment.now);
+            round.reads.extend((self.kind == Kind::Reads).then_some(read));
+        }
+        if round.reads.iter().map(|read| read.object.values_bytes()).sum::<usize>() > READ_BYTES_MAX {
             return self.fail(TransactionFailure::not_applied(None, Cause::ReadsTooLarge));
         }
-        match round {
-            _ if reads.len() < self.entries.len() => self.read_on(round, reads),
-            Round::First if reads.len() == 1 || mutant("reads several keys once") => {
-                Turn::last(Ok(self.read_at(reads, moment.wall_us)))
-            }
-            Round::First => self.read_on(Round::Second(appearances(&reads), moment.wall_us), Vec::new()),
-            Round::Second(first, between_us) => self.compare(&first, reads, between_us, moment.now),
-            Round::Held(held_us) => self.abort_home(Ending::Answer(Ok(self.read_at(reads, held_us)))),
+        self.read_on(round, moment)
+    }
+
+    fn note_sighting(&mut self, entry: usize, appearance: Appearance, round: &mut Round, now: Now) {
+        let is_compared = round.validates && !self.entries[entry].locks && self.compares();
+        let earlier = self.entries[entry].sighting.replace(Sighting { appearance, after: round.began.now });
+        if is_compared && !earlier.is_some_and(|earlier| earlier.still_holds(appearance, now)) {
+            round.contended.push(entry);
         }
     }
 
-    /// If no key has changed, all had these values between the two rounds.
-    fn compare(&mut self, first: &[Appearance], second: Vec<ReadAnswer>, between_us: u64, now: Now) -> Turn {
-        // A key that was written, deleted and reaped appears as before. The receipt of the delete delays that by its window.
-        let is_quick = now < self.began + Now::from_micros(Receipt::window_us(0) / 2);
-        let may_hide_writes = !is_quick && first.contains(&Appearance::default());
-        if appearances(&second) == first && !may_hide_writes {
-            return Turn::last(Ok(self.read_at(second, between_us)));
+    fn on_first_round(&mut self, round: Round, moment: Moment) -> Turn {
+        let is_enough = self.entries.len() == 1 || mutant("reads several keys once");
+        if self.kind == Kind::Reads && is_enough {
+            return Turn::last(Ok(self.read_at(round.reads, moment.wall_us)));
         }
-        reached("reads with checks");
-        self.prepare_home(now)
+        self.lock_keys(moment)
+    }
+
+    fn on_validated(&mut self, round: Round, moment: Moment) -> Turn {
+        if !round.contended.is_empty() {
+            reached("reads with checks");
+            return self.abort(Ending::Invalidated, moment);
+        }
+        match self.kind {
+            Kind::Reads => self.abort(Ending::Answer(Ok(self.read_at(round.reads, round.began.wall_us))), moment),
+            Kind::Checks => self.abort(Ending::Answer(Ok(TransactionAnswer::Written(self.results()))), moment),
+            Kind::Writes if moment.now >= self.deadline => {
+                self.fail(TransactionFailure::not_applied(None, Cause::Contended))
+            }
+            Kind::Writes => self.commit(false),
+        }
     }
 
     fn read_at(&self, reads: Vec<ReadAnswer>, now_us: u64) -> TransactionAnswer {
+        assert_eq!(reads.len(), self.entries.len(), "invariant: the client gets a value for each line");
         TransactionAnswer::Read { reads: self.by_line(reads), now_us }
     }
 }
 
-fn appearances(reads: &[ReadAnswer]) -> Vec<Appearance> {
-    reads.iter().map(|read| read.object.appearance()).collect()
+impl Entry {
+    /// The failure of a check that this read does not pass.
+    fn refusal(&self, read: &ReadAnswer, now_us: u64) -> Option<Failure> {
+        (!read.object.passes(self.change(), now_us)).then(|| Failure::ConditionFailed {
+            etag: read.object.etag(now_us, Conflict::Siblings),
+            context: read.object.context.clone(),
+            citations: Default::default(),
+        })
+    }
 }

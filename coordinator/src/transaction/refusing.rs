@@ -1,45 +1,90 @@
-//! Finds the first line that is refused (N11).
+//! Makes sure that a refusal is the true answer: no earlier attempt has committed (N8), and no earlier line fails (N11).
 //!
-//! Keys are taken in the order of their names, so a later line can be refused before an earlier one was judged. But programs decide by
-//! the line. If a job's key exists and the account is empty by now, the job was done, and has not failed for lack of money.
+//! Keys are taken in the order of their names, so a line can be refused before the others were asked. But a sale that is retried
+//! after the stock has run out was made, and has not failed. And programs decide by the line: if a job's key exists and the account
+//! is empty by now, the job was done.
 
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{IntentAnswer, Prepare};
+use rondo_storage::versions::intent::{IntentAnswer, Prepare, Purpose};
 
-use super::{Call, Entry, Phase, Reply, Sequel, Transaction, TransactionFailure, Turn};
-use crate::Now;
-use crate::answer::Outcome;
-use crate::register::RegisterAnswer;
+use super::retries::{Committer, any_is};
+use super::{Call, Entry, Moment, Phase, Reply, Sequel, Transaction, TransactionFailure, Turn};
+use crate::answer::{Failure, Outcome};
+
+/// What is still to be asked about a refusal.
+#[derive(Clone, Debug)]
+pub(super) struct Inquiry {
+    refusal: TransactionFailure,
+    /// The earlier lines that are not judged yet, in the order of the request.
+    trials: Vec<usize>,
+    /// The written keys that may know of an earlier attempt.
+    witnesses: Vec<usize>,
+    /// Whether an intent has already shown that no attempt has committed.
+    is_new: bool,
+}
 
 impl Transaction {
     /// Ends an attempt of which this line was refused.
-    pub(super) fn refuse(&mut self, refusal: TransactionFailure, now: Now) -> Turn {
-        let is_open = |entry: &Entry| Some(entry.line) < refusal.line && entry.held.is_none() && entry.can_be_refused();
-        let mut open = Vec::from_iter((0..self.entries.len()).filter(|&entry| is_open(&self.entries[entry])));
-        if open.is_empty() || mutant("names any refused line") {
-            return self.remove_members(Sequel::End, now).after(Err(refusal));
+    pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: Moment) -> Turn {
+        let is_new = self.is_known_to_be_new();
+        let mut trials = self
+            .entries_where(|entry| Some(entry.line) < refusal.line && entry.held.is_none() && entry.can_be_refused());
+        trials.retain(|_| !mutant("names any refused line"));
+        trials.sort_by_key(|&entry| self.entries[entry].line);
+        // A key that has refused its line has no receipt, but has not said whether it may have forgotten one.
+        let has_told = |entry: &Entry| entry.held.is_some() || is_new && Some(entry.line) == refusal.line;
+        let witnesses = self.entries_where(|entry| self.may_be_retry() && entry.writes() && !has_told(entry));
+        if mutant("refuses a retry at one key") {
+            return self.remove_secondaries(Sequel::End, moment).after(Err(refusal));
         }
-        open.sort_by_key(|&entry| self.entries[entry].line);
-        self.remove_members(Sequel::Try(open, refusal), now)
+        if trials.is_empty() && witnesses.is_empty() {
+            let failure = if is_new { refusal } else { self.forgotten() };
+            return self.remove_secondaries(Sequel::End, moment).after(Err(failure));
+        }
+        self.remove_secondaries(Sequel::Inquire(Inquiry { refusal, trials, witnesses, is_new }), moment)
     }
 
-    /// Has these entries judged without laying intents. They may wait, because the transaction holds no key any more (N7).
-    pub(super) fn try_lines(&mut self, entries: Vec<usize>, refusal: TransactionFailure) -> Turn {
-        reached("trials of earlier lines");
-        self.ask(Phase::Trying(refusal), entries, |this, entry| {
-            let Entry { key, operation, .. } = &this.entries[entry];
-            let trial = Prepare { line: operation.clone(), attempt: this.attempt, home: None, is_trial: true };
-            Call { waits: true, ..Call::new(key, Operation::Prepare(Box::new(trial))) }
-        })
+    /// Asks without laying intents. The calls may wait, because the transaction holds no key any more (N7).
+    pub(super) fn inquire(&mut self, inquiry: Inquiry) -> Turn {
+        if !inquiry.trials.is_empty() {
+            reached("trials of earlier lines");
+        }
+        let trials = inquiry.trials.iter().map(|&entry| self.trial(entry));
+        let question = |&entry: &usize| self.question(entry, self.entries[entry].change().attempt.clone());
+        let calls = trials.chain(inquiry.witnesses.iter().map(question)).collect();
+        self.asked = [&inquiry.trials[..], &inquiry.witnesses].concat();
+        self.phase = Phase::Inquiring(inquiry);
+        Turn { calls, ..Turn::default() }
     }
 
-    /// A line that could not be judged fails the transaction too, because it may be the first that does not hold.
-    pub(super) fn on_tried(&self, replies: Vec<(usize, Reply)>, refusal: TransactionFailure) -> Turn {
-        // Another attempt has committed since the refusal, so the keys show its effects.
-        let is_repeated = replies.iter().any(|it| matches!(it.1, Ok(RegisterAnswer::Intent(IntentAnswer::Repeated))));
-        let earlier = replies.into_iter().find(|(_, reply)| reply.is_err()).filter(|_| !is_repeated);
-        Turn::last(Err(earlier.map_or(refusal, |(entry, reply)| self.failure(entry, reply, Outcome::NotApplied))))
+    fn trial(&self, entry: usize) -> Call {
+        let Entry { key, operation, .. } = &self.entries[entry];
+        let trial = Prepare { line: operation.clone(), attempt: self.attempt, primary: None, purpose: Purpose::Trial };
+        Call { waits: true, ..Call::new(key, Operation::Prepare(Box::new(trial))) }
+    }
+
+    pub(super) fn on_inquired(&mut self, mut replies: Vec<(usize, Reply)>, inquiry: Inquiry) -> Turn {
+        if any_is(&replies, IntentAnswer::Repeated) {
+            reached("refusals of transactions that had committed");
+            return self.recall(Committer::Earlier);
+        }
+        let testimony = replies.split_off(inquiry.trials.len());
+        let is_new = inquiry.is_new || any_is(&testimony, IntentAnswer::New);
+        let first_failure = |replies: &[(usize, Reply)], counts: fn(&Failure) -> bool| {
+            let (entry, reply) = replies.iter().find(|(_, reply)| reply.as_ref().is_err_and(counts))?;
+            Some(self.failure(*entry, reply.clone(), Outcome::NotApplied))
+        };
+        if let Some(reused) = first_failure(&testimony, |failure| *failure == Failure::IdempotencyKeyReused) {
+            return Turn::last(Err(reused));
+        }
+        if !is_new {
+            // A key that has not answered may know more at the next retry.
+            let silent = first_failure(&testimony, |failure| *failure != Failure::OutcomeForgotten);
+            return Turn::last(Err(silent.unwrap_or_else(|| self.forgotten())));
+        }
+        // A line that could not be judged fails the transaction too, because it may be the first that does not hold.
+        Turn::last(Err(first_failure(&replies, |_| true).unwrap_or(inquiry.refusal)))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
+use rondo_ring::ClusterVersion;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Attempt, Change, Operation};
@@ -45,6 +46,8 @@ pub struct TransactionRequest {
 pub enum TransactionAnswer {
     /// All lines hold, and have taken effect. `None` for a check, and for a key that has forgotten the receipt of its write.
     Written(Vec<Option<WriteAnswer>>),
+    /// Like `Written`, but an earlier attempt of the client has committed.
+    Replayed(Vec<Option<WriteAnswer>>),
     /// What the keys held at one instant.
     Read {
         /// The registers.
@@ -106,6 +109,18 @@ impl Line {
     }
 }
 
+impl Kind {
+    /// Tells for each line whether it lays an intent in the first attempt.
+    fn locks(self, cluster_version: ClusterVersion) -> impl Fn(&Line) -> bool {
+        move |line| match (self, &line.operation) {
+            (Self::Reads | Self::Checks, _) => false,
+            // Earlier releases let reads pass every undecided intent (N12).
+            (Self::Writes, Operation::Check(_)) => cluster_version < ClusterVersion::OPTIMISTIC_CHECKS,
+            (Self::Writes, _) => true,
+        }
+    }
+}
+
 impl TransactionRequest {
     /// Refuses a request that exceeds a limit, or whose lines do not go together.
     #[allow(clippy::result_large_err, reason = "a transaction fails only once")]
@@ -126,6 +141,12 @@ impl TransactionRequest {
         Ok(())
     }
 
+    /// The keys that the first attempt locks.
+    pub fn locked_keys(&self, cluster_version: ClusterVersion) -> Vec<Key> {
+        let locks = self.kind().locks(cluster_version);
+        self.lines.iter().filter(|line| locks(line)).map(|line| line.key.clone()).collect()
+    }
+
     pub(super) fn kind(&self) -> Kind {
         if self.lines.iter().all(Line::reads) {
             return Kind::Reads;
@@ -135,18 +156,20 @@ impl TransactionRequest {
     }
 
     /// Returns the write id, and the lines in the order in which every transaction takes its keys.
-    pub(super) fn into_entries(self) -> (u64, Vec<Entry>) {
+    pub(super) fn into_entries(self, cluster_version: ClusterVersion) -> (u64, Vec<Entry>) {
         // What writes nothing leaves no receipt, and may be repeated at any time. So no receipt may stop it either.
         let (id, attempt) = match self.kind() {
-            Kind::Writes => (self.id.get(), self.attempt),
+            Kind::Writes => (self.id.get(), self.attempt.clone()),
             Kind::Reads | Kind::Checks => ((self.id.get() >> 1).max(1), Attempt::default()),
         };
-        let entry = |(line, Line { key, operation })| {
+        let locks = self.kind().locks(cluster_version);
+        let entry = |(place, line): (usize, Line)| {
+            let (locks, Line { key, operation }) = (locks(&line), line);
             let mut operation = if operation.writes() { operation } else { Operation::check(None) };
             let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
             // An intent that a power cut could take from a majority would leave half of a transaction.
             (change.metadata.write_id, change.attempt, change.durability) = (id, attempt.clone(), Durability::Fsync);
-            Entry { line, key, operation, held: None, written: None }
+            Entry { line: place, key, operation, locks, held: None, is_in_doubt: false, sighting: None, written: None }
         };
         let mut entries = Vec::from_iter(self.lines.into_iter().enumerate().map(entry));
         entries.sort_by_key(|entry| entry.key.name());

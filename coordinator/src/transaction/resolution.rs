@@ -5,43 +5,76 @@ use std::time::Duration;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::Operation;
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Lock, Role};
+use rondo_storage::versions::intent::{Action, Intent, IntentAnswer, IntentId, Lock, Role, Serial};
 
 use super::{Call, Reply};
 use crate::Now;
 use crate::answer::Failure;
 use crate::register::RegisterAnswer;
 
-/// The intent that must be resolved before this reply can go to a client.
-#[inline]
-pub fn obstacle(reply: &Reply) -> Option<&Lock> {
-    match reply {
-        Err(Failure::Locked(lock)) => Some(&**lock),
-        // A home has the value that counts, whether it is decided or not. So has a key that is only checked.
-        Ok(RegisterAnswer::Read(read)) => {
-            let intent = read.object.intent().filter(|intent| intent.writes() && !mutant("reads pass intents"))?;
-            matches!(intent.lock.role, Role::Member(_)).then_some(&intent.lock)
+/// An intent that must be resolved before a reply can go to a client.
+#[derive(Clone, Debug)]
+pub struct Obstacle {
+    /// The intent.
+    pub lock: Lock,
+    /// Whether the reply stands if the transaction turns out to be undecided. Otherwise the request must wait for it.
+    pub may_pass: bool,
+}
+
+/// Finds the obstacles in the successive replies to one request.
+#[derive(Clone, Debug, Default)]
+pub struct Obstacles {
+    /// The first intent that a read has met.
+    first: Option<Serial>,
+}
+
+impl Obstacles {
+    /// The obstacle in the next reply. `now_us` returns the time in µs since 1970.
+    #[inline]
+    pub fn find(&mut self, reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<Obstacle> {
+        match reply {
+            Err(Failure::Locked(lock)) => Some(Obstacle { lock: Lock::clone(lock), may_pass: false }),
+            Ok(RegisterAnswer::Read(read)) => {
+                let intent = read.object.intent().filter(|intent| !intent.is_committed())?;
+                let expires_us = read.object.register()?.metadata.expires_us;
+                let may_pass = self.judge(intent, expires_us != 0 && expires_us <= now_us())?;
+                Some(Obstacle { lock: intent.lock.clone(), may_pass })
+            }
+            _ => None,
         }
-        _ => None,
+    }
+
+    /// Whether a read may pass this intent if it is undecided. `None` if the read need not care about it.
+    fn judge(&mut self, intent: &Intent, has_expired: bool) -> Option<bool> {
+        let is_newer = *self.first.get_or_insert(intent.lock.serial) != intent.lock.serial;
+        if has_expired {
+            // The transaction may have judged the value while it lived. It must not commit after a client was told that it is gone.
+            return Some(false);
+        }
+        if is_newer {
+            // The key had this value when the intent was laid, and the read had begun by then.
+            return None;
+        }
+        if !intent.writes() || mutant("reads pass intents") {
+            return None;
+        }
+        if intent.blocks_reads && !mutant("reads pass validated checks") {
+            // Another client may have changed a checked key since, and so have come after this transaction (N12).
+            return Some(false);
+        }
+        // An undecided primary itself shows that the old value counts.
+        matches!(intent.lock.role, Role::Secondary(_)).then_some(true)
     }
 }
 
-/// The intent beside a value that has expired by now. A read must wait for it, like a write (N6). Its transaction may have judged
-/// the value while it lived, and so must not commit after a client has been told that the value is gone.
-#[inline]
-pub fn beside_expired_value(reply: &Reply, now_us: impl FnOnce() -> u64) -> Option<&Lock> {
-    let Ok(RegisterAnswer::Read(read)) = reply else { return None };
-    let intent = read.object.intent().filter(|intent| !intent.is_committed())?;
-    let expires_us = read.object.register()?.metadata.expires_us;
-    (expires_us != 0 && expires_us <= now_us()).then_some(&intent.lock)
-}
-
-/// What to do about a home that is undecided.
+/// What to do about a primary that is undecided. An abort is always safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
     /// Leave it to its coordinator.
     Patient,
-    /// Abort it. That is always safe.
+    /// Abort it if it was laid before this time, in µs since 1970.
+    AbortingOlder(u64),
+    /// Abort it.
     Aborting,
 }
 
@@ -50,7 +83,7 @@ pub enum Manner {
 pub enum Progress {
     /// Make these calls, all at once and without regard to other intents. Their replies go to [`Resolution::on_replies`].
     Ask(Vec<Call>),
-    /// The transaction had not committed when its home was asked.
+    /// The transaction had not committed when its primary was asked.
     Undecided,
     /// The key no longer has the intent as it was met.
     Resolved,
@@ -62,6 +95,7 @@ pub enum Progress {
 #[derive(Clone, Debug)]
 pub struct Resolution {
     id: IntentId,
+    manner: Manner,
     phase: Phase,
     has_aborted: bool,
 }
@@ -69,12 +103,13 @@ pub struct Resolution {
 /// What the calls under way are for.
 #[derive(Clone, Debug)]
 enum Phase {
-    /// The intent is a member of this home.
-    AbortingHome(IntentId),
-    ReadingHome(IntentId),
-    /// The intent is the home.
+    /// The intent is a secondary of this primary.
+    AbortingPrimary(IntentId),
+    /// The intent is this primary, or a secondary of it.
+    ReadingPrimary(IntentId),
+    /// The intent is the primary.
     Aborting,
-    ApplyingMembers,
+    ApplyingSecondaries,
     /// The intent is applied or removed.
     Ending,
 }
@@ -85,17 +120,22 @@ impl Resolution {
         let id = IntentId { key: key.clone(), serial: lock.serial };
         let (phase, progress) = match (&lock.role, manner) {
             (Role::Undecided, Manner::Patient) => (Phase::Ending, Progress::Undecided),
+            (Role::Undecided, Manner::AbortingOlder(_)) => (Phase::ReadingPrimary(id.clone()), read(&id)),
             (Role::Undecided, Manner::Aborting) => (Phase::Aborting, take(&id, Action::Abort)),
-            (Role::Committed(members), _) if members.is_empty() => (Phase::Ending, take(&id, Action::Remove)),
-            (Role::Committed(members), _) => {
-                let calls = members.iter().map(|member| Call::step(member, 0, Action::Apply));
-                (Phase::ApplyingMembers, Progress::Ask(calls.collect()))
+            (Role::Committed(secondaries), _) if secondaries.is_empty() => (Phase::Ending, take(&id, Action::Remove)),
+            (Role::Committed(secondaries), _) => {
+                let calls = secondaries.iter().map(|secondary| Call::step(secondary, 0, Action::Apply));
+                (Phase::ApplyingSecondaries, Progress::Ask(calls.collect()))
             }
-            (Role::Member(_), _) if mutant("drops without asking") => (Phase::Ending, take(&id, Action::Remove)),
-            (Role::Member(home), Manner::Patient) => (Phase::ReadingHome(home.clone()), read(home)),
-            (Role::Member(home), Manner::Aborting) => (Phase::AbortingHome(home.clone()), take(home, Action::Abort)),
+            (Role::Secondary(_), _) if mutant("drops without asking") => (Phase::Ending, take(&id, Action::Remove)),
+            (Role::Secondary(primary), Manner::Patient | Manner::AbortingOlder(_)) => {
+                (Phase::ReadingPrimary(primary.clone()), read(primary))
+            }
+            (Role::Secondary(primary), Manner::Aborting) => {
+                (Phase::AbortingPrimary(primary.clone()), take(primary, Action::Abort))
+            }
         };
-        (Self { id, phase, has_aborted: false }, progress)
+        (Self { id, manner, phase, has_aborted: false }, progress)
     }
 
     /// Handles the replies to the last calls.
@@ -104,18 +144,18 @@ impl Resolution {
             return Progress::Failed;
         };
         let is_removed = matches!(answer, RegisterAnswer::Intent(IntentAnswer::Removed));
-        if is_removed && matches!(self.phase, Phase::Aborting | Phase::AbortingHome(_)) {
-            reached("homes aborted");
+        if is_removed && matches!(self.phase, Phase::Aborting | Phase::AbortingPrimary(_)) {
+            reached("primaries aborted");
             self.has_aborted = true;
         }
         match std::mem::replace(&mut self.phase, Phase::Ending) {
-            Phase::AbortingHome(_) if is_removed => take(&self.id, Action::Remove),
-            Phase::AbortingHome(home) => {
-                self.phase = Phase::ReadingHome(home.clone());
-                read(&home)
+            Phase::AbortingPrimary(_) if is_removed => take(&self.id, Action::Remove),
+            Phase::AbortingPrimary(primary) => {
+                self.phase = Phase::ReadingPrimary(primary.clone());
+                read(&primary)
             }
-            Phase::ReadingHome(home) => self.follow(&home, answer),
-            Phase::ApplyingMembers => take(&self.id, Action::Remove),
+            Phase::ReadingPrimary(primary) => self.follow(&primary, answer),
+            Phase::ApplyingSecondaries => take(&self.id, Action::Remove),
             Phase::Aborting | Phase::Ending => Progress::Resolved,
         }
     }
@@ -125,20 +165,29 @@ impl Resolution {
         self.has_aborted
     }
 
-    /// Gives a member the fate that the read of its home shows (N4).
-    fn follow(&self, home: &IntentId, answer: &RegisterAnswer) -> Progress {
+    /// Gives the intent the fate that the read of its primary shows (N4).
+    fn follow(&mut self, primary: &IntentId, answer: &RegisterAnswer) -> Progress {
         let intent = match answer {
-            RegisterAnswer::Read(read) => read.object.intent().filter(|intent| intent.lock.serial == home.serial),
+            RegisterAnswer::Read(read) => read.object.intent().filter(|intent| intent.lock.serial == primary.serial),
             RegisterAnswer::Intent(IntentAnswer::Gone) => None,
             RegisterAnswer::Intent(_) | RegisterAnswer::Written { .. } => return Progress::Failed,
         };
+        let (is_primary, laid_us) = (*primary == self.id, intent.map(|intent| intent.receipt.at_us));
+        let is_overdue = matches!(self.manner, Manner::AbortingOlder(limit_us) if laid_us < Some(limit_us));
         match intent.map(|intent| &intent.lock.role) {
+            Some(Role::Undecided) if is_overdue => {
+                self.phase = if is_primary { Phase::Aborting } else { Phase::AbortingPrimary(primary.clone()) };
+                take(primary, Action::Abort)
+            }
             Some(Role::Undecided) => Progress::Undecided,
-            Some(Role::Committed(members)) if members.contains(&self.id) || mutant("applies unlisted intents") => {
+            _ if is_primary => Progress::Resolved,
+            Some(Role::Committed(secondaries))
+                if secondaries.contains(&self.id) || mutant("applies unlisted intents") =>
+            {
                 take(&self.id, Action::Apply)
             }
-            // If the home was released, the member had been applied before (N5), and the removal does nothing.
-            Some(Role::Committed(_) | Role::Member(_)) | None => take(&self.id, Action::Remove),
+            // If the primary was released, the secondary had been applied before (N5), and the removal does nothing.
+            Some(Role::Committed(_) | Role::Secondary(_)) | None => take(&self.id, Action::Remove),
         }
     }
 }
@@ -147,15 +196,21 @@ fn take(id: &IntentId, action: Action) -> Progress {
     Progress::Ask(vec![Call::step(id, 0, action)])
 }
 
-fn read(home: &IntentId) -> Progress {
-    Progress::Ask(vec![Call { generation: Some(home.serial.generation), ..Call::new(&home.key, Operation::Read) }])
+fn read(primary: &IntentId) -> Progress {
+    Progress::Ask(vec![Call {
+        generation: Some(primary.serial.generation),
+        ..Call::new(&primary.key, Operation::Read)
+    }])
 }
 
-/// The timers of a write that waits for the transactions on its key.
+/// The timers of a request that waits for the transactions on its key.
+///
+/// A primary is aborted once it is as old as the patience. Its age counts from when it was laid, so a request that meets many
+/// intents of a dead coordinator waits only once. If the clocks understate that age, the time for which it was watched counts.
 #[derive(Clone, Debug)]
 pub struct Waiter {
     patience: Duration,
-    /// The home of the last intent that was met, and since when.
+    /// The primary of the last intent that was met, and since when.
     met: Option<(IntentId, Now)>,
 }
 
@@ -163,7 +218,7 @@ impl Waiter {
     const PAUSE_MIN: Duration = Duration::from_millis(2);
     const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-    /// For how long a home may be undecided before others abort it. `round_trip` is that to the farthest member, and `pace` the
+    /// For how long a primary may be undecided before others abort it. `round_trip` is that to the farthest member, and `pace` the
     /// [pace](crate::pace) of the nodes. If all are slow, transactions must not abort each other for ever.
     pub fn patience(round_trip: Duration, pace: Duration) -> Duration {
         Duration::from_secs(1) + 12 * round_trip + 6 * pace.min(Duration::from_secs(1))
@@ -174,19 +229,31 @@ impl Waiter {
         Self { patience, met: None }
     }
 
+    /// Whether a request that began to wait or to work at this time should no longer rely on other coordinators.
+    pub fn is_late(&self, began: Now, now: Now) -> bool {
+        now.saturating_sub(began) >= self.patience / 20
+    }
+
+    /// The manner that aborts a primary which is older than the patience. `wall_us` is the time in µs since 1970.
+    pub fn by_age(&self, wall_us: u64) -> Manner {
+        if mutant("waits anew for each intent") {
+            return Manner::Patient;
+        }
+        Manner::AbortingOlder(wall_us.saturating_sub(self.patience.as_micros() as u64))
+    }
+
     /// How to resolve an intent that was met now. `None`: not yet, because its coordinator is most likely about to do so.
-    pub fn meet(&mut self, key: &Key, lock: &Lock, now: Now) -> Option<Manner> {
-        let home = match &lock.role {
-            Role::Member(home) => home.clone(),
+    pub fn meet(&mut self, key: &Key, lock: &Lock, now: Now, wall_us: u64) -> Option<Manner> {
+        let primary = match &lock.role {
+            Role::Secondary(primary) => primary.clone(),
             Role::Undecided | Role::Committed(_) => IntentId { key: key.clone(), serial: lock.serial },
         };
-        self.met.take_if(|(known, _)| *known != home);
-        let waited = now.saturating_sub(self.met.get_or_insert((home, now)).1);
-        match waited {
-            _ if waited >= self.patience => Some(Manner::Aborting),
-            _ if waited >= self.patience / 20 => Some(Manner::Patient),
-            _ => None,
+        self.met.take_if(|(known, _)| *known != primary);
+        let since = self.met.get_or_insert((primary, now)).1;
+        if now.saturating_sub(since) >= self.patience {
+            return Some(Manner::Aborting);
         }
+        self.is_late(since, now).then(|| self.by_age(wall_us))
     }
 
     /// The pause after this many earlier ones. They grow, and vary so that waiters do not come back together.

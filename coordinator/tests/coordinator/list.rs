@@ -451,7 +451,8 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
 #[test]
 fn a_key_with_only_an_intent_is_reported_but_not_listed() {
     let (dot, lock) = (Round(1).dot(1), Lock { serial: Default::default(), role: Role::Undecided });
-    let intent = Intent { lock, attempt: 1, receipt: Receipt::new(1, dot, 0), effect: Effect::Nothing };
+    let intent =
+        Intent { lock, attempt: 1, receipt: Receipt::new(1, dot, 0), effect: Effect::Nothing, blocks_reads: false };
     let (mut object, metadata) =
         (Object::default(), Metadata { intent: Some(Arc::new(intent)), ..Metadata::default() });
     object.update(&CausalContext::default(), Sibling { dot, value: None, metadata });

@@ -1,4 +1,4 @@
-//! N1 to N11: the real machines of transactions over the real rules of a row, in every order with a few faults.
+//! N1 to N12: the real machines of transactions over the real rules of a row, in every order with a few faults.
 //!
 //! A register is one row here, which takes each request in one step. A run follows a default order, and the search tries every way
 //! to depart from that a few times: another task goes first, a reply is lost, a request arrives late, a sweeper aborts, a
@@ -8,6 +8,7 @@
 
 mod history;
 mod registers;
+mod scenes;
 mod world;
 
 use std::num::NonZeroU64;
@@ -16,15 +17,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::RegisterAnswer;
 use rondo_coordinator::transaction::{
-    Call, Cause, LINES_MAX, Line, Moment, READ_BYTES_MAX, READS_AT_ONCE, Transaction, TransactionAnswer,
-    TransactionRequest, TransactionResult, VALUE_BYTES_MAX, beside_expired_value,
+    Call, Cause, LINES_MAX, Line, READ_BYTES_MAX, READS_AT_ONCE, Transaction, TransactionAnswer, TransactionRequest,
+    TransactionResult, VALUE_BYTES_MAX,
 };
+use rondo_ring::ClusterVersion;
 use rondo_simulation::{Random, Simulation};
 use rondo_storage::Key;
 use rondo_storage::store::{Attempt, Operation};
 
 use history::{Op, Request};
-use world::World;
+use world::{START, World, terms};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -32,6 +34,34 @@ const C: usize = 2;
 
 /// The numbers in the keys at the beginning, the clients' requests, and how often a run departs from the default order.
 struct Case(&'static str, [Option<i64>; 3], Vec<Request>, u32);
+
+/// A case, ready to run.
+struct Run {
+    name: String,
+    world: World,
+    departures: u32,
+}
+
+fn run(Case(name, values, requests, departures): &Case, busy: Option<usize>, version: ClusterVersion) -> Run {
+    let world = World::new(*values, requests, busy, version);
+    Run { name: format!("{name}, cluster version {version}"), world, departures: *departures }
+}
+
+/// Every case at the current cluster version. The last item of a ticket sale is sold, and the sale is retried.
+fn runs() -> Vec<Run> {
+    let mut runs = Vec::from_iter(cases().iter().map(|case| run(case, None, ClusterVersion::HIGHEST)));
+    for (stock, order, is_repeated) in [(A, B, true), (B, A, true), (A, B, false), (B, A, false)] {
+        let sale = Request { id: 1, lines: vec![(stock, Op::Add(-1)), (order, Op::Add(1))], is_repeated: false };
+        let requests = vec![sale.clone(), Request { is_repeated, ..sale }];
+        runs.push(run(&Case("a busy key", [Some(1); 3], requests, 2), Some(stock), ClusterVersion::HIGHEST));
+    }
+    runs
+}
+
+/// Every case during an upgrade, when all checks of a transaction that writes lay intents.
+fn runs_before_upgrade() -> Vec<Run> {
+    cases().iter().map(|case| run(case, None, ClusterVersion::TRANSACTIONS)).collect()
+}
 
 fn cases() -> Vec<Case> {
     let request = |id, lines: &[(usize, Op)]| Request { id, lines: lines.to_vec(), is_repeated: false };
@@ -42,7 +72,7 @@ fn cases() -> Vec<Case> {
     let takes = |id, free, own| request(id, &[(free, Op::Absent), (own, Op::Add(1))]);
     vec![
         Case("alone", ones, vec![transfer(1, A, B)], 4),
-        Case("a home without a value", [None, Some(1), None], vec![takes(1, A, B)], 4),
+        Case("a primary without a value", [None, Some(1), None], vec![takes(1, A, B)], 4),
         Case("gets", ones, vec![transfer(1, A, B), read(2, &[A]), read(3, &[B])], 2),
         Case("a read", ones, vec![transfer(1, A, B), read(2, &[A, B])], 3),
         Case("there and back", ones, vec![transfer(1, A, B), transfer(2, B, A), read(3, &[A, B])], 2),
@@ -61,12 +91,35 @@ fn cases() -> Vec<Case> {
             2,
         ),
         Case(
-            "two refused members",
+            "two refused secondaries",
             [Some(1), Some(1), None],
             vec![
                 request(1, &[(C, Op::Add(1)), (B, Op::Add(-1))]),
                 request(2, &[(C, Op::Absent), (B, Op::Add(-1)), (A, Op::Add(1))]),
             ],
+            2,
+        ),
+        Case(
+            "a checked key changes before the commit",
+            [None; 3],
+            vec![takes(1, B, A), request(2, &[(B, Op::Add(1))]), read(3, &[A])],
+            2,
+        ),
+        Case("checks of each other's keys", [None; 3], vec![takes(1, A, B), takes(2, B, A)], 3),
+        Case(
+            "two checks that never hold together",
+            [Some(1), None, Some(1)],
+            vec![
+                request(1, &[(A, Op::Add(1)), (B, Op::Absent), (C, Op::Absent)]),
+                request(2, &[(B, Op::Add(1))]),
+                request(3, &[(C, Op::Delete)]),
+            ],
+            2,
+        ),
+        Case(
+            "a retry whose check fails by now",
+            [None; 3],
+            vec![takes(1, A, B), request(2, &[(A, Op::Add(1))]), Request { is_repeated: true, ..takes(1, A, B) }],
             2,
         ),
         Case("crossing", ones, vec![all, transfer(2, B, C)], 2),
@@ -109,15 +162,14 @@ fn wander(mut world: World, seed: u64) -> Result<(), String> {
     }
 }
 
-fn wander_in(Case(name, values, requests, _): &Case, seeds: u64) -> Result<(), String> {
-    let world = World::new(*values, requests);
+fn wander_in(Run { name, world, .. }: &Run, seeds: u64) -> Result<(), String> {
     (0..seeds).try_for_each(|seed| wander(world.clone(), seed).map_err(|fault| format!("{name}, seed {seed}: {fault}")))
 }
 
 #[test]
 fn every_order_with_a_few_faults_is_serializable() {
-    for Case(name, values, requests, departures) in cases() {
-        let runs = search(World::new(values, &requests), departures).unwrap_or_else(|fault| panic!("{name}: {fault}"));
+    for Run { name, world, departures } in runs() {
+        let runs = search(world, departures).unwrap_or_else(|fault| panic!("{name}: {fault}"));
         println!("{name}: {runs} runs");
         assert!(runs > 100, "{name} has only {runs} runs");
     }
@@ -125,7 +177,8 @@ fn every_order_with_a_few_faults_is_serializable() {
 
 #[test]
 fn random_orders_with_many_faults_are_serializable() {
-    cases().iter().for_each(|case| wander_in(case, 1_500).unwrap());
+    runs().iter().for_each(|run| wander_in(run, 1_500).unwrap());
+    runs_before_upgrade().iter().for_each(|run| wander_in(run, 300).unwrap());
 }
 
 #[test]
@@ -133,31 +186,32 @@ fn a_broken_rule_is_noticed() {
     let mutants = [
         "writes pass intents",
         "checks lay no intent",
-        "commits without its home",
+        "commits without its primary",
         "aborts after a commit",
         "drops without asking",
         "finishes any intent",
         "answers at the commit",
-        "releases the home early",
+        "releases the primary early",
         "reads pass intents",
         "does not read again",
         "prepares in spite of a receipt",
-        "refuses without its home",
+        "refuses without its primary",
         "names any refused line",
         "reads several keys once",
         "reaps intents",
         "trusts a missing receipt",
+        "trusts a key that has forgotten",
+        "refuses a retry at one key",
+        "reads pass validated checks",
+        "reads several checks once",
+        "validates with higher keys",
     ];
     let survivors = mutants.into_iter().filter(|&mutant| {
         let simulation = Simulation { random: Random::new(0), mutant, reached: Default::default(), told: Vec::new() };
         rondo_simulation::replace(Some(simulation));
         let (few, many) = (
-            || cases().iter().all(|it| wander_in(it, 200).is_ok()),
-            || {
-                cases().into_iter().all(|Case(_, values, requests, departures)| {
-                    search(World::new(values, &requests), departures).is_ok()
-                })
-            },
+            || runs().iter().chain(&runs_before_upgrade()).all(|run| wander_in(run, 200).is_ok()),
+            || runs().into_iter().all(|run| search(run.world, run.departures).is_ok()),
         );
         let survives = few() && many();
         rondo_simulation::replace(None);
@@ -195,13 +249,14 @@ fn read_values_of(bytes: usize) -> (TransactionResult, usize) {
     let Ok(RegisterAnswer::Read(mut read)) = registers.carry_out(&call) else { panic!("the key has a value") };
     read.object.siblings[0].value = Some(Bytes::from(vec![0; bytes]));
     let line = |key: usize| Line { key: Key::new("b", &key.to_string()).unwrap(), operation: Operation::Read };
-    let (lines, attempt, now) = ((0..LINES_MAX).map(line).collect(), Attempt::default(), Duration::ZERO);
+    let (lines, attempt) = ((0..LINES_MAX).map(line).collect(), Attempt::default());
     let request = TransactionRequest { lines, id: NonZeroU64::MIN, attempt, deadline: Duration::from_secs(1) };
-    let ((mut transaction, mut turn), mut reads) = (Transaction::start(request, 1, now), 0);
+    let ((mut transaction, mut turn), mut reads) =
+        (Transaction::start(request, terms(ClusterVersion::HIGHEST), 1, START), 0);
     while turn.answer.is_none() {
         reads += turn.calls.len();
         let replies = turn.calls.iter().map(|_| Ok(RegisterAnswer::Read(read.clone()))).collect();
-        turn = transaction.on_replies(replies, Moment { now, wall_us: 0 });
+        turn = transaction.on_replies(replies, START);
     }
     (turn.answer.unwrap(), reads)
 }
@@ -213,27 +268,4 @@ fn a_read_stops_once_its_values_exceed_the_limit() {
     assert_eq!(reads, 2 * LINES_MAX);
     let (answer, reads) = read_values_of(READ_BYTES_MAX / READS_AT_ONCE);
     assert_eq!((answer.err().map(|failed| failed.cause), reads), (Some(Cause::ReadsTooLarge), 2 * READS_AT_ONCE));
-}
-
-#[test]
-fn a_read_waits_for_a_transaction_that_has_checked_a_value_before_it_expired() {
-    const EXPIRES_US: u64 = registers::BEGINNING_US + 1;
-    let mut registers = registers::Registers::new([Some(1), None, None]);
-    registers.rows[0].siblings[0].metadata.expires_us = EXPIRES_US;
-    let (key, operation) = (registers::KEYS[0].clone(), Operation::Read);
-    let read = Call { key, operation, generation: None, waits: false, was_attempted: false, is_held: false };
-    let waits = |registers: &mut registers::Registers| {
-        let reply = registers.carry_out(&read);
-        [EXPIRES_US - 1, EXPIRES_US].map(|now_us| beside_expired_value(&reply, || now_us).is_some())
-    };
-    let lines = vec![Line { key: read.key.clone(), operation: Operation::check(None) }];
-    let (id, attempt) = (NonZeroU64::new(world::write_id(1)).unwrap(), Attempt::default());
-    let request = TransactionRequest { lines, id, attempt, deadline: Duration::from_secs(1) };
-    let (mut transaction, prepare) = Transaction::start(request, 1, Duration::ZERO);
-    assert_eq!(waits(&mut registers), [false, false]);
-    let laid = registers.carry_out(&prepare.calls[0]);
-    assert_eq!(waits(&mut registers), [false, true]);
-    let ending = transaction.on_replies(vec![laid], Moment { now: Duration::ZERO, wall_us: 0 });
-    registers.carry_out(&ending.calls[0]).unwrap();
-    assert_eq!(waits(&mut registers), [false, false]);
 }

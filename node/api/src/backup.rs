@@ -138,7 +138,7 @@ pub struct Page {
     /// What the rows add to the partition's Merkle root. It follows the other fields, where earlier releases ignore it.
     #[serde(skip)]
     pub digest: Option<u64>,
-    /// Whether a row is the committed home of a transaction, whose other keys may lack their new versions. It follows the digest.
+    /// Whether a row is the committed primary of a transaction, whose other keys may lack their new versions. It follows the digest.
     #[serde(skip)]
     pub has_commit: bool,
 }

@@ -76,7 +76,7 @@ struct Copy<'a> {
     /// What the earlier backup holds, by bucket, without the partitions that this one has itself.
     shared: &'a Mutex<BTreeMap<String, LiveCount>>,
     pace: Mutex<Pace>,
-    /// Whether a page had the committed home of a transaction.
+    /// Whether a page had the committed primary of a transaction.
     has_commit: &'a AtomicBool,
 }
 

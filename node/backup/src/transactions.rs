@@ -5,9 +5,9 @@
 //!
 //! | that member stores the commit | what the backup has |
 //! |---|---|
-//! | before its first answer | The member is quiet, so the home was released. A majority had each new version before the copy. |
+//! | before its first answer | The member is quiet, so the primary was released. A majority had each new version before the copy. |
 //! | between its answers | Unknown, and the mark has changed. |
-//! | after its last answer | Nothing, unless it has copied the home from an owner that was faster. That row shows the commit. |
+//! | after its last answer | Nothing, unless it has copied the primary from an owner that was faster. That row shows the commit. |
 
 use std::convert::Infallible;
 use std::pin::pin;

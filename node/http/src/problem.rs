@@ -209,6 +209,13 @@ impl Problem {
         self
     }
 
+    /// The problem of a retry. A node that turns it away or runs out of time has not found out whether an earlier attempt was
+    /// applied, so it must not say that none was.
+    pub(crate) fn of_retry(self) -> Self {
+        let says_not_applied = self.0.members.outcome.as_deref() == Some(NOT_APPLIED);
+        if says_not_applied && self.kind().is_retryable() { self.outcome(Outcome::Unknown) } else { self }
+    }
+
     /// Replaces the number of seconds in `Retry-After`.
     pub(crate) fn retry_after(mut self, wait: Duration) -> Self {
         self.0.headers.retain(|(name, _)| *name != RETRY_AFTER);

@@ -34,7 +34,7 @@ use crate::routes::kv::objects;
 use crate::routes::route::{Found, Route};
 use crate::state::{HttpState, SharedHttpState};
 use crate::telemetry::metrics::Operation;
-use crate::telemetry::request_id::X_REQUEST_ID;
+use crate::telemetry::request_id::{IdempotencyKey, X_REQUEST_ID};
 use crate::telemetry::request_timing::RequestTiming;
 use crate::telemetry::slow;
 use crate::telemetry::trace::TraceParent;
@@ -138,7 +138,10 @@ impl Http {
         });
         let routed = routed.await;
         drop(incoming);
-        let routed = routed.unwrap_or_else(|panicked| Err(panicked.into()));
+        let mut routed = routed.unwrap_or_else(|panicked| Err(panicked.into()));
+        if matches!(operation, Operation::Transaction) && IdempotencyKey::marks_retry(&parts.headers) {
+            routed = routed.map_err(Problem::of_retry);
+        }
         let mut response = routed.unwrap_or_else(|problem| problem.respond(&id).map(Either::Left));
         for warning in warnings {
             warning.add_to(response.headers_mut());

@@ -31,15 +31,15 @@ pub struct IntentId {
     pub serial: Serial,
 }
 
-/// The part that an intent has in its transaction. The *home* is the intent on the lowest key, and records the decision.
+/// The part that an intent has in its transaction. The *primary* is the intent on the lowest locked key, and records the decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It is the home, and the transaction may still commit or be aborted.
+    /// It is the primary, and the transaction may still commit or be aborted.
     Undecided,
-    /// It is the home, and the transaction has happened. These other intents belong to it.
+    /// It is the primary, and the transaction has happened. These other intents belong to it.
     Committed(Vec<IntentId>),
-    /// It follows this home.
-    Member(IntentId),
+    /// It follows this primary.
+    Secondary(IntentId),
 }
 
 /// What a request that meets an intent needs to resolve it.
@@ -54,7 +54,7 @@ pub struct Lock {
 /// What becomes of the register if the intent is applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It stays as it is: the line is a check, or the home has been applied.
+    /// It stays as it is: the line is a check, or the primary has been applied.
     Nothing,
     /// It gets this version, which is named then.
     Write(Sibling),
@@ -69,10 +69,12 @@ pub struct Intent {
     pub lock: Lock,
     /// The [attempt](Prepare::attempt) that laid it.
     pub attempt: u64,
-    /// The receipt that it leaves when it is applied, without its dot and its sum.
+    /// The receipt that it leaves when it is applied, without its dot and its sum. Until then, its time is when the intent was laid.
     pub receipt: Receipt,
     /// What it does then.
     pub effect: Effect,
+    /// Whether reads wait for it too. Its transaction has checks without intents, and takes effect when it validates them.
+    pub blocks_reads: bool,
 }
 
 impl Intent {
@@ -81,7 +83,7 @@ impl Intent {
         !matches!(self.effect, Effect::Nothing)
     }
 
-    /// Whether it is the home of a transaction that has happened.
+    /// Whether it is the primary of a transaction that has happened.
     pub fn is_committed(&self) -> bool {
         matches!(self.lock.role, Role::Committed(_))
     }
@@ -94,7 +96,7 @@ impl Intent {
     /// The intent in a [summary](Object::summary), which only tells that there is one. It has no value and no keys.
     pub(crate) fn summary(&self) -> Self {
         let lock = Lock { serial: self.lock.serial, role: Role::Undecided };
-        Self { lock, attempt: self.attempt, receipt: self.receipt, effect: Effect::Nothing }
+        Self { lock, attempt: self.attempt, receipt: self.receipt, effect: Effect::Nothing, blocks_reads: false }
     }
 }
 
@@ -119,17 +121,33 @@ impl Object {
     }
 }
 
-/// The request to judge one line of a transaction, and to lay its intent.
+/// A request about one line of a transaction. Usually it judges the line, and lays its intent.
 #[derive(Clone, Debug)]
 pub struct Prepare {
     /// A write, an addition or a check. All lines of a transaction have the same write id.
     pub line: Operation,
     /// A random number that the lines of one attempt share. A prepare that arrives twice finds its own intent by it.
     pub attempt: u64,
-    /// The home. `None` if this line is to be the home, or lays no intent.
-    pub home: Option<IntentId>,
-    /// Whether the line is only judged.
-    pub is_trial: bool,
+    /// The primary. `None` if this line is to be the primary, or lays no intent.
+    pub primary: Option<IntentId>,
+    /// What the key is to do.
+    pub purpose: Purpose,
+}
+
+/// What a [`Prepare`] asks of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// Judge the line, lay its intent, and say whether an earlier attempt may be forgotten. From cluster version 10 on.
+    Lay {
+        /// See [`Intent::blocks_reads`].
+        blocks_reads: bool,
+    },
+    /// Like `Lay`, at cluster version 9. There, only the primary decides on a retry, and refuses one that it may have forgotten.
+    LayOrRefuse,
+    /// Only judge the line.
+    Trial,
+    /// Only say whether the transaction has committed. From cluster version 10 on.
+    Recall,
 }
 
 /// A request about one intent. It does nothing to any other intent, so it may be repeated, and may arrive late.
@@ -146,13 +164,13 @@ pub struct Step {
 /// What a [`Step`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Applies an undecided home, and lists these members in it.
+    /// Applies an undecided primary, and lists these secondaries in it.
     Commit(Vec<IntentId>),
-    /// Removes an undecided home.
+    /// Removes an undecided primary.
     Abort,
-    /// Applies a member, and removes it.
+    /// Applies a secondary, and removes it.
     Apply,
-    /// Removes a member that does not count, or a committed home whose members are applied.
+    /// Removes a secondary that does not count, or a committed primary whose secondaries are applied.
     Remove,
     /// Only looks for the receipt.
     Recall,
@@ -163,8 +181,12 @@ pub enum Action {
 pub enum IntentAnswer {
     /// The key has this intent of the attempt.
     Laid(Serial),
-    /// The line of a [trial](Prepare::is_trial) holds.
+    /// Like `Laid`, but the key may have forgotten that an earlier attempt has committed.
+    LaidInDoubt(Serial),
+    /// The line of a [trial](Purpose::Trial) holds.
     Holds,
+    /// A [recall](Purpose::Recall) has found that no attempt has committed.
+    New,
     /// The step has found its intent, and has removed it.
     Removed,
     /// The key has no intent to which the step applies. After a commit: the attempt has not committed, and never will.

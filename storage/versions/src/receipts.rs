@@ -214,6 +214,16 @@ impl Receipts {
         self.iter().filter(|it| it.is_repeated && it.at_us > self.settled_us).count() >= Self::REPEATED_MAX
     }
 
+    /// Makes room for a repeated request in a register, by giving up the oldest one. No absent owner of a register can hold a twin,
+    /// so that only makes the row refuse a first attempt which arrives even later.
+    pub(crate) fn make_room(&mut self) {
+        while self.is_full() {
+            let oldest = self.iter().find(|receipt| receipt.is_repeated && receipt.at_us > self.settled_us);
+            self.settled_us = oldest.expect("invariant: a full row has repeated requests").at_us;
+            self.drop_forgotten(self.answered());
+        }
+    }
+
     /// Notes an attempt. It becomes the latest receipt even if this node's clock is behind. Otherwise it could fall below what
     /// another owner has forgotten, the next merge would drop it, and the request's repetition would be carried out again.
     pub fn add(&mut self, mut receipt: Receipt) {

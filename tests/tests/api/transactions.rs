@@ -93,7 +93,7 @@ fn each_line_is_answered_like_a_request_of_its_own() {
 fn a_refusal_names_its_line_and_changes_nothing() {
     let cluster = cluster();
     let etag = at(&cluster[0], "PUT", "exact/no-m").body("5").send().expect(204).etag();
-    // The other key comes before and after the refused one, so that each is the home once.
+    // The other key comes before and after the refused one, so that each is the primary once.
     for other in ["exact/no-a", "exact/no-z"] {
         for (op, fields, status, name) in [
             ("add", json!({"add": -6, "min": 0}), 409, "out-of-bounds"),
@@ -207,6 +207,30 @@ fn a_repetition_counts_once_at_any_node() {
 }
 
 #[test]
+fn a_sale_that_is_retried_after_the_stock_has_forgotten_it_is_replayed() {
+    let cluster = cluster();
+    for stock in ["exact/sale-a", "exact/sale-z"] {
+        let sell = |order: &str| {
+            let guard =
+                line("put", &format!("exact/sale-of-{stock}-{order}"), json!({"value": 1, "if_none_match": "*"}));
+            let lines = [line("add", stock, json!({"add": -1, "min": 0})), guard];
+            transaction(&cluster[1], &lines).header("Idempotency-Key", order)
+        };
+        at(&cluster[0], "PUT", stock).body("2").send().expect(204);
+        assert_eq!(sell("first").send().expect(200).header("Idempotency-Replayed"), None);
+        for number in 0..130 {
+            at(&cluster[0], "POST", &format!("{stock}?add=0")).header("Idempotency-Key", number).send().expect(200);
+        }
+        results(sell("second").header("Idempotency-Age", 20_000));
+        for retry in [sell("first"), sell("first").header("Idempotency-Age", 20_000)] {
+            assert_eq!(retry.send().expect(200).header("Idempotency-Replayed"), Some("true"));
+        }
+        refused(sell("third").header("Idempotency-Age", 20_000), 409, "out-of-bounds", Some(1));
+        assert_eq!(get(&cluster[2], stock).text(), "0");
+    }
+}
+
+#[test]
 fn conflicts_are_no_errors_and_each_read_has_the_same_sum() {
     let cluster = &*cluster();
     let accounts = ["exact/sum-a", "exact/sum-b", "exact/sum-c"];
@@ -244,7 +268,7 @@ fn transactions_begin_with_cluster_version_9_and_are_counted() {
 }
 
 #[test]
-fn an_intent_whose_home_is_out_of_reach_is_reported_until_that_is_back() {
+fn an_intent_whose_primary_is_out_of_reach_is_reported_until_that_is_back() {
     let cluster = &Cluster::for_faults(2).start();
     cluster[0].set_bucket("single", &json!({"mode": "linearizable", "n": 1})).expect(200);
     let key_on = |node: &Node, prefix: &str| {
@@ -261,7 +285,7 @@ fn an_intent_whose_home_is_out_of_reach_is_reported_until_that_is_back() {
                 drop(transaction(&cluster[1], &lines).try_send());
             }
         });
-        // The node of the home is frozen again and again, until that happens between two steps.
+        // The node of the primary is frozen again and again, until that happens between two steps.
         eventually(2 * SOON, "an intent without its coordinator", || {
             cluster[1].resume();
             cluster[1].get("/livez");

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
 use rondo_storage::store::{Group, Operation};
-use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, Prepare, Serial, Step};
+use rondo_storage::versions::intent::{Action, Encoded, IntentAnswer, Prepare, Purpose, Serial, Step};
 use rondo_storage::versions::register::Bounds;
 use rondo_storage::versions::{Generation, Object, Round};
 
@@ -19,6 +19,18 @@ use crate::wire::{
 
 /// In the flags of a proposal: the time of the request follows. Only from cluster version 9 on.
 const HAS_TIME: u8 = 2;
+
+/// The code of each kind of prepare, with its purpose and whether it names a primary.
+const PREPARES: [(u8, (Purpose, bool)); 8] = [
+    (6, (Purpose::LayOrRefuse, false)),
+    (7, (Purpose::LayOrRefuse, true)),
+    (9, (Purpose::Trial, false)),
+    (10, (Purpose::Recall, false)),
+    (11, (Purpose::Lay { blocks_reads: false }, false)),
+    (12, (Purpose::Lay { blocks_reads: false }, true)),
+    (13, (Purpose::Lay { blocks_reads: true }, false)),
+    (14, (Purpose::Lay { blocks_reads: true }, true)),
+];
 
 pub(super) fn put_message(out: &mut Vec<u8>, message: &RegisterMessage) {
     match message {
@@ -196,13 +208,11 @@ fn put_operation(out: &mut Vec<u8>, operation: &Operation) {
             put_change(out, change);
         }
         Operation::Prepare(prepare) => {
-            out.push(match (&prepare.home, prepare.is_trial) {
-                (Some(_), _) => 7,
-                (None, false) => 6,
-                (None, true) => 9,
-            });
+            let kind = (prepare.purpose, prepare.primary.is_some());
+            let found = PREPARES.iter().find(|(_, known)| *known == kind);
+            out.push(found.expect("invariant: only a prepare that lays an intent names a primary").0);
             out.extend_from_slice(&prepare.attempt.to_le_bytes());
-            prepare.home.iter().for_each(|home| put_encoded(out, home));
+            prepare.primary.iter().for_each(|primary| put_encoded(out, primary));
             put_operation(out, &prepare.line);
         }
         Operation::Resolve(step) => {
@@ -229,13 +239,15 @@ fn take_operation(input: &mut Bytes) -> Result<Operation, WireError> {
     Ok(match take_u8(input)? {
         0 => Operation::Read,
         3 => Operation::Settle,
-        kind @ (6 | 7 | 9) => {
-            let (attempt, home) = (take_u64(input)?, (kind == 7).then(|| take_encoded(input)).transpose()?);
-            let (is_trial, kind) = (kind == 9, take_u8(input)?);
-            Operation::Prepare(Box::new(Prepare { line: take_line(input, kind)?, attempt, home, is_trial }))
-        }
         8 => Operation::Resolve(Box::new(take_encoded(input)?)),
-        kind => take_line(input, kind)?,
+        kind => match PREPARES.iter().find(|(code, _)| *code == kind) {
+            Some(&(_, (purpose, has_primary))) => {
+                let (attempt, primary) = (take_u64(input)?, has_primary.then(|| take_encoded(input)).transpose()?);
+                let kind = take_u8(input)?;
+                Operation::Prepare(Box::new(Prepare { line: take_line(input, kind)?, attempt, primary, purpose }))
+            }
+            None => take_line(input, kind)?,
+        },
     })
 }
 
@@ -262,28 +274,37 @@ pub(super) fn take_encoded<T: Encoded>(input: &mut Bytes) -> Result<T, WireError
 }
 
 fn put_intent_answer(out: &mut Vec<u8>, answer: IntentAnswer) {
-    match answer {
-        IntentAnswer::Laid(Serial { generation, counter }) => {
-            out.push(0);
-            out.extend_from_slice(&generation.0.to_le_bytes());
-            out.extend_from_slice(&counter.to_le_bytes());
-        }
-        IntentAnswer::Removed => out.push(1),
-        IntentAnswer::Gone => out.push(2),
-        IntentAnswer::Repeated => out.push(3),
-        IntentAnswer::Holds => out.push(4),
+    let (code, serial) = match answer {
+        IntentAnswer::Laid(serial) => (0, Some(serial)),
+        IntentAnswer::Removed => (1, None),
+        IntentAnswer::Gone => (2, None),
+        IntentAnswer::Repeated => (3, None),
+        IntentAnswer::Holds => (4, None),
+        IntentAnswer::LaidInDoubt(serial) => (5, Some(serial)),
+        IntentAnswer::New => (6, None),
+    };
+    out.push(code);
+    if let Some(Serial { generation, counter }) = serial {
+        out.extend_from_slice(&generation.0.to_le_bytes());
+        out.extend_from_slice(&counter.to_le_bytes());
     }
 }
 
 fn take_intent_answer(input: &mut Bytes) -> Result<IntentAnswer, WireError> {
     Ok(match take_u8(input)? {
-        0 => IntentAnswer::Laid(Serial { generation: Generation(take_u32(input)?), counter: take_u64(input)? }),
+        0 => IntentAnswer::Laid(take_serial(input)?),
         1 => IntentAnswer::Removed,
         2 => IntentAnswer::Gone,
         3 => IntentAnswer::Repeated,
         4 => IntentAnswer::Holds,
+        5 => IntentAnswer::LaidInDoubt(take_serial(input)?),
+        6 => IntentAnswer::New,
         _ => return Err(WireError::Value("answer about an intent")),
     })
+}
+
+fn take_serial(input: &mut Bytes) -> Result<Serial, WireError> {
+    Ok(Serial { generation: Generation(take_u32(input)?), counter: take_u64(input)? })
 }
 
 pub(super) fn put_reply(out: &mut Vec<u8>, reply: &RegisterReply) {

@@ -1,7 +1,7 @@
 //! Arbitrary messages about registers and transactions. The strategies are boxed, because their trees would overflow the stack.
 
 use rondo_storage::versions::Generation;
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Lock, Prepare, Role, Serial, Step};
+use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Lock, Prepare, Purpose, Role, Serial, Step};
 
 use super::*;
 
@@ -15,15 +15,19 @@ fn intent_id() -> impl Strategy<Value = IntentId> {
 
 fn operation() -> impl Strategy<Value = Operation> {
     let others = proptest::sample::select(vec![Action::Abort, Action::Apply, Action::Remove, Action::Recall]);
+    let purpose = prop_oneof![
+        any::<bool>().prop_map(|blocks_reads| Purpose::Lay { blocks_reads }),
+        proptest::sample::select(vec![Purpose::LayOrRefuse, Purpose::Trial, Purpose::Recall])
+    ];
     let action = prop_oneof![vec(intent_id(), 0..3).prop_map(Action::Commit), others];
     prop_oneof![
         Just(Operation::Read),
         Just(Operation::Settle),
         line(),
-        (line(), any::<u64>(), proptest::option::of(intent_id()), any::<bool>()).prop_map(
-            |(line, attempt, home, is_trial)| {
-                let is_trial = is_trial && home.is_none();
-                Operation::Prepare(Box::new(Prepare { line, attempt, home, is_trial }))
+        (line(), any::<u64>(), proptest::option::of(intent_id()), purpose).prop_map(
+            |(line, attempt, primary, purpose)| {
+                let primary = primary.filter(|_| !matches!(purpose, Purpose::Trial | Purpose::Recall));
+                Operation::Prepare(Box::new(Prepare { line, attempt, primary, purpose }))
             }
         ),
         (serial(), any::<u64>(), action).prop_map(|(serial, request, action)| Operation::Resolve(Box::new(Step {
@@ -100,14 +104,15 @@ pub(super) fn register_reply() -> impl Strategy<Value = RegisterReply> {
         IntentAnswer::Removed,
         IntentAnswer::Gone,
         IntentAnswer::Repeated,
+        IntentAnswer::New,
     ]);
     let role = prop_oneof![
         Just(Role::Undecided),
         vec(intent_id(), 0..3).prop_map(Role::Committed),
-        intent_id().prop_map(Role::Member)
+        intent_id().prop_map(Role::Secondary)
     ];
     prop_oneof![
-        prop_oneof![serial().prop_map(IntentAnswer::Laid), others]
+        prop_oneof![serial().prop_map(IntentAnswer::Laid), serial().prop_map(IntentAnswer::LaidInDoubt), others]
             .prop_map(|answer| RegisterReply::Answered(Ok(RegisterAnswer::Intent(answer)))),
         (serial(), role)
             .prop_map(|(serial, role)| RegisterReply::Answered(Err(Failure::Locked(Box::new(Lock { serial, role }))))),

@@ -30,6 +30,8 @@ pub(super) enum Told {
     Refused(usize),
     NotApplied,
     Unknown,
+    /// Like `Unknown`, because the keys may have forgotten an earlier attempt.
+    Forgotten,
 }
 
 /// A request, with the steps of the run at which it began and was answered.
@@ -49,7 +51,8 @@ pub(super) fn is_explained(
     done: &[(u64, Vec<Option<i64>>)],
     last: Values,
 ) -> bool {
-    let may_be_left_out = |record: &Record<'_>| matches!(record.told, Told::Unknown | Told::NotApplied);
+    let may_be_left_out =
+        |record: &Record<'_>| matches!(record.told, Told::Unknown | Told::Forgotten | Told::NotApplied);
     if values == last && open.iter().all(may_be_left_out) {
         return true;
     }
@@ -62,7 +65,7 @@ pub(super) fn is_explained(
         let earlier = done.iter().find(|(id, _)| *id == request.id).map(|(_, sums)| sums);
         let fits = |sums: &[Option<i64>]| match told {
             Told::Done(known) => known.iter().zip(sums).all(|(known, sum)| known.is_none() || known == sum),
-            other => *other == Told::Unknown,
+            other => matches!(other, Told::Unknown | Told::Forgotten),
         };
         match (told, earlier) {
             (Told::Read(seen), _) => {

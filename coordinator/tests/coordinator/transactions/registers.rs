@@ -40,7 +40,10 @@ pub(super) struct Registers {
     /// Rises with each version of any key.
     pub(super) sequence: u32,
     pub(super) now_us: u64,
+    /// If this is set, other clients write only this key, so all other keys keep their receipts.
+    pub(super) busy: Option<usize>,
     stable: StableContext,
+    has_reaped: bool,
 }
 
 impl Registers {
@@ -65,8 +68,9 @@ impl Registers {
         for key in 0..KEYS.len() {
             let row = &self.rows[key];
             if self.stable.can_reap(row) && !row.awaits_repetition(self.now_us) {
+                self.has_reaped |= row.has_receipts();
                 self.rows[key] = Object::default();
-            } else if row.has_value() && row.intent().is_none() {
+            } else if row.has_value() && row.intent().is_none() && self.busy.is_none_or(|busy| busy == key) {
                 (first_id..=first_id + PastWrite::KEPT as u64).for_each(|id| self.add(key, 0, id));
             }
         }
@@ -87,7 +91,7 @@ impl Registers {
             expected: None,
             has_exact_writes: true,
             is_trusted: true,
-            node: &Leader,
+            node: &Leader { has_reaped: self.has_reaped },
         };
         let judgement = match judge(row, operation, attempted_after, &facts) {
             Ok(Verdict::Keep(kept)) => kept.judgement,
@@ -113,7 +117,9 @@ impl Registers {
                     store: None,
                 }))
             }
-            Judgement::Written { dot, sum } => Ok(RegisterAnswer::Written { write: written(dot), sum }),
+            Judgement::Written { dot, sum } | Judgement::Replayed { dot, sum } => {
+                Ok(RegisterAnswer::Written { write: written(dot), sum })
+            }
             Judgement::Intent(answer) => Ok(RegisterAnswer::Intent(answer)),
             Judgement::Locked(lock) => Err(Failure::Locked(lock)),
             Judgement::Refused { etag, context } => {
@@ -138,11 +144,14 @@ fn written(dot: Dot) -> WriteAnswer {
         sloppy: false,
         has_counters: false,
         citations: Default::default(),
+        is_replayed: false,
         sum: None,
     }
 }
 
-struct Leader;
+struct Leader {
+    has_reaped: bool,
+}
 
 impl Node for Leader {
     fn next_counter(&self, _: u64, _: u64) -> Option<u64> {
@@ -158,7 +167,7 @@ impl Node for Leader {
     }
 
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
-        reapable_us
+        if self.has_reaped { reapable_us } else { 0 }
     }
 
     fn has_ended_request(&self, _: u64) -> bool {

@@ -5,10 +5,11 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use rondo_coordinator::transaction::{
-    Call, Cause, Line, Manner, Moment, Progress, Reply, Resolution, Transaction, TransactionAnswer, TransactionRequest,
-    TransactionResult, Turn, obstacle,
+    Call, Cause, Line, Manner, Moment, Obstacle, Obstacles, Progress, Reply, Resolution, Terms, Transaction,
+    TransactionAnswer, TransactionRequest, TransactionResult, Turn,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer};
+use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
 use rondo_storage::store::{Attempt, Condition, Operation};
 use rondo_storage::versions::Metadata;
@@ -19,6 +20,12 @@ use super::registers::{BEGINNING_US, KEYS, Registers, addition, change, number};
 
 const MOVES_MAX: usize = 2_000;
 const AGE: Duration = Duration::from_secs(600);
+
+pub(super) const START: Moment = Moment { now: Duration::ZERO, wall_us: BEGINNING_US };
+
+pub(super) fn terms(cluster_version: ClusterVersion) -> Terms {
+    Terms { cluster_version, checks_at_once: KEYS.len(), knows_time: true }
+}
 
 /// The write id of a request with this `Idempotency-Key`.
 pub(super) fn write_id(key: u64) -> u64 {
@@ -51,6 +58,7 @@ impl Move {
 #[derive(Clone)]
 struct Task {
     call: Rc<Call>,
+    obstacles: Obstacles,
     resolving: Option<Resolving>,
     /// The number of the latest version when it last met an intent.
     met_at: u32,
@@ -63,6 +71,7 @@ struct Task {
 struct Resolving {
     /// The reply to the task's own call.
     met: Reply,
+    may_pass: bool,
     resolution: Resolution,
     calls: Vec<Call>,
     replies: Vec<Reply>,
@@ -91,7 +100,14 @@ pub(super) struct World {
 
 impl Task {
     fn new(call: Call) -> Self {
-        Self { call: Rc::new(call), resolving: None, met_at: 0, waits_at: None, reply: None }
+        Self {
+            call: Rc::new(call),
+            obstacles: Obstacles::default(),
+            resolving: None,
+            met_at: 0,
+            waits_at: None,
+            reply: None,
+        }
     }
 
     fn next_call(&self) -> &Call {
@@ -99,16 +115,21 @@ impl Task {
     }
 
     fn on_reply(&mut self, reply: Reply, sequence: u32) {
-        let (met, resolution, progress) = match self.resolving.take() {
+        let (met, may_pass, resolution, progress) = match self.resolving.take() {
             None => {
-                let lock = obstacle(&reply).filter(|lock| self.call.waits || matches!(lock.role, Role::Member(_)));
-                let Some(lock) = lock else {
+                let obstacle = self.obstacles.find(&reply, || 0).filter(|_| !self.call.is_held);
+                let Some(Obstacle { lock, may_pass }) = obstacle else {
                     self.reply = Some(reply);
                     return;
                 };
-                let (resolution, progress) = Resolution::start(&self.call.key, lock, Manner::Patient);
+                let met = if may_pass { reply } else { Err(Failure::Locked(Box::new(lock.clone()))) };
+                if !self.call.waits && !matches!(lock.role, Role::Secondary(_)) {
+                    self.reply = Some(met);
+                    return;
+                }
+                let (resolution, progress) = Resolution::start(&self.call.key, &lock, Manner::Patient);
                 self.met_at = sequence;
-                (reply, resolution, progress)
+                (met, may_pass, resolution, progress)
             }
             Some(mut resolving) => {
                 resolving.replies.push(reply);
@@ -117,12 +138,14 @@ impl Task {
                     return;
                 }
                 let progress = resolving.resolution.on_replies(&resolving.replies);
-                (resolving.met, resolving.resolution, progress)
+                (resolving.met, resolving.may_pass, resolving.resolution, progress)
             }
         };
         match progress {
-            Progress::Ask(calls) => self.resolving = Some(Resolving { met, resolution, calls, replies: Vec::new() }),
-            Progress::Undecided if self.call.waits => self.waits_at = Some(self.met_at),
+            Progress::Ask(calls) => {
+                self.resolving = Some(Resolving { met, may_pass, resolution, calls, replies: Vec::new() })
+            }
+            Progress::Undecided if self.call.waits && !may_pass => self.waits_at = Some(self.met_at),
             Progress::Undecided => self.reply = Some(met),
             Progress::Resolved if met.is_ok() && mutant("does not read again") => self.reply = Some(met),
             Progress::Resolved | Progress::Failed => {}
@@ -131,7 +154,7 @@ impl Task {
 }
 
 impl Client {
-    fn new(request: &Request) -> Self {
+    fn new(place: usize, request: &Request, cluster_version: ClusterVersion) -> Self {
         let (id, is_repeated) = (write_id(request.id), request.is_repeated);
         let line = |&(key, op): &(usize, Op)| {
             let operation = match op {
@@ -149,8 +172,7 @@ impl Client {
         } else {
             let attempt = Attempt { is_repeated, since_us: BEGINNING_US, asked_us: BEGINNING_US, ..Attempt::default() };
             let asked = TransactionRequest { lines, id: NonZeroU64::new(id).unwrap(), attempt, deadline: AGE * 1_000 };
-            let random = request.id << 32 | u64::from(is_repeated) << 16;
-            let (machine, turn) = Transaction::start(asked, random, Duration::ZERO);
+            let (machine, turn) = Transaction::start(asked, terms(cluster_version), (place as u64) << 32, START);
             (Some(Rc::new(machine)), turn.calls)
         };
         let tasks = calls.into_iter().map(Task::new).collect();
@@ -177,7 +199,9 @@ impl Client {
 
 fn told(result: TransactionResult) -> Told {
     match result {
-        Ok(TransactionAnswer::Written(lines)) => Told::Done(lines.iter().map(|it| it.as_ref()?.sum).collect()),
+        Ok(TransactionAnswer::Written(lines) | TransactionAnswer::Replayed(lines)) => {
+            Told::Done(lines.iter().map(|it| it.as_ref()?.sum).collect())
+        }
         Ok(TransactionAnswer::Read { reads, .. }) => {
             Told::Read(reads.iter().map(|read| number(&read.object)).collect())
         }
@@ -185,6 +209,7 @@ fn told(result: TransactionResult) -> Told {
             (Cause::Key(Failure::ConditionFailed { .. } | Failure::Document(_)), _) => {
                 Told::Refused(failure.line.unwrap())
             }
+            (Cause::Key(Failure::OutcomeForgotten), _) => Told::Forgotten,
             (_, Outcome::NotApplied) => Told::NotApplied,
             (_, Outcome::Unknown) => Told::Unknown,
         },
@@ -192,9 +217,13 @@ fn told(result: TransactionResult) -> Told {
 }
 
 impl World {
-    pub(super) fn new(first: Values, requests: &[Request]) -> Self {
-        let clients = requests.iter().map(Client::new).collect();
-        Self { first, registers: Registers::new(first), clients, current: 0, late: None, moves: Vec::new() }
+    /// See [`Registers::busy`].
+    pub(super) fn new(first: Values, requests: &[Request], busy: Option<usize>, version: ClusterVersion) -> Self {
+        let clients =
+            requests.iter().enumerate().map(|(place, request)| Client::new(place, request, version)).collect();
+        let mut registers = Registers::new(first);
+        registers.busy = busy;
+        Self { first, registers, clients, current: 0, late: None, moves: Vec::new() }
     }
 
     /// The default move first. None at the end of the run.
@@ -265,9 +294,9 @@ impl World {
 
     fn is_half_applied(&self, id: u64) -> bool {
         let intents = || self.registers.rows.iter().filter_map(|row| row.intent());
-        intents().filter(|home| home.receipt.id == id).any(|home| match &home.lock.role {
-            Role::Committed(members) => {
-                intents().any(|it| members.iter().any(|member| member.serial == it.lock.serial))
+        intents().filter(|primary| primary.receipt.id == id).any(|primary| match &primary.lock.role {
+            Role::Committed(secondaries) => {
+                intents().any(|it| secondaries.iter().any(|secondary| secondary.serial == it.lock.serial))
             }
             _ => false,
         })
@@ -288,7 +317,11 @@ impl World {
             Record { request, began: began.unwrap_or(0), ended: *ended, told }
         }));
         let last = self.registers.rows.each_ref().map(number);
-        let has_failed = records.iter().any(|record| matches!(record.told, Told::Unknown | Told::NotApplied));
+        if self.registers.busy.is_some() && records.iter().any(|record| *record.told == Told::Forgotten) {
+            return Err(format!("a key could have told the outcome: {records:?} after {:?}", self.moves));
+        }
+        let has_failed =
+            records.iter().any(|record| matches!(record.told, Told::Unknown | Told::Forgotten | Told::NotApplied));
         let had_faults = self.moves.iter().any(|made| made.is_fault() && !matches!(made, Move::Sweep(_)));
         if has_failed && !had_faults {
             return Err(format!("a conflict has made a request fail: {records:?} after {:?}", self.moves));

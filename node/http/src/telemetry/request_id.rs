@@ -76,6 +76,11 @@ pub(crate) struct IdempotencyKey {
 }
 
 impl IdempotencyKey {
+    /// Whether the client says that an earlier attempt may have been applied.
+    pub(crate) fn marks_retry(headers: &HeaderMap) -> bool {
+        headers.get(IDEMPOTENCY_AGE).is_some_and(|age| !age.is_empty())
+    }
+
     /// Reads the header. `None` if there is none.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Option<Self>, Problem> {
         const NAME: &str = "Idempotency-Key";

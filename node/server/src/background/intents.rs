@@ -79,7 +79,7 @@ fn owns(driver: &Driver, key: &Key) -> bool {
 /// Resolves an intent that this disk has. Returns whether that has worked.
 async fn resolve(driver: &Arc<Driver>, key: &Key, serial: Serial, deadline: Now) -> bool {
     // This copy may be out of date, or have a version that no majority has accepted. Even a closed bucket tells that.
-    let mut errand = Errand { deadline, trace: None, caller: Caller::Restore };
+    let mut errand = Errand { began: driver.clock.now(), deadline, trace: None, caller: Caller::Restore };
     let Ok(RegisterAnswer::Read(read)) = driver.call(Call::read(key), &errand).await else { return false };
     let Some(intent) = read.object.intent().filter(|intent| intent.lock.serial == serial) else {
         return driver.clone().settle(key.clone(), 0).await.is_ok();

@@ -10,15 +10,17 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rondo_coordinator::transaction::{
-    Call, Cause, Line, Manner, Moment, READS_AT_ONCE, Reply, Transaction, TransactionAnswer, TransactionFailure,
+    Call, Cause, Line, Manner, Moment, READS_AT_ONCE, Reply, Terms, Transaction, TransactionAnswer, TransactionFailure,
     TransactionRequest, TransactionResult,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer, Trace};
+use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use crate::base::aside::aside;
 use crate::base::budget::Reservation;
 use crate::base::panics::vital;
 use crate::request::drive::Driver;
@@ -49,7 +51,7 @@ pub struct TransactionStatus {
     pub refused: u64,
     /// Transactions that have failed for another reason.
     pub failed: u64,
-    /// Attempts that began again, because another node had aborted them.
+    /// Attempts that began again, because a key that they read had changed or another node had aborted them.
     pub restarts: u64,
     /// Writes and transactions that had to wait for a transaction.
     pub waits: u64,
@@ -77,7 +79,7 @@ impl Transactions {
 
     pub(crate) fn count_result(&self, result: &TransactionResult) {
         self.count(|status| match result {
-            Ok(TransactionAnswer::Written(_)) => status.committed += 1,
+            Ok(TransactionAnswer::Written(_) | TransactionAnswer::Replayed(_)) => status.committed += 1,
             Ok(TransactionAnswer::Read { .. }) => status.read += 1,
             Err(TransactionFailure {
                 cause: Cause::Key(Failure::ConditionFailed { .. } | Failure::NotANumber | Failure::Document(_)),
@@ -88,9 +90,10 @@ impl Transactions {
     }
 }
 
-/// A transaction that is first in this node's queues for all of its keys.
+/// A transaction that is first in this node's queues for all keys that it locks.
 pub struct ReadyTransaction {
     request: TransactionRequest,
+    cluster_version: ClusterVersion,
     turns: Turns,
     trace: Option<Arc<Trace>>,
 }
@@ -98,6 +101,7 @@ pub struct ReadyTransaction {
 /// A transaction that has its memory.
 struct Job {
     request: TransactionRequest,
+    cluster_version: ClusterVersion,
     trace: Option<Arc<Trace>>,
     sizes: Sizes,
     memory: Arc<Reservation>,
@@ -108,20 +112,25 @@ fn over_budget() -> TransactionFailure {
     TransactionFailure::not_applied(None, Cause::OverBudget)
 }
 
+fn value_bytes(reply: &Reply) -> usize {
+    if let Ok(RegisterAnswer::Read(read)) = reply { read.object.values_bytes() } else { 0 }
+}
+
 impl Driver {
     pub(crate) async fn queue_transaction(
         &self,
         mut request: TransactionRequest,
+        cluster_version: ClusterVersion,
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
         request.attempt.asked_us = self.local.store().clock().fastest_us();
-        let keys = request.lines.iter().filter(|line| !line.reads()).map(|Line { key, .. }| key.clone()).collect();
+        let keys = request.locked_keys(cluster_version);
         let on_wait = || self.transactions.count(|status| status.waits += 1);
         let queued = span(trace.as_deref(), "wait for a turn");
         let turns = self.transactions.queues.wait_in_time(keys, self.clock.instant(request.deadline), on_wait).await;
         drop(queued);
         let turns = turns.ok_or(TransactionFailure::not_applied(None, Cause::Contended))?;
-        Ok(ReadyTransaction { request, turns, trace })
+        Ok(ReadyTransaction { request, cluster_version, turns, trace })
     }
 
     pub(crate) async fn transaction(
@@ -129,12 +138,13 @@ impl Driver {
         ready: ReadyTransaction,
         memory: Arc<Reservation>,
     ) -> TransactionResult {
-        let ReadyTransaction { request, turns, trace } = ready;
+        let ReadyTransaction { request, cluster_version, turns, trace } = ready;
         let sizes = vital(self.reserve(&request, &memory)).await.ok_or_else(over_budget)?;
         let (client, answered) = oneshot::channel();
         self.transactions.count(|status| status.running += 1);
         // In a task of its own, so that a client that disconnects leaves no intents.
-        rondo_host::spawn(self.clone().coordinate_in_turn(Job { request, trace, sizes, memory, client }, turns));
+        let job = Job { request, cluster_version, trace, sizes, memory, client };
+        rondo_host::spawn(self.clone().coordinate_in_turn(job, turns));
         let cause = Cause::Key(Failure::TimedOut { required: 0, acked: 0, n: 0, outcome: Outcome::Unknown });
         answered.await.unwrap_or(Err(TransactionFailure { line: None, cause, outcome: Outcome::Unknown }))
     }
@@ -142,20 +152,26 @@ impl Driver {
     async fn coordinate_in_turn(self: Arc<Self>, job: Job, turns: Turns) {
         // A transaction that is stuck on one key must not hold up those that only share another one. They may abort it by then.
         let patience = self.patience() + job.sizes.time_to_write();
-        let mut work = Box::pin(vital(self.coordinate(job)));
+        let turns = Mutex::new(turns);
+        let mut work = Box::pin(vital(self.coordinate(job, &turns)));
         let is_done = tokio::time::timeout(patience, &mut work).await.is_ok();
-        drop(turns);
+        turns.lock().keep_only(None);
         if !is_done {
             work.await;
         }
         self.transactions.count(|status| status.running -= 1);
     }
 
-    async fn coordinate(self: &Arc<Self>, Job { request, trace, mut sizes, memory, client }: Job) {
+    async fn coordinate(self: &Arc<Self>, job: Job, turns: &Mutex<Turns>) {
+        let Job { request, cluster_version, trace, mut sizes, memory, client } = job;
         let only_reads = request.lines.iter().all(Line::reads);
-        let (mut errand, mut client) =
-            (Errand { deadline: request.deadline, trace, caller: Caller::Client }, Some(client));
-        let (mut transaction, mut turn) = Transaction::start(request, rondo_host::random(), self.clock.now());
+        let (mut errand, mut client) = (
+            Errand { began: self.clock.now(), deadline: request.deadline, trace, caller: Caller::Client },
+            Some(client),
+        );
+        let knows_time = !self.local.store().clock().is_unknown();
+        let terms = Terms { cluster_version, checks_at_once: sizes.rows_at_once(), knows_time };
+        let (mut transaction, mut turn) = Transaction::start(request, terms, rondo_host::random(), self.moment());
         let mut has_timed_out = false;
         loop {
             if let Some(answer) = turn.answer.take() {
@@ -183,18 +199,25 @@ impl Driver {
             if client.is_none() {
                 errand.deadline = self.clock.now() + TIDYING_MAX + sizes.time_to_write();
             }
+            // The primary keeps its turn until it is released. Otherwise this node's transactions could hold a busy key without
+            // any gap, and other requests would starve.
+            if let Some(primary) = transaction.last_key() {
+                turns.lock().keep_only(Some(primary));
+            }
             tracing::trace!(target: "rondo::transaction", "{}", transaction.step());
             let _span = span(errand.trace.as_deref(), transaction.step());
             let replies = match turn.calls[0].operation {
-                Operation::Read => self.read_and_measure(turn.calls, &mut sizes, &memory, &errand).await,
-                _ => self.write_in_chunks(turn.calls, &sizes, &errand).await,
+                Operation::Read if only_reads => self.read_and_measure(turn.calls, &mut sizes, &memory, &errand).await,
+                _ => self.call_in_chunks(turn.calls, &sizes, &errand).await,
             };
             has_timed_out |= replies.iter().any(|reply| matches!(reply, Err(Failure::TimedOut { .. })));
-            let moment = Moment { now: self.clock.now(), wall_us: self.local.store().clock().now_us() };
+            let moment = self.moment();
             if client.as_ref().is_some_and(oneshot::Sender::is_closed) {
                 transaction.abandon(moment.now);
             }
-            turn = transaction.on_replies(replies, moment);
+            let json_bytes = if transaction.parses_values() { replies.iter().map(value_bytes).sum() } else { 0 };
+            (turn, transaction) =
+                aside(json_bytes, move || (transaction.on_replies(replies, moment), transaction)).await;
         }
         if has_timed_out && !mutant("leaves intents at the deadline") {
             for chunk in sizes.chunks(transaction.look_at_keys(), |read| &read.key) {
@@ -206,7 +229,7 @@ impl Driver {
         }
     }
 
-    async fn write_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &Errand) -> Vec<Reply> {
+    async fn call_in_chunks(self: &Arc<Self>, calls: Vec<Call>, sizes: &Sizes, errand: &Errand) -> Vec<Reply> {
         let mut replies = Vec::new();
         let chunks = sizes.chunks(calls, |call| &call.key);
         if chunks.len() > 1 {
@@ -221,6 +244,10 @@ impl Driver {
             }
         }
         replies
+    }
+
+    fn moment(&self) -> Moment {
+        Moment { now: self.clock.now(), wall_us: self.local.store().clock().now_us() }
     }
 
     fn not_sent(&self, call: &Call) -> Failure {

@@ -49,8 +49,8 @@ impl Service {
         request: TransactionRequest,
         trace: Option<Arc<Trace>>,
     ) -> Result<ReadyTransaction, TransactionFailure> {
-        self.admit_transaction(&request)?;
-        let ready = self.driver.queue_transaction(request, trace).await;
+        let cluster_version = self.admit_transaction(&request)?;
+        let ready = self.driver.queue_transaction(request, cluster_version, trace).await;
         ready.inspect_err(|_| self.driver.transactions.count(|status| status.failed += 1))
     }
 
@@ -61,15 +61,16 @@ impl Service {
         result
     }
 
+    /// Returns the cluster version under which the transaction runs.
     #[allow(clippy::result_large_err, reason = "a transaction fails only once")]
-    fn admit_transaction(&self, request: &TransactionRequest) -> Result<(), TransactionFailure> {
+    fn admit_transaction(&self, request: &TransactionRequest) -> Result<ClusterVersion, TransactionFailure> {
         request.check()?;
         let view = self.view().ok_or(TransactionFailure::not_applied(None, Cause::Key(Failure::Busy)))?;
         if view.cluster_version() < ClusterVersion::TRANSACTIONS {
             return Err(TransactionFailure::not_applied(None, Cause::TooEarly));
         }
         match request.lines.iter().position(|line| !self.bucket(line.key.bucket()).is_linearizable()) {
-            None => Ok(()),
+            None => Ok(view.cluster_version()),
             line => Err(TransactionFailure::not_applied(line, Cause::Eventual)),
         }
     }

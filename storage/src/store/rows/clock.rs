@@ -74,7 +74,7 @@ impl ClusterClock {
     }
 
     /// See [`ClusterTime::Unknown`].
-    pub(in crate::store) fn is_unknown(&self) -> bool {
+    pub fn is_unknown(&self) -> bool {
         self.is_unknown.load(Ordering::Acquire)
     }
 

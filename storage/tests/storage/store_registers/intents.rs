@@ -1,6 +1,6 @@
 //! The intents of transactions in the store: what clients, watches, the reaper and a full disk make of them.
 
-use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Prepare, Role, Serial, Step};
+use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Prepare, Purpose, Role, Serial, Step};
 use rondo_storage::versions::{Conflict, Generation, Object};
 
 use super::*;
@@ -8,6 +8,7 @@ use crate::store_space::open;
 use crate::store_support::object;
 
 const REQUEST: u64 = 7;
+const LAY: Purpose = Purpose::Lay { blocks_reads: true };
 
 fn judged(store: &Store, key: &Key, operation: Operation) -> Proposed {
     decide(store, &proposal(key, operation), 1, None)
@@ -19,16 +20,16 @@ fn leader(clock: &Arc<TestClock>, key: &Key) -> Store {
     store
 }
 
-fn home() -> IntentId {
+fn primary() -> IntentId {
     IntentId { key: key("apple"), serial: Serial { generation: Generation(3), counter: 5 } }
 }
 
-fn prepare(change: Change, home: Option<IntentId>) -> Operation {
+fn prepare(change: Change, primary: Option<IntentId>) -> Operation {
     Operation::Prepare(Box::new(Prepare {
         line: Operation::Write(named(REQUEST, change)),
         attempt: 1,
-        home,
-        is_trial: false,
+        primary,
+        purpose: LAY,
     }))
 }
 
@@ -54,13 +55,13 @@ fn clients_and_watches_see_nothing_of_an_intent_until_it_is_applied() {
     let etag = || object(&store, &pear).etag(NOW_US, Conflict::Siblings);
     let first = etag();
 
-    let removed = laid(&judged(&store, &pear, prepare(put("never"), Some(home()))));
+    let removed = laid(&judged(&store, &pear, prepare(put("never"), Some(primary()))));
     judged(&store, &pear, step(removed, Action::Remove));
-    let serial = laid(&judged(&store, &pear, prepare(put("new"), Some(home()))));
-    assert_eq!(laid(&judged(&store, &pear, prepare(put("new"), Some(home())))), serial, "a repeated prepare");
+    let serial = laid(&judged(&store, &pear, prepare(put("new"), Some(primary()))));
+    assert_eq!(laid(&judged(&store, &pear, prepare(put("new"), Some(primary())))), serial, "a repeated prepare");
     assert_eq!(judged(&store, &pear, step(removed, Action::Apply)).judgement, Judgement::Intent(IntentAnswer::Gone));
     let refused = judged(&store, &pear, Operation::Write(named(8, delete()))).judgement;
-    assert!(matches!(refused, Judgement::Locked(lock) if lock.role == Role::Member(home())));
+    assert!(matches!(refused, Judgement::Locked(lock) if lock.role == Role::Secondary(primary())));
     assert_eq!((values(&store, &pear), etag(), reports.0.load(Ordering::Relaxed)), (vec!["old".into()], first, 0));
     assert_eq!(locked_keys(&store), [key("pear")]);
 
@@ -78,9 +79,10 @@ fn an_envelope_has_one_encoding_with_any_intent_and_a_summary_has_no_value_of_it
     let pear = key("pear");
     let store = leader(&TestClock::at(NOW_US), &pear);
     let pending = judged(&store, &pear, prepare(put(&"x".repeat(1_000)), None));
-    let committed = judged(&store, &pear, step(laid(&pending), Action::Commit(vec![home()])));
+    let committed = judged(&store, &pear, step(laid(&pending), Action::Commit(vec![primary()])));
     judged(&store, &pear, step(laid(&pending), Action::Remove));
-    let check = Prepare { line: Operation::Check(named(8, delete())), attempt: 2, home: Some(home()), is_trial: false };
+    let check =
+        Prepare { line: Operation::Check(named(8, delete())), attempt: 2, primary: Some(primary()), purpose: LAY };
     let checked = judged(&store, &pear, Operation::Prepare(Box::new(check)));
     for envelope in [pending, committed, checked].map(|proposed| proposed.object.unwrap()) {
         let object = Object::decode(&envelope).unwrap();
@@ -119,7 +121,7 @@ fn conditions_are_judged_and_lifetimes_begin_at_the_prepare() {
     judged(&store, &pear, Operation::Write(named(1, Change { ttl: ttl(1), ..put("lock") })));
     let etag = object(&store, &pear).etag(NOW_US, Conflict::Siblings);
     let renewal = Change { condition: etag.clone().map(Condition::Renewing), ttl: ttl(1_000), ..put("") };
-    let serial = laid(&judged(&store, &pear, prepare(renewal, Some(home()))));
+    let serial = laid(&judged(&store, &pear, prepare(renewal, Some(primary()))));
 
     let later_us = NOW_US + 500_000_000;
     clock.set(later_us);
@@ -167,7 +169,7 @@ fn a_nearly_full_owner_lays_no_intent_but_ends_those_that_it_has() {
         learn(&store, &judged(&leading, &pear, step(laid(&pending), action))).unwrap();
     }
     assert_eq!((values(&store, &pear), locked_keys(&store)), (vec!["new".into()], vec![]));
-    let next = Prepare { line: Operation::Write(named(8, delete())), attempt: 2, home: None, is_trial: false };
+    let next = Prepare { line: Operation::Write(named(8, delete())), attempt: 2, primary: None, purpose: LAY };
     let next = proposal(&pear, Operation::Prepare(Box::new(next)));
     assert_eq!(learn(&store, &decide(&leading, &next, 1, None)), Err(StoreError::LowDisk));
     assert_eq!(propose(&store, &next, None).unwrap_err(), StoreError::LowDisk);

@@ -13,6 +13,8 @@ type Result<T> = std::result::Result<T, EnvelopeError>;
 
 const REPEATED: u8 = 1;
 const RESENT: u8 = 2;
+/// Only from cluster version 10 on.
+const BLOCKS_READS: u8 = 4;
 /// The smallest id: the length of its key, the token, a bucket, a zero, a key, the generation, the counter.
 const ID_BYTES_MIN: usize = 1 + 8 + 1 + 1 + 1 + 1 + 8;
 
@@ -76,7 +78,7 @@ pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
         Effect::Write(version) => (1, Some(version)),
         Effect::Renewal(version) => (2, Some(version)),
     };
-    sink.put_u8(kind);
+    sink.put_u8(kind | if intent.blocks_reads { BLOCKS_READS } else { 0 });
     if let Some(version) = version {
         put_sibling(sink, version);
     }
@@ -86,7 +88,7 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
     let (lock, attempt, receipt) = (read_lock(reader)?, reader.u64()?, read_receipt(reader)?);
     let (kind, dot) = (reader.u8()?, Dot { actor: ActorId::REGISTER, counter: lock.serial.counter });
     let mut version = || read_sibling(reader, dot, whole, Place::Intent);
-    let effect = match kind {
+    let effect = match kind & !BLOCKS_READS {
         0 => Effect::Nothing,
         1 => Effect::Write(version()?),
         2 => Effect::Renewal(version()?),
@@ -95,7 +97,7 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
     if matches!(&effect, Effect::Write(version) if version.metadata.past_writes.is_empty()) {
         return Err(EnvelopeError::Content("an intent whose version names no write"));
     }
-    Ok(Intent { lock, attempt, receipt, effect })
+    Ok(Intent { lock, attempt, receipt, effect, blocks_reads: kind & BLOCKS_READS != 0 })
 }
 
 fn put_receipt(sink: &mut impl Sink, receipt: &Receipt) {
@@ -125,13 +127,13 @@ fn put_lock(sink: &mut impl Sink, lock: &Lock) {
     put_serial(sink, lock.serial);
     match &lock.role {
         Role::Undecided => sink.put_u8(0),
-        Role::Committed(members) => {
+        Role::Committed(secondaries) => {
             sink.put_u8(1);
-            put_members(sink, members);
+            put_secondaries(sink, secondaries);
         }
-        Role::Member(home) => {
+        Role::Secondary(primary) => {
             sink.put_u8(2);
-            put_id(sink, home);
+            put_id(sink, primary);
         }
     }
 }
@@ -140,8 +142,8 @@ fn read_lock(reader: &mut Reader<'_>) -> Result<Lock> {
     let serial = read_serial(reader)?;
     let role = match reader.u8()? {
         0 => Role::Undecided,
-        1 => Role::Committed(read_members(reader)?),
-        2 => Role::Member(read_id(reader)?),
+        1 => Role::Committed(read_secondaries(reader)?),
+        2 => Role::Secondary(read_id(reader)?),
         _ => return Err(EnvelopeError::Content("an unknown role of an intent")),
     };
     Ok(Lock { serial, role })
@@ -151,9 +153,9 @@ fn put_step(sink: &mut impl Sink, step: &Step) {
     put_serial(sink, step.serial);
     sink.put_u64(step.request);
     match &step.action {
-        Action::Commit(members) => {
+        Action::Commit(secondaries) => {
             sink.put_u8(0);
-            put_members(sink, members);
+            put_secondaries(sink, secondaries);
         }
         Action::Abort => sink.put_u8(1),
         Action::Apply => sink.put_u8(2),
@@ -165,7 +167,7 @@ fn put_step(sink: &mut impl Sink, step: &Step) {
 fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
     let (serial, request) = (read_serial(reader)?, reader.u64()?);
     let action = match reader.u8()? {
-        0 => Action::Commit(read_members(reader)?),
+        0 => Action::Commit(read_secondaries(reader)?),
         1 => Action::Abort,
         2 => Action::Apply,
         3 => Action::Remove,
@@ -175,15 +177,15 @@ fn read_step(reader: &mut Reader<'_>) -> Result<Step> {
     Ok(Step { serial, request, action })
 }
 
-fn put_members(sink: &mut impl Sink, members: &[IntentId]) {
-    sink.put_varint(members.len() as u64);
-    members.iter().for_each(|member| put_id(sink, member));
+fn put_secondaries(sink: &mut impl Sink, secondaries: &[IntentId]) {
+    sink.put_varint(secondaries.len() as u64);
+    secondaries.iter().for_each(|secondary| put_id(sink, secondary));
 }
 
-fn read_members(reader: &mut Reader<'_>) -> Result<Vec<IntentId>> {
+fn read_secondaries(reader: &mut Reader<'_>) -> Result<Vec<IntentId>> {
     let count = reader.count(ID_BYTES_MIN)?;
     if count >= KEYS_MAX {
-        return Err(EnvelopeError::Content("too many members of a transaction"));
+        return Err(EnvelopeError::Content("too many secondaries of a transaction"));
     }
     (0..count).map(|_| read_id(reader)).collect()
 }

@@ -12,6 +12,8 @@ use crate::{Attempt, Change, Conflict, Dot, Metadata, Object, Receipt, Receipts,
 #[derive(Debug)]
 pub(super) struct Memory {
     pub(super) receipts: Receipts,
+    /// Whether a merge with the row as it was is certain to change nothing in these receipts, even after the write has left its own.
+    pub(super) includes_row: bool,
     now_us: u64,
     /// Every owner has seen what was written before this time.
     settled_us: u64,
@@ -20,29 +22,40 @@ pub(super) struct Memory {
 impl Memory {
     /// What the row still remembers at this time.
     pub(super) fn of(row: &Object, facts: &Facts<'_>) -> Self {
+        Self::before(None, row, facts)
+    }
+
+    /// The same before a write, if that is known.
+    fn before(change: Option<&Change>, row: &Object, facts: &Facts<'_>) -> Self {
         let (now_us, settled_us) = (facts.now_us, facts.stable.expired_us);
         let mut receipts = match row.register().filter(|_| !row.has_receipts()) {
             Some(version) => Receipts::of_past_writes(&version.metadata.past_writes),
             None => row.receipts(),
         };
+        let is_new_request = change.is_some_and(|change| adds_only_new_receipt(change, &receipts));
+        let count = receipts.iter().count();
         receipts.forget(now_us, settled_us);
+        let has_forgotten_old = receipts.iter().count() < count;
         // Only an absent owner can hide an attempt for long.
-        receipts.forget_answered(|| if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT });
-        Self { receipts, now_us, settled_us }
+        let answered_kept = || if facts.node.keeps_hints() { Receipts::KEPT } else { Receipts::ANSWERED_KEPT };
+        let has_forgotten_answered = receipts.forget_answered(answered_kept);
+        // An old receipt may have been the only one to show that another request is answered. A merge would drop that one too.
+        let may_keep_answered = has_forgotten_old && has_forgotten_answered;
+        let includes_row = row.has_receipts() && is_new_request && !may_keep_answered;
+        Self { receipts, includes_row, now_us, settled_us }
     }
 
     /// Like [`of`](Self::of), but `None` for a write that has nothing to do with receipts.
     pub(super) fn if_needed(row: &Object, change: &Change, facts: &Facts<'_>) -> Option<Self> {
         let brings_receipts = !change.attempt.citations.is_empty();
         let leaves_receipt = change.request_id().is_some() && facts.keeps_receipts(row);
-        (row.has_receipts() || brings_receipts || leaves_receipt).then(|| Self::of(row, facts))
+        (row.has_receipts() || brings_receipts || leaves_receipt).then(|| Self::before(Some(change), row, facts))
     }
 
-    /// The receipt of an earlier attempt of the write (V10). An attempt that might count twice is refused (V12, V13), and so is
-    /// one that would come after a later line of its batch (V16).
-    pub(super) fn recall(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
-        let Some(id) = change.request_id().filter(|_| !mutant("recalls no request")) else { return Ok(None) };
-        let Attempt { is_repeated, since_us, series, place, .. } = change.attempt;
+    /// The receipt of an earlier attempt of the write (V10). A late attempt of a request that is over is refused (V13).
+    pub(super) fn find(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
+        let Some(id) = change.request_id() else { return Ok(None) };
+        let Attempt { series, place, .. } = change.attempt;
         let earlier = self.receipts.of(id);
         // Two different requests have the same id, because its short hashes of the key and the content happen to be equal. The
         // second one would get the answer of the first, and its increment or its value would be lost.
@@ -61,6 +74,15 @@ impl Memory {
         if earlier.is_none() && facts.node.has_ended_request(id) {
             return Err(Refusal::OutcomeForgotten);
         }
+        Ok(earlier)
+    }
+
+    /// Like [`find`](Self::find), but also refuses an attempt that might count twice (V12), or that would come after a later line
+    /// of its batch (V16).
+    pub(super) fn recall(&self, change: &Change, facts: &Facts<'_>) -> Result<Option<Receipt>, Refusal> {
+        let Some(id) = change.request_id().filter(|_| !mutant("recalls no request")) else { return Ok(None) };
+        let Attempt { is_repeated, since_us, .. } = change.attempt;
+        let earlier = self.find(change, facts)?;
         let is_next_line = earlier.is_none() && self.is_next_line(id, change)?;
         if !is_repeated {
             return Ok(earlier);
@@ -118,6 +140,13 @@ impl Memory {
         let has_settled_since = (asked_us..=self.now_us).contains(&self.receipts.settled_us());
         let is_beyond_window = asked_us.saturating_add(Receipt::window_us(id)) < self.now_us.min(self.settled_us);
         (has_settled_since || is_beyond_window) && self.may_have_forgotten(id, asked_us, facts)
+    }
+
+    /// Whether the row would still have the receipt of any earlier attempt of the write.
+    pub(super) fn would_remember(&self, change: &Change, facts: &Facts<'_>) -> bool {
+        let Attempt { is_repeated, since_us, .. } = change.attempt;
+        let may_lack_first_attempt = is_repeated && self.may_have_forgotten(change.metadata.write_id, since_us, facts);
+        !may_lack_first_attempt && !self.may_lack_repetition(change, facts)
     }
 
     /// Notes that the write was carried out under this dot.
@@ -181,6 +210,13 @@ impl Memory {
         row.set_receipts(&self.receipts);
         Ok(Some(answer::of_receipt(row, change, &earlier, self.now_us)))
     }
+}
+
+/// Whether the write leaves at most its own receipt, and the row has none of its request. If the row forgot such a one just now, a
+/// merge would bring it back as a twin of the new one.
+fn adds_only_new_receipt(change: &Change, receipts: &Receipts) -> bool {
+    let brings_others = change.beside.is_some() || !change.attempt.citations.is_empty();
+    !brings_others && receipts.iter().all(|receipt| receipt.id != change.metadata.write_id)
 }
 
 /// How far a request has come of which the row has a receipt. Unless it is done, this attempt is carried out too.

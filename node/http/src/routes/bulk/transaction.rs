@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue};
 use rondo_api::transaction::{BODY_BYTES_MAX, LINES_MAX, READ_BYTES_MAX, VALUE_BYTES_MAX};
 use rondo_coordinator::transaction::{self as protocol, TransactionAnswer, TransactionRequest};
 use rondo_coordinator::{Bucket, Outcome, ReadAnswer, WriteAnswer};
@@ -27,6 +27,7 @@ use crate::router::with_type;
 use crate::routes::bulk::batch;
 use crate::routes::bulk::result::{self, Results};
 use crate::routes::kv::missing::AbsentETag;
+use crate::routes::kv::objects::IDEMPOTENCY_REPLAYED;
 use crate::routes::kv::reply::Reply;
 use crate::routes::kv::{get, write};
 use crate::routes::{Call, HandlerResult};
@@ -62,14 +63,20 @@ pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
     timing.quorum = Some(state.service().now().saturating_sub(began));
     let body = Results::new(framing);
     let content_type = body.content_type();
+    let is_replayed = matches!(answer, Ok(TransactionAnswer::Replayed(_)));
     let body = match answer? {
-        TransactionAnswer::Written(answers) => written(&lines, answers, body).await.into(),
+        TransactionAnswer::Written(answers) | TransactionAnswer::Replayed(answers) => {
+            written(&lines, answers, body).await.into()
+        }
         TransactionAnswer::Read { reads, now_us } => budget::until_sent(
             memory,
             values(state, &lines, reads, now_us, id, AbsentETag::of(state, &parts.headers), body).await,
         ),
     };
     let mut response = with_type(content_type, body);
+    if is_replayed {
+        response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+    }
     for warning in lines.iter().filter_map(|line| line.asked.warning.as_ref()) {
         warning.add_to(response.headers_mut());
     }

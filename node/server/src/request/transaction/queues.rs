@@ -17,11 +17,21 @@ type Queue = Arc<tokio::sync::Mutex<()>>;
 #[derive(Default)]
 pub(super) struct Queues(Mutex<BTreeMap<Key, (Queue, usize)>>);
 
-/// The places of one transaction in the queues of its keys. It leaves them when this is dropped.
-pub(super) struct Turns {
+/// The places of one transaction in the queues of its keys.
+pub(super) struct Turns(Vec<Place>);
+
+/// A place in the queue of one key. The transaction leaves the queue when this is dropped.
+struct Place {
     queues: Arc<Queues>,
-    keys: Vec<Key>,
-    guards: Vec<OwnedMutexGuard<()>>,
+    key: Key,
+    turn: Option<OwnedMutexGuard<()>>,
+}
+
+impl Turns {
+    /// Leaves the queues of all other keys.
+    pub(super) fn keep_only(&mut self, key: Option<&Key>) {
+        self.0.retain(|place| Some(&place.key) == key);
+    }
 }
 
 impl Queues {
@@ -40,17 +50,17 @@ impl Queues {
     /// another transaction is first.
     async fn wait(self: &Arc<Self>, mut keys: Vec<Key>, on_wait: impl FnOnce()) -> Turns {
         keys.sort_unstable();
-        let (mut turns, mut on_wait) =
-            (Turns { queues: self.clone(), keys: Vec::new(), guards: Vec::new() }, Some(on_wait));
+        let (mut places, mut on_wait) = (Vec::new(), Some(on_wait));
         for key in keys {
             let (queue, is_first) = self.enter(&key);
-            turns.keys.push(key);
+            let mut place = Place { queues: self.clone(), key, turn: None };
             if let Some(on_wait) = on_wait.take_if(|_| !is_first) {
                 on_wait();
             }
-            turns.guards.push(queue.lock_owned().await);
+            place.turn = Some(queue.lock_owned().await);
+            places.push(place);
         }
-        turns
+        Turns(places)
     }
 
     fn enter(&self, key: &Key) -> (Queue, bool) {
@@ -61,16 +71,14 @@ impl Queues {
     }
 }
 
-impl Drop for Turns {
+impl Drop for Place {
     fn drop(&mut self) {
-        self.guards.clear();
+        self.turn = None;
         let mut queues = self.queues.0.lock();
-        for key in &self.keys {
-            let (_, length) = queues.get_mut(key).expect("invariant: a queue stays while it has a transaction");
-            *length -= 1;
-            if *length == 0 {
-                queues.remove(key);
-            }
+        let (_, length) = queues.get_mut(&self.key).expect("invariant: a queue stays while it has a transaction");
+        *length -= 1;
+        if *length == 0 {
+            queues.remove(&self.key);
         }
     }
 }

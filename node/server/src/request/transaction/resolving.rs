@@ -7,9 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use rondo_coordinator::transaction::{
-    Call, Manner, Progress, Reply, Resolution, Waiter, beside_expired_value, obstacle,
-};
+use rondo_coordinator::transaction::{Call, Manner, Obstacle, Obstacles, Progress, Reply, Resolution, Waiter};
 use rondo_coordinator::{Failure, Now, Origin, Outcome, RegisterAnswer, RegisterRequest, Trace};
 use rondo_ring::View;
 use rondo_simulation::{mutant, reached};
@@ -27,12 +25,21 @@ use crate::request::steps::Answered;
 pub(crate) enum Caller {
     /// A bucket that [is lost](crate::Service::is_lost) refuses it.
     Client,
-    /// It fills such a bucket again, and so takes a home that the bucket lacks for gone.
+    /// It fills such a bucket again, and so takes a primary that the bucket lacks for gone.
     Restore,
+}
+
+/// What a request does about an intent that it cannot resolve yet.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnUndecided {
+    Wait,
+    /// Its transaction holds higher keys, so waiting could close a circle (N7).
+    GiveUp,
 }
 
 /// What the calls for one request have in common.
 pub(crate) struct Errand {
+    pub(crate) began: Now,
     pub(crate) deadline: Now,
     pub(crate) trace: Option<Arc<Trace>>,
     pub(crate) caller: Caller,
@@ -54,56 +61,55 @@ impl Driver {
         caller: Caller,
     ) -> Answered<RegisterAnswer> {
         let (answered, request) = self.try_register(request, view, trace.clone()).await;
-        if self.obstacle(&answered.result).is_none() {
+        if self.obstacle(&mut Obstacles::default(), &answered.result).is_none() {
             return answered;
         }
-        let (errand, waiter) = (Errand { deadline: request.deadline, trace, caller }, Waiter::new(self.patience()));
+        let errand = Errand { began: self.clock.now(), deadline: request.deadline, trace, caller };
         // Boxed, so that the future of every other request stays small.
-        Box::pin(self.overcome(answered, request, Some(waiter), &errand)).await
+        Box::pin(self.overcome(answered, request, OnUndecided::Wait, &errand)).await
     }
 
     /// Makes the call of a transaction, and resolves the intents that are in its way.
     pub(super) async fn call_resolving(self: &Arc<Self>, call: Call, errand: &Errand) -> Reply {
-        let (waits, is_held) = (call.waits || !call.operation.writes(), call.is_held);
+        let (on_undecided, is_held) = (if call.waits { OnUndecided::Wait } else { OnUndecided::GiveUp }, call.is_held);
         let (request, view) = match self.request_for(call, errand) {
             Ok(request) => request,
             Err(reply) => return *reply,
         };
         let (answered, request) = self.try_register(request, view, errand.trace.clone()).await;
-        if is_held || self.obstacle(&answered.result).is_none() {
+        if is_held || self.obstacle(&mut Obstacles::default(), &answered.result).is_none() {
             return answered.result;
         }
-        let waiter = waits.then(|| Waiter::new(self.patience()));
-        Box::pin(self.overcome(answered, request, waiter, errand)).await.result
+        Box::pin(self.overcome(answered, request, on_undecided, errand)).await.result
     }
 
-    fn obstacle<'a>(&self, reply: &'a Reply) -> Option<&'a Lock> {
-        obstacle(reply).or_else(|| self.beside_expired_value(reply))
+    fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<Obstacle> {
+        obstacles.find(reply, || self.local.store().clock().now_us())
     }
 
-    fn beside_expired_value<'a>(&self, reply: &'a Reply) -> Option<&'a Lock> {
-        beside_expired_value(reply, || self.local.store().clock().now_us())
-    }
-
-    /// Repeats a request until no intent is in its way. A write without a waiter gives up at the first one that is not decided.
+    /// Repeats a request until no intent is in its way.
     async fn overcome(
         self: &Arc<Self>,
         mut answered: Answered<RegisterAnswer>,
         mut request: RegisterRequest,
-        mut waiter: Option<Waiter>,
+        on_undecided: OnUndecided,
         errand: &Errand,
     ) -> Answered<RegisterAnswer> {
         let is_read = !request.operation.writes();
-        if !is_read && waiter.is_some() {
+        if !is_read && on_undecided == OnUndecided::Wait {
             reached("waits for intents");
             self.transactions.count(|status| status.waits += 1);
         }
+        let (mut waiter, mut obstacles) = (Waiter::new(self.patience()), Obstacles::default());
         let (mut pauses, _span) = (0, span(errand.trace.as_deref(), "wait for an intent"));
-        while let Some(lock) = self.obstacle(&answered.result).cloned() {
-            let may_pass = is_read && self.beside_expired_value(&answered.result).is_none();
-            let manner = match &mut waiter {
-                Some(waiter) if !may_pass => waiter.meet(&request.key, &lock, self.clock.now()),
-                _ => matches!(lock.role, Role::Member(_)).then_some(Manner::Patient),
+        while let Some(Obstacle { lock, may_pass }) = self.obstacle(&mut obstacles, &answered.result) {
+            let (now, wall_us) = (self.clock.now(), self.time_for_ages(errand));
+            let manner = match on_undecided {
+                _ if may_pass => Some(Manner::Patient),
+                OnUndecided::Wait => waiter.meet(&request.key, &lock, now, wall_us),
+                // The transaction may have waited for a dead coordinator. It resolves its other intents concurrently.
+                OnUndecided::GiveUp if waiter.is_late(errand.began, now) => Some(waiter.by_age(wall_us)),
+                OnUndecided::GiveUp => matches!(lock.role, Role::Secondary(_)).then_some(Manner::Patient),
             };
             let progress = match manner {
                 Some(manner) => self.resolve(&request.key, &lock, manner, errand).await,
@@ -113,14 +119,14 @@ impl Driver {
                 Progress::Resolved if is_read && mutant("does not read again") => break,
                 Progress::Resolved => {}
                 Progress::Undecided if may_pass => break,
-                _ if !is_read && waiter.is_none() => break,
+                _ if on_undecided == OnUndecided::GiveUp => return Failure::Locked(Box::new(lock)).into(),
                 _ => {
                     let until = errand.deadline.min(self.clock.now() + Waiter::pause(pauses, rondo_host::random()));
                     pauses += 1;
                     tokio::time::sleep_until(self.clock.instant(until)).await;
                 }
             }
-            // The failure of a home is not passed on. It would be about a key that the client may not know.
+            // The failure of a primary is not passed on. It would be about a key that the client may not know.
             if self.clock.now() >= errand.deadline {
                 return Failure::Locked(Box::new(lock)).into();
             }
@@ -135,7 +141,14 @@ impl Driver {
         answered
     }
 
-    /// Resolves the intent that was met at this key, as far as its home allows. Never returns [`Progress::Ask`].
+    /// The time by which the age of an intent is judged, in µs since 1970. Clocks differ. At first the slowest one counts, so that
+    /// no healthy transaction is aborted. Once the request has waited as long as any transaction may take, the fastest one does.
+    fn time_for_ages(&self, errand: &Errand) -> u64 {
+        let clock = self.local.store().clock();
+        if self.clock.now() >= errand.began + self.patience() { clock.fastest_us() } else { clock.slowest_us() }
+    }
+
+    /// Resolves the intent that was met at this key, as far as its primary allows. Never returns [`Progress::Ask`].
     pub(crate) async fn resolve(self: &Arc<Self>, key: &Key, lock: &Lock, manner: Manner, errand: &Errand) -> Progress {
         let (mut resolution, mut progress) = Resolution::start(key, lock, manner);
         while let Progress::Ask(calls) = progress {
@@ -190,7 +203,7 @@ impl Driver {
         Ok((RegisterRequest { key, n, operation, reached: 0, was_attempted, is_leased, deadline, origin }, view))
     }
 
-    /// Whether a loss has closed the bucket for this operation. A home that such a bucket lacks may have committed. But an intent
+    /// Whether a loss has closed the bucket for this operation. A primary that such a bucket lacks may have committed. But an intent
     /// that is still there can be finished, so that a transaction does not hold its keys in other buckets.
     fn is_closed(&self, view: &View, key: &Key, operation: &Operation, errand: &Errand) -> bool {
         let only_finishes = matches!(operation, Operation::Resolve(step) if !matches!(step.action, Action::Commit(_)));

@@ -1,6 +1,6 @@
 //! The stored values that a transaction touches: their sizes, their memory, and how many are written at a time.
 //!
-//! Each step on a key replicates its whole row, even for a check. Too many large rows at once overflow the queues to the other
+//! Each step on a locked key replicates its whole row. Too many large rows at once overflow the queues to the other
 //! owners. The leader then starts an election and sends them all again, so the work grows much faster than the number of keys.
 
 use std::collections::BTreeMap;
@@ -69,8 +69,16 @@ impl Sizes {
 
     /// The memory for writing the largest [chunk](Self::chunks).
     fn bytes_to_write(&self) -> usize {
-        let largest = self.rows.values().flatten().copied().max().unwrap_or(0);
-        Budget::WRITE_COPIES * self.total().min(self.window).max(largest)
+        Budget::WRITE_COPIES * self.total().min(self.window).max(self.largest())
+    }
+
+    /// How many of the rows fit into the window, whichever they are. At least 1.
+    pub(super) fn rows_at_once(&self) -> usize {
+        (self.window / self.largest().max(1)).max(1)
+    }
+
+    fn largest(&self) -> usize {
+        self.rows.values().flatten().copied().max().unwrap_or(0)
     }
 
     /// How much longer than with small rows a healthy coordinator may need.
@@ -154,7 +162,12 @@ impl Driver {
     /// Reads some keys of unknown size. A failure is left for the transaction itself to meet and report.
     async fn sample(self: &Arc<Self>, sizes: &mut Sizes, deadline: Now) {
         let now = self.clock.now();
-        let errand = Errand { deadline: now + deadline.saturating_sub(now) / 4, trace: None, caller: Caller::Client };
+        let errand = Errand {
+            began: now,
+            deadline: now + deadline.saturating_sub(now) / 4,
+            trace: None,
+            caller: Caller::Client,
+        };
         let keys = Vec::from_iter(sizes.unknown().step_by(sizes.unknown().count().div_ceil(SAMPLE_KEYS)).cloned());
         let replies = join_all(keys.iter().map(|key| self.call(Call::read(key), &errand))).await;
         keys.into_iter().zip(&replies).for_each(|(key, reply)| sizes.note(key, reply));

@@ -31,7 +31,7 @@ struct Client {
     name: String,
     /// The last step that was acknowledged. The next one was under way.
     acknowledged: u64,
-    /// Known if a majority has the home of that next step, and an intent that follows it.
+    /// Known if a majority has the primary of that next step, and an intent that follows it.
     decision: Option<Decision>,
 }
 
@@ -106,11 +106,11 @@ fn decision(disks: &[Rows; 2], client: &str) -> Option<Decision> {
         first.filter(|lock| Some(lock) == second.as_ref())
     };
     keys(client).iter().find_map(|key| {
-        let Role::Member(home) = on_both(key)?.role else { return None };
-        match on_both(&home.key).filter(|lock| lock.serial == home.serial)?.role {
+        let Role::Secondary(primary) = on_both(key)?.role else { return None };
+        match on_both(&primary.key).filter(|lock| lock.serial == primary.serial)?.role {
             Role::Undecided => Some(Decision::Undecided),
             Role::Committed(_) => Some(Decision::Committed),
-            Role::Member(_) => panic!("the home of {client} follows another one"),
+            Role::Secondary(_) => panic!("the primary of {client} follows another one"),
         }
     })
 }
@@ -148,7 +148,7 @@ fn counted(node: &Node, client: &Client) -> u64 {
     counts[0]
 }
 
-/// Checks that each transaction has happened as a whole or not at all, as its home says. This holds at any date.
+/// Checks that each transaction has happened as a whole or not at all, as its primary says. This holds at any date.
 pub(super) fn check_cluster(cluster: &Cluster, seen: &Value) {
     for client in clients(seen) {
         let possible = match client.decision {
