@@ -34,6 +34,10 @@ pub const LISTED: &str = "a listing has every acknowledged transaction";
 
 /// The requests of a round. A key remembers more, so a first attempt that is very late still finds its receipt.
 const ROUND_REQUESTS: usize = 80;
+/// A job is delivered again after so many further requests. By then the stock has sold out, and has forgotten the early jobs.
+const REDELIVERY_REQUESTS: usize = requests::STOCK;
+/// A key that is written once remembers that for longer, wherever it moves.
+const REMEMBERED: Duration = Duration::from_secs(30);
 /// After so many attempts a client gives up.
 const ATTEMPTS_MAX: usize = 12;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -47,6 +51,9 @@ pub enum Data {
     Lists,
     /// Accounts, between which they move money. Empty ones are deleted or expire.
     Accounts,
+    /// Accounts, of which the first is a stock that sells out. Each sale also creates the key of its job, and is delivered
+    /// again much later. The round does not end.
+    Jobs,
 }
 
 /// What the clients do.
@@ -84,6 +91,8 @@ pub struct Clients {
     random: Random,
     clients: Vec<Client>,
     rounds: Vec<Round>,
+    /// The jobs that are done, and will be delivered again.
+    redeliveries: VecDeque<Call>,
     /// The last moment that was handed out, in ns.
     moment: u64,
     is_stopped: bool,
@@ -101,7 +110,7 @@ struct Client {
 }
 
 /// A request with its attempts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Call {
     round: usize,
     /// Its place in the history of the round.
@@ -111,6 +120,26 @@ struct Call {
     is_keyed: bool,
     nodes: Vec<usize>,
     may_be_applied: bool,
+    /// Whether its attempts have an `Idempotency-Age`.
+    tells_age: bool,
+    /// The moment at which its last attempt was sent.
+    sent: u64,
+}
+
+impl Call {
+    /// What is wrong with a failure, whatever the history is. [`Round::take_refusal`] judges refusals.
+    fn mistake(&self, reply: &Reply, response: &HttpResponse, now: Time) -> Option<&'static str> {
+        let is_marked = self.is_keyed && self.tells_age && matches!(self.request, Request::Transaction(_));
+        match reply {
+            Reply::NotApplied if is_marked && response.body.contains("not-applied") => {
+                Some("is told not-applied, although no key was asked about its earlier attempts")
+            }
+            Reply::Forgotten if self.request.has_job() && now - self.began < REMEMBERED => {
+                Some("is told outcome-forgotten, although the key of its job remembers")
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The properties that each of the [`BUCKETS`] needs.
@@ -124,7 +153,15 @@ impl Clients {
     #[must_use]
     pub fn new(mix: Mix, seed: u64) -> Self {
         let (clients, rounds) = ((0..mix.clients).map(|_| Client::default()).collect(), vec![Round::new(0, &mix)]);
-        Self { mix, random: Random::new(seed), clients, rounds, moment: 0, is_stopped: false }
+        Self {
+            mix,
+            random: Random::new(seed),
+            clients,
+            rounds,
+            redeliveries: VecDeque::new(),
+            moment: 0,
+            is_stopped: false,
+        }
     }
 
     /// Lets the clients end their requests, and begin no further ones.
@@ -171,10 +208,11 @@ impl Clients {
         if call.is_keyed {
             request.headers.push(("Idempotency-Key", format!("r{}-{}", call.round, call.index)));
             let age = (now - call.began).as_millis();
-            request.headers.extend(call.may_be_applied.then(|| ("Idempotency-Age", age.to_string())));
+            request.headers.extend(call.tells_age.then(|| ("Idempotency-Age", age.to_string())));
         }
         let may_fail = timeout < self.mix.timeout || matches!(call.request, Request::Listing { has_index: true, .. });
         call.nodes.push(node);
+        call.sent = self.moment(now);
         self.clients[client].call = Some(call);
         Some(Attempt { node, request, patience, may_fail })
     }
@@ -183,19 +221,28 @@ impl Clients {
         let (round, task) = match self.clients[client].tasks.pop_front() {
             Some(planned) => planned,
             None if self.is_stopped || self.clients[client].is_last => return None,
+            None if self.is_redelivery_due() => return self.redeliveries.pop_front(),
             None => (self.current_round(), Task::Any),
         };
         let (request, mut effect) = self.rounds[round].draw(task, &self.clients[client].results, &mut self.random);
         (effect.client, effect.begin) = (client.to_string(), self.moment(now));
         // A deposit with an unknown outcome would blur the sum for the rest of the round.
         let must_end = self.clients[client].is_last || effect.additions.values().sum::<i64>() != 0;
-        let is_keyed = request.writes() && (must_end || self.random.chance(850));
+        let is_keyed = request.writes() && (must_end || request.has_job() || self.random.chance(850));
         let index = self.rounds[round].begin(effect);
-        Some(Call { round, index, request, began: now, is_keyed, nodes: Vec::new(), may_be_applied: false })
+        // A job has waited in a queue, and its worker cannot tell whether it is the first.
+        let tells_age = self.rounds[round].data == Data::Jobs && self.random.chance(500);
+        let (nodes, may_be_applied) = (Vec::new(), false);
+        Some(Call { round, index, request, began: now, is_keyed, nodes, may_be_applied, tells_age, sent: 0 })
+    }
+
+    fn is_redelivery_due(&self) -> bool {
+        let is_due = |job: &Call| self.rounds[job.round].requests() >= job.index + REDELIVERY_REQUESTS;
+        self.redeliveries.front().is_some_and(is_due)
     }
 
     fn current_round(&mut self) -> usize {
-        if self.rounds.last().is_some_and(|round| round.requests() >= ROUND_REQUESTS) {
+        if self.rounds.last().is_some_and(|round| round.data != Data::Jobs && round.requests() >= ROUND_REQUESTS) {
             self.rounds.push(Round::new(self.rounds.len(), &self.mix));
         }
         self.rounds.len() - 1
@@ -213,10 +260,17 @@ impl Clients {
         let (moment, is_last) = (self.moment(now), self.clients[client].is_last);
         let round = &mut self.rounds[call.round];
         self.clients[client].results.clear();
-        let repeats_after = match response.map_or(Reply::Unknown, |response| http::reply(&call.request, response)) {
+        let reply = response.map_or(Reply::Unknown, |response| http::reply(&call.request, response));
+        if let Some(mistake) = response.and_then(|response| call.mistake(&reply, response, now)) {
+            round.complain(ANSWERED, &call, mistake, moment);
+        }
+        let repeats_after = match reply {
             Reply::Done(results) => {
                 round.take_results(&call, &results, moment);
-                call.may_be_applied = true;
+                if call.request.has_job() && call.nodes.len() == 1 {
+                    self.redeliveries.push_back(Call { may_be_applied: true, ..call.clone() });
+                }
+                (call.may_be_applied, call.tells_age) = (true, true);
                 let repeats = call.is_keyed && !is_last && self.random.chance(80);
                 if !repeats && !is_last && !self.is_stopped {
                     let next = round.follow_up(&call.request, &mut self.random);
@@ -235,6 +289,7 @@ impl Clients {
             }
             failure @ (Reply::NotApplied | Reply::Unknown | Reply::Forgotten) => {
                 call.may_be_applied |= !matches!(failure, Reply::NotApplied);
+                call.tells_age |= call.may_be_applied;
                 let is_safe = call.is_keyed || !call.may_be_applied || !call.request.writes();
                 let is_worthwhile = call.nodes.len() < ATTEMPTS_MAX && !matches!(failure, Reply::Forgotten);
                 let repeats = is_safe && is_worthwhile && (is_last || !self.is_stopped);

@@ -13,6 +13,10 @@ use super::{BUCKETS, Data};
 const FIRST_ITEM: i64 = 1_000;
 /// What each account gets at the beginning of a round.
 const FUNDS: i64 = 20;
+/// What the stock gets at the beginning of a round of jobs.
+pub(super) const STOCK: usize = 190;
+/// A part of the key of each job.
+const JOB: &str = "-job-";
 
 /// What a client wants to do.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +31,7 @@ pub(super) enum Task {
     Query(&'static str),
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Request {
     /// The lines of a transaction.
     Transaction(Vec<Value>),
@@ -44,6 +48,11 @@ impl Request {
             Self::Single(line) => std::slice::from_ref(line),
             Self::Listing { .. } => &[],
         }
+    }
+
+    /// Whether a line creates a key that no other request writes.
+    pub(super) fn has_job(&self) -> bool {
+        self.lines().iter().any(|line| key_in(line).contains(JOB))
     }
 
     pub(super) fn writes(&self) -> bool {
@@ -87,9 +96,10 @@ impl Round {
             (Task::Query(bucket), _) => return (self.listing(bucket, true), draft.effect),
             (Task::ReadAll, _) => draft.read(self.places.len()),
             (Task::WriteAll, Data::Lists) => read.iter().for_each(|result| draft.append_if_unchanged(result)),
-            (Task::WriteAll, Data::Accounts) => draft.fund(),
+            (Task::WriteAll, Data::Accounts | Data::Jobs) => draft.fund(),
             (Task::Update, Data::Lists) => draft.update_lists(read),
             (Task::Update, Data::Accounts) => draft.update_accounts(read),
+            (Task::Update | Task::Any, Data::Jobs) => return draft.sell(),
             (Task::Any, Data::Lists) => draft.use_lists(),
             (Task::Any, Data::Accounts) => draft.use_accounts(),
         }
@@ -134,7 +144,7 @@ impl Draft<'_> {
         }
         match self.round.data {
             Data::Lists => _ = self.effect.lists.insert(key_in(result), list_in(result)),
-            Data::Accounts => _ = self.effect.balances.insert(key_in(result), balance_in(result)),
+            Data::Accounts | Data::Jobs => _ = self.effect.balances.insert(key_in(result), balance_in(result)),
         }
         self.push(self.round.place(result), line);
     }
@@ -200,6 +210,16 @@ impl Draft<'_> {
                 places[1..].iter().for_each(|place| self.add(place, amount));
             }
         }
+    }
+
+    /// The key of the job sorts before or after the stock, and its line comes before or after that of the stock.
+    fn sell(mut self) -> (Request, Transaction) {
+        let (stock, number) = (self.round.places[0].clone(), self.round.requests());
+        self.add(&stock, if number == 0 { STOCK as i64 } else { -1 });
+        let job = (BUCKETS[self.random.index(2)], format!("r{}{JOB}{number}", self.round.number));
+        self.push(&job, json!({ "op": "put", "value": 1, "if_none_match": "*" }));
+        self.random.shuffle(&mut self.lines);
+        (Request::Transaction(self.lines), self.effect)
     }
 
     fn fund(&mut self) {

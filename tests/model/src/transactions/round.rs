@@ -95,8 +95,10 @@ impl Round {
         }
         // A list never gets an earlier value back. An account can, and an earlier attempt may succeed then.
         if self.data == Data::Lists || !call.may_be_applied {
-            self.end(call.index, Outcome::NotApplied, moment);
+            return self.end(call.index, Outcome::NotApplied, moment);
         }
+        // But `not-applied` says that none had succeeded when this one was sent.
+        self.history[call.index].0.begin = call.sent;
     }
 
     /// Whether the refusal names a line that can fail. The condition on a list needs a further append for that.
@@ -142,8 +144,8 @@ impl Round {
                 (Outcome::NotApplied, _) => "transactions not applied",
                 (Outcome::Done(_), Data::Lists) if writes > 0 => "transactions that appended",
                 (Outcome::Done(_), Data::Lists) => "reads of several lists",
-                (Outcome::Done(_), Data::Accounts) if writes > 0 => "transfers",
-                (Outcome::Done(_), Data::Accounts) => "reads of several accounts",
+                (Outcome::Done(_), Data::Accounts | Data::Jobs) if writes > 0 => "transfers",
+                (Outcome::Done(_), Data::Accounts | Data::Jobs) => "reads of several accounts",
             })
         };
         self.history.iter().filter_map(fate).collect()

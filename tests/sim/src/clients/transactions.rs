@@ -97,11 +97,12 @@ impl World {
         self.transactions().waiting.insert(client, id);
         self.trace.event(now, node, "asked", id, || format!("client {client}: {request:?}"));
         self.after(patience, move |world| world.end_attempt((client, id), None));
+        let is_retry = request.headers.iter().any(|(name, _)| *name == "Idempotency-Age");
         let must_succeed = !may_fail && self.serves_every_transaction();
         self.send_http(node, request, move |world, response| {
             let line = || format!("client {client}: {} {}", response.status, response.body);
             world.trace.event(world.now, node, "answers", response.status.into(), line);
-            if must_succeed && response.status >= 500 && !world.has_left_and_refused(node, &response) {
+            if must_succeed && response.status >= 500 && !world.has_left_and_refused(node, &response, is_retry) {
                 world.violated(SERVED, [format!("client {client} at node {node}: {}", response.body)]);
             }
             world.end_attempt((client, id), Some(&response));
@@ -115,9 +116,10 @@ impl World {
             || self.transactions().is_ending
     }
 
-    fn has_left_and_refused(&self, node: usize, response: &HttpResponse) -> bool {
+    /// A node cannot tell a retry that it was not applied.
+    fn has_left_and_refused(&self, node: usize, response: &HttpResponse, is_retry: bool) -> bool {
         let is_member = self.topology().members().iter().any(|member| Some(member.id) == self.nodes[node].id);
-        exclusions::HAS_LEFT.applies_if(!is_member && response.body.contains("not-applied"))
+        exclusions::HAS_LEFT.applies_if(!is_member && (is_retry || response.body.contains("not-applied")))
     }
 
     fn end_attempt(&mut self, (client, id): (usize, u64), response: Option<&HttpResponse>) {

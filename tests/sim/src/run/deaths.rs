@@ -32,7 +32,7 @@ const TICK: Duration = Duration::from_millis(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Begun,
-    HomePrepared,
+    PrimaryPrepared,
     AllPrepared,
     Committed,
     Finished,
@@ -57,14 +57,44 @@ fn add_one_to_all(keys: &[Key]) -> HttpRequest {
 impl World {
     pub(super) async fn live_through_deaths(&mut self) {
         self.found().await;
-        for step in [Step::HomePrepared, Step::AllPrepared, Step::Committed, Step::Finished] {
+        for step in [Step::PrimaryPrepared, Step::AllPrepared, Step::Committed, Step::Finished] {
             for is_left_to_sweepers in [false, true] {
                 self.lose_a_coordinator(step, is_left_to_sweepers).await;
             }
         }
+        self.lose_many_transactions().await;
     }
 
-    /// The first key is the home. The keys have no value before.
+    /// A coordinator dies with many transactions in progress. The next transaction needs a key of each.
+    async fn lose_many_transactions(&mut self) {
+        let (coordinator, number) = (self.random.index(self.nodes.len()), self.serial());
+        let key = |pair: usize, side| Key::new(BUCKETS[0], &format!("{number}-{pair}-{side}")).expect("a valid key");
+        let pairs = Vec::from_iter((0..12).map(|pair| [key(pair, 0), key(pair, 1)]));
+        for pair in &pairs {
+            self.send_http(coordinator, add_one_to_all(pair), |_, _| ());
+        }
+        let began = self.now;
+        while pairs.iter().any(|pair| self.step_of(pair) < Step::PrimaryPrepared) {
+            assert!(self.now < began + SETTLING, "the transactions do not begin");
+            self.run_for(TICK).await;
+        }
+        self.kill_coordinator(coordinator).await;
+        let (node, began) = (self.any_answering().expect("the other nodes run"), self.now);
+        let keys = Vec::from_iter(pairs.iter().map(|pair| pair[0].clone()));
+        let responses = self.call_all(node, [add_one_to_all(&keys)]).await;
+        let (is_done, took) = (responses.iter().flatten().any(|it| it.status == 200), self.now - began);
+        self.violated(FREED, (!is_done || took > FREED_WITHIN).then(|| format!("after {took:?}: {responses:?}")));
+        self.restart_coordinator(coordinator).await;
+    }
+
+    async fn kill_coordinator(&mut self, coordinator: usize) {
+        let loss = if self.setup.seed % 2 == 1 { CrashLoss::Power } else { CrashLoss::Process };
+        self.after(Duration::ZERO, move |world| world.crash(coordinator, loss));
+        self.run_for(Duration::ZERO).await;
+        self.history.add("intents of dead coordinators", self.intents().len());
+    }
+
+    /// The first key is the primary. The keys have no value before.
     fn step_of(&self, keys: &[Key]) -> Step {
         let most = |key: &Key, holds: fn(&Object) -> bool| {
             self.held(key).iter().filter_map(|(_, stored)| Store::decode(stored)).filter(holds).count() >= 2
@@ -74,7 +104,7 @@ impl World {
         if is_applied(&keys[0]) {
             if keys.iter().all(is_applied) { Step::Finished } else { Step::Committed }
         } else if is_prepared(&keys[0]) {
-            if keys.iter().all(is_prepared) { Step::AllPrepared } else { Step::HomePrepared }
+            if keys.iter().all(is_prepared) { Step::AllPrepared } else { Step::PrimaryPrepared }
         } else {
             Step::Begun
         }
@@ -91,14 +121,15 @@ impl World {
             self.run_for(TICK).await;
         }
         assert_eq!(self.step_of(&keys), step, "each step takes a sync, and so more than one tick");
-        let loss = if self.setup.seed % 2 == 1 { CrashLoss::Power } else { CrashLoss::Process };
-        self.after(Duration::ZERO, move |world| world.crash(coordinator, loss));
-        self.run_for(Duration::ZERO).await;
-        self.history.add("intents of dead coordinators", self.intents().len());
+        self.kill_coordinator(coordinator).await;
         if is_left_to_sweepers {
             self.await_sweepers().await;
         }
         self.write_after(step, &keys).await;
+        self.restart_coordinator(coordinator).await;
+    }
+
+    async fn restart_coordinator(&mut self, coordinator: usize) {
         self.start_later(coordinator, Duration::from_secs(2));
         let is_back = |world: &Self| world.answering().len() == world.nodes.len();
         assert!(self.run_until(SETTLING, is_back).await, "the coordinator does not start");

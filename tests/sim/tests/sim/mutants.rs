@@ -21,7 +21,7 @@ use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, 
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, long_cuts, recovery, upgrades};
-use rondo_sim::{Setup, advised, run, sickness, slowness};
+use rondo_sim::{Setup, advised, deaths, run, sickness, slowness};
 
 use crate::{scenes, seeds};
 
@@ -133,9 +133,11 @@ scripted! {
     fails_slow_leaders: "takes slow for silent", slow, slowness::SERVED;
     passes_over_slow_judges: "takes slow for silent", slow, slowness::ONE_JUDGE;
     drops_without_asking_on_lists: "drops without asking", contended_lists, transactions::SERIALIZABLE;
-    releases_the_home_early_on_lists: "releases the home early", contended_lists, transactions::SERIALIZABLE;
+    releases_the_primary_early_on_lists: "releases the primary early", contended_lists, transactions::SERIALIZABLE;
     prepares_in_spite_of_a_receipt_on_lists: "prepares in spite of a receipt", contended_lists, transactions::SERIALIZABLE;
     answers_at_the_commit: "answers at the commit", contended_lists, transactions::LISTED;
+    refuses_a_retry_at_one_key: "refuses a retry at one key", busy_stock, transactions::ANSWERED;
+    waits_anew_for_each_intent: "waits anew for each intent", deaths, deaths::FREED;
     sweeps_no_intents: "sweeps no intents", deaths, transactions::NO_INTENT;
 }
 
@@ -202,13 +204,13 @@ searched! {
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
     writes_pass_intents_on_lists: "writes pass intents", contended_lists 1, transactions::SERIALIZABLE;
     writes_pass_intents_on_accounts: "writes pass intents", contended_accounts 0, transactions::BALANCED;
-    commits_without_its_home_on_lists: "commits without its home", delayed_lists 2, transactions::SERIALIZABLE;
+    commits_without_its_primary_on_lists: "commits without its primary", delayed_lists 2, transactions::SERIALIZABLE;
     drops_without_asking_on_accounts: "drops without asking", contended_accounts 0, transactions::BALANCED;
     reads_pass_intents_on_lists: "reads pass intents", contended_lists 0, transactions::SERIALIZABLE;
     reads_pass_intents_on_accounts: "reads pass intents", contended_accounts 2, transactions::BALANCED;
     reads_several_keys_once_on_lists: "reads several keys once", contended_lists 0, transactions::SERIALIZABLE;
     reads_several_keys_once_on_accounts: "reads several keys once", contended_accounts 0, transactions::BALANCED;
-    releases_the_home_early_on_accounts: "releases the home early", contended_accounts 0, transactions::BALANCED;
+    releases_the_primary_early_on_accounts: "releases the primary early", contended_accounts 0, transactions::BALANCED;
     prepares_in_spite_of_a_receipt_on_accounts: "prepares in spite of a receipt", contended_accounts 0, transactions::BALANCED;
     waits_with_higher_keys: "waits with higher keys", contended_lists 0, transactions::SERVED;
     leaves_intents_at_the_deadline: "leaves intents at the deadline", contended_lists 0, transactions::SERVED;

@@ -36,6 +36,20 @@ pub(crate) fn delayed_lists(seed: u64) -> Setup {
     delayed(seed, &[Data::Lists])
 }
 
+/// Each sale takes from one stock, which soon forgets it.
+pub(crate) fn busy_stock(seed: u64) -> Setup {
+    let mut setup = contended(seed, &[Data::Jobs], 15);
+    for plan in setup.transactions.iter_mut() {
+        (plan.mix.clients, plan.mix.think, plan.mix.timeout) = (3, ms(40), ms(5_000));
+    }
+    setup
+}
+
+#[test]
+fn a_job_gets_its_true_answer_although_a_busy_key_has_forgotten_it() {
+    run_these([first(busy_stock, 1)]).check(&["keys that may have forgotten a transaction", "repeated transactions"]);
+}
+
 #[test]
 fn transactions_are_strictly_serializable_under_any_faults() {
     run_these([first(kinds::transactions, 3)]).check(&[
@@ -61,7 +75,7 @@ fn others_end_the_transactions_that_are_slow_or_abandoned() {
         setup.transactions.iter_mut().for_each(|plan| plan.are_abandoned = true);
         setup
     };
-    run_these([first(abandoned, 2), first(delayed_lists, 1)]).check(&["homes aborted", "intents resolved"]);
+    run_these([first(abandoned, 2), first(delayed_lists, 1)]).check(&["primaries aborted", "intents resolved"]);
 }
 
 #[test]
