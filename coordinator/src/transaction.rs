@@ -28,7 +28,7 @@
 //! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the primary. Otherwise another attempt
 //!   of the request may have caused a refusal, and locked keys may have changed.
 //! - **N10** Checks and reads lock nothing at first. Their keys are read before and after the intents are laid, and must appear the
-//!   same. Keys that have changed are locked in the next attempt, and all keys in the last one, so no transaction starves.
+//!   same. Keys that have changed are locked in the next attempt, and all keys in the last one. Readers share those locks.
 //! - **N11** A refusal names the first line that does not hold. Earlier lines without an intent are judged after the abort (`refusing.rs`).
 //! - **N12** A transaction with unlocked checks takes effect when it validates them, which is before its commit. So reads wait for
 //!   its intents. A read may ignore an intent that was laid after it began, so it waits for one transaction at most.
@@ -152,6 +152,8 @@ pub struct Transaction {
     /// The entries whose replies are awaited, in the order of the calls.
     asked: Vec<usize>,
     restarts: u32,
+    /// The entries that are to be locked if the present attempt fails, which tries without their locks.
+    deferred: Vec<usize>,
 }
 
 /// A line, and how far it has come.
@@ -236,9 +238,20 @@ impl Transaction {
         assert!(terms.checks_at_once > 0, "invariant: each turn makes progress");
         let (kind, deadline) = (request.kind(), request.deadline);
         let (id, entries) = request.into_entries(terms.cluster_version);
-        let (phase, asked) = (Phase::Preparing, Vec::new());
-        let mut this =
-            Self { entries, primary: 0, id, attempt: random, kind, terms, deadline, phase, asked, restarts: 0 };
+        let (phase, asked, deferred) = (Phase::Preparing, Vec::new(), Vec::new());
+        let mut this = Self {
+            entries,
+            primary: 0,
+            id,
+            attempt: random,
+            kind,
+            terms,
+            deadline,
+            phase,
+            asked,
+            restarts: 0,
+            deferred,
+        };
         let turn = this.begin(moment);
         (this, turn)
     }
@@ -274,7 +287,9 @@ impl Transaction {
 
     fn begin_again(&mut self, moment: Moment) -> Turn {
         reached("transactions begun again");
-        (self.attempt, self.restarts) = (self.attempt.wrapping_add(1), self.restarts + 1);
+        self.attempt = self.attempt.wrapping_add(1);
+        self.restarts += u32::from(self.deferred.is_empty());
+        self.deferred.drain(..).for_each(|entry| self.entries[entry].locks = true);
         if self.restarts > OPTIMISTIC_RESTARTS_MAX {
             self.entries.iter_mut().for_each(|entry| entry.locks = true);
         }

@@ -4,7 +4,7 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare, Purpose};
 
-use super::{Call, Cause, Ending, Moment, Phase, Reply, Transaction, TransactionFailure, Turn};
+use super::{Call, Cause, Ending, Kind, Moment, Phase, Reply, Transaction, TransactionFailure, Turn};
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
 
@@ -29,11 +29,12 @@ impl Transaction {
         }
     }
 
-    /// Prepares one entry, however long its key is locked.
+    /// Prepares one entry, however long its key is locked. But a reader does not wait for its primary.
     fn wait_for(&mut self, entry: usize) -> Turn {
         let holds_higher = !self.held_after(entry).is_empty() && !mutant("waits with higher keys");
         assert!(!holds_higher, "invariant: a transaction that waits holds no higher key (N7)");
-        self.ask(Phase::Preparing, vec![entry], |this, entry| Call { waits: true, ..this.prepare(entry) })
+        let waits = self.kind == Kind::Writes || entry != self.primary;
+        self.ask(Phase::Preparing, vec![entry], |this, entry| Call { waits, ..this.prepare(entry) })
     }
 
     fn prepare(&self, entry: usize) -> Call {
@@ -62,8 +63,12 @@ impl Transaction {
             let line = locked.map(|entry| self.entries[entry].line);
             return self.fail(TransactionFailure::not_applied(line, Cause::Contended));
         }
-        if let Some(entry) = locked {
-            return self.give_way(entry);
+        match locked {
+            Some(entry) if entry == self.primary && self.kind != Kind::Writes => {
+                return self.read_under_other_locks(moment);
+            }
+            Some(entry) => return self.give_way(entry),
+            None => {}
         }
         let open = self.entries_where(|entry| entry.locks && entry.held.is_none());
         if !open.is_empty() {

@@ -3,6 +3,8 @@
 //! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). If a key appears the same in both rounds, it had that value
 //! when the second one began. The transaction held all its intents at that instant, and so takes effect there.
 
+use std::time::Duration;
+
 use rondo_simulation::{mutant, reached};
 use rondo_storage::versions::register::Appearance;
 use rondo_storage::versions::{Conflict, Receipt};
@@ -17,6 +19,9 @@ use crate::register::RegisterAnswer;
 
 /// How many keys of unknown size are read at the same time. Only these can be read in excess of [`READ_BYTES_MAX`].
 pub const READS_AT_ONCE: usize = 16;
+
+/// The time that another reader gets to lock its remaining keys.
+const SHARING_PAUSE: Duration = Duration::from_millis(5);
 
 /// How a key appeared in a round.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +69,16 @@ impl Transaction {
 
     pub(super) fn read_first_round(&mut self, moment: Moment) -> Turn {
         self.read_on(self.round(false, moment), moment)
+    }
+
+    /// Tries once more without locks, because the lowest contended key is locked already. If another reader holds it, the keys
+    /// stand still for this one too. Readers that waited for each other would hold the keys without a gap, and starve the writers.
+    pub(super) fn read_under_other_locks(&mut self, moment: Moment) -> Turn {
+        assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
+        reached("reads under the locks of others");
+        self.deferred = self.entries_where(|entry| entry.locks);
+        self.entries.iter_mut().for_each(|entry| (entry.locks, entry.sighting) = (false, None));
+        Turn { pause: SHARING_PAUSE, ..self.begin(moment) }
     }
 
     /// Reads the unlocked keys while all other keys have their intents.

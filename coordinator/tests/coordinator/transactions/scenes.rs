@@ -117,6 +117,23 @@ fn a_read_of_keys_that_all_keep_changing_ends() {
 }
 
 #[test]
+fn a_read_that_needs_a_lock_shares_that_of_another_read() {
+    let mut registers = Registers::new([Some(1); 3]);
+    let gets = [A, B].map(|key| (key, Operation::Read));
+    let [mut first, mut second] = [1, 2].map(|id| start(id, &gets));
+    for _round in 0..2 {
+        first.step(&mut registers);
+        second.step(&mut registers);
+        raise(&mut registers, A);
+    }
+    first.step(&mut registers);
+    let (intent, versions) = (registers.rows[A].intent().cloned(), registers.sequence);
+    assert!(intent.is_some() && !second.1.calls[0].waits);
+    second.finish(&mut registers).unwrap();
+    assert_eq!((registers.rows[A].intent().cloned(), registers.sequence), (intent, versions));
+}
+
+#[test]
 fn a_read_waits_for_one_transaction_with_checks_and_not_for_the_next() {
     let (mut registers, mut obstacles) = (Registers::new([Some(1); 3]), Obstacles::default());
     let [mut first, mut second] = [1, 2].map(|id| start(id, &[add(A, 1), present(B)]));
