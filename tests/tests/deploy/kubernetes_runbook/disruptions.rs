@@ -21,7 +21,7 @@ fn replace_machine(kubernetes: &Kubernetes, pod: &str) {
 #[ignore = "needs root, docker and the programs of Kubernetes: make kubernetes"]
 fn manual_machines_with_local_disks_are_replaced_one_by_one() {
     let kubernetes = Kubernetes::start();
-    // With the lowest target for the clients' latency, copying a gigabyte takes minutes.
+    // The lowest target for the clients' latency slows the copy down, so that the second eviction has to wait for it.
     kubernetes.set("config.anti_entropy.transfer_p99_percent=110");
     kubernetes.shell(ROLLED_OUT);
     let fill = "--mix put --distribution sequential --keys 100000 --requests 100000 --value-size 10KiB --warmup 0s";
