@@ -401,7 +401,8 @@ def write_with_key(nodes: Nodes, line: Line, old: Entry, marks: Mapping[str, str
 
     It is always a line: all calls must write in one form, whatever the value is by then.
     """
-    began, headers = time.monotonic(), {**marks, MIN_VERSION: REPLAYS_VERSION}
+    began = time.monotonic()
+    headers: dict[str, str | int] = {**marks, MIN_VERSION: REPLAYS_VERSION}
     attempts = Attempts(nodes, is_write=True, name=line.name, headers=headers, needs_certainty=True)
     try:
         written = yield from write_line(attempts, line)
