@@ -6,7 +6,7 @@ rondo=${BINARY:-$target/release/rondo}
 # The nodes would read these variables as settings.
 unset "${!RONDO_@}"
 
-# Each of the three nodes takes two ports. The nodes are ten ports apart.
+# Each of the three nodes takes two ports. The nodes are ten ports apart, above the range of tests/src/ports.rs.
 port=$(python3 - <<'PY'
 import random, socket
 def free(port):
@@ -16,7 +16,7 @@ def free(port):
         except OSError:
             return False
     return True
-bases = random.sample(range(20000, 30000), 1000)
+bases = random.sample(range(30000, 32700), 1000)
 print(next(base for base in bases if all(free(base + 10 * node + peer) for node in range(3) for peer in range(2))))
 PY
 )

@@ -15,6 +15,7 @@ import urllib.error
 import urllib.request
 
 ADMIN_TOKEN = "the-first-token-of-the-test"
+CLAIMS = []
 
 
 def eventually(what, check, seconds=60):
@@ -26,24 +27,16 @@ def eventually(what, check, seconds=60):
     return result
 
 
-def free_ports(count):
-    """Ports below those that the system gives to outgoing connections."""
-    ports = []
-    while len(ports) < count:
-        port = random.randrange(12_000, 20_000)
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            ports += [] if port in ports else [port]
-    return ports
-
-
-def free_base() -> int:
-    """The first port of `rondo dev`, such that those of all three nodes are free."""
-    while True:
-        [base] = free_ports(1)
-        with contextlib.suppress(OSError):
-            for offset in (1, 10, 11, 20, 21):
-                socket.create_server(("127.0.0.1", base + offset)).close()
-            return base
+def own_ports() -> int:
+    """The first of 99 consecutive ports that no other test uses. `tests/src/ports.rs` explains how blocks are claimed."""
+    for first in range(10_000, 30_000, 100):
+        with contextlib.suppress(OSError), contextlib.ExitStack() as claim:
+            claim.enter_context(socket.create_server(("127.0.0.1", first + 99)))
+            for port in range(first, first + 99):
+                socket.create_server(("127.0.0.1", port)).close()
+            CLAIMS.append(claim.pop_all())
+            return first
+    raise AssertionError("no block of ports is free")
 
 
 class Answer:
@@ -60,8 +53,8 @@ class Cluster:
     def __init__(self, binary, zones, is_secure=False):
         self.binary, self.is_secure, self.tls = binary, is_secure, None
         self.zones = {f"n{number}": zone for number, zone in enumerate(zones, 1)}
-        ports = free_ports(2 * len(zones))
-        self.ports = dict(zip(self.zones, zip(ports[::2], ports[1::2])))
+        first = own_ports()
+        self.ports = {name: (first + 2 * at, first + 2 * at + 1) for at, name in enumerate(self.zones)}
         self.processes = {}
         # Variables that begin like this are settings of the nodes.
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("RONDO_")}

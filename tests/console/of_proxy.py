@@ -9,14 +9,14 @@ import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from browser import NARROW, WIDE
-from cluster import eventually, free_ports
+from cluster import eventually, own_ports
 from playwright.sync_api import expect
 
 
 @contextlib.contextmanager
 def nginx(cluster):
     """Yields the address under which nginx serves a node, with everything compressed."""
-    [port] = free_ports(1)
+    port = own_ports()
     url = f"http://127.0.0.1:{port}/db/rondo"
     paths = "".join(f"{of}_temp_path {of};" for of in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
     server = f"server {{ listen 127.0.0.1:{port}; location /db/rondo/ {{ proxy_pass {cluster.url()}/; }} }}"

@@ -1,6 +1,6 @@
 //! Harness of the black-box tests: real `rondo` processes, sockets and disks.
 //!
-//! - **H1** Nothing is fixed. The system chooses every port, every cluster has its own loopback address, and every
+//! - **H1** Nothing is fixed. Every cluster has its own loopback address or its [own ports](own_ports), and every
 //!   directory is temporary.
 //! - **H2** Tests do not sleep for a guessed time. They wait for a condition, with a deadline ([`eventually`]).
 //!   Where the passing of time is itself the condition, they say so ([`for_a_while`]).
@@ -25,6 +25,7 @@ pub mod manual;
 mod names;
 pub mod network;
 mod node;
+mod ports;
 mod raw;
 mod records;
 mod share;
@@ -43,6 +44,7 @@ pub use http::{Answer, NO_CONNECTION, Request, TlsClient, client_builder, encode
 pub use load::{Load, LoadResult};
 pub use names::Names;
 pub use node::{Node, metric_in};
+pub use ports::own_ports;
 pub use raw::{RawAnswer, RawClient};
 pub use records::{Record, records};
 pub use share::{admit, heavy, heavy_on, open_files_max};

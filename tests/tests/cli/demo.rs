@@ -7,46 +7,18 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use rondo_tests::{Child, Cluster, Output, binary, command, eventually, holds, request, rondo, workspace};
+use rondo_tests::{Child, Cluster, binary, command, eventually, holds, own_ports, request, rondo, workspace};
 use rustix::process::{Pid, Signal, kill_process};
-
-/// Returns base ports at which all ports of three nodes are free. They are below the range for outgoing connections.
-/// Each test has its own range, because they may run at the same time.
-fn bases(test: u16) -> impl Iterator<Item = u16> {
-    let first = 8_000 + 8_000 * test + (std::process::id() % 120) as u16 * 40;
-    (0..70).map(move |step| first + 40 * step).filter(|&base| ports(base).all(is_free))
-}
-
-/// The same for the tutorial, below the ranges of these tests.
-pub(super) fn bases_of_the_tutorial() -> impl Iterator<Item = u16> {
-    let first = 2_000 + (std::process::id() % 60) as u16 * 40;
-    (0..70).map(move |step| first + 40 * step).filter(|&base| ports(base).all(is_free))
-}
 
 /// The ports of four nodes.
 fn ports(base: u16) -> impl Iterator<Item = u16> {
     (0..4).flat_map(move |node| [base + 10 * node, base + 10 * node + 1])
 }
 
-fn is_free(port: u16) -> bool {
-    TcpListener::bind(("127.0.0.1", port)).is_ok()
-}
-
-/// Runs `rondo dev` on free ports. If another process takes one of them meanwhile, the next base port is tried.
-fn dev(test: u16, more: &[&str]) -> (u16, Output) {
-    let attempt = |base: u16| {
-        let base_port = base.to_string();
-        let arguments = ["dev", "--base-port", &base_port].into_iter().chain(more.iter().copied());
-        (base, rondo(arguments).run())
-    };
-    let taken = |output: &Output| output.stdout.is_empty() && output.stderr.contains("cannot listen on port");
-    bases(test).map(attempt).find(|(_, output)| !taken(output)).expect("there are free ports")
-}
-
 /// The base port and the transcript of one run of the demo.
 static DEMO: LazyLock<(u16, String)> = LazyLock::new(|| {
-    let (base, output) = dev(0, &["--demo", "--exit"]);
-    (base, output.expect(0).text())
+    let base = own_ports();
+    (base, rondo(["dev", "--base-port", &base.to_string(), "--demo", "--exit"]).run().expect(0).text())
 });
 
 /// Types the transcript into a shell. Only addresses, the process id and contexts are those of another cluster.
@@ -95,13 +67,13 @@ fn the_demo_loses_a_node_and_gets_over_it() {
     }
     // Every process has ended, so its ports are free again.
     for port in ports(base) {
-        assert!(is_free(port), "port {port} is still in use");
+        assert!(TcpListener::bind(("127.0.0.1", port)).is_ok(), "port {port} is still in use");
     }
 }
 
 #[test]
 fn a_port_in_use_is_an_error_before_anything_starts() {
-    let base = bases(1).next().expect("there are free ports");
+    let base = own_ports();
     let taken = TcpListener::bind(("127.0.0.1", base)).unwrap();
     let output = rondo(["dev", "--base-port", &base.to_string()]).run().expect(1);
     let output = output.says(&[&base.to_string(), "client port of n1", "--base-port"]);
@@ -114,7 +86,7 @@ fn nodes_come_and_go_while_it_runs() {
     const STARTED: Duration = Duration::from_secs(60);
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("dev.log");
-    let base = bases(2).next().expect("there are free ports");
+    let base = own_ports();
     let port = base.to_string();
     let mut dev = command(binary());
     dev.args(["dev", "--nodes", "3", "--base-port", &port, "--data-dir"]).arg(directory.path().join("data"));

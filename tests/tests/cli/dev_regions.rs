@@ -1,9 +1,8 @@
 //! `rondo dev --regions`.
 
-use std::net::TcpListener;
 use std::time::Duration;
 
-use rondo_tests::{Child, admit, binary, command, eventually, holds, request, rondo, scratch_directory};
+use rondo_tests::{Child, admit, binary, command, eventually, holds, own_ports, request, rondo, scratch_directory};
 use rustix::process::Signal;
 
 const SOON: Duration = Duration::from_secs(120);
@@ -11,9 +10,7 @@ const SOON: Duration = Duration::from_secs(120);
 #[test]
 fn the_demo_ends_with_one_cart_and_the_user_cuts_the_link_again() {
     admit();
-    // Above the ports of the other tests of `rondo dev`, and below those of outgoing connections.
-    let is_free = |base: &u16| (*base..base + 60).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-    let base = (31_700 + (std::process::id() % 10) as u16 * 60..32_700).step_by(60).find(is_free).unwrap();
+    let base = own_ports();
     let (directory, port) = (tempfile::tempdir_in(scratch_directory()).unwrap(), base.to_string());
     let (log, data) = (directory.path().join("dev.log"), directory.path().to_str().unwrap());
     let mut dev = command(binary());

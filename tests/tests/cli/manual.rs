@@ -101,7 +101,7 @@ fn commands_and_flags_are_those_of_the_binary() {
 fn the_tutorial_works_as_it_stands() {
     let directory = tempfile::tempdir().unwrap();
     let log = directory.path().join("dev.log");
-    let base = super::demo::bases_of_the_tutorial().next().expect("there are free ports");
+    let base = rondo_tests::own_ports();
     let mut dev = command(binary());
     dev.args(["dev", "--base-port", &base.to_string(), "--data-dir"]).arg(directory.path().join("data"));
     let mut dev = Child::spawn(dev, &log);

@@ -3,11 +3,10 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use rondo_tests::{binary, command, heavy, workspace};
+use rondo_tests::{binary, command, heavy, own_ports, workspace};
 
 /// Each fails if `FAILS` names its step. The program that `cargo` hands out is the real one, with shorter loads.
 const STAND_INS: [(&str, &str); 5] = [
@@ -39,12 +38,6 @@ const STAND_INS: [(&str, &str); 5] = [
     ("seq", "echo 1 2"),
 ];
 
-/// Returns a base port at which four nodes can listen. It is below those of other tests.
-fn free_base_port() -> u16 {
-    let is_free = |base: &u16| (*base..base + 40).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-    (1_100..1_900).step_by(40).cycle().skip(std::process::id() as usize % 20).take(20).find(is_free).unwrap()
-}
-
 /// Runs the script while this step fails. Returns what it said, and the flags of the binary that it left.
 fn optimise(fails: &str, base_port: u16) -> (String, String) {
     let directory = tempfile::tempdir().unwrap();
@@ -70,7 +63,7 @@ fn optimise(fails: &str, base_port: u16) -> (String, String) {
 #[test]
 fn the_training_gives_a_profile_whatever_the_settings_of_the_shell() {
     heavy();
-    let (said, flags) = optimise("nothing", free_base_port());
+    let (said, flags) = optimise("nothing", own_ports());
     assert!(said.contains("optimised with a profile") && flags.starts_with("-Cprofile-use="), "{said}\n{flags}");
 }
 

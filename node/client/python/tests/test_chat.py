@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster import free_base
+from cluster import own_ports
 
 DOCS = Path(__file__).parents[4] / "docs"
 
@@ -21,7 +21,7 @@ def test_the_chat_of_the_manual(tmp_path: Path) -> None:
     chat = "\n".join(blocks(page, "python") for page in pages)
     (tmp_path / "chat.py").write_text(chat)
     (tmp_path / "buckets.yaml").write_text(blocks("app/buckets.md", "yaml"))
-    (tmp_path / "test_join.py").write_text(blocks("app/testing.md", "python").replace("17700", str(free_base())))
+    (tmp_path / "test_join.py").write_text(blocks("app/testing.md", "python").replace("17700", str(own_ports())))
     (tmp_path / "rondo").symlink_to(os.environ["RONDO_TEST_BINARY"])
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RONDO_")}
     environment["PATH"] = f"{tmp_path}:{os.environ['PATH']}"

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from cluster import eventually, free_base
+from cluster import eventually, own_ports
 
 import rondo
 
@@ -34,7 +34,7 @@ class Shop:
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Iterator[Shop]:
-    base, log = free_base(), tmp_path / "log"
+    base, log = own_ports(), tmp_path / "log"
     (tmp_path / "rondo").symlink_to(os.environ["RONDO_TEST_BINARY"])
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RONDO_")}
     environment["PATH"] = f"{tmp_path}:{Path(sys.executable).parent}:{os.environ['PATH']}"
