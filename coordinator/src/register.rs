@@ -395,6 +395,8 @@ impl Register {
 
     /// Whether any owner may have taken the write (L4). One that was asked and has not replied may do so later.
     fn outcome(&self) -> Outcome {
+        let has_written = self.has_proposed && self.request.operation.writes();
+        assert!(!has_written || self.outcome == Outcome::Unknown, "invariant: a proposed write may be applied (L4)");
         let is_open = match &self.step {
             Step::Forwarding(_) => !self.leaders.waiting.is_empty(),
             Step::Leading(leading) => matches!(leading, Leading::Proposing { .. } | Leading::Accepting { .. }),

@@ -194,6 +194,7 @@ impl Register {
     }
 
     fn answer_read(&mut self, object: Object, votes: &Quorum, actions: &mut RegisterActions) {
+        assert_eq!(votes.decision(), Decision::Satisfied, "invariant: a majority has the version of a read (L1)");
         if let Some(version) = object.register() {
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: Round(0) });
         }

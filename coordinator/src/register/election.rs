@@ -207,7 +207,10 @@ impl Election {
         }
         match self.plan.quorum.decision() {
             Decision::Undecided => {}
-            Decision::Satisfied => actions.push(ElectionAction::Finish(Ok(self.round))),
+            Decision::Satisfied => {
+                assert!(!self.plan.quorum.is_asked(self.plan.this), "invariant: a leader has promised its own round");
+                actions.push(ElectionAction::Finish(Ok(self.round)));
+            }
             Decision::Impossible if self.outvoted_by >= self.round => self.ask(&mut actions),
             Decision::Impossible => self.fail(&mut actions),
         }

@@ -409,6 +409,7 @@ impl Register {
         let Ok(object) = object.unwrap_or_else(|| Ok(Object::default())) else { return self.fail(now, actions) };
         let (object, n) = (object.into_register(), self.request.n.get());
         if let Some(version) = object.register() {
+            assert!(Round::of(version.dot) <= proposed.round, "invariant: a leader confirms no later round (L2)");
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: proposed.round });
         }
         let answer = match &proposed.judgement {

@@ -237,6 +237,8 @@ impl Inner {
         first_touch: Option<(&Consulted, Option<u64>)>,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Proposed, StoreError> {
+        let is_latest = first_touch.is_some() || held.round() == Some(round) || mutant("judges alone");
+        assert!(is_latest, "invariant: a leader decides on its own version, or on what a majority has told it (L2)");
         let mut current = held.object.clone();
         let (is_time_unknown, now_us) = (self.clock.is_unknown(), self.clock.now_us());
         if let Some(greatest) = first_touch.and_then(|(consulted, _)| consulted.greatest.as_ref()) {
@@ -286,6 +288,9 @@ impl Inner {
             Verdict::Keep(kept) => kept.write_again(&current),
         };
         let dot = self.next_dot(proposal, round, &current)?;
+        assert_eq!(Round::of(dot), round, "invariant: a leader writes only in the round that it was promised (S8)");
+        let is_later = current.register().is_none_or(|version| version.dot.counter < dot.counter);
+        assert!(is_later || mutant("writes below reaped registers"), "invariant: the versions of a key ascend (L7)");
         let judgement = next.write(&mut current, dot);
         let object = self.write_version(access, proposal, &held, &current, done)?;
         Ok(Proposed { judgement, object: Some(object), is_decided: false, kept: None, round })
