@@ -121,6 +121,11 @@ impl Object {
         })
     }
 
+    /// Whether this is a register that only refused or undecided requests have touched.
+    pub fn is_unwritten_register(&self) -> bool {
+        self.register().is_some_and(Sibling::is_unwritten)
+    }
+
     /// The version of a register. `None` if it was never written.
     pub fn register(&self) -> Option<&Sibling> {
         self.siblings.iter().find(|sibling| sibling.dot.actor == ActorId::REGISTER)

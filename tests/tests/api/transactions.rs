@@ -114,6 +114,18 @@ fn a_refusal_names_its_line_and_changes_nothing() {
 }
 
 #[test]
+fn a_key_that_a_refused_transaction_would_have_created_is_not_reported_as_deleted() {
+    let cluster = cluster();
+    let lines = [
+        line("put", "exact/unmade-a", json!({"value": 1})),
+        line("add", "exact/unmade-b", json!({"add": -1, "min": 0})),
+    ];
+    refused(transaction(&cluster[0], &lines), 409, "out-of-bounds", Some(2));
+    let problem = at(&cluster[1], "GET", "exact/unmade-a").send().problem(404);
+    assert_eq!(problem["type"], "urn:rondo:problem:no-such-key");
+}
+
+#[test]
 fn a_refusal_names_the_first_line_that_fails_whatever_the_order_of_the_keys() {
     let cluster = cluster();
     for key in ["a", "b", "c"] {

@@ -305,7 +305,7 @@ fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
 /// A 404 for a key without a value. Its context is empty if nothing is stored. Unlike a write without a context, one with
 /// this context does not replace what another client has written since.
 fn missing(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
-    let problem = if *read.object == Object::default() {
+    let problem = if *read.object == Object::default() || read.object.is_unwritten_register() {
         Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it")
     } else {
         let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
