@@ -27,11 +27,16 @@
 //!   is certain that it has not committed.
 //! - **N9** An answer without a commit counts only if the coordinator's own abort still finds the primary. Otherwise another attempt
 //!   of the request may have caused a refusal, and locked keys may have changed.
-//! - **N10** Checks and reads lock nothing at first. Their keys are read before and after the intents are laid, and must appear the
-//!   same. Keys that have changed are locked in the next attempt, and all keys in the last one. Readers share those locks.
+//! - **N10** Checks and reads lock nothing at first. Their keys must appear the same in two successive reads, of which the second
+//!   follows the intents. Keys that keep changing are locked in the next attempt, and all keys in the last one. Readers share those locks.
 //! - **N11** A refusal names the first line that does not hold. Earlier lines without an intent are judged after the abort (`refusing.rs`).
 //! - **N12** A transaction with unlocked checks takes effect when it validates them, which is before its commit. So reads wait for
 //!   its intents. A read may ignore an intent that was laid after it began, so it waits for one transaction at most.
+//! - **N13** A transaction with many keys would never find them all free. So a reader that needs locks, and a writer that has met
+//!   several locked keys, have precedence: they abort an undecided transaction of a lower rank that holds one of their secondaries.
+//!   The one with more keys ranks higher. No two ranks are equal, so two transactions never abort each other.
+//! - **N14** A leader keeps a free key for a request that was overtaken several times. It tells later transactions that the key is
+//!   locked (`storage/src/store/register/waiters.rs`).
 
 mod ending;
 mod preparing;
@@ -57,7 +62,7 @@ use reading::{Round, Sighting};
 use refusing::Inquiry;
 use retries::Committer;
 
-pub use reading::READS_AT_ONCE;
+pub use reading::{READS_AT_ONCE, VALIDATIONS_MAX};
 pub use request::{
     Cause, LINES_MAX, Line, READ_BYTES_MAX, TransactionAnswer, TransactionFailure, TransactionRequest, VALUE_BYTES_MAX,
 };
@@ -76,13 +81,23 @@ pub struct Call {
     pub waits: bool,
     /// True for a commit that may have been carried out before, and for a question about its outcome.
     pub was_attempted: bool,
-    /// True for a read of a key that the transaction itself has locked. The intent that it meets is its own.
+    /// True for a read that leaves the intent of its key alone: that is the transaction's own, or what it wants to see.
     pub is_held: bool,
+    /// If the transaction has precedence (N13): the number of its attempt, which is its rank.
+    pub precedence: Option<u64>,
 }
 
 impl Call {
     fn new(key: &Key, operation: Operation) -> Self {
-        Self { key: key.clone(), operation, generation: None, waits: false, was_attempted: false, is_held: false }
+        Self {
+            key: key.clone(),
+            operation,
+            generation: None,
+            waits: false,
+            was_attempted: false,
+            is_held: false,
+            precedence: None,
+        }
     }
 
     /// A plain read.
@@ -130,6 +145,8 @@ pub struct Terms {
     pub cluster_version: ClusterVersion,
     /// How many checked keys may be read concurrently, given their sizes. At least 1.
     pub checks_at_once: usize,
+    /// How often an attempt reads its unlocked keys in the hope that they stand still, such as [`VALIDATIONS_MAX`].
+    pub validations_max: usize,
     /// Whether this node knows the time. Otherwise it leaves checks of values with a TTL to their leaders.
     pub knows_time: bool,
 }
@@ -143,7 +160,7 @@ pub struct Transaction {
     primary: usize,
     /// The write id of all lines.
     id: u64,
-    /// Tells the intents of this attempt from all others.
+    /// Tells the intents of this attempt from all others. Its highest byte makes it the rank (N13).
     attempt: u64,
     kind: Kind,
     terms: Terms,
@@ -152,6 +169,8 @@ pub struct Transaction {
     /// The entries whose replies are awaited, in the order of the calls.
     asked: Vec<usize>,
     restarts: u32,
+    /// How often it has found a secondary locked.
+    conflicts: usize,
     /// The entries that are to be locked if the present attempt fails, which tries without their locks.
     deferred: Vec<usize>,
 }
@@ -187,6 +206,8 @@ enum Kind {
 enum Phase {
     Reading(Round),
     Preparing,
+    /// A reader has found its primary locked, and looks who holds it.
+    Probing,
     /// The intents above this entry are removed, to wait for it.
     GivingWay(usize),
     Committing {
@@ -230,7 +251,7 @@ enum Sequel {
 }
 
 /// After this many restarts, a transaction locks all of its keys (N10).
-const OPTIMISTIC_RESTARTS_MAX: u32 = 2;
+const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
 
 impl Transaction {
     /// Starts a request that has passed its [check](TransactionRequest::check). `random` must differ for each call.
@@ -250,6 +271,7 @@ impl Transaction {
             phase,
             asked,
             restarts: 0,
+            conflicts: 0,
             deferred,
         };
         let turn = this.begin(moment);
@@ -264,6 +286,7 @@ impl Transaction {
         match std::mem::replace(&mut self.phase, Phase::Releasing) {
             Phase::Committing { was_attempted } => self.on_commit(only_reply(), was_attempted, moment),
             Phase::Aborting(ending) => self.on_abort(only_reply(), ending, moment),
+            Phase::Probing => self.on_probed(only_reply(), moment),
             Phase::Reading(round) => self.on_reads(replies, round, moment),
             Phase::Preparing => self.on_prepared(replies, moment),
             Phase::GivingWay(entry) => self.on_given_way(replies, entry),
@@ -304,7 +327,7 @@ impl Transaction {
     /// The name of the step that the last turn has begun, for logs.
     pub fn step(&self) -> &'static str {
         match self.phase {
-            Phase::Reading(..) => "read",
+            Phase::Reading(..) | Phase::Probing => "read",
             Phase::Preparing if !self.holds_primary() => "prepare the primary",
             Phase::Preparing => "prepare the secondaries",
             Phase::GivingWay(_) | Phase::Removing(_) => "drop",

@@ -23,6 +23,9 @@ impl Transaction {
         match self.entries.iter().position(|entry| entry.locks) {
             Some(lowest) => {
                 self.primary = lowest;
+                // The rank (N13). The rest of the number is random, and breaks ties.
+                let keys = self.entries_where(|entry| entry.locks).len() as u64;
+                self.attempt = (keys << 56) | (self.attempt & (u64::MAX >> 8));
                 self.wait_for(lowest)
             }
             None => self.validate(moment),
@@ -44,10 +47,17 @@ impl Transaction {
             false => Purpose::LayOrRefuse,
         };
         let prepare = Prepare { line: self.entries[entry].operation.clone(), attempt: self.attempt, primary, purpose };
-        Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)))
+        let call = Call::new(&self.entries[entry].key, Operation::Prepare(Box::new(prepare)));
+        Call { precedence: (entry != self.primary && self.has_precedence()).then_some(self.attempt), ..call }
+    }
+
+    /// N13. A transaction that only reads or checks takes locks only after it has met busy writers.
+    fn has_precedence(&self) -> bool {
+        (self.conflicts > 1 || self.kind != Kind::Writes) && !mutant("gives way for ever")
     }
 
     pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: Moment) -> Turn {
+        let had_precedence = self.has_precedence();
         let Findings { is_repeated, refused, failed, locked } = self.note_prepared(replies);
         if is_repeated {
             reached("repeated transactions");
@@ -64,9 +74,9 @@ impl Transaction {
             return self.fail(TransactionFailure::not_applied(line, Cause::Contended));
         }
         match locked {
-            Some(entry) if entry == self.primary && self.kind != Kind::Writes => {
-                return self.read_under_other_locks(moment);
-            }
+            Some(entry) if entry == self.primary && self.kind != Kind::Writes => return self.probe(),
+            // It asks again at once, and this time aborts those in its way.
+            Some(_) if self.has_precedence() && !had_precedence => {}
             Some(entry) => return self.give_way(entry),
             None => {}
         }
@@ -92,7 +102,10 @@ impl Transaction {
                     (self.entries[entry].held, self.entries[entry].is_in_doubt) = (Some(serial), true);
                 }
                 Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => found.is_repeated = true,
-                Err(Failure::Locked(_)) => found.locked = Some(entry),
+                Err(Failure::Locked(_)) => {
+                    self.conflicts += usize::from(entry != self.primary);
+                    found.locked = Some(entry);
+                }
                 Err(Failure::ConditionFailed { .. } | Failure::NotANumber | Failure::Document(_)) => {
                     let refusal = self.failure(entry, reply, Outcome::NotApplied);
                     found.refused = found.refused.into_iter().chain([refusal]).min_by_key(|refusal| refusal.line);

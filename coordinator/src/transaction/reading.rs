@@ -3,6 +3,7 @@
 //! This is the validation of Silo (Tu et al., SOSP 2013, section 4.4). If a key appears the same in both rounds, it had that value
 //! when the second one began. The transaction held all its intents at that instant, and so takes effect there.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_simulation::{mutant, reached};
@@ -19,6 +20,15 @@ use crate::register::RegisterAnswer;
 
 /// How many keys of unknown size are read at the same time. Only these can be read in excess of [`READ_BYTES_MAX`].
 pub const READS_AT_ONCE: usize = 16;
+
+/// A further round of reads is much cheaper than locks, which take four syncs and hold up the writers.
+pub const VALIDATIONS_MAX: usize = 3;
+
+/// If more keys than these have changed, the writes are scattered. Other keys would change in the next attempt, so it locks all.
+const HOT_KEYS_MAX: usize = 4;
+
+/// The pause before a reader asks again for a key that a writer holds.
+const POLLING_PAUSE: Duration = Duration::from_millis(1);
 
 /// The time that another reader gets to lock its remaining keys.
 const SHARING_PAUSE: Duration = Duration::from_millis(5);
@@ -53,6 +63,10 @@ pub(super) struct Round {
     reads: Vec<ReadAnswer>,
     /// The entries that cannot be validated by reading, and must be locked.
     contended: Vec<usize>,
+    /// The entries that have changed since the last round.
+    changed: Vec<usize>,
+    /// For each validation that this one repeats, the entries that had changed.
+    changed_before: Vec<Vec<usize>>,
 }
 
 impl Transaction {
@@ -71,9 +85,28 @@ impl Transaction {
         self.read_on(self.round(false, moment), moment)
     }
 
-    /// Tries once more without locks, because the lowest contended key is locked already. If another reader holds it, the keys
-    /// stand still for this one too. Readers that waited for each other would hold the keys without a gap, and starve the writers.
-    pub(super) fn read_under_other_locks(&mut self, moment: Moment) -> Turn {
+    /// Reads the intent that keeps a reader from laying its primary.
+    pub(super) fn probe(&mut self) -> Turn {
+        let look = |this: &Self, entry: usize| Call { is_held: true, ..Call::read(&this.entries[entry].key) };
+        self.ask(Phase::Probing, vec![self.primary], look)
+    }
+
+    /// Behind a writer, the reader keeps asking for the key, or it would lose its place among the waiters (N14).
+    pub(super) fn on_probed(&mut self, reply: Reply, moment: Moment) -> Turn {
+        let Ok(RegisterAnswer::Read(read)) = reply else {
+            return self.fail(self.failure(self.primary, reply, Outcome::NotApplied));
+        };
+        match read.object.intent() {
+            _ if mutant("shares the locks of writers") => self.read_under_other_locks(moment),
+            Some(intent) if !intent.writes() && !intent.is_committed() => self.read_under_other_locks(moment),
+            Some(_) => Turn { pause: POLLING_PAUSE, ..self.lock_keys(moment) },
+            None => self.lock_keys(moment),
+        }
+    }
+
+    /// Tries once more without locks. Another reader holds the lowest contended key, so the keys stand still for this one too.
+    /// Readers that waited for each other would take turns, and keep the writers out for that long.
+    fn read_under_other_locks(&mut self, moment: Moment) -> Turn {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
         self.deferred = self.entries_where(|entry| entry.locks);
@@ -90,13 +123,20 @@ impl Transaction {
 
     fn round(&self, validates: bool, began: Moment) -> Round {
         let open = self.entries_where(|entry| !entry.locks || self.kind == Kind::Reads);
-        Round { validates, began, open, reads: Vec::new(), contended: Vec::new() }
+        Round {
+            validates,
+            began,
+            open,
+            reads: Vec::new(),
+            contended: Vec::new(),
+            changed: Vec::new(),
+            changed_before: Vec::new(),
+        }
     }
 
     /// Reads the next keys of a round, or ends it.
     fn read_on(&mut self, mut round: Round, moment: Moment) -> Turn {
         if round.open.is_empty() {
-            round.contended.iter().for_each(|&entry| self.entries[entry].locks = true);
             return if round.validates { self.on_validated(round, moment) } else { self.on_first_round(round, moment) };
         }
         let at_once = match self.kind {
@@ -148,11 +188,12 @@ impl Transaction {
         let is_compared = round.validates && !self.entries[entry].locks && self.compares();
         let earlier = self.entries[entry].sighting.replace(Sighting { appearance, after: round.began.now });
         if is_compared && !earlier.is_some_and(|earlier| earlier.still_holds(appearance, now)) {
-            round.contended.push(entry);
+            round.changed.push(entry);
         }
     }
 
     fn on_first_round(&mut self, round: Round, moment: Moment) -> Turn {
+        round.contended.iter().for_each(|&entry| self.entries[entry].locks = true);
         let is_enough = self.entries.len() == 1 || mutant("reads several keys once");
         if self.kind == Kind::Reads && is_enough {
             return Turn::last(Ok(self.read_at(round.reads, moment.wall_us)));
@@ -161,9 +202,8 @@ impl Transaction {
     }
 
     fn on_validated(&mut self, round: Round, moment: Moment) -> Turn {
-        if !round.contended.is_empty() {
-            reached("reads with checks");
-            return self.abort(Ending::Invalidated, moment);
+        if !round.contended.is_empty() || !round.changed.is_empty() {
+            return self.on_invalidated(round, moment);
         }
         match self.kind {
             Kind::Reads => self.abort(Ending::Answer(Ok(self.read_at(round.reads, round.began.wall_us))), moment),
@@ -173,6 +213,22 @@ impl Transaction {
             }
             Kind::Writes => self.commit(false),
         }
+    }
+
+    /// Reads once more, or chooses the keys that the next attempt locks.
+    fn on_invalidated(&mut self, round: Round, moment: Moment) -> Turn {
+        let Round { contended, changed, mut changed_before, .. } = round;
+        changed_before.push(changed);
+        if contended.is_empty() && changed_before.len() < self.terms.validations_max {
+            reached("validations repeated");
+            return self.read_on(Round { changed_before, ..self.round(true, moment) }, moment);
+        }
+        reached("reads with checks");
+        let hot = BTreeSet::from_iter(changed_before.into_iter().flatten().chain(contended));
+        for (at, entry) in self.entries.iter_mut().enumerate() {
+            entry.locks |= hot.contains(&at) || hot.len() > HOT_KEYS_MAX;
+        }
+        self.abort(Ending::Invalidated, moment)
     }
 
     fn read_at(&self, reads: Vec<ReadAnswer>, now_us: u64) -> TransactionAnswer {

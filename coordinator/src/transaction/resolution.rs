@@ -72,8 +72,13 @@ impl Obstacles {
 pub enum Manner {
     /// Leave it to its coordinator.
     Patient,
-    /// Abort it if it was laid before this time, in µs since 1970.
-    AbortingOlder(u64),
+    /// Abort it if it is overdue, or has to yield (N13).
+    AbortingBelow {
+        /// The time before which it must not have been laid, in µs since 1970.
+        laid_us: u64,
+        /// The lowest [attempt number](Intent::attempt) that is spared.
+        attempt: u64,
+    },
     /// Abort it.
     Aborting,
 }
@@ -120,7 +125,7 @@ impl Resolution {
         let id = IntentId { key: key.clone(), serial: lock.serial };
         let (phase, progress) = match (&lock.role, manner) {
             (Role::Undecided, Manner::Patient) => (Phase::Ending, Progress::Undecided),
-            (Role::Undecided, Manner::AbortingOlder(_)) => (Phase::ReadingPrimary(id.clone()), read(&id)),
+            (Role::Undecided, Manner::AbortingBelow { .. }) => (Phase::ReadingPrimary(id.clone()), read(&id)),
             (Role::Undecided, Manner::Aborting) => (Phase::Aborting, take(&id, Action::Abort)),
             (Role::Committed(secondaries), _) if secondaries.is_empty() => (Phase::Ending, take(&id, Action::Remove)),
             (Role::Committed(secondaries), _) => {
@@ -128,7 +133,7 @@ impl Resolution {
                 (Phase::ApplyingSecondaries, Progress::Ask(calls.collect()))
             }
             (Role::Secondary(_), _) if mutant("drops without asking") => (Phase::Ending, take(&id, Action::Remove)),
-            (Role::Secondary(primary), Manner::Patient | Manner::AbortingOlder(_)) => {
+            (Role::Secondary(primary), Manner::Patient | Manner::AbortingBelow { .. }) => {
                 (Phase::ReadingPrimary(primary.clone()), read(primary))
             }
             (Role::Secondary(primary), Manner::Aborting) => {
@@ -172,10 +177,15 @@ impl Resolution {
             RegisterAnswer::Intent(IntentAnswer::Gone) => None,
             RegisterAnswer::Intent(_) | RegisterAnswer::Written { .. } => return Progress::Failed,
         };
-        let (is_primary, laid_us) = (*primary == self.id, intent.map(|intent| intent.receipt.at_us));
-        let is_overdue = matches!(self.manner, Manner::AbortingOlder(limit_us) if laid_us < Some(limit_us));
+        let is_primary = *primary == self.id;
+        let must_go = match (self.manner, intent) {
+            (Manner::AbortingBelow { laid_us, attempt }, Some(it)) => {
+                it.receipt.at_us < laid_us || it.attempt < attempt
+            }
+            _ => false,
+        };
         match intent.map(|intent| &intent.lock.role) {
-            Some(Role::Undecided) if is_overdue => {
+            Some(Role::Undecided) if must_go => {
                 self.phase = if is_primary { Phase::Aborting } else { Phase::AbortingPrimary(primary.clone()) };
                 take(primary, Action::Abort)
             }
@@ -210,12 +220,16 @@ fn read(primary: &IntentId) -> Progress {
 #[derive(Clone, Debug)]
 pub struct Waiter {
     patience: Duration,
+    /// See [`Call::precedence`].
+    precedence: Option<u64>,
     /// The primary of the last intent that was met, and since when.
     met: Option<(IntentId, Now)>,
+    /// The pauses since then.
+    pauses: u32,
 }
 
 impl Waiter {
-    const PAUSE_MIN: Duration = Duration::from_millis(2);
+    const PAUSE_STEP: Duration = Duration::from_millis(2);
     const PAUSE_MAX: Duration = Duration::from_millis(50);
 
     /// For how long a primary may be undecided before others abort it. `round_trip` is that to the farthest member, and `pace` the
@@ -225,21 +239,24 @@ impl Waiter {
     }
 
     /// A waiter with this [patience](Self::patience).
-    pub fn new(patience: Duration) -> Self {
-        Self { patience, met: None }
+    pub fn new(patience: Duration, precedence: Option<u64>) -> Self {
+        Self { patience, precedence, met: None, pauses: 0 }
     }
 
-    /// Whether a request that began to wait or to work at this time should no longer rely on other coordinators.
+    /// Whether a request that began to wait or to work at this time should no longer rely on other coordinators. One with
+    /// precedence never does.
     pub fn is_late(&self, began: Now, now: Now) -> bool {
-        now.saturating_sub(began) >= self.patience / 20
+        self.precedence.is_some() || now.saturating_sub(began) >= self.patience / 20
     }
 
-    /// The manner that aborts a primary which is older than the patience. `wall_us` is the time in µs since 1970.
+    /// The manner that aborts a primary which is older than the patience, or over which the request has precedence.
+    /// `wall_us` is the time in µs since 1970.
     pub fn by_age(&self, wall_us: u64) -> Manner {
         if mutant("waits anew for each intent") {
             return Manner::Patient;
         }
-        Manner::AbortingOlder(wall_us.saturating_sub(self.patience.as_micros() as u64))
+        let laid_us = wall_us.saturating_sub(self.patience.as_micros() as u64);
+        Manner::AbortingBelow { laid_us, attempt: self.precedence.unwrap_or(0) }
     }
 
     /// How to resolve an intent that was met now. `None`: not yet, because its coordinator is most likely about to do so.
@@ -248,7 +265,9 @@ impl Waiter {
             Role::Secondary(primary) => primary.clone(),
             Role::Undecided | Role::Committed(_) => IntentId { key: key.clone(), serial: lock.serial },
         };
-        self.met.take_if(|(known, _)| *known != primary);
+        if self.met.take_if(|(known, _)| *known != primary).is_some() {
+            self.pauses = 0;
+        }
         let since = self.met.get_or_insert((primary, now)).1;
         if now.saturating_sub(since) >= self.patience {
             return Some(Manner::Aborting);
@@ -256,9 +275,10 @@ impl Waiter {
         self.is_late(since, now).then(|| self.by_age(wall_us))
     }
 
-    /// The pause after this many earlier ones. They grow, and vary so that waiters do not come back together.
-    pub fn pause(earlier: u32, random: u64) -> Duration {
-        let longest = (Self::PAUSE_MIN * (2 + earlier)).min(Self::PAUSE_MAX);
-        Self::PAUSE_MIN + (longest - Self::PAUSE_MIN) * (random % 1_024) as u32 / 1_024
+    /// The next pause. Pauses grow while one transaction holds the key, and vary so that waiters do not come back together.
+    pub fn pause(&mut self, random: u64) -> Duration {
+        self.pauses += 1;
+        let longest = (Self::PAUSE_STEP * self.pauses).min(Self::PAUSE_MAX);
+        longest * (1 + random % 1_024) as u32 / 1_024
     }
 }

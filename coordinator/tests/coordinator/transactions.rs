@@ -17,8 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::RegisterAnswer;
 use rondo_coordinator::transaction::{
-    Call, Cause, LINES_MAX, Line, READ_BYTES_MAX, READS_AT_ONCE, Transaction, TransactionAnswer, TransactionRequest,
-    TransactionResult, VALUE_BYTES_MAX,
+    Call, Cause, LINES_MAX, Line, READ_BYTES_MAX, READS_AT_ONCE, Terms, Transaction, TransactionAnswer,
+    TransactionRequest, TransactionResult, VALIDATIONS_MAX, VALUE_BYTES_MAX,
 };
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{Random, Simulation};
@@ -35,6 +35,15 @@ const C: usize = 2;
 /// The numbers in the keys at the beginning, the clients' requests, and how often a run departs from the default order.
 struct Case(&'static str, [Option<i64>; 3], Vec<Request>, u32);
 
+impl Case {
+    /// Whether a request reads or checks several keys.
+    fn compares_reads(&self) -> bool {
+        let reads =
+            |request: &Request| request.lines.iter().filter(|(_, op)| matches!(op, Op::Get | Op::Absent)).count();
+        self.2.iter().any(|request| reads(request) > 1)
+    }
+}
+
 /// A case, ready to run.
 struct Run {
     name: String,
@@ -42,25 +51,28 @@ struct Run {
     departures: u32,
 }
 
-fn run(Case(name, values, requests, departures): &Case, busy: Option<usize>, version: ClusterVersion) -> Run {
-    let world = World::new(*values, requests, busy, version);
-    Run { name: format!("{name}, cluster version {version}"), world, departures: *departures }
+fn run(Case(name, values, requests, departures): &Case, busy: Option<usize>, terms: Terms) -> Run {
+    let world = World::new(*values, requests, busy, terms);
+    Run { name: format!("{name}, {terms:?}"), world, departures: *departures }
 }
 
 /// Every case at the current cluster version. The last item of a ticket sale is sold, and the sale is retried.
 fn runs() -> Vec<Run> {
-    let mut runs = Vec::from_iter(cases().iter().map(|case| run(case, None, ClusterVersion::HIGHEST)));
+    let current = terms(ClusterVersion::HIGHEST);
+    let mut runs = Vec::from_iter(cases().iter().map(|case| run(case, None, current)));
+    let repeating = Terms { validations_max: VALIDATIONS_MAX, ..current };
+    runs.extend(cases().iter().filter(|case| case.compares_reads()).map(|case| run(case, None, repeating)));
     for (stock, order, is_repeated) in [(A, B, true), (B, A, true), (A, B, false), (B, A, false)] {
         let sale = Request { id: 1, lines: vec![(stock, Op::Add(-1)), (order, Op::Add(1))], is_repeated: false };
         let requests = vec![sale.clone(), Request { is_repeated, ..sale }];
-        runs.push(run(&Case("a busy key", [Some(1); 3], requests, 2), Some(stock), ClusterVersion::HIGHEST));
+        runs.push(run(&Case("a busy key", [Some(1); 3], requests, 2), Some(stock), current));
     }
     runs
 }
 
 /// Every case during an upgrade, when all checks of a transaction that writes lay intents.
 fn runs_before_upgrade() -> Vec<Run> {
-    cases().iter().map(|case| run(case, None, ClusterVersion::TRANSACTIONS)).collect()
+    cases().iter().map(|case| run(case, None, terms(ClusterVersion::TRANSACTIONS))).collect()
 }
 
 fn cases() -> Vec<Case> {
@@ -243,9 +255,7 @@ fn a_request_beyond_a_limit_names_its_line() {
 /// Reads as many keys as a transaction may have, each with a value of this size. Returns the answer and the number of reads.
 fn read_values_of(bytes: usize) -> (TransactionResult, usize) {
     let mut registers = registers::Registers::new([Some(1), None, None]);
-    let key = registers::KEYS[0].clone();
-    let call =
-        Call { key, operation: Operation::Read, generation: None, waits: false, was_attempted: false, is_held: false };
+    let call = Call::read(&registers::KEYS[0]);
     let Ok(RegisterAnswer::Read(mut read)) = registers.carry_out(&call) else { panic!("the key has a value") };
     read.object.siblings[0].value = Some(Bytes::from(vec![0; bytes]));
     let line = |key: usize| Line { key: Key::new("b", &key.to_string()).unwrap(), operation: Operation::Read };

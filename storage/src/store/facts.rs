@@ -74,6 +74,10 @@ impl Node for Knowledge<'_> {
         self.store.clock.latest_us(now_us)
     }
 
+    fn fastest_us(&self, now_us: u64) -> u64 {
+        self.store.clock.fastest_us().max(now_us)
+    }
+
     fn keeps_hints(&self) -> bool {
         self.store.keeps_hints(self.key)
     }

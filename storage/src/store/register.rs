@@ -4,6 +4,8 @@
 //! present round. Otherwise an earlier leader may have written a later version, so a majority must be asked first: the
 //! first touch of a key in a round.
 
+mod waiters;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -26,6 +28,8 @@ use crate::engine::Durability;
 use crate::versions::row::Sender;
 use crate::versions::row::register::{Judgement, Kept, Operation, Verdict, judge};
 use crate::versions::{ActorId, Dot, Generation, Object, Round};
+
+pub(super) use waiters::Waiters;
 
 /// A request for the leader.
 #[derive(Clone, Debug)]
@@ -259,7 +263,7 @@ impl Inner {
                 let knowledge = self.knowledge_of(&proposal.key)?;
                 let facts = knowledge.facts(access.session, now_us);
                 let verdict = judge(&current, &proposal.operation, proposal.attempted_after, &facts);
-                verdict.map_err(|it| self.refused(it))?
+                self.waiters.arbitrate(proposal, verdict.map_err(|it| self.refused(it))?, || self.clock.steady())
             }
             false => Verdict::READ,
         };

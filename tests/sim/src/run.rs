@@ -3,6 +3,7 @@
 pub mod advised;
 pub mod aftermath;
 mod coverage;
+pub mod crowds;
 pub mod deaths;
 pub mod groups;
 pub mod maintenance;

@@ -162,6 +162,10 @@ impl Node for Leader {
         now_us
     }
 
+    fn fastest_us(&self, now_us: u64) -> u64 {
+        now_us
+    }
+
     fn keeps_hints(&self) -> bool {
         false
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rondo_coordinator::transaction::{
     Call, Cause, Line, Manner, Obstacles, Progress, Reply, Resolution, Terms, Transaction, TransactionAnswer,
-    TransactionRequest, TransactionResult, Turn,
+    TransactionRequest, TransactionResult, Turn, VALIDATIONS_MAX, Waiter,
 };
 use rondo_coordinator::{Failure, Outcome};
 use rondo_ring::ClusterVersion;
@@ -182,7 +182,8 @@ fn the_age_of_a_primary_counts_from_when_it_was_laid() {
         (0..2).for_each(|_| dead.step(&mut registers));
         let lock = registers.rows[key].intent().unwrap().lock.clone();
         let mut is_resolved = |limit_us| {
-            let (mut resolution, mut progress) = Resolution::start(&KEYS[key], &lock, Manner::AbortingOlder(limit_us));
+            let (mut resolution, mut progress) =
+                Resolution::start(&KEYS[key], &lock, Manner::AbortingBelow { laid_us: limit_us, attempt: 0 });
             while let Progress::Ask(calls) = progress {
                 progress = resolution.on_replies(&Vec::from_iter(calls.iter().map(|call| registers.carry_out(call))));
             }
@@ -190,6 +191,44 @@ fn the_age_of_a_primary_counts_from_when_it_was_laid() {
         };
         assert_eq!([is_resolved(BEGINNING_US), is_resolved(BEGINNING_US + 1)], [false, true]);
     }
+}
+
+#[test]
+fn a_wide_transaction_that_meets_two_locked_keys_aborts_a_narrow_one() {
+    let mut registers = Registers::new([Some(1); 3]);
+    // The random part of its rank is the higher one.
+    let mut narrow = start(2, &[add(B, 1), add(C, 1)]);
+    let mut wide = start(1, &[A, B, C].map(|key| add(key, 1)));
+    (0..2).for_each(|_| narrow.step(&mut registers));
+    wide.step(&mut registers);
+    assert!(wide.1.calls.iter().all(|call| call.precedence.is_none()));
+    wide.step(&mut registers);
+    for key in [B, C] {
+        let lock = registers.rows[key].intent().unwrap().lock.clone();
+        let mut waiter = Waiter::new(Duration::from_secs(1), wide.1.calls[0].precedence);
+        let manner = waiter.meet(&KEYS[key], &lock, START.now, BEGINNING_US).unwrap();
+        let (mut resolution, mut progress) = Resolution::start(&KEYS[key], &lock, manner);
+        while let Progress::Ask(calls) = progress {
+            progress = resolution.on_replies(&Vec::from_iter(calls.iter().map(|call| registers.carry_out(call))));
+        }
+    }
+    wide.finish(&mut registers).unwrap();
+    narrow.finish(&mut registers).unwrap();
+    assert_eq!(registers.rows.each_ref().map(number), [Some(2), Some(3), Some(3)]);
+}
+
+#[test]
+fn a_read_locks_nothing_if_its_keys_stand_still_in_a_later_round() {
+    let mut registers = Registers::new([Some(1); 3]);
+    let terms = Terms { validations_max: VALIDATIONS_MAX, ..terms(ClusterVersion::HIGHEST) };
+    let mut read = start_with(1, &[A, B].map(|key| (key, Operation::Read)), Attempt::default(), terms);
+    for _round in 1..VALIDATIONS_MAX {
+        read.step(&mut registers);
+        raise(&mut registers, A);
+    }
+    let versions = registers.sequence;
+    read.finish(&mut registers).unwrap();
+    assert_eq!(registers.sequence, versions);
 }
 
 #[test]

@@ -23,8 +23,9 @@ const AGE: Duration = Duration::from_secs(600);
 
 pub(super) const START: Moment = Moment { now: Duration::ZERO, wall_us: BEGINNING_US };
 
+/// One change of a key leads to locks. Otherwise the few writes of a run would not suffice for that.
 pub(super) fn terms(cluster_version: ClusterVersion) -> Terms {
-    Terms { cluster_version, checks_at_once: KEYS.len(), knows_time: true }
+    Terms { cluster_version, checks_at_once: KEYS.len(), validations_max: 1, knows_time: true }
 }
 
 /// The write id of a request with this `Idempotency-Key`.
@@ -154,7 +155,7 @@ impl Task {
 }
 
 impl Client {
-    fn new(place: usize, request: &Request, cluster_version: ClusterVersion) -> Self {
+    fn new(place: usize, request: &Request, terms: Terms) -> Self {
         let (id, is_repeated) = (write_id(request.id), request.is_repeated);
         let line = |&(key, op): &(usize, Op)| {
             let operation = match op {
@@ -168,11 +169,11 @@ impl Client {
         let mut lines = Vec::from_iter(request.lines.iter().map(line));
         let (machine, calls) = if matches!(request.lines[..], [(_, Op::Add(_))]) {
             let Line { key, operation } = lines.remove(0);
-            (None, vec![Call { key, operation, generation: None, waits: true, was_attempted: false, is_held: false }])
+            (None, vec![Call { operation, ..Call::read(&key) }])
         } else {
             let attempt = Attempt { is_repeated, since_us: BEGINNING_US, asked_us: BEGINNING_US, ..Attempt::default() };
             let asked = TransactionRequest { lines, id: NonZeroU64::new(id).unwrap(), attempt, deadline: AGE * 1_000 };
-            let (machine, turn) = Transaction::start(asked, terms(cluster_version), (place as u64) << 32, START);
+            let (machine, turn) = Transaction::start(asked, terms, (place as u64) << 32, START);
             (Some(Rc::new(machine)), turn.calls)
         };
         let tasks = calls.into_iter().map(Task::new).collect();
@@ -180,7 +181,7 @@ impl Client {
     }
 
     /// Goes on if all tasks have their replies. Returns what the client is told.
-    fn advance(&mut self, moment: Moment) -> Option<Told> {
+    fn advance(&mut self, moment: Moment, sequence: u32) -> Option<Told> {
         if self.tasks.iter().any(|task| task.reply.is_none()) {
             return None;
         }
@@ -191,8 +192,11 @@ impl Client {
                 _ => Told::Unknown,
             });
         };
-        let Turn { answer, calls, .. } = Rc::make_mut(machine).on_replies(replies, moment);
-        self.tasks = calls.into_iter().map(Task::new).collect();
+        let Turn { answer, calls, pause } = Rc::make_mut(machine).on_replies(replies, moment);
+        // A reader that polls a locked key would get the same reply until a key changes.
+        let polls = |call: &Call| !pause.is_zero() && matches!(call.operation, Operation::Prepare(_));
+        let task = |call| Task { waits_at: polls(&call).then_some(sequence), ..Task::new(call) };
+        self.tasks = calls.into_iter().map(task).collect();
         answer.map(told)
     }
 }
@@ -218,9 +222,8 @@ fn told(result: TransactionResult) -> Told {
 
 impl World {
     /// See [`Registers::busy`].
-    pub(super) fn new(first: Values, requests: &[Request], busy: Option<usize>, version: ClusterVersion) -> Self {
-        let clients =
-            requests.iter().enumerate().map(|(place, request)| Client::new(place, request, version)).collect();
+    pub(super) fn new(first: Values, requests: &[Request], busy: Option<usize>, terms: Terms) -> Self {
+        let clients = requests.iter().enumerate().map(|(place, request)| Client::new(place, request, terms)).collect();
         let mut registers = Registers::new(first);
         registers.busy = busy;
         Self { first, registers, clients, current: 0, late: None, moves: Vec::new() }
@@ -281,9 +284,8 @@ impl World {
         client.began.get_or_insert(step);
         client.tasks[task].on_reply(reply, self.registers.sequence);
         let wall_us = self.registers.now_us;
-        let Some(told) = client.advance(Moment { now: Duration::from_micros(wall_us - BEGINNING_US), wall_us }) else {
-            return Ok(());
-        };
+        let moment = Moment { now: Duration::from_micros(wall_us - BEGINNING_US), wall_us };
+        let Some(told) = client.advance(moment, self.registers.sequence) else { return Ok(()) };
         let (is_done, id) = (matches!(told, Told::Done(_)), write_id(client.request.id));
         assert!(client.told.replace((step, told)).is_none(), "a client gets one answer");
         if is_done && self.is_half_applied(id) {

@@ -109,7 +109,9 @@ impl Member {
         let slowest_us = self.clocks.told.values().map(|told| told.origin_us).min();
         store.clock().note_slowest(slowest_us.map_or(u64::MAX, |origin_us| time_us(origin_us, now)));
         let fastest_us = self.clocks.told.values().map(|told| told.origin_us).max();
-        store.clock().note_fastest(fastest_us.map_or(0, |origin_us| time_us(origin_us, now)));
+        // The others count this machine's clock even if this node corrects it, and all must find the same time.
+        let fastest_us = fastest_us.map_or(0, |origin_us| time_us(origin_us, now)).max(SystemClock.now_us());
+        store.clock().note_fastest(fastest_us);
     }
 
     /// Whether this node has no confirmed time, and can ask for one.

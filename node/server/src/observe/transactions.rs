@@ -33,7 +33,11 @@ impl Collector for TransactionMetrics {
         for (name, help, count) in [
             ("transaction_waits", "Times that a request waited for a transaction", status.waits),
             ("transaction_restarts", "Times that a transaction had to begin again", status.restarts),
-            ("transaction_aborts", "Transactions that this node has aborted because they stood still", status.aborts),
+            (
+                "transaction_aborts",
+                "Transactions that this node has aborted because they stood still, or were in the way of a wider one",
+                status.aborts,
+            ),
             (
                 "intents_resolved",
                 "Intents of other transactions that this node has applied or dropped",

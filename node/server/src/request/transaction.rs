@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use rondo_coordinator::transaction::{
     Call, Cause, Line, Manner, Moment, READS_AT_ONCE, Reply, Terms, Transaction, TransactionAnswer, TransactionFailure,
-    TransactionRequest, TransactionResult,
+    TransactionRequest, TransactionResult, VALIDATIONS_MAX,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer, Trace};
 use rondo_ring::ClusterVersion;
@@ -170,7 +170,12 @@ impl Driver {
             Some(client),
         );
         let knows_time = !self.local.store().clock().is_unknown();
-        let terms = Terms { cluster_version, checks_at_once: sizes.rows_at_once(), knows_time };
+        let terms = Terms {
+            cluster_version,
+            checks_at_once: sizes.rows_at_once(),
+            validations_max: VALIDATIONS_MAX,
+            knows_time,
+        };
         let (mut transaction, mut turn) = Transaction::start(request, terms, rondo_host::random(), self.moment());
         let mut has_timed_out = false;
         loop {

@@ -37,6 +37,9 @@ pub trait Node {
     /// The time from which the lifetime of a write at `now_us` counts. It is later while the members disagree on the time.
     fn lifetime_begins_us(&self, now_us: u64) -> u64;
 
+    /// A time that no member's clock has passed, if this node's shows `now_us`.
+    fn fastest_us(&self, now_us: u64) -> u64;
+
     /// Whether the node keeps a hint in the key's partition. Then an owner misses writes.
     fn keeps_hints(&self) -> bool;
 

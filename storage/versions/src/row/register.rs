@@ -173,6 +173,11 @@ enum Origin<'a> {
 }
 
 impl Verdict<'_> {
+    /// The verdict on a request that has to wait for this intent.
+    pub fn locked(lock: Lock) -> Self {
+        Self::Keep(Kept { judgement: Judgement::Locked(Box::new(lock)), memory: None })
+    }
+
     /// The verdict on an operation that does not write. It needs no facts.
     pub const READ: Self = Self::Keep(Kept { judgement: Judgement::Read, memory: None });
 }

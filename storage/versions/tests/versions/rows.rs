@@ -45,6 +45,10 @@ impl Node for Instance {
         now_us
     }
 
+    fn fastest_us(&self, now_us: u64) -> u64 {
+        now_us
+    }
+
     fn keeps_hints(&self) -> bool {
         false
     }

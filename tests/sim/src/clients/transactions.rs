@@ -116,10 +116,15 @@ impl World {
             || self.transactions().is_ending
     }
 
-    /// A node cannot tell a retry that it was not applied.
+    /// A retry gets the same refusals as a first attempt, but is not told that it was not applied.
     fn has_left_and_refused(&self, node: usize, response: &HttpResponse, is_retry: bool) -> bool {
         let is_member = self.topology().members().iter().any(|member| Some(member.id) == self.nodes[node].id);
-        exclusions::HAS_LEFT.applies_if(!is_member && (is_retry || response.body.contains("not-applied")))
+        let has_type = |name: &&str| response.body.contains(&format!("urn:rondo:problem:{name}"));
+        let is_refused = match is_retry {
+            true => ["not-ready", "quorum-unavailable"].iter().any(has_type),
+            false => response.body.contains("not-applied"),
+        };
+        exclusions::HAS_LEFT.applies_if(!is_member && is_refused)
     }
 
     fn end_attempt(&mut self, (client, id): (usize, u64), response: Option<&HttpResponse>) {

@@ -1,6 +1,7 @@
 //! Transactions: the first seeds of their kinds of run, and short scenes in which their conflicts and failures are frequent.
 
 use rondo_model::transactions::{Data, Mix};
+use rondo_sim::crowds::{self, Crowd};
 use rondo_sim::plan::faults::{Fault, Rates};
 use rondo_sim::plan::transactions::TransactionPlan;
 use rondo_sim::{Setup, kinds};
@@ -38,7 +39,7 @@ pub(crate) fn delayed_lists(seed: u64) -> Setup {
 
 /// Each sale takes from one stock, which soon forgets it.
 pub(crate) fn busy_stock(seed: u64) -> Setup {
-    let mut setup = contended(seed, &[Data::Jobs], 15);
+    let mut setup = contended(seed, &[Data::Jobs], 21);
     for plan in setup.transactions.iter_mut() {
         (plan.mix.clients, plan.mix.think, plan.mix.timeout) = (3, ms(40), ms(5_000));
     }
@@ -47,7 +48,11 @@ pub(crate) fn busy_stock(seed: u64) -> Setup {
 
 #[test]
 fn a_job_gets_its_true_answer_although_a_busy_key_has_forgotten_it() {
-    run_these([first(busy_stock, 1)]).check(&["keys that may have forgotten a transaction", "repeated transactions"]);
+    run_these([first(busy_stock, 2)]).check(&[
+        "keys that may have forgotten a transaction",
+        "repeated transactions",
+        "refusals of transactions that had committed",
+    ]);
 }
 
 #[test]
@@ -91,4 +96,42 @@ fn transactions_that_write_few_rows_at_a_time_stay_serializable() {
 #[test]
 fn the_keys_of_a_coordinator_that_dies_at_any_step_take_writes_within_two_seconds() {
     run_these([first(kinds::deaths, 3)]).check(&["dead coordinators", "intents of dead coordinators"]);
+}
+
+/// With this seed, the clocks of the nodes are far apart.
+const SKEWED_SEED: u64 = 3;
+
+/// Every client is served again and again, and some are not if the nodes have this mutant.
+fn check_crowd(crowd: Crowd, mutant: &'static str, served: &[&str]) {
+    let report = crowds::contend(SKEWED_SEED, crowd, "");
+    assert!(report.violations.is_empty(), "{:?}", report.violations);
+    assert!(served.iter().all(|what| report.happened.get(what) >= Some(&3)), "{:?}", report.happened);
+    let starves =
+        |seed| crowds::contend(seed, crowd, mutant).violations.iter().any(|it| it.invariant == crowds::SERVED);
+    assert!((0..5).any(starves), "{mutant} starves no client");
+}
+
+#[test]
+fn wide_readers_do_not_starve_beside_many_writers() {
+    let crowd = Crowd { keys: 100, written_keys: 100, readers: 8, transferrers: 24, ..Crowd::default() };
+    check_crowd(crowd, "gives way for ever", &["crowded reads", "crowded transfers"]);
+}
+
+#[test]
+fn readers_do_not_starve_beside_transfers_that_they_have_to_wait_for() {
+    let crowd =
+        Crowd { keys: 20, written_keys: 20, readers: 2, transferrers: 16, has_checks: true, ..Crowd::default() };
+    check_crowd(crowd, "shares the locks of writers", &["crowded reads", "crowded transfers"]);
+}
+
+#[test]
+fn a_wide_writer_does_not_starve_beside_many_writers() {
+    let crowd = Crowd { keys: 100, written_keys: 100, wide_writers: 1, transferrers: 24, ..Crowd::default() };
+    check_crowd(crowd, "gives way for ever", &["crowded wide writes", "crowded transfers"]);
+}
+
+#[test]
+fn single_writes_do_not_starve_on_keys_that_transactions_hold_without_a_pause() {
+    let crowd = Crowd { keys: 10, written_keys: 2, readers: 4, transferrers: 8, adders: 4, ..Crowd::default() };
+    check_crowd(crowd, "lets waiters be overtaken", &["crowded reads", "crowded transfers", "crowded additions"]);
 }

@@ -66,12 +66,13 @@ impl Driver {
         }
         let errand = Errand { began: self.clock.now(), deadline: request.deadline, trace, caller };
         // Boxed, so that the future of every other request stays small.
-        Box::pin(self.overcome(answered, request, OnUndecided::Wait, &errand)).await
+        Box::pin(self.overcome(answered, request, OnUndecided::Wait, None, &errand)).await
     }
 
     /// Makes the call of a transaction, and resolves the intents that are in its way.
     pub(super) async fn call_resolving(self: &Arc<Self>, call: Call, errand: &Errand) -> Reply {
-        let (on_undecided, is_held) = (if call.waits { OnUndecided::Wait } else { OnUndecided::GiveUp }, call.is_held);
+        let Call { waits, is_held, precedence, .. } = call;
+        let on_undecided = if waits { OnUndecided::Wait } else { OnUndecided::GiveUp };
         let (request, view) = match self.request_for(call, errand) {
             Ok(request) => request,
             Err(reply) => return *reply,
@@ -80,7 +81,7 @@ impl Driver {
         if is_held || self.obstacle(&mut Obstacles::default(), &answered.result).is_none() {
             return answered.result;
         }
-        Box::pin(self.overcome(answered, request, on_undecided, errand)).await.result
+        Box::pin(self.overcome(answered, request, on_undecided, precedence, errand)).await.result
     }
 
     fn obstacle(&self, obstacles: &mut Obstacles, reply: &Reply) -> Option<Obstacle> {
@@ -93,6 +94,7 @@ impl Driver {
         mut answered: Answered<RegisterAnswer>,
         mut request: RegisterRequest,
         on_undecided: OnUndecided,
+        precedence: Option<u64>,
         errand: &Errand,
     ) -> Answered<RegisterAnswer> {
         let is_read = !request.operation.writes();
@@ -100,8 +102,8 @@ impl Driver {
             reached("waits for intents");
             self.transactions.count(|status| status.waits += 1);
         }
-        let (mut waiter, mut obstacles) = (Waiter::new(self.patience()), Obstacles::default());
-        let (mut pauses, _span) = (0, span(errand.trace.as_deref(), "wait for an intent"));
+        let (mut waiter, mut obstacles) = (Waiter::new(self.patience(), precedence), Obstacles::default());
+        let _span = span(errand.trace.as_deref(), "wait for an intent");
         while let Some(Obstacle { lock, may_pass }) = self.obstacle(&mut obstacles, &answered.result) {
             let (now, wall_us) = (self.clock.now(), self.time_for_ages(errand));
             let manner = match on_undecided {
@@ -121,8 +123,7 @@ impl Driver {
                 Progress::Undecided if may_pass => break,
                 _ if on_undecided == OnUndecided::GiveUp => return Failure::Locked(Box::new(lock)).into(),
                 _ => {
-                    let until = errand.deadline.min(self.clock.now() + Waiter::pause(pauses, rondo_host::random()));
-                    pauses += 1;
+                    let until = errand.deadline.min(self.clock.now() + waiter.pause(rondo_host::random()));
                     tokio::time::sleep_until(self.clock.instant(until)).await;
                 }
             }

@@ -68,7 +68,7 @@ fn answer(answer: IntentAnswer) -> Verdict<'static> {
 
 /// The verdict on a request that has met this intent.
 pub(super) fn locked(intent: &Intent) -> Verdict<'static> {
-    keep(Judgement::Locked(Box::new(intent.lock.clone())))
+    Verdict::locked(intent.lock.clone())
 }
 
 impl Object {
@@ -166,7 +166,8 @@ fn judge_line<'a>(
     let intent = Intent {
         lock: Lock { serial: Serial::default(), role },
         attempt: prepare.attempt,
-        receipt: receipt_of(change, facts.now_us),
+        // Dated by a slow clock, it would be overdue at once for the other nodes, and they would abort a healthy transaction.
+        receipt: receipt_of(change, facts.node.fastest_us(facts.now_us)),
         blocks_reads: prepare.purpose == Purpose::Lay { blocks_reads: true } && effect != Effect::Nothing,
         effect,
     };
