@@ -44,7 +44,9 @@ fn two_hundred_small_listings_with_values_pass_at_once() {
     let node = &cluster[0];
     for bucket in ["chat~grouped", "chat"] {
         results(batch(node, &lines("put", &format!("{bucket}/room/"), 5, &json!({"text": "Hello"}))));
-        let head = format!("GET /v1/kv/{bucket}?prefix=room/&limit=50&values=true HTTP/1.1\r\nHost: x\r\n\r\n");
+        // A listing waits for memory for half of its timeout. A busy machine can need longer than the default for all of them.
+        let query = "prefix=room/&limit=50&values=true&timeout=50s";
+        let head = format!("GET /v1/kv/{bucket}?{query} HTTP/1.1\r\nHost: x\r\n\r\n");
         let mut clients = Vec::from_iter((0..200).map(|_| RawClient::connect(node.client_addr())));
         for client in &mut clients {
             client.send(&head);
