@@ -80,7 +80,7 @@ fn others_end_the_transactions_that_are_slow_or_abandoned() {
         setup.transactions.iter_mut().for_each(|plan| plan.are_abandoned = true);
         setup
     };
-    run_these([first(abandoned, 2), first(delayed_lists, 1)]).check(&["primaries aborted", "intents resolved"]);
+    run_these([first(abandoned, 3), first(delayed_lists, 3)]).check(&["primaries aborted", "intents resolved"]);
 }
 
 #[test]
