@@ -74,6 +74,13 @@ lint: ## runs clippy
 lint-python: ## lints the Python code (needs ruff)
 	ruff check --no-cache
 
+lint-typescript: ## lints the TypeScript client and its tests (needs biome)
+	cd node/client/typescript && biome ci --error-on-warnings
+
+lint-go: ## checks the formatting of the Go code, and vets it (needs go)
+	! gofmt -d node/client/go tests/clients 2>&1 | grep ''
+	cd node/client/go && CGO_ENABLED=0 go vet ./...
+
 doc: ## builds the documentation of the crates, and checks its links
 	RUSTDOCFLAGS="-D warnings" cargo doc --profile test --workspace --no-deps --quiet
 
@@ -104,6 +111,12 @@ macos: ## checks that the Rust code compiles for macOS (needs `rustup target add
 
 python: ## checks the types of the Python client, and tests it against real nodes (needs python3)
 	node/client/python/tests/run.sh
+
+typescript: ## packs the TypeScript client, and tests it against real nodes (needs Node 20, npm, tsc and Chromium)
+	node/client/typescript/tests/run.sh
+
+go: ## tests the Go transport (needs go)
+	cd node/client/go && CGO_ENABLED=0 go test -count=1 -vet=off .
 
 shop: ## starts the example shop in Python on a local cluster (needs python3; SHOP_PORT=8000, BASE_PORT=7700)
 	cargo build --quiet
@@ -288,7 +301,7 @@ package: ## makes an archive and a Debian package in target/package (BINARY=a ro
 image: ## builds the container image, compiling once (IMAGE=rondo; PGO=yes compiles twice; BINARY=a rondo that is built already)
 	config/package/image.sh '$(or $(IMAGE),rondo)' '$(BINARY)'
 
-release: ## makes the packages, the image, the chart, the Python client and checksums in target/publish (IMAGE, BINARY)
+release: ## makes the packages, the image, the chart, the Python and TypeScript clients and checksums in target/publish (IMAGE, BINARY)
 	config/package/release.sh target/publish '$(BINARY)'
 
 # The binaries of the releases. One that is missing is built from its commit.

@@ -123,8 +123,12 @@ python_client() {
     lacks python3 -c 'import ensurepip' || make python
 }
 
+typescript_client() {
+    lacks hash node npm tsc chromium python3 curl || make typescript
+}
+
 generated_clients() {
-    lacks hash python3 go curl || BINARY=$RONDO_TEST_BINARY make clients
+    lacks hash python3 go curl || BINARY=$RONDO_TEST_BINARY make go clients
 }
 
 time_limits() {
@@ -143,7 +147,7 @@ all_tests() {
     stop_after_failure
     export RONDO_TEST_BINARY=$target/test-all/rondo
     lane simulations
-    lane disk_faults long_tests root_tests console python_client generated_clients
+    lane disk_faults long_tests root_tests console python_client typescript_client generated_clients
     stage real_clusters
     join
     stage time_limits

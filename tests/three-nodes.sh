@@ -1,5 +1,5 @@
 # Sourced by scripts that need a cluster. Starts three nodes of a release build, or of BINARY, and waits until they are
-# ready. Sets `port` to the first client port. The nodes end with the script.
+# ready. Sets `port` to the first client port. The nodes end with the script. The array NODE_SETTINGS can have variables for them.
 target=${CARGO_TARGET_DIR:-target}
 rondo=${BINARY:-$target/release/rondo}
 [ -n "${BINARY:-}" ] || cargo build --quiet --release
@@ -21,7 +21,7 @@ print(next(base for base in bases if all(free(base + 10 * node + peer) for node 
 PY
 )
 logs=$(mktemp -d)
-"$rondo" dev --base-port "$port" --data-dir "$logs/data" >"$logs/dev.log" 2>&1 &
+env ${NODE_SETTINGS[@]+"${NODE_SETTINGS[@]}"} "$rondo" dev --base-port "$port" --data-dir "$logs/data" >"$logs/dev.log" 2>&1 &
 dev=$!
 trap 'kill "$dev" 2>/dev/null || true; wait "$dev" 2>/dev/null || true; rm -rf "$logs"' EXIT
 for node in 0 1 2; do

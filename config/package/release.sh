@@ -10,7 +10,7 @@ binary=${2-}
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")
 image=${IMAGE:-rondo:$version}
 
-for program in docker dpkg-shlibdeps helm python3 sha256sum; do
+for program in docker dpkg-shlibdeps helm npm python3 sha256sum tsc; do
     command -v $program >/dev/null || fail "$program is not installed"
 done
 if [ -n "$binary" ]; then
@@ -26,8 +26,13 @@ helm package --destination "$files" "$root/config/helm/rondo"
 python3 -m venv "$work/python"
 "$work/python/bin/pip" install --quiet build
 "$work/python/bin/python" -m build --outdir "$files" "$root/node/client/python"
+# A copy without `dist` keeps the output of earlier builds out of the package.
+mkdir "$work/typescript"
+(cd "$root/node/client/typescript" && cp -R package.json tsconfig.json src "$root/LICENSE" "$work/typescript")
+(cd "$work/typescript" && npm pack --offline --pack-destination "$files")
 [ -f "$files/rondo-$version.tgz" ] || fail "the version of the chart is not $version"
 [ -f "$files/rondo_client-$version.tar.gz" ] || fail "the version of the Python client is not $version"
+[ -f "$files/rondo-client-$version.tgz" ] || fail "the version of the TypeScript client is not $version"
 
 PGO=${PGO:-yes} "$here/image.sh" "$image" "$binary"
 archive=$files/rondo-$version-image-$(uname -m).tar

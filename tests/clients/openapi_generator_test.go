@@ -4,10 +4,13 @@ package rondo
 import (
 	"context"
 	"encoding/json"
+	"io"
 	"net/http"
 	"os"
 	"reflect"
 	"testing"
+
+	"rondo/failover"
 )
 
 var ctx = context.Background()
@@ -76,6 +79,36 @@ func TestEditsAndBatches(t *testing.T) {
 		equal(t, lines.Decode(&result), nil)
 		equal(t, result.Status, status)
 	}
+}
+
+// lossy lets a node carry out each request, and loses every second answer.
+type lossy struct{ requests int }
+
+func (l *lossy) RoundTrip(request *http.Request) (*http.Response, error) {
+	response, err := http.DefaultTransport.RoundTrip(request)
+	if l.requests++; err != nil || l.requests%2 == 0 {
+		return response, err
+	}
+	defer response.Body.Close()
+	io.Copy(io.Discard, response.Body)
+	return nil, io.ErrUnexpectedEOF
+}
+
+func TestWritesCountOnceOverTheFailoverTransport(t *testing.T) {
+	must(connect().BucketsAPI.PutBucket(ctx, "go-sums").BucketChange(BucketChange{Mode: PtrString("linearizable")}).Execute())
+	transport, err := failover.New(os.Getenv("NODE_URL"))
+	equal(t, err, nil)
+	transport.Base = &lossy{}
+	config := NewConfiguration()
+	config.Servers[0].URL = "http://rondo"
+	config.HTTPClient = &http.Client{Transport: transport}
+	client := NewAPIClient(config)
+
+	equal(t, must(client.ObjectsAPI.AddToObject(ctx, "go-sums", "a/b").Add(1).Execute()), "1\n")
+	line := `{"op":"add","bucket":"go-sums","key":"a/b","add":1}`
+	_, response, _ := client.ManyKeysAPI.Batch(ctx).Body([]byte(line)).Execute()
+	equal(t, response.StatusCode, 200)
+	equal(t, must(client.ObjectsAPI.AddToObject(ctx, "go-sums", "a/b").Add(1).Execute()), "3\n")
 }
 
 func TestAnswersAboutTheClusterFitTheirTypes(t *testing.T) {

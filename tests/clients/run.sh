@@ -28,4 +28,7 @@ generate=$(sed -n '/^    openapi-generator-cli generate --generator-name go /,/^
 programs=$(cd "$venv/bin" && pwd)
 (cd "$logs" && PATH=$programs:$PATH sh -ec "$generate" >generated 2>&1)
 cp tests/clients/openapi_generator_test.go "$logs/rondo"
-(cd "$logs/rondo" && NODE_URL=$url CGO_ENABLED=0 GOPROXY=off go test -count=1 -vet=off .)
+cp -R node/client/go "$logs/rondo/failover"
+cd "$logs/rondo"
+go mod edit -require rondo/failover@v0.0.0 -replace rondo/failover=./failover
+NODE_URL=$url CGO_ENABLED=0 GOPROXY=off go test -count=1 -vet=off .

@@ -1,0 +1,3 @@
+module rondo/failover
+
+go 1.21
