@@ -1,10 +1,8 @@
 """A bare GET on a kept connection with each HTTP library. `main.py` measures them."""
 
-import http.client
-import socket
+import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
-from types import SimpleNamespace
 from urllib.parse import urlsplit
 
 Get = Callable[[], bytes]
@@ -18,11 +16,11 @@ def with_httpx(url: str) -> Get:
     return lambda: client.get(url).content
 
 
-def with_httpcore(url: str) -> Get:
-    import httpcore
+def with_httpx_transport(url: str) -> Get:
+    import httpx
 
-    pool = httpcore.ConnectionPool()
-    return lambda: pool.request("GET", url).content
+    transport = httpx.HTTPTransport()
+    return lambda: transport.handle_request(httpx.Request("GET", url)).read()
 
 
 def with_urllib3(url: str) -> Get:
@@ -30,16 +28,6 @@ def with_urllib3(url: str) -> Get:
 
     pool, path = urllib3.connection_from_url(url), urlsplit(url).path
     return lambda: pool.urlopen("GET", path, retries=False).data
-
-
-def with_http_client(url: str) -> Get:
-    connection, path = http.client.HTTPConnection(urlsplit(url).netloc), urlsplit(url).path
-
-    def get() -> bytes:
-        connection.request("GET", path)
-        return connection.getresponse().read()
-
-    return get
 
 
 def with_pycurl(url: str) -> Get:
@@ -52,22 +40,28 @@ def with_pycurl(url: str) -> Get:
     return curl.perform_rb
 
 
-def with_httptools(url: str) -> Get:
-    import httptools
+async def with_shared_httpx(url: str, stack: AsyncExitStack) -> AsyncGet:
+    import httpx
 
-    parts = urlsplit(url)
-    connection = socket.create_connection((parts.hostname, parts.port), 30)
+    client = await stack.enter_async_context(httpx.AsyncClient(trust_env=False))
 
-    def get() -> bytes:
-        headers, body, ends = {}, [], []
-        events = SimpleNamespace(
-            on_header=headers.__setitem__, on_body=body.append, on_message_complete=lambda: ends.append(True)
-        )
-        parser = httptools.HttpResponseParser(events)
-        connection.sendall(f"GET {parts.path} HTTP/1.1\r\nHost: {parts.netloc}\r\n\r\n".encode())
-        while not ends and (data := connection.recv(1 << 16)):
-            parser.feed_data(data)
-        return b"".join(body)
+    async def get() -> bytes:
+        return (await client.get(url)).content
+
+    return get
+
+
+async def with_httpx_transports(url: str, stack: AsyncExitStack) -> AsyncGet:
+    """Each request in flight has a transport to itself."""
+    import httpx
+
+    tls, idle = ssl.create_default_context(), []
+
+    async def get() -> bytes:
+        transport = idle.pop() if idle else await stack.enter_async_context(httpx.AsyncHTTPTransport(tls))
+        body = await (await transport.handle_async_request(httpx.Request("GET", url))).aread()
+        idle.append(transport)
+        return body
 
     return get
 
@@ -86,10 +80,12 @@ async def with_aiohttp(url: str, stack: AsyncExitStack) -> AsyncGet:
 
 LIBRARIES = {
     "httpx": with_httpx,
-    "httpcore": with_httpcore,
+    "httpx-transport": with_httpx_transport,
     "urllib3": with_urllib3,
-    "http.client": with_http_client,
     "pycurl": with_pycurl,
-    "httptools": with_httptools,
 }
-ASYNC_LIBRARIES = {"aiohttp": with_aiohttp}
+ASYNC_LIBRARIES = {
+    "httpx-async": with_shared_httpx,
+    "httpx-async-transport": with_httpx_transports,
+    "aiohttp": with_aiohttp,
+}

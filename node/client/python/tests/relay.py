@@ -5,6 +5,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ class Forward:
 
     method: str
     path: str
+    headers: Message
     body: bytes
     send: Callable[[], Answer]
 
@@ -34,7 +36,7 @@ def answer(*lines: str, status: int = 200) -> Answer:
 def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> Iterator[str]:
     """Gives its address. `decide` gets the number of a request, from 0. If it returns `None`, the connection breaks.
 
-    It keeps the table of owners from its clients, so that they do not go around it.
+    Requests for the table of owners come at any time, so they are refused and not counted.
     """
     numbers = count()
 
@@ -46,6 +48,7 @@ def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> 
             forward = Forward(
                 self.command,
                 self.path,
+                self.headers,
                 body or b"",
                 lambda: cluster.send(self.command, self.path, body, **self.headers),
             )

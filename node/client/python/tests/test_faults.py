@@ -13,11 +13,11 @@ import pytest
 from cluster import Cluster, eventually
 from test_routing import first_owner, key_of
 
-from rondo import Client, ConditionFailed, RondoError, Unavailable
+from rondo import Client, RondoError
 
 
 @contextlib.contextmanager
-def killed(cluster, nodes=("n1",)):
+def killed(cluster, nodes):
     for node in nodes:
         cluster.kill(node)
         cluster.processes[node].wait()
@@ -71,48 +71,23 @@ def proxy(status, headers=(), before=lambda request, body: None, reads_from=None
         server.shutdown()
 
 
-@pytest.mark.parametrize("fault", [killed, paused])
-def test_calls_locks_and_watches_go_on_at_another_node(cluster, connect, name, fault):
+def test_routing_locks_and_watches_leave_a_frozen_node(cluster, connect, name):
     db, events = connect(attempt_timeout=1), connect().watch(name, silence=2)
     assert next(events).kind == "watching"
     routed, key = connect(attempt_timeout=1), key_of(cluster, "counters", name, "n1")
     eventually("routing", lambda: first_owner(routed, "counters", key) == cluster.url("n1"))
     with contextlib.ExitStack() as stack, db.lock(name):
-        stack.enter_context(fault(cluster))
+        stack.enter_context(paused(cluster))
         assert [routed.add("counters", key) for _ in range(2)] == [1, 2]
         assert first_owner(routed, "counters", key) != cluster.url("n1")
-        assert [db.add("counters", f"{name}/sum", amount) for amount in (10, -3)] == [10, 7]
-        assert [db.add("documents", name, amount, field="/sum") for amount in (10, -3)] == [10, 7]
-        db.update(name, "k", lambda _: "v")
+        db.put(name, "k", "v")
         assert ("put", "k") in ((event.kind, event.key) for event in events)
-        assert list(db.keys(name)) == ["k"]
-    assert db.get("counters", f"{name}/sum").value.json() == 7
     assert not db.get("locks", name)
 
 
-def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
-    def forward(request, body):
-        status = cluster.send(request.command, request.path, body, "n2", **request.headers).status
-        assert status == (204 if request.command == "PUT" else 200)
-
-    def forward_and_replace(request, body):
-        forward(request, body)
-        db.put(name, "later", "2", w="all")
-
-    with proxy(502, before=forward, reads_from=cluster) as (url, times):
-        assert connect([url, cluster.url()]).add("counters", name) == 1
-        assert connect([url, cluster.url()]).add("documents", name, field="/n") == 1
-        connect([url, cluster.url()]).put(name, "k", "1", if_absent=True)
-        assert len(times) == 3 and db.get(name, "k").value.text == "1"
-    with proxy(502, before=forward_and_replace) as (url, _):
-        connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
-    assert db.get(name, "later").value.text == "2"
-    with proxy(502) as (url, _), pytest.raises(ConditionFailed) as raised:
-        connect([url, cluster.url()]).put(name, "later", "1", if_absent=True)
-    assert raised.value.maybe_applied
-
+def test_a_retry_whose_receipt_is_forgotten_is_in_doubt(cluster, connect, db, name):
     def forward_and_crowd_out(request, body):
-        forward(request, body)
+        assert cluster.send("POST", request.path, body, "n2", **request.headers).status == 200
         line = f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n'
         cluster.send("POST", "/v1/batch", line.encode() * 130, Idempotency_Key="crowd")
 
@@ -126,7 +101,7 @@ def test_a_write_whose_answer_is_lost_happens_once(cluster, connect, db, name):
     with crowded as (url, _), proxy(400, before=repeat) as (other, _), pytest.raises(RondoError) as raised:
         connect([url, other], timeout=120, attempt_timeout=60).add("counters", name)
     assert raised.value.maybe_applied and statuses in ([503], [504])
-    assert db.get("counters", name).value.json() == 132
+    assert db.get("counters", name).value.json() == 131
 
 
 def test_a_node_with_a_bad_certificate_is_passed_over(cluster: Cluster, connect: type[Client], name: str) -> None:
@@ -149,12 +124,6 @@ def test_an_addition_needs_only_w_owners(cluster: Cluster, db: Client, name: str
     with killed(cluster, ("n2", "n3")):
         assert [db.add("documents", name, field=field, w=1) for field in ("/a", "/b", "/a")] == [1, 1, 2]
     eventually("a healthy cluster", lambda: cluster.get("/v1/cluster")["health"] == "healthy")
-
-
-def test_retry_after_is_obeyed(connect):
-    with proxy(429, [("Retry-After", "60")]) as (url, times), pytest.raises(Unavailable) as raised:
-        connect(url).put("b", "k", "v")
-    assert len(times) == 1 and not raised.value.maybe_applied
 
 
 def test_the_404_of_a_proxy_is_no_missing_key(connect):

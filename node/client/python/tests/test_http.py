@@ -10,21 +10,11 @@ from queue import Queue
 
 import httpx
 import pytest
-from relay import unreachable
 
 from rondo import AsyncClient, Client, RondoError, _pools
-from rondo._http import Reading
 
 OK = b"HTTP/1.1 200 OK\r\n"
 BODY = OK + b"Content-Length: 4\r\n\r\nbody"
-CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n2\r\nbo\r\n2;x=y\r\ndy\r\n0\r\nTrailer: t\r\n\r\n"
-
-
-def read(data: bytes, size: int, method: str = "GET") -> Reading:
-    reading, pieces = Reading(method), (data[start : start + size] for start in range(0, len(data), size))
-    while not reading.is_complete:
-        reading.feed(next(pieces, b""))
-    return reading
 
 
 @contextlib.contextmanager
@@ -44,60 +34,6 @@ def answering(*responses: bytes) -> Iterator[tuple[str, Queue[bytes]]]:
         yield f"127.0.0.1:{listener.getsockname()[1]}", heads
 
 
-@pytest.mark.parametrize("size", [1, 1000])
-@pytest.mark.parametrize(
-    ("data", "keeps_alive"),
-    [
-        (BODY, True),
-        (CHUNKED, True),
-        (b"HTTP/1.1 103 Early Hints\r\nTrailer: t\r\n\r\n" + BODY, True),
-        (OK + b"Connection: close\r\nContent-Length: 4\r\n\r\nbody", False),
-        (b"HTTP/1.0 200 OK\r\n\r\nbody", False),
-    ],
-)
-def test_a_body_ends_by_its_length_its_chunks_or_its_connection(data: bytes, keeps_alive: bool, size: int) -> None:
-    reading = read(data, size)
-    assert (reading.head.status, reading.take(), reading.keeps_alive) == (200, b"body", keeps_alive)
-    assert "trailer" not in reading.head.headers
-
-
-@pytest.mark.parametrize(("method", "status"), [("HEAD", 200), ("GET", 304), ("PUT", 204)])
-def test_some_responses_have_a_length_but_no_body(method: str, status: int) -> None:
-    reading = read(b"HTTP/1.1 %d \r\nContent-Length: 4\r\n\r\n" % status, 1, method)
-    assert reading.keeps_alive and not reading.take()
-
-
-@pytest.mark.parametrize("more", [b"?", b"HTTP/1.1 404 \r\nContent-Length: 1\r\n\r\nx"])
-def test_a_connection_with_more_than_the_response_is_given_up(more: bytes) -> None:
-    reading = read(BODY + more, 1000)
-    assert (reading.head.status, reading.take(), reading.keeps_alive) == (200, b"body", False)
-
-
-@pytest.mark.parametrize(
-    ("data", "cause"),
-    [
-        (OK, "without sending"),
-        (BODY[:-1], "before the end"),
-        (CHUNKED[:-20], "before the end"),
-        (b"SSH-2.0\r\n", "not HTTP"),
-        (OK + b"A: b\r\n" * 20_000, "too long"),
-    ],
-    ids=range(5),
-)
-def test_a_broken_response_is_a_failure(data: bytes, cause: str) -> None:
-    with pytest.raises(httpx.RemoteProtocolError, match=cause):
-        read(data, 1000)
-
-
-def test_ctrl_c_is_no_failure_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupt(*_: object) -> None:
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(Reading, "on_header", interrupt)
-    with pytest.raises(KeyboardInterrupt):
-        read(BODY, 1000)
-
-
 def test_an_endpoint_can_have_a_name_a_path_and_a_login(connect: type[Client]) -> None:
     with answering(OK + b"A: 1\r\na: \xff \r\n\r\n") as (address, heads):
         address = address.replace("127.0.0.1", "localhost")
@@ -106,15 +42,6 @@ def test_an_endpoint_can_have_a_name_a_path_and_a_login(connect: type[Client]) -
     assert first == "POST /db/%C3%A9%20b?c=d%20e HTTP/1.1"
     assert {f"Host: {address}", "Authorization: Basic YW5uOmFAYg==", "Content-Length: 0"} <= set(fields)
     assert isinstance(reply.headers, httpx.Headers) and reply.headers.get_list("A") == ["1", "ÿ"]
-
-
-def test_a_task_does_not_wait_for_a_dead_first_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    with unreachable() as dead, answering(BODY) as (address, _):
-        targets = [dead, ("127.0.0.1", int(address.rpartition(":")[2]))]
-        found = [(socket.AF_INET, socket.SOCK_STREAM, 0, "", target) for target in targets]
-        monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
-        db = AsyncClient("localhost", timeout=3600, attempt_timeout=3600)
-        assert asyncio.run(asyncio.wait_for(db.request("GET", "/"), 60)).body == b"body"
 
 
 @pytest.mark.parametrize("headers", [{"A": "secret\r\nB: c"}, {"A: b": "c"}, {"A": " secret"}, {"Content-Length": "9"}])
@@ -131,10 +58,11 @@ def test_a_connection_that_the_server_has_closed_puts_no_write_in_doubt(connect:
             assert db.request("POST", "/").body == b"body" and heads.get()
 
 
-def test_a_refusal_before_the_end_of_the_upload_is_read(connect: type[Client]) -> None:
+def test_a_refusal_before_the_end_of_the_upload_is_read() -> None:
+    """asyncio drops what it has not read when a write fails, so this holds only for threads."""
     refusing = answering(b"HTTP/1.1 413 \r\nContent-Length: 0\r\n\r\n")
     with refusing as (address, _), pytest.raises(RondoError, match="413") as raised:
-        connect(address).put("b", "k", bytes(16 << 20))
+        Client(address).put("b", "k", bytes(16 << 20))
     assert not raised.value.maybe_applied
 
 

@@ -1,8 +1,10 @@
 """A single write is a plain request where it can be, and always does what the line of a batch does."""
 
+import posixpath
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from urllib.parse import quote, unquote
 
 import pytest
 from cluster import Answer, Cluster
@@ -42,6 +44,36 @@ def test_only_what_is_harmless_is_plain(cluster: Cluster, connect: type[Client],
         for meta in ODD_METADATA:
             db.put(name, "k", Value(b"", meta=meta))
         assert methods[4:] == ["POST"] * len(ODD_KEYS + ODD_METADATA)
+
+
+def test_a_proxy_that_normalises_paths_changes_no_other_key(
+    cluster: Cluster, connect: type[Client], db: Client, name: str
+) -> None:
+    def normalise(_: int, forward: Forward) -> Answer:
+        path, mark, query = forward.path.partition("?")
+        path = posixpath.normpath(unquote(unquote(path)).replace("\\", "/").partition(";")[0])
+        return cluster.send(forward.method, quote(path) + mark + query, forward.body or None, **forward.headers)
+
+    calls = [
+        lambda key: proxied.get(name, key),
+        lambda key: proxied.head(name, key),
+        lambda key: proxied.add(name, key),
+        lambda key: proxied.renew(name, key, 1),
+        lambda key: proxied.put(name, key, 2, quorum="strict"),
+        lambda key: proxied.delete(name, key, idempotency_key="job"),
+    ]
+    db.request("PUT", f"/v1/buckets/{name}", {"mode": "linearizable"})
+    written = db.put(name, "a/b", 1)
+    with relay(cluster, normalise) as url:
+        proxied = connect(url)
+        for call in calls:
+            for key in ("a//b", "/a/b", "a/b/", "a/./b", "x/../a/b", "a%2Fb", "a\\b", "a/b;c", ".", ".."):
+                with pytest.raises(RondoError, match="400"):
+                    call(key)
+        for call in (proxied.get, proxied.delete, proxied.delete_many):
+            with pytest.raises(RondoError, match="400"):
+                call(f"{name}/a", "b")
+        assert proxied.get(name, "a/b").etag == written.etag
 
 
 def test_a_put_stores_what_its_line_stores(db: Client, name: str) -> None:

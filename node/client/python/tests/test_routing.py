@@ -4,9 +4,8 @@ import asyncio
 import contextlib
 import json
 import os
-import ssl
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import count
@@ -14,10 +13,12 @@ from urllib.parse import quote
 
 import pytest
 from cluster import Cluster, eventually
-from relay import silent, unreachable
+from relay import silent
 
-from rondo import AsyncClient, Batch, Client, RondoError, _connections, _routing
-from rondo._routing import partition_of
+from rondo import AsyncClient, Batch, Client, RondoError, Unavailable, _background, _connections, _routing
+from rondo._credentials import Credentials
+from rondo._http import Address
+from rondo._routing import is_among, partition_of
 
 
 def placement(cluster: Cluster, bucket: str, key: str) -> dict:
@@ -40,8 +41,8 @@ def eager(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_routing, "CALLS_BEFORE_ROUTING", 0)
     # On a busy machine, a member that is merely slow would be passed over.
     monkeypatch.setattr(_connections, "CHECK_SECONDS", 60)
-    for limit in ("CHECK_SECONDS", "TABLE_SILENCE_SECONDS", "THREAD_WAIT_SECONDS"):
-        monkeypatch.setattr(_routing, limit, 60)
+    monkeypatch.setattr(_routing, "TABLE_SILENCE_SECONDS", 60)
+    monkeypatch.setattr(_background, "THREAD_WAIT_SECONDS", 60)
 
 
 @dataclass
@@ -93,7 +94,7 @@ def fakes() -> Iterator[tuple[Fake, Fake, Fake]]:
 
 
 def background() -> list[threading.Thread]:
-    return [thread for thread in threading.enumerate() if thread.name == _routing.THREAD_NAME and thread.is_alive()]
+    return [thread for thread in threading.enumerate() if thread.name == _background.THREAD_NAME and thread.is_alive()]
 
 
 def await_background() -> None:
@@ -126,7 +127,7 @@ def test_the_first_owner_is_that_of_the_nodes(cluster: Cluster, db: Client) -> N
 
 def test_calls_on_one_key_or_group_go_to_its_owner(connect: type[Client], fakes: tuple[Fake, ...]) -> None:
     endpoint, first, _ = fakes
-    db = route(connect(endpoint.authority, token="t"), first)
+    db = route(connect(endpoint.authority, token="t", routing=True), first)
     endpoint.requests.clear()
     db.put("b", "k", "v")
     db.put("b", "..", "v")
@@ -153,7 +154,7 @@ def test_only_owners_in_the_region_that_are_up_count(
 ) -> None:
     endpoint, first, second = fakes
     endpoint.ring |= {"addresses": [second.authority, first.authority, None], **change}
-    route(connect(endpoint.authority), second)
+    route(connect(endpoint.authority, routing=True), second)
     assert not first.requests
 
 
@@ -162,7 +163,7 @@ def test_the_table_is_read_again_at_any_endpoint(
 ) -> None:
     monkeypatch.setattr(_routing, "TABLE_AGE_SECONDS_MAX", 0)
     endpoint, first, second = fakes
-    db = route(connect([endpoint.authority, second.authority]), first)
+    db = route(connect([endpoint.authority, second.authority], routing=True), first)
     ring, endpoint.ring = endpoint.ring, None
     assert {server_of(db) for _ in range(3)} == {first.authority}
     second.ring = ring | {"owners": [[0, 1]]}
@@ -171,7 +172,7 @@ def test_the_table_is_read_again_at_any_endpoint(
 
 def test_the_table_of_a_node_that_is_cut_off_is_ignored(connect: type[Client], fakes: tuple[Fake, ...]) -> None:
     endpoint, first, second = fakes
-    db = route(connect(endpoint.authority), first)
+    db = route(connect(endpoint.authority, routing=True), first)
     endpoint.ring |= {"addresses": [second.authority, None, None]}
     db._nodes.router.refresh(db._nodes.current)
     assert server_of(db) == first.authority
@@ -185,9 +186,47 @@ def test_without_a_table_the_endpoint_serves(connect: type[Client], ring: object
     assert [path for path, _ in endpoint.requests].count("/v1/partitions") == 1
 
 
+def test_by_default_no_request_goes_around_a_proxy(connect: type[Client], fakes: tuple[Fake, ...]) -> None:
+    proxy, first, second = fakes
+    for endpoints in ([proxy.authority], [proxy.authority, second.authority]):
+        db = connect(endpoints)
+        assert {server_of(db) for _ in range(3)} == {proxy.authority}
+    proxy.status = 503
+    db = connect(proxy.authority, hedging=True, timeout=0.5)
+    db._nodes.router.refresh(db._nodes.current)
+    with pytest.raises(Unavailable):
+        db.get("b", "k")
+    assert not first.requests + second.requests
+
+
+def test_routing_goes_on_while_an_endpoint_is_down(connect: type[Client], fakes: tuple[Fake, ...]) -> None:
+    endpoint, first, second = fakes
+    addresses = [second.authority, first.authority, endpoint.authority]
+    endpoint.ring["addresses"] = addresses
+    db = route(connect([endpoint.authority, second.authority]), first)
+    addresses[0] = None
+    db._nodes.router.refresh(db._nodes.current)
+    assert server_of(db) == first.authority
+
+
+def test_an_endpoint_is_a_member_by_scheme_port_and_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    names = {"n1": {"10.0.0.1"}, "all": {"10.0.0.1", "10.0.0.2"}, "balancer": {"10.0.0.9"}, "n3": set(), "gone": set()}
+    monkeypatch.setattr(_routing, "ip_addresses", lambda host: names.get(host, {host}))
+    members = [Address(text) for text in ("n1:7700", "10.0.0.2:7710", "n3:7700")]
+    for text in ("N1:7700", "10.0.0.1:7700", "all:7700", "all:7710", "n3:7700"):
+        assert is_among(Address(text), members), text
+    for text in ("https://n1:7700", "n1", "n1:7710", "n1:7700/db", "balancer:7700", "gone:7700"):
+        assert not is_among(Address(text), members), text
+
+
+def test_a_member_can_be_named_otherwise(cluster: Cluster) -> None:
+    assert is_among(Address(cluster.url().replace("127.0.0.1", "localhost")), [Address(cluster.url())])
+
+
 def test_routing_can_be_off_and_does_not_go_around_a_login(connect: type[Client], fakes: tuple[Fake, ...]) -> None:
     endpoint = fakes[0]
-    for db in (connect(endpoint.authority, routing=False), connect(f"http://ann:secret@{endpoint.authority}")):
+    with_login = connect(f"http://ann:secret@{endpoint.authority}", routing=True)
+    for db in (connect(endpoint.authority, routing=False), with_login):
         assert {server_of(db) for _ in range(3)} == {endpoint.authority}
     assert {path for path, _ in endpoint.requests} == {"/v1/kv/b/k"}
 
@@ -196,7 +235,7 @@ def test_with_an_endpoint_that_has_tls_no_member_is_asked_without(
     cluster: Cluster, connect: type[Client], fakes: tuple[Fake, ...]
 ) -> None:
     endpoint, first, second = fakes
-    db = connect([endpoint.authority, cluster.url()])
+    db = connect([endpoint.authority, cluster.url()], routing=True)
     assert {server_of(db) for _ in range(3)} == {endpoint.authority} and not first.requests + second.requests
 
 
@@ -205,7 +244,7 @@ def test_an_address_that_has_left_the_cluster_gets_no_token(
     connect: type[Client], fakes: tuple[Fake, ...], other: str | None
 ) -> None:
     endpoint, first, second = fakes
-    db = route(connect(endpoint.authority), first)
+    db = route(connect(endpoint.authority, routing=True), first)
     first.cluster, first.requests = other, []
     assert [server_of(db), server_of(db)] == [endpoint.authority, second.authority]
     assert set(first.requests) == {("/readyz", None)}
@@ -217,7 +256,7 @@ def test_after_the_failure_of_an_owner_an_endpoint_decides(
 ) -> None:
     monkeypatch.setattr(_routing, "PAUSE_SECONDS_MIN", 0)
     endpoint, first, _ = fakes
-    db = route(connect(endpoint.authority), first)
+    db = route(connect(endpoint.authority, routing=True), first)
     first.status, endpoint.status = status, 400
     with pytest.raises(RondoError, match="400") as raised:
         db.put("b", "k", "v")
@@ -237,21 +276,18 @@ def test_an_owner_that_the_caller_gave_up_on_is_passed_over(
 
     monkeypatch.setattr(_routing, "PAUSE_SECONDS_MIN", 3600)
     endpoint, first, second = fakes
-    db = AsyncClient(endpoint.authority)
+    db = AsyncClient(endpoint.authority, routing=True)
     eventually("routing", lambda: len(db._nodes.owners(("b", "k"))) == 2)
     assert first_owner(db, "b", "k") == f"http://{first.authority}"
     asyncio.run(give_up())
     assert first_owner(db, "b", "k") == f"http://{second.authority}"
 
 
-@pytest.mark.parametrize(("scheme", "server"), [("http", silent), ("https", silent), ("http", unreachable)])
-def test_a_fork_does_not_wait_for_a_member_that_never_answers(
-    scheme: str, server: Callable, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for module in (_connections, _routing):
-        monkeypatch.setattr(module, "CHECK_SECONDS", 3600)
-    with server() as (host, port):
-        member = _routing.Member(f"{scheme}://{host}:{port}", "c1", ssl.create_default_context())
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_fork_does_not_wait_for_a_member_that_never_answers(scheme: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_connections, "CHECK_SECONDS", 3600)
+    with silent() as (host, port):
+        member = _routing.Member(f"{scheme}://{host}:{port}", "c1", Credentials("", None, None))
         assert not member.is_usable() and background()
         if not (child := os.fork()):
             os._exit(0)

@@ -3,6 +3,8 @@
 import pytest
 from test_faults import proxy
 
+from rondo._series import IdleSeries
+
 
 @pytest.mark.parametrize("bucket", ["counters", "documents"])
 def test_a_lost_answer_is_given_again_after_many_writes_of_another_client(cluster, connect, db, name, bucket):
@@ -15,3 +17,15 @@ def test_a_lost_answer_is_given_again_after_many_writes_of_another_client(cluste
     with proxy(502, before=forward_and_count_on, reads_from=cluster) as (url, _):
         assert connect([url, cluster.url()], timeout=120, attempt_timeout=60).add(bucket, name) == 1
     assert db.add(bucket, name) == 142
+
+
+def test_a_key_keeps_its_series_while_other_keys_are_written() -> None:
+    idle, keys = IdleSeries(), [("b", str(number)) for number in range(64)]
+    seen = set()
+    for start in range(len(keys)):
+        taken = {key: idle.take(key) for key in keys[start:] + keys[:start]}
+        seen |= {(key, series.name) for key, series in taken.items()}
+        for series in taken.values():
+            idle.give_back(series)
+    # Keys whose hashes collide share their series. With one pool, each key would meet dozens.
+    assert len(seen) < 2 * len(keys)

@@ -13,6 +13,7 @@ from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
 from ._hedging import Result
+from ._http import Response
 from ._idempotency import IdempotencyOptions
 from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
@@ -40,7 +41,7 @@ class AsyncClient:
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
         self._nodes = Nodes(endpoints, settings)
-        self._pools = Pools(partial(AsyncPool, tls=self._nodes.tls), asyncio.get_running_loop)
+        self._pools = Pools(partial(AsyncPool, credentials=self._nodes.credentials), asyncio.get_running_loop)
         self._freeing: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> Self:
@@ -53,7 +54,7 @@ class AsyncClient:
         if freeing := [task for task in self._freeing if task.get_loop() is asyncio.get_running_loop()]:
             await asyncio.wait(freeing)
         for pool in self._pools.end():
-            pool.close()
+            await pool.close()
 
     async def get(
         self,
@@ -184,17 +185,18 @@ class AsyncClient:
         attempt = Attempt(self._nodes.timeout, watch.request)
         while True:
             result: Result = None
+            pool = self._pools.of(Use.WATCHES)
             try:
-                async with self._pools.of(Use.WATCHES).lend(attempt) as (connection, request):
-                    if (response := await connection.begin(request)).status < 300:
-                        watch.begin(response)
-                        while piece := await connection.piece(watch.silence):
+                async with pool.turn(attempt) as request, pool.lend(request.address) as connection:
+                    if (message := await connection.begin(request)).is_success:
+                        watch.begin(request, Response.of(message))
+                        async for piece in connection.pieces(message):
                             for event in watch.read(piece):
                                 yield event
                             if watch.has_ended:
                                 return
                     else:
-                        result = await connection.finish(response, request.seconds)
+                        result = watch.attempts.excused(await connection.finish(message))
             except httpx.TransportError as error:
                 result = error
             await asyncio.sleep(watch.attempts.fail(result))
@@ -249,7 +251,7 @@ class AsyncClient:
             async with pool.turn(attempt) as request:
                 if attempt.race:
                     return await TaskRace(pool, attempt.race).run(request)
-                with pool.connection(request.address) as connection:
+                async with pool.lend(request.address) as connection:
                     return await connection.exchange(request)
         except httpx.TransportError as error:
             return error

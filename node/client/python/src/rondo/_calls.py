@@ -1,7 +1,6 @@
 """The calls on keys, as plans."""
 
 import inspect
-import json
 import math
 import operator
 import secrets
@@ -11,7 +10,6 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Any, TypedDict
-from urllib.parse import quote
 
 import httpx
 
@@ -34,6 +32,7 @@ from ._nodes import (
     check_names,
     version_of,
 )
+from ._paths import escaped, escaped_bucket, path_of, query_of, query_of_write
 from ._plain import FIELD_OF_HEADER, is_plain
 from ._values import Entry, Head, Value, Version
 
@@ -100,31 +99,6 @@ def write_headers(options: WriteOptions) -> dict[str, str]:
         if marks.get(name, text) != text:
             raise ValueError(f"the header {name} contradicts the argument")
     return headers | marks
-
-
-def query_of(parameters: Mapping[str, object]) -> str:
-    """Leaves out what is not set, so that nodes of an earlier release accept the request."""
-    given = {name: value for name, value in parameters.items() if value not in (None, "") and value is not False}
-    words = (f"{name}={'true' if value is True else escaped(str(value))}" for name, value in given.items())
-    return "?" + "&".join(words) if given else ""
-
-
-def query_of_write(line: Mapping[str, Any], names: Sequence[str]) -> str:
-    """The query with these fields of a line, and with its condition on fields."""
-    tests = line.get("if_fields", {})
-    query = query_of({name: line.get(name) for name in names} | {"typed": bool(tests)})
-    return query + "".join(f"&if_field={escaped(at)}&eq={escaped(json.dumps(value))}" for at, value in tests.items())
-
-
-def escaped(name: str) -> str:
-    # A proxy would resolve the key `..`.
-    return quote(name, safe="").replace(".", "%2E")
-
-
-def path_of(bucket: str, key: str) -> str:
-    if not bucket or not key:
-        raise ValueError("neither bucket nor key may be empty")
-    return f"/v1/kv/{escaped(bucket)}/{escaped(key)}"
 
 
 def kind_of(error: RondoError) -> str:
@@ -347,7 +321,7 @@ def edit(line: dict[str, object], options: PatchOptions) -> Line:
 
 
 def properties(nodes: Nodes, bucket: str) -> Plan[dict[str, Any]]:
-    return (yield from nodes.send("GET", f"/v1/buckets/{escaped(bucket)}")).json()
+    return (yield from nodes.send("GET", f"/v1/buckets/{escaped_bucket(bucket)}")).json()
 
 
 def update(

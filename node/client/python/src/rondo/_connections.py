@@ -1,343 +1,180 @@
-"""A connection for threads, and one for tasks. Each carries one request at a time, and raises errors of httpx."""
+"""Transports of httpx, each for one address and one request at a time. They raise `httpx.TransportError`.
 
-import asyncio
+Instrumentation such as that of OpenTelemetry wraps these transports. An `httpx.Client` would only add cookies,
+redirects and CPU time. Bodies are read raw, so a value that was stored with a `Content-Encoding` stays encoded.
+"""
+
 import contextlib
-import select
 import socket
 import ssl
 import time
-from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Iterator, Mapping
+from typing import Any
 
 import httpx
 
-from ._http import Address, Reading, Request, Response
+from ._http import Address, Request, Response
 
-PIECE_BYTES = 64 << 10
 # A member that takes longer to confirm its cluster is not worth the saved hop.
 CHECK_SECONDS = 1.0
-# How long a task waits for one address of a host before it also tries the next (RFC 8305).
-HEAD_START_SECONDS = 0.25
-# A node closes an idle connection after 75 s. An endpoint can be a proxy with much less patience.
-IDLE_SECONDS_AT_MEMBER, IDLE_SECONDS_AT_ENDPOINT = 60.0, 5.0
-
-T = TypeVar("T")
+# The pool decides how long a connection may be idle.
+LIMITS = httpx.Limits(keepalive_expiry=None)
 
 
 class Abandoned(httpx.ReadTimeout):
-    """The client has stopped waiting for an attempt, because another node has answered."""
+    """The client has stopped waiting for an attempt."""
 
     def __init__(self) -> None:
-        super().__init__("another node has answered first")
+        super().__init__("another node has answered first, or the client is closed")
 
 
-def check_of(member: Address) -> Request:
+class Unchecked(httpx.ConnectError):
+    """The transport was about to open a connection to a member that it has not checked."""
+
+
+@contextlib.contextmanager
+def checking(member: Address) -> Iterator[Request]:
     """Asks whether a ready member of the cluster listens at the address. Anything could, so it gets no access token."""
-    return Request(member, "GET", "/readyz", {}, b"", CHECK_SECONDS)
-
-
-def failure_to_connect(error: OSError | httpx.TransportError) -> httpx.TransportError:
-    if isinstance(error, Abandoned):
-        return error
-    is_silent = isinstance(error, TimeoutError | httpx.TimeoutException)
-    return httpx.ConnectTimeout("timed out") if is_silent else httpx.ConnectError(str(error))
-
-
-def failure_to_read(error: OSError) -> httpx.TransportError:
-    return httpx.ReadTimeout("timed out") if isinstance(error, TimeoutError) else httpx.ReadError(str(error))
-
-
-def targets_in(found: Sequence[Any]) -> list[tuple[socket.AddressFamily, Any]]:
-    """The families and addresses in a result of `getaddrinfo`."""
-    return [(family, target) for family, _, _, _, target in found]
-
-
-def is_readable(sock: socket.socket) -> bool:
-    # Windows has no `poll`, and elsewhere `select` refuses high descriptors.
-    if not hasattr(select, "poll"):
-        return bool(select.select([sock], [], [], 0)[0])
-    poll = select.poll()
-    poll.register(sock, select.POLLIN)
-    return bool(poll.poll(0))
+    try:
+        yield Request(member, "GET", "/readyz", {}, b"", CHECK_SECONDS)
+    except Abandoned:
+        raise
+    except httpx.TransportError as error:
+        # The caller's own request has not been sent.
+        kind = httpx.ConnectTimeout if isinstance(error, httpx.TimeoutException) else httpx.ConnectError
+        raise kind(str(error)) from None
 
 
 class BaseConnection:
     """What both kinds share. A connection opens with its first request."""
 
-    sock: socket.socket
-    reading: Reading
-
     def __init__(self, address: Address, tls: ssl.SSLContext) -> None:
-        self.address, self.tls, self.is_open, self.idle_until = address, tls, False, 0.0
-
-    def adopt(self, sock: socket.socket) -> None:
-        self.sock, self.is_open = sock, True
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.address, self.tls = address, tls
+        self.is_checked = self.is_interrupted = False
+        # Whether the last response was read to its end.
+        self.is_reusable = False
+        self.received_at = self.idle_until = 0.0
 
     def confirm(self, response: Response) -> None:
-        """Judges the response to `check_of`."""
-        if response.status != 200 or not self.address.is_confirmed_by(response) or not self.reading.keeps_alive:
+        if response.status != 200 or not self.address.is_confirmed_by(response):
             raise httpx.ConnectError("there is no ready member of the cluster")
+        self.is_checked = True
 
-    def rest(self) -> bool:
-        """Begins an idle time. Returns whether a further request can follow."""
-        seconds = IDLE_SECONDS_AT_MEMBER if self.address.cluster else IDLE_SECONDS_AT_ENDPOINT
-        self.idle_until = time.monotonic() + seconds
-        return self.reading.is_complete and self.reading.keeps_alive
-
-    def is_stale(self) -> bool:
-        """An idle connection is readable if the server has closed it. A write on it would be in doubt for nothing."""
-        return time.monotonic() >= self.idle_until or is_readable(self.sock)
-
-    def interrupt(self) -> None:
-        """Makes the present request fail. Closing would free a descriptor on which its thread or task still waits."""
-        if self.is_open:
-            with contextlib.suppress(OSError):
-                socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        """Sends nothing of its own, so a forked child can close its copy."""
-        if self.is_open:
-            self.sock.close()
+    def admit(self, step: str) -> None:
+        """Runs at each step of a request, as the `trace` extension of httpx, and stops what must not be sent."""
+        if step == "connection.connect_tcp.started" and self.is_checked:
+            self.is_checked = False
+            raise Unchecked("the member has closed the connection")
+        if step == "http11.send_request_headers.started" and self.is_interrupted:
+            raise Abandoned
 
 
 class Connection(BaseConnection):
-    alarm: Callable[[], float] | None = None
-    alarm_after = 0.0
-
-    def exchange_with_alarm(self, request: Request, silence: float, alarm: Callable[[], float]) -> Response:
-        """Calls `alarm` after `silence` seconds without progress. It returns the time until its next call, or raises."""
-        self.alarm, self.alarm_after = alarm, silence
-        try:
-            return self.exchange(request)
-        finally:
-            self.alarm = None
+    def __init__(self, address: Address, tls: ssl.SSLContext) -> None:
+        super().__init__(address, tls)
+        self.transport = httpx.HTTPTransport(tls, limits=LIMITS)
+        self.sock: socket.socket | None = None
 
     def exchange(self, request: Request) -> Response:
-        return self.finish(self.begin(request), request.seconds)
+        return self.finish(self.begin(request))
 
-    def begin(self, request: Request) -> Response:
-        """Sends a request, and returns the response without its body."""
-        if not self.is_open:
-            self.open(request.seconds)
-        self.reading = Reading(request.method)
-        self.send(request.data, request.seconds)
-        while (head := self.reading.head) is None:
-            self.receive(request.seconds)
-        return head
+    def begin(self, request: Request) -> httpx.Response:
+        """Sends a request, and returns the response before its body. Each new connection to a member is checked."""
+        if self.is_checked:
+            with contextlib.suppress(Unchecked):
+                return self.send(request)
+        if self.address.cluster:
+            self.check()
+        return self.send(request)
 
-    def finish(self, response: Response, seconds: float) -> Response:
-        while not self.reading.is_complete:
-            self.receive(seconds)
-        response.body = self.reading.take()
-        return response
+    def check(self) -> None:
+        with checking(self.address) as request:
+            self.confirm(self.finish(self.send(request)))
 
-    def piece(self, seconds: float) -> bytes:
-        """The next part of the body. It is empty at the end."""
-        while not self.reading.pieces and not self.reading.is_complete:
-            self.receive(seconds)
-        return self.reading.take()
+    def send(self, request: Request) -> httpx.Response:
+        self.is_reusable = False
+        request.message.extensions["trace"] = self.on_step
+        return self.transport.handle_request(request.message)
 
-    def open(self, seconds: float) -> None:
-        address = self.address
-        seconds = min(seconds, CHECK_SECONDS) if address.cluster else seconds
-        try:
-            self.connect(seconds)
-            if address.is_tls:
-                self.sock = self.tls.wrap_socket(self.sock, server_hostname=address.host, do_handshake_on_connect=False)
-                self.wait(seconds, self.sock.do_handshake)
-            if address.cluster:
-                self.confirm(self.exchange(check_of(address)))
-        except (OSError, httpx.TransportError) as error:
-            raise failure_to_connect(error) from None
+    def finish(self, message: httpx.Response) -> Response:
+        return Response.of(message, b"".join(self.pieces(message)))
 
-    def connect(self, seconds: float) -> None:
-        """Tries each address of the host. Unlike `socket.create_connection`, it lets `interrupt` reach the socket."""
-        *others, last = targets_in(socket.getaddrinfo(self.address.host, self.address.port, type=socket.SOCK_STREAM))
-        for family, target in others:
+    def pieces(self, message: httpx.Response) -> Iterator[bytes]:
+        for piece in message.iter_raw():
+            self.received_at = time.monotonic()
+            yield piece
+        self.is_reusable = True
+
+    def on_step(self, step: str, details: Mapping[str, Any]) -> None:
+        self.admit(step)
+        if step in ("connection.connect_tcp.complete", "connection.start_tls.complete"):
+            self.note(details["return_value"].get_extra_info("socket"))
+
+    def note(self, sock: socket.socket) -> None:
+        """Keeps the socket for `interrupt`. A handshake takes over the plain socket, so that one needs a duplicate."""
+        if self.sock:
+            self.sock.close()
+        self.sock = sock.dup() if self.address.is_tls and not isinstance(sock, ssl.SSLSocket) else sock
+        if self.is_interrupted:
+            self.interrupt()
+
+    def interrupt(self) -> None:
+        """Makes the request of another thread fail. Closing would free a descriptor on which that thread still waits."""
+        self.is_interrupted = True
+        if sock := self.sock:
             with contextlib.suppress(OSError):
-                return self.connect_to(family, target, seconds)
-        return self.connect_to(*last, seconds)
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)
 
-    def connect_to(self, family: socket.AddressFamily, target: Any, seconds: float) -> None:
-        self.close()
-        self.adopt(socket.socket(family))
-        # `connect` cannot be called twice. An empty write waits for the same event, and reports the same errors.
-        self.wait(seconds, lambda: self.sock.connect(target), resume=lambda: self.sock.sendall(b""))
-
-    def send(self, data: bytes, seconds: float) -> None:
-        rest = memoryview(data)
-        try:
-            # The timeout of `sendall` would be for the whole body.
-            while rest:
-                rest = rest[self.wait(seconds, partial(self.sock.send, rest[:PIECE_BYTES])) :]
-        except TimeoutError:
-            raise httpx.WriteTimeout("timed out") from None
-        except OSError:
-            # A server may refuse a request before it has read the body. Its response says why.
-            return
-
-    def receive(self, seconds: float) -> None:
-        try:
-            data = self.wait(seconds, partial(self.sock.recv, PIECE_BYTES))
-        except OSError as error:
-            raise failure_to_read(error) from None
-        self.reading.feed(data)
-
-    def wait(self, seconds: float, step: Callable[[], T], resume: Callable[[], T] | None = None) -> T:
-        """Makes a blocking call on the socket. After each alarm, it repeats the call or continues it with `resume`."""
-        deadline = time.monotonic() + seconds
-        interval = self.alarm_after
-        while self.alarm and interval < seconds:
-            self.allow(interval)
-            try:
-                return step()
-            except TimeoutError:
-                step = resume or step
-            interval = self.alarm()
-            seconds = max(interval, deadline - time.monotonic())
-        self.allow(seconds)
-        return step()
-
-    def allow(self, seconds: float) -> None:
-        # Setting the timeout is a system call.
-        if self.sock.gettimeout() != seconds:
-            self.sock.settimeout(seconds)
+    def close(self) -> None:
+        """Sends nothing of its own, so a forked child can close its copy."""
+        self.transport.close()
+        if self.sock:
+            self.sock.close()
 
 
 class AsyncConnection(BaseConnection):
-    """Has the methods of `Connection`.
-
-    It is no stream of asyncio, because that stays registered with its loop while it is idle. A forked child shares the
-    registration: it could read its parent's responses, or end the registration by dropping the stream.
-    """
+    """Has the methods of `Connection`. With asyncio, httpx lets errors of TLS through as `OSError`."""
 
     def __init__(self, address: Address, tls: ssl.SSLContext) -> None:
         super().__init__(address, tls)
-        self.loop, self.incoming, self.outgoing = asyncio.get_running_loop(), ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.session: ssl.SSLObject | None = None
-        self.received_at = 0.0
+        self.transport = httpx.AsyncHTTPTransport(tls, limits=LIMITS)
 
     async def exchange(self, request: Request) -> Response:
-        return await self.finish(await self.begin(request), request.seconds)
+        return await self.finish(await self.begin(request))
 
-    async def begin(self, request: Request) -> Response:
-        if not self.is_open:
-            await self.open(request.seconds)
-        self.reading = Reading(request.method)
-        await self.send(request.data, request.seconds)
-        while (head := self.reading.head) is None:
-            await self.receive(request.seconds)
-        return head
+    async def begin(self, request: Request) -> httpx.Response:
+        if self.is_checked:
+            with contextlib.suppress(Unchecked):
+                return await self.send(request)
+        if self.address.cluster:
+            with checking(self.address) as check:
+                self.confirm(await self.finish(await self.send(check)))
+        return await self.send(request)
 
-    async def finish(self, response: Response, seconds: float) -> Response:
-        while not self.reading.is_complete:
-            await self.receive(seconds)
-        response.body = self.reading.take()
-        return response
-
-    async def piece(self, seconds: float) -> bytes:
-        while not self.reading.pieces and not self.reading.is_complete:
-            await self.receive(seconds)
-        return self.reading.take()
-
-    async def open(self, seconds: float) -> None:
-        address = self.address
-        seconds = min(seconds, CHECK_SECONDS) if address.cluster else seconds
+    async def send(self, request: Request) -> httpx.Response:
+        self.is_reusable = False
+        request.message.extensions["trace"] = self.on_step
         try:
-            self.adopt(await connect(address, seconds))
-            if address.is_tls:
-                self.session = self.tls.wrap_bio(self.incoming, self.outgoing, server_hostname=address.host)
-                async with asyncio.timeout(seconds):
-                    await self.with_records(self.session.do_handshake)
-            if address.cluster:
-                self.confirm(await self.exchange(check_of(address)))
-        except (OSError, httpx.TransportError) as error:
-            raise failure_to_connect(error) from None
-
-    async def send(self, data: bytes, seconds: float) -> None:
-        try:
-            for start in range(0, len(data), PIECE_BYTES):
-                piece = data[start : start + PIECE_BYTES]
-                if self.session:
-                    self.session.write(piece)
-                    piece = self.outgoing.read()
-                async with asyncio.timeout(seconds):
-                    await self.loop.sock_sendall(self.sock, piece)
-        except TimeoutError:
-            raise httpx.WriteTimeout("timed out") from None
-        except OSError:
-            # A server may refuse a request before it has read the body. Its response says why.
-            return
-
-    async def receive(self, seconds: float) -> None:
-        # Data that is always ready would keep all other tasks from running.
-        await asyncio.sleep(0)
-        try:
-            async with asyncio.timeout(seconds):
-                if session := self.session:
-                    data = await self.with_records(lambda: session.read(PIECE_BYTES))
-                else:
-                    data = await self.loop.sock_recv(self.sock, PIECE_BYTES)
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
-            data = b""
+            return await self.transport.handle_async_request(request.message)
         except OSError as error:
-            raise failure_to_read(error) from None
-        self.received_at = time.monotonic()
-        self.reading.feed(data)
+            raise httpx.ReadError(str(error)) from None
 
-    async def with_records(self, step: Callable[[], T]) -> T:
-        """Repeats a step of TLS until it has the records that it needs."""
-        while True:
-            with contextlib.suppress(ssl.SSLWantReadError):
-                return step()
-            if self.outgoing.pending:
-                await self.loop.sock_sendall(self.sock, self.outgoing.read())
-            if records := await self.loop.sock_recv(self.sock, PIECE_BYTES):
-                self.incoming.write(records)
-            else:
-                self.incoming.write_eof()
+    async def finish(self, message: httpx.Response) -> Response:
+        return Response.of(message, b"".join([piece async for piece in self.pieces(message)]))
 
+    async def pieces(self, message: httpx.Response) -> AsyncIterator[bytes]:
+        try:
+            async for piece in message.aiter_raw():
+                self.received_at = time.monotonic()
+                yield piece
+        except OSError as error:
+            raise httpx.ReadError(str(error)) from None
+        self.is_reusable = True
 
-async def connect(address: Address, seconds: float) -> socket.socket:
-    """Returns the first connection that an address of the host accepts."""
-    try:
-        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)
-    except socket.gaierror:
-        async with asyncio.timeout(seconds):
-            found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    untried = targets_in(found)
-    tries: set[asyncio.Task[socket.socket]] = set()
-    try:
-        while True:
-            if untried:
-                tries.add(asyncio.create_task(connect_to(*untried.pop(0), seconds)))
-            patience = HEAD_START_SECONDS if untried else None
-            done, _ = await asyncio.wait(tries, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                tries.remove(task)
-                is_last = not tries and not untried
-                if task.exception() is None or is_last:
-                    return task.result()
-    finally:
-        for task in tries:
-            task.cancel()
-            task.add_done_callback(close_unused)
+    async def on_step(self, step: str, _: object) -> None:
+        self.admit(step)
 
-
-def close_unused(task: asyncio.Task[socket.socket]) -> None:
-    if not task.cancelled() and task.exception() is None:
-        task.result().close()
-
-
-async def connect_to(family: socket.AddressFamily, target: Any, seconds: float) -> socket.socket:
-    sock = socket.socket(family)
-    try:
-        sock.setblocking(False)
-        async with asyncio.timeout(seconds):
-            await asyncio.get_running_loop().sock_connect(sock, target)
-    except BaseException:
-        sock.close()
-        raise
-    return sock
+    async def close(self) -> None:
+        """Also makes the request of another task fail."""
+        self.is_interrupted = True
+        await self.transport.aclose()

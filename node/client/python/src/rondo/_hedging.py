@@ -161,5 +161,6 @@ class Race:
     def end_within(self, seconds: float) -> None:
         self.ends_at = min(self.ends_at, time.monotonic() + seconds)
 
-    def seconds_left(self) -> float:
-        return max(0, self.ends_at - time.monotonic())
+    def seconds_left(self) -> float | None:
+        """`None` while the race has no end."""
+        return None if self.ends_at == math.inf else max(0, self.ends_at - time.monotonic())

@@ -4,8 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, TypedDict
 
-from ._calls import escaped, query_of, request
+from ._calls import request
 from ._nodes import Nodes, Plan, check_names
+from ._paths import escaped, escaped_bucket, query_of
 
 
 @dataclass(frozen=True)
@@ -34,7 +35,7 @@ def index_of(shown: dict[str, Any]) -> Index:
 def path_of(bucket: str, *name: str) -> str:
     if not bucket or not all(name):
         raise ValueError("neither the bucket nor the name of an index may be empty")
-    return "/".join(["/v1/buckets", escaped(bucket), "indexes", *map(escaped, name)])
+    return "/".join(["/v1/buckets", escaped_bucket(bucket), "indexes", *map(escaped, name)])
 
 
 def indexes(nodes: Nodes, bucket: str) -> Plan[list[Index]]:

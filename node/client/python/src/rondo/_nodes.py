@@ -3,16 +3,15 @@
 import os
 import random
 import secrets
-import ssl
 import time
 from collections.abc import Awaitable, Callable, Generator, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from pathlib import Path
 from typing import Any, TypedDict, TypeVar
 
 import httpx
 
+from ._credentials import Credentials
 from ._errors import ConditionFailed, RondoError, Unavailable
 from ._hedging import BODY_BYTES_MAX, GRACE_SECONDS_MIN, HEDGED_READS, Hedging, Race, Result, Verdict, kind_of_request
 from ._http import RETRYABLE, Address, Headers, Request, Response
@@ -39,10 +38,11 @@ NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.L
 
 class Settings(TypedDict, total=False):
     token: str
+    token_file: str
     ca_file: str
     timeout: float
     attempt_timeout: float
-    routing: bool
+    routing: bool | None
     hedging: bool
 
 
@@ -121,11 +121,6 @@ def check_names(options: Mapping[str, object], allowed: Any) -> None:
         raise TypeError(f"unknown arguments: {', '.join(sorted(unknown))}")
 
 
-def token_of_environment() -> str:
-    file = os.environ.get("RONDO_TOKEN_FILE")
-    return Path(file).expanduser().read_text("utf-8-sig") if file else os.environ.get("RONDO_TOKEN", "")
-
-
 class Nodes:
     """The endpoints of a cluster. Requests that have no owner to go to use one until it fails."""
 
@@ -144,24 +139,22 @@ class Nodes:
         self.lacks_receipts_until = 0.0
         self.timeout = settings.get("timeout", 30.0)
         self.attempt_timeout = settings.get("attempt_timeout", 6.0)
-        self.tls = ssl.create_default_context(cafile=settings.get("ca_file") or os.environ.get("RONDO_CA_FILE") or None)
-        # Python 3.13 would refuse certificates without key identifiers, which nodes and curl accept.
-        self.tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        self.tls.set_alpn_protocols(["http/1.1"])
-        token = (settings["token"] if "token" in settings else token_of_environment()).strip()
-        if not (token.isascii() and token.isprintable()):
-            raise ValueError("the access token has characters other than visible ASCII")
-        self.authorization = f"Bearer {token}" if token else None
+        self.credentials = Credentials(settings.get("token"), settings.get("token_file"), settings.get("ca_file"))
+        routing = settings.get("routing")
         # A login is for a proxy, which requests must not go around.
-        is_routing = settings.get("routing", True) and not any(endpoint.login for endpoint in self.endpoints)
-        self.router = Router(self.endpoints, self.tls, self.authorization) if is_routing else None
+        is_off = routing not in (None, True) or any(endpoint.login for endpoint in self.endpoints)
+        self.router = None if is_off else Router(self.endpoints, self.credentials, is_forced=bool(routing))
 
     def send(self, method: str, path: str, headers: Headers | None = None, name: Name | None = None) -> Plan[Response]:
         """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
         return Attempts(self, is_write=method not in READS, name=name).send(method, path, headers or {})
 
     def request(self, node: Address, method: str, path: str, headers: Headers, body: bytes, seconds: float) -> Request:
-        return Request(node, method, path, {"Authorization": self.authorization, **headers}, body, seconds)
+        headers = {"Authorization": self.credentials.authorization(), **headers}
+        return Request(node, method, path, headers, body, seconds)
+
+    def are_several(self) -> bool:
+        return len(self.endpoints) > 1 or bool(self.router and self.router.table)
 
     def owners(self, name: Name | None) -> list[Member]:
         return self.router.owners(name, self.current) if self.router and name else []
@@ -224,12 +217,14 @@ class Attempts:
         *,
         is_write: bool,
         name: Name | None = None,
+        spans_keys: bool = False,
         timeout: float | None = None,
         headers: Headers | None = None,
         needs_certainty: bool = False,
     ) -> None:
-        """`name` is a key whose owners should get the request. Each attempt gets the `headers`.
+        """`name` is a key whose owners should get the request. With `spans_keys`, the request has other keys too.
 
+        Each attempt gets the `headers`.
         With `needs_certainty`, the refusal of a hedged write waits for the other attempt until that times out.
         """
         self.needs_certainty = needs_certainty
@@ -248,7 +243,7 @@ class Attempts:
         # For the place of each endpoint, whether its last failure was a bad certificate.
         self.distrusted: dict[object, bool] = {}
         self.idempotency_key = secrets.token_hex(16) if self.is_write else None
-        self.series = nodes.series.take() if self.is_write else None
+        self.series = nodes.series.take(None if spans_keys else name) if self.is_write else None
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
         # When the last attempt began.
@@ -307,11 +302,17 @@ class Attempts:
             result = self.settle(race, kind, path, result)
         if isinstance(result, Response) and result.status < 300 and is_web_page(result):
             raise self.not_from_a_node()
+        return self.excused(result)
+
+    def excused(self, result: Result) -> Result:
+        """Turns the refusal of a token into a failure that passes, if the token is just being replaced."""
+        if isinstance(result, Response) and result.status == 401 and self.nodes.credentials.has_new_token(self.sent_at):
+            return httpx.ConnectError("401 while the access token was being replaced")
         return result
 
     def may_hedge(self, method: str, path: str, body: bytes) -> bool:
         is_safe = path.startswith(HEDGED_READS) if method in READS else self.may_overlap
-        return self.nodes.is_hedging and is_safe and len(body) <= BODY_BYTES_MAX
+        return self.nodes.is_hedging and self.nodes.are_several() and is_safe and len(body) <= BODY_BYTES_MAX
 
     def choose_node(self, race: Race | None) -> None:
         """Chooses the node of the first attempt."""
@@ -410,7 +411,7 @@ class Attempts:
         if isinstance(self.node, Member):
             return False
         is_bad = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in str(result)
-        self.distrusted[self.node.place] = is_bad
+        self.distrusted[self.node.place] = is_bad and not self.nodes.credentials.has_new_ca(self.sent_at)
         return all(self.distrusted.get(endpoint.place) for endpoint in self.nodes.endpoints)
 
     def postpone(self, result: Result, failure: Failure) -> None:

@@ -22,7 +22,9 @@ FIELD_OF_HEADER = {"Rondo-Context": "context", "If-Match": "if_match", "If-None-
 def is_plain(line: Mapping[str, Any]) -> bool:
     if not ONLY_IN_A_LINE.isdisjoint(line):
         return False
-    if not (is_path(line["bucket"]) and is_path(line["key"]) and has_plain_options(line)):
+    if not is_path(line["bucket"]) or "/" in line["bucket"]:
+        return False
+    if not (is_path(line["key"]) and has_plain_options(line)):
         return False
     return line["op"] != "put" or has_plain_metadata(line)
 

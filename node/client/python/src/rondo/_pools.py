@@ -1,21 +1,25 @@
-"""Connections, each lent to one request at a time."""
+"""Lends each transport to one request at a time.
+
+A shared transport would compare all its connections with each other for every request, which takes more CPU time than
+the requests do.
+"""
 
 import asyncio
 import os
-import ssl
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from enum import Enum, auto
+from ssl import SSLContext
 from typing import Generic, TypeVar
 
 import httpx
 
-from ._connections import Abandoned, AsyncConnection, BaseConnection, Connection
+from ._connections import AsyncConnection, BaseConnection, Connection
+from ._credentials import Credentials
 from ._http import Address, Request
 from ._nodes import Attempt
-from ._routing import Member
 
 
 class Use(Enum):
@@ -29,6 +33,8 @@ class Use(Enum):
 CONNECTIONS_MAX = {Use.CALLS: 100, Use.LOCKS: 100, Use.WATCHES: 1000}
 # For all addresses together. Requests in flight are seldom spread evenly over the members, so it is above their number.
 IDLE_MAX = 200
+# A node closes an idle connection after 75 s. An endpoint can be a proxy with much less patience.
+IDLE_SECONDS_AT_MEMBER, IDLE_SECONDS_AT_ENDPOINT = 60.0, 5.0
 
 C = TypeVar("C", bound=BaseConnection)
 
@@ -38,67 +44,57 @@ def exhausted(use: Use) -> httpx.PoolTimeout:
 
 
 class BasePool(Generic[C]):
-    """The open connections of one use."""
+    """The open connections of one use. It does no I/O."""
 
-    def __init__(self, use: Use, connect: Callable[[Address], C]) -> None:
-        self.use, self.connect, self.lock, self.is_closed = use, connect, threading.Lock(), False
+    def __init__(self, use: Use, credentials: Credentials, connect: Callable[[Address, SSLContext], C]) -> None:
+        self.use, self.credentials, self.connect = use, credentials, connect
+        self.lock, self.is_closed = threading.Lock(), False
         # The one that was used last is at the end.
         self.idle: list[C] = []
         self.lent: set[C] = set()
 
-    @contextmanager
-    def connection(self, address: Address) -> Iterator[C]:
-        connection, is_kept = self.take(address), False
-        try:
-            yield connection
-            is_kept = connection.rest() and self.keep(connection)
-        except BaseException as error:
-            # A caller with a short time limit of its own cancels each call before the client finds that an owner hangs.
-            if isinstance(address, Member) and not isinstance(error, Abandoned):
-                address.avoid()
-            raise
-        finally:
-            if not is_kept:
-                self.lent.discard(connection)
-                connection.close()
-
     def take(self, address: Address) -> C:
-        while (connection := self.pop(address)) and connection.is_stale():
-            connection.close()
-        self.lent.add(connection := connection or self.connect(address))
+        """After a change of the CA file, all connections are new, and the earlier ones expire."""
+        tls, now = self.credentials.tls(), time.monotonic()
+        with self.lock:
+            fitting = (one for one in reversed(self.idle) if one.address is address and one.tls is tls)
+            if (connection := next(fitting, None)) and now < connection.idle_until:
+                self.idle.remove(connection)
+            else:
+                connection = self.connect(address, tls)
+            connection.is_interrupted = self.is_closed
+            self.lent.add(connection)
         return connection
 
-    def pop(self, address: Address) -> C | None:
-        with self.lock:
-            for place in reversed(range(len(self.idle))):
-                if self.idle[place].address is address:
-                    return self.idle.pop(place)
-        return None
-
-    def keep(self, connection: C) -> bool:
+    def take_back(self, connection: C) -> list[C]:
+        """Returns the connections to close."""
+        self.lent.discard(connection)
+        # Without the lock, because a forked child gives up the connection of its parent's watch here.
+        if connection.is_interrupted or not connection.is_reusable:
+            return [connection]
+        now, surplus = time.monotonic(), []
         with self.lock:
             if self.is_closed:
-                return False
-            while self.idle and (len(self.idle) >= IDLE_MAX or self.idle[0].idle_until <= time.monotonic()):
-                self.idle.pop(0).close()
-            self.lent.discard(connection)
+                return [connection]
+            while self.idle and (len(self.idle) >= IDLE_MAX or self.idle[0].idle_until <= now):
+                surplus.append(self.idle.pop(0))
+            seconds = IDLE_SECONDS_AT_MEMBER if connection.address.cluster else IDLE_SECONDS_AT_ENDPOINT
+            connection.idle_until = now + seconds
             self.idle.append(connection)
-        return True
+        return surplus
 
-    def close(self) -> None:
+    def end(self) -> tuple[list[C], list[C]]:
+        """Returns the idle connections and the lent ones."""
         with self.lock:
-            self.is_closed = True
-            while self.idle:
-                self.idle.pop().close()
-        for connection in list(self.lent):
-            connection.interrupt()
+            idle, self.idle, self.is_closed = self.idle, [], True
+            return idle, list(self.lent)
 
 
 class Pool(BasePool[Connection]):
     """Connections for threads."""
 
-    def __init__(self, use: Use, tls: ssl.SSLContext) -> None:
-        super().__init__(use, lambda address: Connection(address, tls))
+    def __init__(self, use: Use, credentials: Credentials) -> None:
+        super().__init__(use, credentials, Connection)
         self.turns = threading.Semaphore(CONNECTIONS_MAX[use])
 
     @contextmanager
@@ -107,21 +103,36 @@ class Pool(BasePool[Connection]):
         if not self.turns.acquire(timeout=min(attempt.wait, threading.TIMEOUT_MAX)):
             raise exhausted(self.use)
         try:
-            yield attempt.request()
+            with avoiding(attempt.request()) as request:
+                yield request
         finally:
             self.turns.release()
 
     @contextmanager
-    def lend(self, attempt: Attempt) -> Iterator[tuple[Connection, Request]]:
-        with self.turn(attempt) as request, self.connection(request.address) as connection:
-            yield connection, request
+    def lend(self, address: Address) -> Iterator[Connection]:
+        connection = self.take(address)
+        try:
+            yield connection
+        finally:
+            self.give_back(connection)
+
+    def give_back(self, connection: Connection) -> None:
+        for surplus in self.take_back(connection):
+            surplus.close()
+
+    def close(self) -> None:
+        idle, lent = self.end()
+        for connection in idle:
+            connection.close()
+        for connection in lent:
+            connection.interrupt()
 
 
 class AsyncPool(BasePool[AsyncConnection]):
     """Connections for the tasks of one event loop."""
 
-    def __init__(self, use: Use, tls: ssl.SSLContext) -> None:
-        super().__init__(use, lambda address: AsyncConnection(address, tls))
+    def __init__(self, use: Use, credentials: Credentials) -> None:
+        super().__init__(use, credentials, AsyncConnection)
         self.turns = asyncio.Semaphore(CONNECTIONS_MAX[use])
 
     @asynccontextmanager
@@ -133,15 +144,37 @@ class AsyncPool(BasePool[AsyncConnection]):
         except TimeoutError:
             raise exhausted(self.use) from None
         try:
-            yield attempt.request()
+            with avoiding(attempt.request()) as request:
+                yield request
         finally:
             self.turns.release()
 
     @asynccontextmanager
-    async def lend(self, attempt: Attempt) -> AsyncIterator[tuple[AsyncConnection, Request]]:
-        async with self.turn(attempt) as request:
-            with self.connection(request.address) as connection:
-                yield connection, request
+    async def lend(self, address: Address) -> AsyncIterator[AsyncConnection]:
+        connection = self.take(address)
+        try:
+            yield connection
+        finally:
+            await self.give_back(connection)
+
+    async def give_back(self, connection: AsyncConnection) -> None:
+        for surplus in self.take_back(connection):
+            await surplus.close()
+
+    async def close(self) -> None:
+        idle, lent = self.end()
+        for connection in idle + lent:
+            await connection.close()
+
+
+@contextmanager
+def avoiding(request: Request) -> Iterator[Request]:
+    """A caller with a short time limit of its own cancels each call before the client finds that an owner hangs."""
+    try:
+        yield request
+    except BaseException:
+        request.address.avoid()
+        raise
 
 
 P = TypeVar("P")

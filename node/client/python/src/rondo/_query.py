@@ -4,7 +4,7 @@ import json
 from decimal import Decimal
 from typing import TypedDict
 
-from ._calls import escaped
+from ._paths import escaped
 
 FieldValue = str | int | float | Decimal | bool | None
 BOUNDS = ("gt", "gte", "lt", "lte")

@@ -1,115 +1,131 @@
-"""Carries out a `Race`. The first attempt runs in the caller's thread or task, so only a hedge costs another one."""
+"""Carries out a `Race`. Each attempt has a thread or a task, so that the caller can leave it behind."""
 
 import asyncio
-import math
-import threading
 import time
+from concurrent import futures
+from typing import Generic, TypeVar
 
 import httpx
 
-from ._connections import Abandoned, AsyncConnection
+from ._background import in_background
+from ._connections import Abandoned, AsyncConnection, BaseConnection, Connection
 from ._hedging import Race, Result
-from ._http import Request
+from ._http import Request, Response
 from ._pools import AsyncPool, Pool
-from ._routing import in_background
 
-# How often the two threads of a race check whether it is over.
-POLL_SECONDS = 0.005
+C = TypeVar("C", bound=BaseConnection)
+F = TypeVar("F", futures.Future[Response], asyncio.Task[Response])
 
 
-class ThreadRace:
+class BaseRace(Generic[F, C]):
+    """What both kinds share. `result` is that of the first attempt."""
+
+    def __init__(self, race: Race) -> None:
+        self.race, self.began = race, time.monotonic()
+        self.running: dict[F, tuple[Request, C]] = {}
+        self.result: Result = Abandoned()
+
+    def patience(self) -> float | None:
+        """The seconds until there is something to decide."""
+        if self.race.hedge:
+            return self.race.seconds_left()
+        return max(self.race.poll_interval, self.race.delay - self.silence())
+
+    def silence(self) -> float:
+        [(_, first)] = self.running.values()
+        return time.monotonic() - max(self.began, first.received_at)
+
+    def due_hedge(self) -> Request | None:
+        is_due = self.running and not self.race.hedge and self.silence() >= self.race.delay
+        return self.race.start_hedge() if is_due else None
+
+    def goes_on(self) -> bool:
+        return bool(self.running) and self.race.seconds_left() != 0
+
+    def collect(self) -> list[C]:
+        """Reports the attempts that have ended, and returns their connections."""
+        ended = []
+        for future in [future for future in self.running if future.done()]:
+            request, connection = self.running[future]
+            result: Result
+            try:
+                result = future.result()
+            except httpx.TransportError as error:
+                result = error
+                request.address.avoid()
+            del self.running[future]
+            ended.append(connection)
+            if request is not self.race.hedge:
+                self.result = result
+            if self.race.hedge:
+                self.race.report(request, result)
+        return ended
+
+
+class ThreadRace(BaseRace[futures.Future[Response], Connection]):
     def __init__(self, pool: Pool, race: Race) -> None:
+        super().__init__(race)
         self.pool = pool
-        self.race = race
-        self.hedge_ended: threading.Event | None = None
 
     def run(self, request: Request) -> Result:
-        """Returns the result of the first attempt."""
         try:
-            result = self.exchange(request, self.race.delay)
-            if self.hedge_ended:
-                self.hedge_ended.wait(min(self.race.seconds_left(), request.seconds))
-            return result
+            self.start(request)
+            while self.goes_on():
+                futures.wait(self.running, self.patience(), futures.FIRST_COMPLETED)
+                for connection in self.collect():
+                    self.pool.give_back(connection)
+                if hedge := self.due_hedge():
+                    self.start(hedge)
+            return self.result
         finally:
-            self.race.end_within(0)
+            for future, (_, connection) in self.running.items():
+                self.abandon(future, connection)
 
-    def exchange(self, request: Request, silence: float) -> Result:
-        result: Result
-        try:
-            with self.pool.connection(request.address) as connection:
-                result = connection.exchange_with_alarm(request, silence, self.on_silence)
-        except httpx.TransportError as error:
-            result = error
-        if self.race.hedge:
-            self.race.report(request, result)
-        return result
+    def start(self, request: Request) -> None:
+        def work() -> None:
+            try:
+                future.set_result(connection.exchange(request))
+            except BaseException as error:  # noqa: BLE001
+                future.set_exception(error)
 
-    def on_silence(self) -> float:
-        if not self.race.seconds_left():
-            raise Abandoned
-        if not self.race.hedge and (hedge := self.race.start_hedge()):
-            self.hedge_ended = ended = threading.Event()
-            in_background(lambda: self.run_hedge(hedge, ended))
-        return POLL_SECONDS if self.race.hedge else self.race.poll_interval
+        future, connection = futures.Future[Response](), self.pool.take(request.address)
+        self.running[future] = request, connection
+        # While Python shuts down, there are no new threads, and calls do without hedges.
+        if not in_background(work):
+            work()
 
-    def run_hedge(self, hedge: Request, ended: threading.Event) -> None:
-        self.exchange(hedge, POLL_SECONDS)
-        ended.set()
+    def abandon(self, future: futures.Future[Response], connection: Connection) -> None:
+        connection.interrupt()
+        future.add_done_callback(lambda _: self.pool.give_back(connection))
 
 
-class TaskRace:
+class TaskRace(BaseRace[asyncio.Task[Response], AsyncConnection]):
     def __init__(self, pool: AsyncPool, race: Race) -> None:
+        super().__init__(race)
         self.pool = pool
-        self.race = race
-        self.loop = asyncio.get_running_loop()
-        self.running: dict[AsyncConnection, asyncio.Timeout] = {}
-        self.hedging: asyncio.Task[None] | None = None
 
     async def run(self, request: Request) -> Result:
-        """Returns the result of the first attempt."""
-        timer = self.loop.call_later(self.race.delay, self.on_delay)
         try:
-            result = await self.exchange(request)
-            if self.hedging and self.race.hedge:
-                await self.hedging
-            return result
+            self.start(request)
+            while self.goes_on():
+                await asyncio.wait(self.running, timeout=self.patience(), return_when=asyncio.FIRST_COMPLETED)
+                for connection in self.collect():
+                    await self.pool.give_back(connection)
+                if hedge := self.due_hedge():
+                    self.start(hedge)
+            return self.result
         finally:
-            timer.cancel()
-            if self.hedging:
-                self.hedging.cancel()
+            if self.running:
+                await asyncio.shield(self.abandon())
 
-    async def exchange(self, request: Request) -> Result:
-        result: Result
-        try:
-            with self.pool.connection(request.address) as connection:
-                result = await self.until_abandoned(connection, request)
-        except httpx.TransportError as error:
-            result = error
-        if self.race.hedge:
-            self.race.report(request, result)
-            self.limit_other_attempt()
-        return result
+    def start(self, request: Request) -> None:
+        connection = self.pool.take(request.address)
+        self.running[asyncio.create_task(connection.exchange(request))] = request, connection
 
-    async def until_abandoned(self, connection: AsyncConnection, request: Request) -> Result:
-        try:
-            async with asyncio.timeout(None) as limit:
-                self.running[connection] = limit
-                return await connection.exchange(request)
-        except TimeoutError:
-            raise Abandoned from None
-        finally:
-            del self.running[connection]
-
-    def limit_other_attempt(self) -> None:
-        for limit in self.running.values():
-            if self.race.ends_at < math.inf:
-                limit.reschedule(self.loop.time() + self.race.seconds_left())
-
-    def on_delay(self) -> None:
-        self.hedging = self.loop.create_task(self.run_hedge())
-
-    async def run_hedge(self) -> None:
-        (first,) = self.running
-        while time.monotonic() - first.received_at < self.race.delay or not (hedge := self.race.start_hedge()):
-            await asyncio.sleep(self.race.poll_interval)
-        await self.exchange(hedge)
+    async def abandon(self) -> None:
+        for task, (_, connection) in self.running.items():
+            connection.is_interrupted = True
+            task.cancel()
+        await asyncio.gather(*self.running, return_exceptions=True)
+        for _, connection in self.running.values():
+            await self.pool.give_back(connection)

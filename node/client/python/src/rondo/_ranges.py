@@ -8,11 +8,12 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TypedDict
 
-from ._calls import Level, escaped, query_of
+from ._calls import Level
 from ._errors import RondoError, SkippedKeys
 from ._http import Response
 from ._lines import members, values_in
 from ._nodes import Attempts, Nodes, Plan, check_names
+from ._paths import escaped, escaped_bucket, query_of
 from ._query import BOUNDS, QueryOptions, comparisons
 from ._routing import Name, group_of_prefix
 from ._values import Item, KeyInfo, Page, Version
@@ -51,7 +52,7 @@ class DeleteManyOptions(RangeOptions, total=False):
 
 def stream(nodes: Nodes, method: str, path: str, group: Name | None) -> Plan[tuple[list[bytes], Response]]:
     """Repeats a request until its stream is complete. Returns the lines before the last, and that one as a reply."""
-    attempts = Attempts(nodes, is_write=method != "GET", name=group)
+    attempts = Attempts(nodes, is_write=method != "GET", name=group, spans_keys=True)
     while True:
         result = yield from attempts.make(method, path, STREAM_HEADERS, b"")
         if isinstance(result, Response) and result.status < 300:
@@ -70,7 +71,7 @@ class Listing:
 
     def __init__(self, nodes: Nodes, bucket: str, prefix: str, options: ListOptions) -> None:
         check_names(options, PageOptions)
-        self.nodes, self.path = nodes, f"/v1/kv/{escaped(bucket)}"
+        self.nodes, self.path = nodes, f"/v1/kv/{escaped_bucket(bucket)}"
         self.comparisons = comparisons(options)
         # The prefix of a query is that of a field.
         self.group = None if options.get("index") else group_of_prefix(bucket, prefix)
@@ -167,5 +168,5 @@ def delete_range(nodes: Nodes, bucket: str, prefix: str | None, options: DeleteM
     group = group_of_prefix(bucket, prefix or "")
     keys = "?all=true" if prefix is None else f"?prefix={escaped(prefix)}"
     query = keys + query_of(options).replace("?", "&")
-    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped(bucket)}{query}", group)
+    _, end = yield from stream(nodes, "DELETE", f"/v1/kv/{escaped_bucket(bucket)}{query}", group)
     return int(end.json()["deleted"])

@@ -4,19 +4,17 @@ Any node takes any request, so a stale table costs only a hop. Calls start the w
 and never wait for it. An idle client sends nothing.
 """
 
-import atexit
 import contextlib
-import os
-import ssl
-import threading
+import socket
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import httpx
 from xxhash import xxh3_64_intdigest
 
-from ._connections import CHECK_SECONDS, Connection
+from ._background import background_connection, in_background
+from ._credentials import Credentials
 from ._http import Address, Request
 
 # A client that makes no more calls than this would spend more on the table than it saves.
@@ -25,14 +23,9 @@ TABLE_AGE_SECONDS_MAX, TABLE_SILENCE_SECONDS = 10.0, 2.0
 # The time between two checks of a member that cannot be used. It doubles up to the maximum.
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 2.0, 60.0
 GROUPED, GROUP_END = "~grouped", "/"
-THREAD_NAME, THREAD_WAIT_SECONDS = "rondo-routing", 3.0
-# A fork or an exit lets the work in the background go on for this long, and then interrupts it.
-GRACE_SECONDS = 0.01
 
 # A bucket and a key.
 Name = tuple[str, str]
-
-background_connections: set[Connection] = set()
 
 
 def partition_of(bucket: str, key: str, partitions: int) -> int:
@@ -52,43 +45,30 @@ def is_cut_off(ring: Mapping[str, Any]) -> bool:
     return bool(addresses) and 2 * sum(map(bool, addresses)) <= len(addresses)
 
 
-def in_background(work: Callable[[], None]) -> None:
-    # A process that can have no further thread does without routing and hedges.
-    with contextlib.suppress(RuntimeError):
-        threading.Thread(target=work, name=THREAD_NAME, daemon=True).start()
-
-
-@contextlib.contextmanager
-def background_connection(address: Address, tls: ssl.SSLContext) -> Iterator[Connection]:
-    background_connections.add(connection := Connection(address, tls))
+def ip_addresses(host: str) -> set[object]:
     try:
-        yield connection
-    finally:
-        background_connections.discard(connection)
-        connection.close()
+        return {target[0] for *_, target in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)}
+    except (OSError, UnicodeError):
+        return set()
 
 
-def end_background() -> None:
-    """A thread may hold a lock of the resolver or of OpenSSL. A forked child would inherit it, and an exit would free it."""
-    deadline = time.monotonic() + THREAD_WAIT_SECONDS
-    for thread in threading.enumerate():
-        while thread.name == THREAD_NAME and thread.is_alive() and time.monotonic() < deadline:
-            thread.join(GRACE_SECONDS)
-            for connection in list(background_connections):
-                connection.interrupt()
-
-
-atexit.register(end_background)
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=end_background, after_in_child=background_connections.clear)
+def is_among(endpoint: Address, members: Collection[Address]) -> bool:
+    """Whether the endpoint has the scheme and the port of a member, and its host or one of that host's IP addresses."""
+    if endpoint.prefix:
+        return False
+    hosts = {member.host for member in members if (member.is_tls, member.port) == (endpoint.is_tls, endpoint.port)}
+    if endpoint.host in hosts:
+        return True
+    own = ip_addresses(endpoint.host) if hosts else set()
+    return bool(own) and any(own & ip_addresses(host) for host in hosts)
 
 
 class Member(Address):
     """An address that the cluster has named. By now, anything can listen there, so each new connection checks it."""
 
-    def __init__(self, url: str, cluster: str, tls: ssl.SSLContext) -> None:
+    def __init__(self, url: str, cluster: str, credentials: Credentials) -> None:
         super().__init__(url, cluster)
-        self.tls, self.has_passed = tls, False
+        self.credentials, self.has_passed = credentials, False
         self.check_at, self.next_pause = 0.0, PAUSE_SECONDS_MIN
 
     def is_usable(self) -> bool:
@@ -101,8 +81,9 @@ class Member(Address):
         return False
 
     def check(self) -> None:
-        with contextlib.suppress(httpx.TransportError), background_connection(self, self.tls) as connection:
-            connection.open(CHECK_SECONDS)
+        tls = self.credentials.tls()
+        with contextlib.suppress(httpx.TransportError), background_connection(self, tls) as connection:
+            connection.check()
             self.has_passed = True
 
     def avoid(self) -> None:
@@ -115,8 +96,11 @@ class Member(Address):
 class Router:
     """The table of owners, and when to read it again. It has no lock: a race only repeats work in the background."""
 
-    def __init__(self, endpoints: Sequence[Address], tls: ssl.SSLContext, authorization: str | None) -> None:
-        self.endpoints, self.tls, self.authorization = endpoints, tls, authorization
+    def __init__(self, endpoints: Sequence[Address], credentials: Credentials, *, is_forced: bool) -> None:
+        """Unless routing `is_forced`, the table stays empty while any endpoint could be a proxy."""
+        self.endpoints, self.credentials, self.is_forced = endpoints, credentials, is_forced
+        # An endpoint that was found to be a member stays one, because the ring has no address for a member that is down.
+        self.possible_proxies = list(endpoints)
         self.calls, self.read_at = 0, 0.0
         # For each partition, its owners that are up.
         self.table: list[list[Member]] = []
@@ -140,11 +124,11 @@ class Router:
     def refresh(self, first: Address) -> None:
         """Without an answer that is a ring, the old table stays."""
         for endpoint in dict.fromkeys([first, *self.endpoints]):
-            headers = {"Authorization": self.authorization}
+            headers = {"Authorization": self.credentials.authorization()}
             request = Request(endpoint, "GET", "/v1/partitions", headers, b"", TABLE_SILENCE_SECONDS)
             with (
                 contextlib.suppress(httpx.TransportError, LookupError, TypeError),
-                background_connection(endpoint, self.tls) as connection,
+                background_connection(endpoint, self.credentials.tls()) as connection,
             ):
                 response = connection.exchange(request)
                 # The table of a node that is cut off would leave the client no other member to turn to.
@@ -164,5 +148,11 @@ class Router:
             if cluster and authority:
                 with contextlib.suppress(ValueError):
                     url = f"{scheme}://{authority}"
-                    members[place] = known.get((cluster, url)) or Member(url, cluster, self.tls)
+                    members[place] = known.get((cluster, url)) or Member(url, cluster, self.credentials)
+        if not self.is_forced and not self.are_endpoints_among(members.values()):
+            return []
         return [[members[owner] for owner in owners if owner in members] for owners in partitions]
+
+    def are_endpoints_among(self, members: Collection[Member]) -> bool:
+        self.possible_proxies = [endpoint for endpoint in self.possible_proxies if not is_among(endpoint, members)]
+        return not self.possible_proxies

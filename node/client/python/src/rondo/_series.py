@@ -2,15 +2,18 @@
 
 import os
 import secrets
+from collections import defaultdict
 from typing import NamedTuple
 
 NUMBER_MAX = (1 << 32) - 1
+POOLS = 1024
 
 
 class Series(NamedTuple):
     """Writes of which each begins after the one before it was answered at its first attempt."""
 
     process: int
+    pool: int
     name: str
     number: int
 
@@ -20,21 +23,26 @@ class Series(NamedTuple):
 
 
 class IdleSeries:
-    """The series without a write in progress. There are at most as many as the client has had writes at once."""
+    """The series without a write in progress. Each pool has at most as many as it has had writes at once.
+
+    A row keeps a receipt of each series that has written it. So the writes of a key take theirs from one pool.
+    """
 
     def __init__(self) -> None:
-        self.idle: list[Series] = []
+        self.pools: defaultdict[int, list[Series]] = defaultdict(list)
 
-    def take(self) -> Series:
+    def take(self, key: tuple[str, str] | None) -> Series:
+        """`key` is `None` for a write of several keys. Such writes share a pool, or a row could meet them all."""
+        pool = POOLS if key is None else hash(str(key)) % POOLS
         while True:
             try:
-                series = self.idle.pop()
+                series = self.pools[pool].pop()
             except IndexError:
-                return Series(os.getpid(), secrets.token_hex(8), 0)
+                return Series(os.getpid(), pool, secrets.token_hex(8), 0)
             # After a fork, the parent goes on with its series.
             if series.process == os.getpid():
                 return series
 
     def give_back(self, series: Series) -> None:
         if series.number < NUMBER_MAX:
-            self.idle.append(series._replace(number=series.number + 1))
+            self.pools[series.pool].append(series._replace(number=series.number + 1))

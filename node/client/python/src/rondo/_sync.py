@@ -15,6 +15,7 @@ from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
 from ._hedging import Result
+from ._http import Response
 from ._idempotency import IdempotencyOptions
 from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
@@ -42,7 +43,7 @@ class Client:
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
         self._nodes = Nodes(endpoints, settings)
-        self._pools = Pools(partial(Pool, tls=self._nodes.tls))
+        self._pools = Pools(partial(Pool, credentials=self._nodes.credentials))
 
     def __enter__(self) -> Self:
         return self
@@ -175,18 +176,20 @@ class Client:
         attempt = Attempt(self._nodes.timeout, watch.request)
         while True:
             result: Result = None
-            process = os.getpid()
+            process, pool = os.getpid(), self._pools.of(Use.WATCHES)
             try:
-                with self._pools.of(Use.WATCHES).lend(attempt) as (connection, request):
-                    if (response := connection.begin(request)).status < 300:
-                        watch.begin(response)
-                        # A forked child must not take events from its parent's connection.
-                        while os.getpid() == process and (piece := connection.piece(watch.silence)):
+                with pool.turn(attempt) as request, pool.lend(request.address) as connection:
+                    if (message := connection.begin(request)).is_success:
+                        watch.begin(request, Response.of(message))
+                        for piece in connection.pieces(message):
                             yield from watch.read(piece)
                             if watch.has_ended:
                                 return
+                            # A forked child must not take events from its parent's connection.
+                            if os.getpid() != process:
+                                break
                     else:
-                        result = connection.finish(response, request.seconds)
+                        result = watch.attempts.excused(connection.finish(message))
             except httpx.TransportError as error:
                 result = error
             time.sleep(watch.attempts.fail(result))
@@ -234,7 +237,7 @@ class Client:
             with pool.turn(attempt) as request:
                 if attempt.race:
                     return ThreadRace(pool, attempt.race).run(request)
-                with pool.connection(request.address) as connection:
+                with pool.lend(request.address) as connection:
                     return connection.exchange(request)
         except httpx.TransportError as error:
             return error

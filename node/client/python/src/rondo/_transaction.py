@@ -31,7 +31,9 @@ def commit(
         return []
     lines = [without_refusal_as_answer(line) for line in lines]
     is_write = any(line.op != "get" for line in lines)
-    attempts = Attempts(nodes, is_write=is_write, name=primary(lines), headers=marks, needs_certainty=needs_certainty)
+    attempts = Attempts(
+        nodes, is_write=is_write, name=primary(lines), spans_keys=True, headers=marks, needs_certainty=needs_certainty
+    )
     attempts.may_overlap = True
     body = b"\n".join(line.text() for line in lines)
     reply = yield from attempts.send("POST", "/v1/transaction", {"Content-Type": "application/x-ndjson"}, body)

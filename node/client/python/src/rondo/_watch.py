@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TypedDict
 
-from ._calls import escaped, query_of
 from ._errors import RondoError
 from ._http import Request, Response
 from ._lines import members, values_in
 from ._nodes import Attempts, Nodes, check_names, is_web_page
+from ._paths import escaped, escaped_bucket, query_of
 from ._values import Value
 from ._watch_state import WatchState
 
@@ -57,19 +57,21 @@ class Watch:
         self.id = (self.state.load() if self.state else None) or self.id
         flags = {"values": self.has_values, "expiry": options.get("expiry"), "once": self.is_once}
         query = query_of({"prefix": prefix, **flags})
-        self.path, self.silence = f"/v1/watch/{escaped(bucket)}{query}", options.get("silence", SILENCE_SECONDS)
+        self.path, self.silence = f"/v1/watch/{escaped_bucket(bucket)}{query}", options.get("silence", SILENCE_SECONDS)
         self.attempts = Attempts(nodes, is_write=False, timeout=self.silence + nodes.timeout)
         self.has_begun, self.has_ended, self.rest = False, False, bytearray()
 
     def request(self) -> Request:
         self.rest.clear()
+        self.attempts.sent_at = time.monotonic()
         headers = {"Last-Event-ID": self.id, "Prefer": "exact", "Accept-Encoding": "identity"}
         return self.nodes.request(self.attempts.node, "GET", self.path, headers, b"", self.nodes.attempt_timeout)
 
-    def begin(self, response: Response) -> None:
+    def begin(self, request: Request, response: Response) -> None:
         """Takes the head of a successful response. Only from now on may the node be silent for long."""
         if is_web_page(response):
             raise self.attempts.not_from_a_node()
+        request.message.extensions["timeout"]["read"] = self.silence
 
     def read(self, piece: bytes) -> Iterator[Event]:
         searched = max(0, len(self.rest) - 1)
