@@ -208,6 +208,22 @@ groups:
           summary: "The disk of a member is almost full"
           description: "Less than a tenth of the room for data is left."
           runbook: docs/guides/alerts.md#rondodiskalmostfull
+      - alert: RondoQuotaNear
+        expr: 'max by (namespace, job) (rondo_check_failing{check="quota"}) == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A bucket uses most of its quota"
+          description: "It will refuse writes when it reaches the quota. `rondo status` names it."
+          runbook: docs/guides/alerts.md#rondoquotanear
+      - alert: RondoQuotaReached
+        expr: 'max by (namespace, job) (rondo_check_failing{check="quota_reached"}) == 1'
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A bucket has reached its quota"
+          description: "Its writes are refused. `rondo status` names it."
+          runbook: docs/guides/alerts.md#rondoquotareached
       - alert: RondoNameUnknown
         expr: 'rondo_check_failing{check="names"} == 1'
         for: 30m
@@ -272,6 +288,14 @@ groups:
           summary: "A certificate of {{ $labels.instance }} expires soon, or has expired"
           description: "After its end, clients and other nodes refuse new connections."
           runbook: docs/guides/alerts.md#rondocertificateexpires
+      - alert: RondoTokenExpires
+        expr: 'rondo_check_failing{check="token"} == 1'
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "An access token that {{ $labels.instance }} sees in use expires soon, or has expired"
+          description: "After it expires, its clients get a 401. rondo status names the token."
+          runbook: docs/guides/alerts.md#rondotokenexpires
       - alert: RondoMemoryScarce
         expr: 'rondo_check_failing{check="memory"} == 1'
         for: 5m
@@ -288,6 +312,14 @@ groups:
           summary: "{{ $labels.instance }} loses traces or lines of its log"
           description: "The collector of traces refuses them, or the reader of stderr has stalled. Requests are not affected."
           runbook: docs/guides/alerts.md#rondoexportfails
+      - alert: RondoBackupInconsistent
+        expr: 'max by (namespace, job) (rondo_check_failing{check="backup_consistency"}) == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup is not consistent"
+          description: "It was made without a snapshot while transactions ran, so a restore may bring back half of a transaction."
+          runbook: docs/guides/alerts.md#rondobackupinconsistent
       - alert: RondoBackupOld
         expr: 'time() - max by (namespace, job) (rondo_last_backup_timestamp_seconds > 0) and max by (namespace, job) (rondo_check_failing{check="backup_age"}) == 1'
         for: 2m

@@ -5,10 +5,12 @@
 
 mod indexes;
 
+use std::num::NonZeroU64;
+
 use rondo_ring::{FirstN, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::kept::KeptSince;
-use rondo_storage::store::{BlindPut, Ttl, TtlError};
+use rondo_storage::store::{BlindPut, Footprint, Ttl, TtlError};
 use rondo_storage::versions::{Conflict, Generation};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
@@ -81,6 +83,8 @@ pub struct Bucket {
     pub lease_reads: bool,
     /// Limits on the traffic of the bucket.
     pub limits: TrafficLimits,
+    /// The size in bytes from which the bucket refuses writes that could grow it. Each key counts once, whatever N is.
+    pub quota: Option<NonZeroU64>,
     /// How long a watch can go on after an id without a gap. In JSON a number of seconds, or null.
     pub keep_changes: Option<Ttl>,
     /// The indexes of JSON fields.
@@ -153,6 +157,7 @@ impl Default for Bucket {
             max_siblings: 100,
             lease_reads: false,
             limits: TrafficLimits::default(),
+            quota: None,
             keep_changes: None,
             indexes: Indexes::new(),
             strict: None,
@@ -177,6 +182,8 @@ impl Serialize for Bucket {
             #[serde(skip_serializing_if = "Option::is_none")]
             limits: Option<TrafficLimits>,
             #[serde(skip_serializing_if = "Option::is_none")]
+            quota: Option<NonZeroU64>,
+            #[serde(skip_serializing_if = "Option::is_none")]
             keep_changes: Option<Ttl>,
             #[serde(skip_serializing_if = "Indexes::is_empty")]
             indexes: &'a Indexes,
@@ -200,8 +207,8 @@ impl Serialize for Bucket {
         let eventual = (mode == Mode::Eventual).then_some(eventual);
         let lease_reads = self.is_linearizable().then_some(self.lease_reads);
         let limits = Some(self.limits).filter(TrafficLimits::are_set);
-        let Self { keep_changes, ref indexes, strict, .. } = *self;
-        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, keep_changes, indexes, strict }
+        let Self { quota, keep_changes, ref indexes, strict, .. } = *self;
+        Shown { n, eventual, mode, durability, ttl, lease_reads, limits, quota, keep_changes, indexes, strict }
             .serialize(serializer)
     }
 }
@@ -227,7 +234,7 @@ impl FieldError {
 
 impl Bucket {
     /// All fields, in the order in which they are shown.
-    pub const FIELDS: [&str; 16] = [
+    pub const FIELDS: [&str; 17] = [
         "n",
         "r",
         "w",
@@ -241,6 +248,7 @@ impl Bucket {
         "max_siblings",
         "lease_reads",
         "limits",
+        "quota",
         "keep_changes",
         "indexes",
         "strict",
@@ -282,13 +290,13 @@ impl Bucket {
             for field in Self::EVENTUAL_FIELDS.iter().filter(|field| fields.contains_key(**field)) {
                 let allowed = format!(
                     "{field} in eventual buckets; a linearizable one has n, mode, durability, ttl, \
-                     lease_reads, limits, keep_changes, indexes and strict"
+                     lease_reads, limits, quota, keep_changes, indexes and strict"
                 );
                 errors.push(FieldError::new(field, &fields[*field], allowed));
             }
-            let Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, strict, state, .. } = bucket;
-            bucket =
-                Self { n, mode, ttl, lease_reads, limits, keep_changes, indexes, strict, state, ..Self::default() };
+            let Self { n, mode, ttl, lease_reads, limits, quota, keep_changes, indexes, strict, state, .. } = bucket;
+            let rest = Self::default();
+            bucket = Self { n, mode, ttl, lease_reads, limits, quota, keep_changes, indexes, strict, state, ..rest };
         } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
             errors.push(FieldError::new(
                 "lease_reads",
@@ -337,6 +345,11 @@ impl Bucket {
         self.strict == Some(true)
     }
 
+    /// What a key counts towards the quota, besides its versions.
+    pub fn footprint(&self) -> Footprint {
+        Footprint::new(self.indexes.len(), self.keep_changes.is_some())
+    }
+
     /// Whether the values are documents.
     pub fn holds_documents(&self) -> bool {
         self.conflict == Conflict::Merge
@@ -379,6 +392,7 @@ impl Bucket {
             "max_siblings" => self.max_siblings = number(value, 1, Self::SIBLINGS_MAX)?,
             "lease_reads" => self.lease_reads = boolean(value).ok_or("true, false")?,
             "limits" => self.limits = self.limits.changed(value)?,
+            "quota" => self.quota = quota(value)?,
             "keep_changes" => self.keep_changes = lifetime(value, "none")?,
             "indexes" => self.indexes = indexes::parse(value)?,
             "strict" if value.is_null() => self.strict = None,
@@ -423,6 +437,14 @@ fn lifetime(value: &Value, null: &str) -> Result<Option<Ttl>, String> {
         number => integer(number).ok_or(TtlError).and_then(Ttl::new),
     };
     ttl.map(Some).map_err(|allowed| format!("{allowed}; null for {null}"))
+}
+
+fn quota(value: &Value) -> Result<Option<NonZeroU64>, String> {
+    if value.is_null() {
+        return Ok(None);
+    }
+    let bytes = value.as_str().map_or_else(|| integer(value), rondo_text::size).and_then(NonZeroU64::new);
+    bytes.map(Some).ok_or_else(|| "a number of bytes from 1, or a size such as 500MB or 10GiB; null for none".into())
 }
 
 fn keyword<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {

@@ -72,6 +72,8 @@ impl ClusterVersion {
     pub const ABSENT_ETAGS: Self = Self(10);
     /// Buckets and the defaults have the property `strict`.
     pub const STRICT_BUCKETS: Self = Self(10);
+    /// Buckets have the property `quota`, and members tell each other the sizes of such buckets.
+    pub const QUOTAS: Self = Self(10);
     /// An access token can be limited to single keys.
     pub const SINGLE_KEY_TOKENS: Self = Self(10);
     /// Members tell each other on which machine they run.
@@ -80,8 +82,12 @@ impl ClusterVersion {
     pub const REPLAYED_ANSWERS: Self = Self(10);
     /// A merge can name the row on which its write was built.
     pub const MERGE_BASES: Self = Self(10);
+    /// The event history has deletes of many keys.
+    pub const DELETE_EVENTS: Self = Self(10);
     /// A transaction that writes validates its checks by reading, and any of its written keys can recognise a retry.
     pub const OPTIMISTIC_CHECKS: Self = Self(10);
+    /// Members tell each other whether the last backup is consistent.
+    pub const BACKUP_CONSISTENCY: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
     pub const RICH_UPDATES: Self = Self(9);
     /// Release 0.4.0: a key can have nine owners, and the regions nine places.

@@ -60,6 +60,7 @@ use rondo_ring::{ClusterVersion, Epoch, PartitionCount, PartitionId, Token};
 
 pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
+pub use buckets::sizes::{Footprint, SizeReport, Sizes};
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
 pub use directory::old_disks::{OldDisks, OldObjects};
@@ -79,6 +80,7 @@ pub use recovery::peer_disks::DiskRecord;
 pub use recovery::quarantine::PartitionSyncStatus;
 pub use recovery::rebuild::Rebuild;
 pub use recovery::troubled_keys::KeyTrouble;
+pub use register::snapshot::RegisterSnapshot;
 pub use register::{Consulted, Proposal, Proposed};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
@@ -156,6 +158,8 @@ struct Inner {
     leases: rounds::Leases,
     latest_versions: rounds::LatestVersions,
     waiters: register::Waiters,
+    /// The number of [`RegisterSnapshot`]s that exist.
+    snapshots: AtomicU64,
     sync_progress: sync_progress::SyncProgress,
     in_flight: InFlightWrites,
     buckets: arc_swap::ArcSwap<BucketRules>,
@@ -175,6 +179,7 @@ struct Inner {
     lifecycle: Option<Lifecycle>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
     ledger: kept::Ledger,
+    sizes: buckets::sizes::SizeTable,
 }
 
 /// The limits for writes: disk space and hints.
@@ -309,6 +314,7 @@ impl Store {
             session: Mutex::new(Session::new(engine.generation(), actor)),
             dots: clock::DotClock::new(counter),
             ledger: kept::Ledger::load(&*engine, &*clock),
+            sizes: buckets::sizes::SizeTable::load(&*engine, clock.now_us()),
             engine,
             clock: ClusterClock::new(clock),
             serving: OnceLock::new(),
@@ -317,6 +323,7 @@ impl Store {
             leases: rounds::Leases::default(),
             latest_versions: rounds::LatestVersions::default(),
             waiters: register::Waiters::default(),
+            snapshots: AtomicU64::new(0),
             sync_progress: sync_progress::SyncProgress::new(),
             in_flight: InFlightWrites::default(),
             buckets: arc_swap::ArcSwap::default(),

@@ -28,7 +28,7 @@ OPEN = [
     of_data.hostile_pages, of_data.siblings, of_data.merges, of_data.folders, of_data.documents,
     of_data.odd_items,
     of_queries.previews, of_queries.columns, of_queries.queries,
-    of_buckets.indexes, of_buckets.defaults, of_buckets.kinds, of_buckets.groups,
+    of_buckets.indexes, of_buckets.defaults, of_buckets.quota, of_buckets.kinds, of_buckets.groups,
     of_proxy.page_in_pieces, of_proxy.under_a_path, of_proxy.caching,
     of_pages.ring, of_pages.backups, of_pages.live_numbers, of_pages.tradeoffs, of_pages.properties, of_pages.keyboard,
     of_pages.narrow_screen, of_pages.backup_progress, of_large_cluster.speed,

@@ -63,6 +63,27 @@ def indexes(tab: Tab, cluster: Cluster) -> None:
     cluster.send("DELETE", "/v1/buckets/tasks")
 
 
+def quota(tab: Tab, cluster: Cluster) -> None:
+    tab.visit("admin?bucket=logs")
+    tab.field("Quota").fill("1kB")
+    tab.click("Save")
+    tab.shows("are saved")
+    assert cluster.get("/v1/buckets/logs")["quota"] == 1000
+    cluster.put("logs/%3Cb%3Ehot", "x" * 1000)
+    tab.visit("home")
+    tab.shows("bucket logs has reached its quota")
+
+    def is_hot() -> bool:
+        cluster.send("GET", "/v1/kv/logs/%3Cb%3Ehot")
+        return tab.page.get_by_role("link", name="logs/<b>hot").count() == 1
+
+    eventually("the hot key, as text", is_hot)
+    tab.visit("data")
+    tab.shows("% of quota")
+    cluster.send("DELETE", "/v1/kv/logs?all=true")
+    cluster.send("DELETE", "/v1/buckets/logs")
+
+
 def defaults(tab: Tab, cluster: Cluster) -> None:
     stored = lambda: cluster.get("/v1/buckets/events")
     before = stored()

@@ -53,6 +53,20 @@ tests:
           - {labels: '{alertname="RondoDiskHung", instance="n2"}', value: 1}
           - {labels: '{alertname="RondoProcessStalls", instance="n3"}', value: 1}
       - {expr: ALERTS, eval_time: 13m, exp_samples: []}
+  - name: a bucket comes near its quota, reaches it, and is emptied
+    interval: 1m
+    input_series:
+      - {series: 'rondo_check_failing{instance="n1", check="quota"}', values: "1x16 0x8"}
+      - {series: 'rondo_check_failing{instance="n1", check="quota_reached"}', values: "0x16 1x3 0x4"}
+      - {series: 'rondo_ready{instance="n1"}', values: "1x25"}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{alertname="RondoQuotaNear"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 19m
+        exp_samples: [{labels: '{alertname="RondoQuotaReached"}', value: 1}]
+      - {expr: ALERTS, eval_time: 23m, exp_samples: []}
   - name: Prometheus loses all nodes
     interval: 30s
     input_series:

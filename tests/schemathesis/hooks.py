@@ -28,6 +28,7 @@ SPELLINGS = {
     **dict.fromkeys(("ttl", "timeout", "expires"), r"[0-9]+(ms|[smhd])?|none"),
     **dict.fromkeys(("values", "plan", "verbose", "all"), r"true|false"),
     "strict": "",
+    "quota": r"[1-9][0-9]{0,5}(B|kB|[KMGT]iB|[MGT]B)?",
     **dict.fromkeys(("n", "max_siblings", "lease_reads", "requests_per_second", "bytes_per_second", "value_bytes"), ""),
 }
 NDJSON = "application/x-ndjson"
@@ -125,6 +126,9 @@ def before_call(context, case, kwargs):
     if isinstance(case.body, dict) and case.path != OBJECT:
         # A strict bucket would refuse later requests that are valid, and single_keys excludes some scopes.
         case.body.update({name: False for name in ("strict", "single_keys") if case.body.get(name) is True})
+        # So would a small quota.
+        if re.fullmatch(SPELLINGS["quota"] + r"|[1-9][0-9]*", str(case.body.get("quota"))):
+            case.body["quota"] = "1000TB" if isinstance(case.body["quota"], str) else 10**15
     if case.path == LISTING:
         keep_made_up_out(case.query, "cursor", CURSOR, cursors, listing_of(case))
     if text(case.query, "siblings") == "json" and ETAG.fullmatch(text(case.query, "sibling") or ""):

@@ -16,7 +16,8 @@ fn the_defaults_have_the_public_shape() {
     assert_eq!(serde_json::from_value::<Bucket>(public).unwrap(), Bucket::default());
     let mut names: Vec<_> = shown.as_object().unwrap().keys().map(String::as_str).collect();
     let mut known = Bucket::FIELDS.to_vec();
-    known.retain(|field| !["conditions", "lease_reads", "limits", "keep_changes", "indexes", "strict"].contains(field));
+    let unshown = ["conditions", "lease_reads", "limits", "quota", "keep_changes", "indexes", "strict"];
+    known.retain(|field| !unshown.contains(field));
     names.sort_unstable();
     known.sort_unstable();
     assert_eq!(names, known);

@@ -49,6 +49,10 @@ pub struct ListedBucket<P = Map<String, Value>> {
     /// Size of all live values.
     #[serde(default)]
     pub bytes: u64,
+    /// The bytes that count towards its `quota`. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub quota_used: Option<u64>,
     /// Keys whose value was deleted or has expired.
     #[serde(default)]
     pub tombstones: u64,

@@ -37,6 +37,10 @@ checks! {
     Zones = "zones", "info";
     /// A disk has little room left.
     Space = "space", "warning";
+    /// A bucket uses most of its quota.
+    Quota = "quota", "warning";
+    /// A bucket has reached its quota, and refuses writes.
+    QuotaReached = "quota_reached", "warning";
     /// A disk fails, or its data is incomplete.
     Disk = "disk", "warning";
     /// The syncs of a disk are slow.
@@ -61,12 +65,16 @@ checks! {
     Clock = "clock", "warning";
     /// A certificate expires soon, or has expired.
     Certificate = "certificate", "warning";
+    /// An access token that is in use expires soon, or has expired.
+    Token = "token", "warning";
     /// A node refuses requests for lack of memory.
     Memory = "memory", "warning";
     /// Traces or lines of the log do not reach their reader.
     Export = "export", "warning";
     /// No backup has succeeded yet, the last attempt has failed, or it lacked its encryption.
     Backup = "backup", "warning";
+    /// The last backup may have half of a transaction.
+    BackupConsistency = "backup_consistency", "warning";
     /// The last backup is too old.
     BackupAge = "backup_age", "warning";
     /// A node is building an index.
@@ -125,6 +133,7 @@ impl Advice {
             (Check::Keys, Subject::Key { bucket }),
             (Check::Index, Subject::Index { bucket }),
             (Check::Group, Subject::Group { bucket }),
+            (Check::Token, Subject::Token),
         ];
         subjects.into_iter().find(|(check, _)| self.check == check.name()).map(|(_, subject)| subject)
     }
@@ -140,4 +149,6 @@ pub enum Subject<'a> {
     Index { bucket: &'a str },
     /// A group of this bucket, whose name is the beginning of keys.
     Group { bucket: &'a str },
+    /// The name of an access token.
+    Token,
 }

@@ -12,6 +12,12 @@ pub struct Nodes {
     pub traffic: Traffic,
     /// The busiest buckets, the busiest one first.
     pub hot_buckets: Vec<HotBucket>,
+    /// The busiest keys of those that the client may list, the busiest one first.
+    #[serde(default)]
+    pub hot_keys: Vec<HotKey>,
+    /// The busiest access tokens, the busiest one first. Empty unless the client may list the tokens.
+    #[serde(default)]
+    pub hot_tokens: Vec<HotToken>,
     /// The work in the background.
     pub work: Work,
     /// All members, by name.
@@ -67,6 +73,28 @@ pub struct HotBucket {
     /// Name of the bucket.
     pub name: String,
     /// Requests and lines of batches. An estimate from samples.
+    #[schemars(range(min = 0))]
+    pub operations_per_second: f64,
+}
+
+/// A busy key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct HotKey {
+    /// Name of its bucket.
+    pub bucket: String,
+    /// The key.
+    pub key: String,
+    /// Requests, and lines of batches and transactions. An estimate from samples.
+    #[schemars(range(min = 0))]
+    pub operations_per_second: f64,
+}
+
+/// A busy access token.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct HotToken {
+    /// Name of the token.
+    pub name: String,
+    /// Requests on buckets, and lines of batches and transactions. An estimate from samples.
     #[schemars(range(min = 0))]
     pub operations_per_second: f64,
 }

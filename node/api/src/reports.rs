@@ -40,6 +40,17 @@ pub enum Question {
     Vitals,
     /// Asks for the name of its machine. The answer is an `Option<String>`. From cluster version 10 on.
     Machine,
+    /// Asks for its busiest keys and tokens. The answer is a [`Hot`]. Releases up to 0.4.0 send an empty answer.
+    Hot,
+}
+
+/// Estimated numbers of operations within the window of a [`NodeReport`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hot {
+    /// By bucket and key.
+    pub keys: BTreeMap<(String, String), u64>,
+    /// By the name of the access token.
+    pub tokens: BTreeMap<String, u64>,
 }
 
 /// How the process and the disk of a member have performed over some time.
@@ -168,6 +179,9 @@ pub struct NodeReport {
     pub backup: Option<BackupShare>,
     /// What it knows of the other members.
     pub peers: Vec<PeerReport>,
+    /// Its answer to [`Question::Hot`].
+    #[serde(skip)]
+    pub hot: Hot,
 }
 
 /// Work that waits.

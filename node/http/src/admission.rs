@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_coordinator::{Failure, Now, Outcome};
 use rondo_server::{RateLimits, Reservation, memory};
+use rondo_storage::Key;
 
 use crate::admission::backlog::{Backlog, Turn};
 use crate::admission::in_flight::{Held, Limited};
@@ -121,12 +122,26 @@ impl HttpState {
 
     /// Counts a request towards the limits of its bucket, and returns them. A bucket that is lost refuses it.
     pub(crate) fn admit_to(&self, bucket: &str, client: &Client) -> Result<Option<Arc<RateLimits>>, Problem> {
+        self.admit_operation(bucket, None, client)
+    }
+
+    /// The same for a request on one key.
+    pub(crate) fn admit_to_key(&self, key: &Key, client: &Client) -> Result<Option<Arc<RateLimits>>, Problem> {
+        self.admit_operation(key.bucket(), Some(key), client)
+    }
+
+    fn admit_operation(
+        &self,
+        bucket: &str,
+        key: Option<&Key>,
+        client: &Client,
+    ) -> Result<Option<Arc<RateLimits>>, Problem> {
         path::check_upgraded(self, bucket)?;
         restoring::check(self, bucket, client)?;
         if let Some(mistakes) = &client.mistakes {
             mistakes.refuse_if_strict(&self.service().bucket(bucket))?;
         }
-        self.service().count_operation(bucket);
+        self.service().count_operation(bucket, key, client.token_name());
         let Some(rate) = self.service().buckets().rate_limits(bucket) else { return Ok(None) };
         self.admit(Class::BucketRate(bucket, &rate), &Client::ANYONE)?;
         Ok(Some(rate))

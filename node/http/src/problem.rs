@@ -54,6 +54,7 @@ kinds! {
     BadJson = 400, "bad-json", "The body is not JSON";
     Unauthorized = 401, "unauthorized", "The request needs a valid access token";
     Forbidden = 403, "forbidden", "The access token does not allow the request";
+    OverQuota = 403, "over-quota", "The bucket has reached its quota";
     UnknownHost = 403, "unknown-host", "The node does not answer under this name";
     BackupRefused = 409, "backup-refused", "The node cannot begin a backup";
     NoSuchKey = 404, "no-such-key", "There is no value under this key";
@@ -213,7 +214,8 @@ impl Problem {
     /// applied, so it must not say that none was.
     pub(crate) fn of_retry(self) -> Self {
         let says_not_applied = self.0.members.outcome.as_deref() == Some(NOT_APPLIED);
-        if says_not_applied && self.kind().is_retryable() { self.outcome(Outcome::Unknown) } else { self }
+        let is_turned_away = self.kind().is_retryable() || self.kind() == Kind::OverQuota;
+        if says_not_applied && is_turned_away { self.outcome(Outcome::Unknown) } else { self }
     }
 
     /// Replaces the number of seconds in `Retry-After`.

@@ -51,10 +51,11 @@ function bucketsTable(buckets) {
   const largest = Math.max(...buckets.map((bucket) => bucket.bytes));
   const hasRegions = buckets.some(({ regions }) => regions);
   const quorums = ({ mode, n, r, w }) => (mode === "eventual" ? `N ${n}, R ${r}, W ${w}` : `N ${n}`);
-  const row = ({ name, lost, regions = [], keys, bytes: size, tombstones, siblings, properties }) => [
+  const row = ({ name, lost, regions = [], keys, bytes: size, quota_used: used, tombstones, siblings, properties }) => [
     [
       el("a", { href: address("data", { bucket: name }) }, name),
       lost && [" ", badge("lost", "bad", "It refuses requests until it is restored, or its loss is accepted.")],
+      used >= 0 && [" ", quotaBadge(used, properties.quota)],
     ],
     ...(hasRegions ? [regions.join(", ")] : []),
     [kindOf(properties), isGrouped(name) && ", grouped"],
@@ -68,6 +69,11 @@ function bucketsTable(buckets) {
   const first = hasRegions ? { Bucket: 12, Regions: 8 } : { Bucket: 12 };
   const columns = { ...first, Kind: 12, Keys: 6, Size: 8, Tombstones: 7, "Keys with siblings": 9, Properties: 14 };
   return table("Buckets", columns, buckets.map(row));
+}
+
+function quotaBadge(used, quota) {
+  const tone = used >= quota ? "bad" : used >= 0.8 * quota ? "warn" : "";
+  return badge(`${Math.floor((100 * used) / quota)} % of quota`, tone, `${bytes(used)} of ${bytes(quota)}`);
 }
 
 /** Returns the keys and the folders for one page, the cursor of the next one, and the number of skipped keys. */

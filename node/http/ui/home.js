@@ -12,13 +12,14 @@ const RECENT_SECONDS = 120;
 const CONFLICT_BUCKETS_MAX = 3;
 const EVENTS_STEP = 10;
 const EVENTS_MAX = 1000;
-const HOT_BUCKETS_MAX = 5;
+const HOT_MAX = 5;
 const EVENT_TONES = {
   down: "bad",
   removed: "bad",
   refused: "bad",
   recovered: "warn",
   drained: "warn",
+  deleted: "warn",
   leaving: "warn",
   up: "good",
   joined: "good",
@@ -55,6 +56,7 @@ export async function home(page) {
       el("div", { class: "tiles" }, trafficTiles(traffic, points), diskTile(state.cluster.members)),
       ...(state.cluster.regions ? [regions(state.cluster.regions)] : []),
       el("div", { class: "columns" }, card("In the background", workList(state)), hotBuckets(state.nodes.hot_buckets)),
+      hotKeysAndTokens(state.nodes),
       events(state.events, limit < EVENTS_MAX && showOlder),
     );
   });
@@ -161,19 +163,28 @@ function regions(all) {
 }
 
 function hotBuckets(buckets) {
-  const row = ({ name, operations_per_second: rate }) =>
-    el(
-      "li",
-      {},
-      el("a", { href: address("data", { bucket: name }) }, name),
-      el("span", {}, `${number(rate)} / s`),
-      bar(rate / buckets[0].operations_per_second),
-    );
-  const list = el("ol", { class: "hot" }, buckets.slice(0, HOT_BUCKETS_MAX).map(row));
-  return card(
-    "Busiest buckets",
-    el("div", { class: "hot-frame" }, buckets.length ? list : empty("No bucket is in use.")),
+  const link = ({ name }) => el("a", { href: address("data", { bucket: name }) }, name);
+  return hotCard("Busiest buckets", buckets, link, "No bucket is in use.");
+}
+
+/** The node leaves out the names that this access token may not know. */
+function hotKeysAndTokens({ hot_keys: keys = [], hot_tokens: tokens = [] }) {
+  const link = ({ bucket, key }) => el("a", { href: address("data", { bucket, key }), title: key }, `${bucket}/${key}`);
+  return el(
+    "div",
+    { class: "columns" },
+    hotCard("Busiest keys", keys, link, "No key that you may list stands out."),
+    hotCard("Busiest tokens", tokens, ({ name }) => el("span", {}, name), "No token that you may list is in use."),
   );
+}
+
+function hotCard(title, items, label, ifNone) {
+  const row = (item) => {
+    const rate = item.operations_per_second;
+    return el("li", {}, label(item), el("span", {}, `${number(rate)} / s`), bar(rate / items[0].operations_per_second));
+  };
+  const list = el("ol", { class: "hot" }, items.slice(0, HOT_MAX).map(row));
+  return card(title, el("div", { class: "hot-frame" }, items.length ? list : empty(ifNone)));
 }
 
 function events({ events, next }, showOlder) {

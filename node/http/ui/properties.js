@@ -24,6 +24,7 @@ const PROPERTIES = {
   durability: ["Durability", "With fsync, an acknowledged write is on disk.", ["fsync", "interval"]],
   ttl: ["Lifetime", "Seconds, or such as 7d. Empty: for ever."],
   keep_changes: ["Keep changes", "How long a watch can go back: seconds, or such as 7d. Empty: not kept."],
+  quota: ["Quota", "Bytes, or such as 10GB. Beyond it, writes are refused. Empty: none."],
   strict: ["Strict", "Refuse likely mistakes, such as an empty prefix.", ["false", "true"]],
   lease_reads: ["Reads with leases", "The leader of a key answers by itself.", ["false", "true"]],
 };

@@ -47,6 +47,10 @@ pub(crate) const EVENTS: u8 = 14;
 pub(crate) const KEPT_CHANGES: u8 = 15;
 /// Precedes the question when rows that have moved were last changed, or its answer.
 pub(crate) const ORIGINS: u8 = 20;
+/// Precedes a notice for all members, or its confirmation.
+pub(crate) const NOTICE: u8 = 22;
+/// Precedes the question for the sizes of the buckets with a quota, or its answer. From cluster version 10 on.
+pub(crate) const SIZES: u8 = 24;
 /// Time limit for a control message, except those below. All limits grow with the distance.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 /// Time limit for an answer about buckets, which the receiver may have to count, and for events.
@@ -162,10 +166,23 @@ impl PeerControl {
         answer.strip_prefix(&[EVENTS]).and_then(|page| postcard::from_bytes(page).ok())
     }
 
+    /// Sends a notice, and waits until the node has taken it or the time is up.
+    pub(crate) async fn notice(&self, node: NodeId, notice: &[u8]) {
+        if let Err(error) = self.control.call_node(node, framed(NOTICE, notice), CALL_LIMIT).await {
+            tracing::debug!(%node, %error, "a member has missed a notice");
+        }
+    }
+
     /// Returns what the buckets hold in a node's partitions. Empty if it has no count, `None` if it did not answer.
     pub(crate) async fn usage(&self, node: NodeId) -> Option<Bytes> {
         let answer = self.control.call_node(node, framed(USAGE, &[]), USAGE_LIMIT).await.ok()?;
         (answer.first() == Some(&USAGE)).then(|| answer.slice(1..))
+    }
+
+    /// Returns the answer to a question for the sizes of buckets. `None` if there was none.
+    pub(crate) async fn sizes(&self, node: NodeId, question: &[u8]) -> Option<Bytes> {
+        let answer = self.control.call_node(node, framed(SIZES, question), CALL_LIMIT).await.ok()?;
+        (answer.first() == Some(&SIZES)).then(|| answer.slice(1..))
     }
 
     /// Returns the answer to a question about backups. `None` if there was none within the limit.

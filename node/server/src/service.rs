@@ -5,8 +5,10 @@ mod access;
 pub(crate) mod admin;
 pub(crate) mod bucket_change;
 mod defaults;
+pub(crate) mod deletes;
 mod listings;
 pub(crate) mod losses;
+pub(crate) mod notices;
 mod objects;
 pub(crate) mod peer;
 mod registers;
@@ -20,6 +22,7 @@ use rondo_coordinator::{Bucket, ConsistencyLevel, Now};
 use rondo_gossip::NodeInfo;
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, Replication, ReplicationFactor, View};
+use rondo_storage::Key;
 use rondo_storage::store::HintCount;
 use rondo_storage::versions::ContextTokens;
 use tokio::sync::watch;
@@ -37,12 +40,14 @@ use crate::catalogue::buckets::Buckets;
 use crate::catalogue::quorums::level_in_force;
 use crate::membership::Membership;
 use crate::observe::health::Observer;
-use crate::observe::overview::{BucketTally, Overview, Reporter};
+use crate::observe::overview::{Overview, Reporter, Tally};
 use crate::observe::staleness::{Estimator, Report};
 use crate::request::drive::Driver;
 use crate::request::transaction::Transactions;
 use crate::request::watch::Watches;
 use crate::service::admin::Admin;
+use crate::service::deletes::RecentDeletes;
+use crate::service::notices::Notices;
 use crate::time::Clock;
 
 /// Whether the node is ready to serve requests.
@@ -74,6 +79,8 @@ pub(crate) struct SharedServices {
     /// Says how this node is.
     pub(crate) reporter: Arc<Reporter>,
     pub(crate) history: EventLog,
+    pub(crate) notices: Arc<Notices>,
+    pub(crate) recent_deletes: RecentDeletes,
     pub(crate) watches: Arc<Watches>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) workers: Workers,
@@ -92,8 +99,8 @@ pub(crate) struct SharedServices {
 pub struct Service {
     pub(crate) shared: Arc<SharedServices>,
     pub(crate) driver: Arc<Driver>,
-    /// The operations of this worker, by bucket.
-    pub(crate) tally: Arc<BucketTally>,
+    /// The operations of this worker.
+    pub(crate) tally: Arc<Tally>,
 }
 
 impl Service {
@@ -213,9 +220,9 @@ impl Service {
         drop(readiness.wait_for(|readiness| *readiness == Readiness::Draining).await);
     }
 
-    /// Counts an operation on a bucket, for the list of the busiest ones.
-    pub fn count_operation(&self, bucket: &str) {
-        self.tally.count(bucket);
+    /// Counts an operation for the lists of the busiest buckets, keys and tokens. `token` is the name of the token.
+    pub fn count_operation(&self, bucket: &str, key: Option<&Key>, token: Option<&str>) {
+        self.tally.count(bucket, key, token);
     }
 }
 
@@ -279,6 +286,7 @@ impl Service {
             driver: &self.driver,
             regions: self.shared.reporter.regions(),
             reaping: &self.shared.stability,
+            usage: &self.shared.usage,
             workers: &self.shared.workers,
             insecure: self.shared.access.given_up(),
         }

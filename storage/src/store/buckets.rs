@@ -3,3 +3,4 @@
 pub(super) mod bucket_names;
 pub(super) mod generations;
 pub(super) mod late_writes;
+pub(super) mod sizes;

@@ -2,6 +2,7 @@
 //! Both read the stored object under the key's lock, let the [rules of a row](row) change it, and queue the result for the engine's
 //! writer.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -43,6 +44,8 @@ pub(super) struct KeyAccess<'a> {
     pub(super) gate: Gate,
     /// Set if the bucket has indexes. They are looked up after the write is in flight, so a new build waits for it.
     pub(super) indexing: Option<Indexing>,
+    /// The length of the envelope that the write builds on, once that has been read. 0 if there is none.
+    stored_bytes: Cell<usize>,
 }
 
 /// The stored state that a write builds on.
@@ -207,7 +210,7 @@ impl Inner {
         let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
         let bucket = key.bucket();
         let (gate, indexing) = (self.gate(bucket), self.indexes.begin_write(bucket));
-        Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing })
+        Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing, stored_bytes: Cell::new(0) })
     }
 
     /// Reads the stored state: the last queued write, or else the published row. The queue is checked first, since a
@@ -233,6 +236,7 @@ impl Inner {
                 },
             },
         };
+        access.stored_bytes.set(envelope.len());
         let Ok(object) = decode(&envelope) else { return self.unreadable(mode) };
         access.indexing.iter().for_each(|indexing| indexing.builds_on(&envelope));
         Ok(StoredState::Found { envelope, object, queued_write })
@@ -256,7 +260,7 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
-        let KeyAccess { stripe, session, entered, indexing, gate } = access;
+        let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
         let is_large = object.len() > super::LARGE_ROW_BYTES;
         if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
@@ -276,6 +280,9 @@ impl Inner {
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
         let entries = indexing.map(|indexing| indexing.changes(key, &object, index.has_field_entries()));
         let kept = gate.rule.keep_changes.map(|_| self.kept_change(key, &object, replaced, cause));
+        // Before the write is submitted: a count that has waited for it must not learn of it afterwards.
+        let (bytes_before, bytes_after) = (stored_bytes.get(), object.len());
+        self.note_size(key, bytes_before, bytes_after);
         let value = (!object.is_empty()).then_some(object);
         let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
         if let Some(entries) = entries {
@@ -306,6 +313,7 @@ impl Inner {
         }
         if let Err(error) = submitted {
             stripe.withdraw(id);
+            self.note_size(key, bytes_after, bytes_before);
             self.withdraw_hints(&stripe, &undo);
             self.in_flight.leave(turn);
             return Err(error.into());

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+mod sizes;
+
 use std::sync::Arc;
 
 use crate::store_support::*;

@@ -8,9 +8,11 @@ pub mod deaths;
 pub mod groups;
 pub mod maintenance;
 pub mod many;
+pub mod quotas;
 pub mod sickness;
 pub mod sizes;
 pub mod slowness;
+pub mod snapshots;
 pub mod starvation;
 mod topology;
 

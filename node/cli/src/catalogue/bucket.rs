@@ -111,6 +111,7 @@ fn properties(properties: &Map<String, Value>) -> String {
 impl Buckets {
     /// A table for people.
     fn table(&self) -> String {
+        let has_quotas = self.buckets.iter().any(|bucket| bucket.quota_used.is_some());
         let row = |bucket: &ListedBucket| {
             let mut row = vec![
                 bucket.name.clone(),
@@ -119,13 +120,14 @@ impl Buckets {
                 bucket.tombstones.to_string(),
                 bucket.siblings.to_string(),
             ];
+            row.extend(has_quotas.then(|| quota_used(bucket).unwrap_or_else(|| "-".into())));
             row.extend(regions(bucket).into_iter().chain([self.changed_properties(bucket)]));
             row
         };
         let rows: Vec<_> = self.buckets.iter().map(row).collect();
         let regions = self.buckets.first().and_then(regions).map(|_| "regions");
-        let columns =
-            ["bucket", "keys", "size", "deleted", "siblings"].into_iter().chain(regions).chain(["properties"]);
+        let further = [has_quotas.then_some("quota used"), regions, Some("properties")].into_iter().flatten();
+        let columns = ["bucket", "keys", "size", "deleted", "siblings"].into_iter().chain(further);
         table(&Vec::from_iter(columns), &rows)
     }
 
@@ -144,6 +146,12 @@ impl Buckets {
         let changed: Vec<_> = self.changed(bucket).map(|(name, value)| format!("{name}={}", shown(value))).collect();
         if changed.is_empty() { "-".into() } else { changed.join(" ") }
     }
+}
+
+/// `None` if the bucket has no quota.
+fn quota_used(bucket: &ListedBucket) -> Option<String> {
+    let (used, quota) = (bucket.quota_used?, bucket.properties.get("quota")?.as_u64()?);
+    Some(format!("{} % of {}", used.saturating_mul(100).checked_div(quota)?, bytes(quota)))
 }
 
 /// `None` in a cluster without regions.

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use rondo_api::nodes::{Activity, Job, Nodes, Traffic, Work};
+use rondo_api::nodes::{Activity, HotKey, HotToken, Job, Nodes, Traffic, Work};
 use rondo_api::{Cluster, Member};
 use serde_json::Value;
 
@@ -25,6 +25,9 @@ const NO_WRAP: &str = "\x1b[?7l";
 const WRAP: &str = "\x1b[?7h";
 /// Nodes take a sample each second, so a shorter interval shows nothing new.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// The number of keys and of tokens on a screen, and the characters that are shown of a key.
+const HOT_MAX: usize = 5;
+const KEY_CHARS_MAX: usize = 60;
 const HEADER: [&str; 11] =
     ["node", "state", "reads/s", "writes/s", "errors/s", "p50", "p99", "cpu", "memory", "disk", "hints"];
 
@@ -82,7 +85,9 @@ fn screen(cluster: &Cluster, nodes: &Nodes) -> String {
     let report = |name: &str| nodes.nodes.iter().find(|node| node.name == name)?.report.as_ref();
     let rows: Vec<_> = cluster.members.iter().map(|member| row(member, report(&member.name))).collect();
     let (totals, work) = (totals(&nodes.traffic), work(&nodes.work, cluster));
-    format!("{}{problems}\n{totals}\n{work}\n\n{}\n\n{}", cluster.verdict, hot_buckets(nodes), table(&HEADER, &rows))
+    let tables = [Some(hot_buckets(nodes)), hot_keys(&nodes.hot_keys), hot_tokens(&nodes.hot_tokens)];
+    let tables = Vec::from_iter(tables.into_iter().flatten().chain([table(&HEADER, &rows)]));
+    format!("{}{problems}\n{totals}\n{work}\n\n{}", cluster.verdict, tables.join("\n\n"))
 }
 
 fn totals(Traffic { all, errors_per_second, .. }: &Traffic) -> String {
@@ -110,6 +115,21 @@ fn hot_buckets(nodes: &Nodes) -> String {
     let rows = nodes.hot_buckets.iter().map(|bucket| vec![bucket.name.clone(), rate(bucket.operations_per_second)]);
     let rows: Vec<_> = rows.collect();
     if rows.is_empty() { "no bucket is in use".into() } else { table(&["hot bucket", "operations/s"], &rows) }
+}
+
+fn hot_keys(keys: &[HotKey]) -> Option<String> {
+    let row = |HotKey { bucket, key, operations_per_second }: &HotKey| {
+        let cut = key.char_indices().nth(KEY_CHARS_MAX).map(|(end, _)| format!("{}…", &key[..end]));
+        vec![format!("{bucket}/{}", cut.as_ref().unwrap_or(key)), rate(*operations_per_second)]
+    };
+    let rows = Vec::from_iter(keys.iter().take(HOT_MAX).map(row));
+    (!rows.is_empty()).then(|| table(&["hot key", "operations/s"], &rows))
+}
+
+fn hot_tokens(tokens: &[HotToken]) -> Option<String> {
+    let row = |token: &HotToken| vec![token.name.clone(), rate(token.operations_per_second)];
+    let rows = Vec::from_iter(tokens.iter().take(HOT_MAX).map(row));
+    (!rows.is_empty()).then(|| table(&["hot token", "operations/s"], &rows))
 }
 
 fn row(member: &Member, report: Option<&Activity>) -> Vec<String> {

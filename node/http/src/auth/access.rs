@@ -10,7 +10,7 @@ use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderValue};
 use rondo_api::Subject;
-use rondo_server::{Readiness, Scope, Sender, TokenRefused};
+use rondo_server::{Audience, Readiness, Scope, Sender, TokenRefused};
 
 use crate::admission::Class;
 use crate::auth::audit::AuditedRequest;
@@ -63,6 +63,10 @@ impl Client {
         self.sender.as_deref()
     }
 
+    pub(crate) fn token_name(&self) -> Option<&str> {
+        self.sender().map(|sender| &*sender.name)
+    }
+
     /// Whether the client has asked to use the bucket even if that is lost, and may do so.
     pub(crate) fn restores(&self, bucket: &str) -> bool {
         self.is_restoring && self.sender().is_none_or(|sender| sender.grant.allows(Scope::Admin, Some(bucket)))
@@ -77,6 +81,7 @@ impl Client {
     pub(crate) fn sees(&self, subject: Subject<'_>) -> bool {
         match subject {
             Subject::Index { bucket } => self.sees_bucket(bucket),
+            Subject::Token => self.sender().is_none_or(|sender| sender.grant.allows(Scope::Admin, None)),
             Subject::Key { bucket } | Subject::Group { bucket } => self.sender().is_none_or(|sender| {
                 let allows = |scope| sender.grant.allows(scope, Some(bucket));
                 !sender.grant.single_keys && [Scope::Read, Scope::Admin, Scope::Backup].into_iter().any(allows)
@@ -97,6 +102,20 @@ impl Client {
     /// Returns a 401 if the access token was revoked or has expired during a long request.
     pub(crate) fn confirm(&self, state: &HttpState) -> Result<(), Problem> {
         self.sender().map_or(Ok(()), |sender| state.service().access().confirm(sender)).map_err(invalid)
+    }
+}
+
+impl Audience for Client {
+    fn sees_bucket(&self, bucket: &str) -> bool {
+        self.sees_bucket(bucket)
+    }
+
+    fn sees_keys(&self, bucket: &str) -> bool {
+        self.sees(Subject::Key { bucket })
+    }
+
+    fn sees_tokens(&self) -> bool {
+        self.sender().is_none_or(|sender| sender.grant.allows(Scope::Admin, None))
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod missing;
 pub(crate) mod multipart;
 pub(crate) mod objects;
 pub(crate) mod operation;
+pub(crate) mod quota;
 pub(crate) mod registers;
 pub(crate) mod reply;
 pub(crate) mod request;

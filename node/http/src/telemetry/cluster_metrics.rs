@@ -6,7 +6,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use rondo_api::{Advice, Check, Member, Partitions, Region, Upgrade};
 use rondo_metrics::{gauge, gauges};
-use rondo_server::{Progress, Readiness};
+use rondo_server::{Progress, QuotaUse, Readiness};
 
 use crate::auth::access::Client;
 use crate::routes::cluster;
@@ -27,6 +27,8 @@ pub(crate) struct ClusterMetrics {
     regions: Vec<Region>,
     upgrade: Option<Upgrade>,
     transfers: Progress,
+    /// The share of its quota that the fullest bucket uses. Any token may read the metrics, so they name no bucket.
+    quota_ratio: f64,
 }
 
 impl ClusterMetrics {
@@ -44,6 +46,7 @@ impl ClusterMetrics {
             regions,
             upgrade,
             transfers: service.admin().own_transfers(),
+            quota_ratio: service.usage().quotas().fullest().first().map_or(0.0, QuotaUse::ratio),
         }
     }
 }
@@ -65,6 +68,7 @@ impl Collector for ClusterMetrics {
             let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));
             gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)?;
         }
+        gauge(encoder, "quota_used_ratio", "Share of its quota that the fullest bucket uses", None, self.quota_ratio)?;
         let mut of_regions = |name, help, value: fn(&Region) -> f64| {
             let values = self.regions.iter().map(|region| ([("region", region.name.as_str())], value(region)));
             gauges(encoder, name, help, None, values)
@@ -100,6 +104,7 @@ mod tests {
                 regions: Vec::new(),
                 upgrade: None,
                 transfers: Progress::default(),
+                quota_ratio: 0.0,
             };
             rondo_metrics::Metrics::new().render(snapshot, rondo_metrics::Format::OpenMetrics)
         };

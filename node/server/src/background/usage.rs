@@ -1,9 +1,12 @@
 //! What the buckets hold. Nothing is counted until a client asks: each node then counts the partitions that it leads,
 //! and the node that was asked adds up. So a write costs nothing more.
 //!
-//! A node with grouped buckets also surveys them from time to time, to find the groups that are far too large.
+//! A node with grouped buckets also surveys them from time to time, to find the groups that are far too large. Only the
+//! buckets with [`quotas`] are measured all the time.
 
 mod count;
+mod largest;
+mod quotas;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -18,13 +21,16 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
+use crate::background::pace::Pace;
+use crate::base::workers::Worker;
 use crate::catalogue::buckets::Buckets;
-use crate::control::PeerControl;
+use crate::control::{PeerControl, encode};
 use crate::membership::Membership;
 use crate::time::Clock;
 
 pub use count::BucketUsage;
 use count::{BUCKETS_MAX, Count, CountLimits};
+pub use quotas::{QuotaUse, Quotas};
 pub(crate) use survey::GroupUsage;
 use survey::{Survey, Surveyor};
 
@@ -51,6 +57,20 @@ pub(crate) struct NodeUsage {
     buckets: BTreeMap<String, BucketUsage>,
 }
 
+impl NodeUsage {
+    /// The stored bytes follow the rest, where release 0.4.0 ignores them.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        encode(&(self, Vec::from_iter(self.buckets.values().map(|usage| usage.stored))))
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (mut all, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        let stored: Vec<u64> = postcard::from_bytes(rest).unwrap_or_default();
+        all.buckets.values_mut().zip(stored).for_each(|(usage, stored)| usage.stored = stored);
+        Some(all)
+    }
+}
+
 /// What the buckets of the cluster hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterUsage {
@@ -73,6 +93,8 @@ pub struct UsageCounter {
     /// Locked during a count, so that there is one at a time.
     last: Arc<Mutex<LastCount>>,
     last_survey: parking_lot::Mutex<LastSurvey>,
+    largest: parking_lot::Mutex<largest::Largest>,
+    quotas: Quotas,
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +126,19 @@ impl UsageCounter {
         let (began, reused_until) = (Duration::ZERO, Duration::ZERO);
         let last = LastCount { usage: None, began, reused_until, next: PartitionId(0) };
         let (last, last_survey) = (Arc::new(Mutex::new(last)), Default::default());
-        Arc::new(Self { store, properties, membership, peers, clock, last, last_survey })
+        let (largest, quotas) = (Default::default(), Quotas::new(store.clone(), properties.clone()));
+        Arc::new(Self { store, properties, membership, peers, clock, last, last_survey, largest, quotas })
+    }
+
+    /// The sizes of the buckets with a quota.
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    /// Keeps these sizes up to date, for as long as the process lives.
+    pub(crate) async fn run_quotas(self: Arc<Self>, pace: Arc<Pace>, worker: Worker) {
+        let Self { quotas, membership, peers, clock, .. } = &*self;
+        tokio::join!(biased; quotas.count(&pace, &worker), quotas.collect(membership, peers, *clock));
     }
 
     /// The groups in this node's partitions that were far larger than their share in the last survey.
@@ -179,9 +213,8 @@ impl UsageCounter {
         let view = self.membership.now().view.clone()?;
         let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
         let others = view.topology().members().iter().map(|member| member.id).filter(is_asked);
-        let asked = self.peers.ask_each(others, |peers, node| async move {
-            postcard::from_bytes::<NodeUsage>(&peers.usage(node).await?).ok()
-        });
+        let asked =
+            self.peers.ask_each(others, |peers, node| async move { NodeUsage::decode(&peers.usage(node).await?) });
         let own = self.usage().await;
         let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
         let set = self.properties.all().into_iter().map(|(name, _)| name);

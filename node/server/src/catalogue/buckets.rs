@@ -13,7 +13,7 @@ use rondo_ring::{FirstN, Replication, ReplicationFactor, Topology};
 use rondo_storage::store::{BucketRule, BucketRules, IndexId, Store};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::base::rate_limit::RateLimits;
@@ -38,6 +38,8 @@ pub struct Buckets {
     replication: AtomicU64,
     /// Wakes the worker that builds indexes.
     indexes_changed: Notify,
+    /// Wakes the worker that enforces quotas.
+    quotas_changed: watch::Sender<()>,
     /// Wakes the worker that puts [gaps](super::gaps) into the catalogue.
     pub(crate) gaps_noted: Notify,
 }
@@ -58,6 +60,7 @@ impl Buckets {
             topology: ArcSwapOption::empty(),
             replication: AtomicU64::default(),
             indexes_changed: Notify::new(),
+            quotas_changed: watch::Sender::new(()),
             gaps_noted: Notify::new(),
         };
         buckets.note_replication();
@@ -162,6 +165,11 @@ impl Buckets {
     /// Waits until the store may have other indexes to build or remove. Only one task may call this.
     pub(crate) async fn indexes_changed(&self) {
         self.indexes_changed.notified().await;
+    }
+
+    /// Tells when the store may keep the sizes of other buckets.
+    pub(crate) fn quota_changes(&self) -> watch::Receiver<()> {
+        self.quotas_changed.subscribe()
     }
 
     /// The values of N that linearizable buckets have.
@@ -279,10 +287,15 @@ impl Buckets {
         // Before a fence is lifted, so that no write which was planned for the former N passes it.
         self.unusual.store(Arc::new(unusual));
         store.buckets().follow(BucketRules { by_bucket: rules_of(&set), are_decided });
-        // A node that has yet to fetch the catalogue must not drop its indexes.
+        // A node that has yet to fetch the catalogue must not drop its indexes and sizes.
         if are_decided {
             store.indexes().follow(indexes_of(&set));
             self.indexes_changed.notify_one();
+            let with_quota = set.iter().filter(|(_, bucket)| bucket.quota.is_some());
+            store.sizes().follow(with_quota.map(|(name, bucket)| (name.to_string(), bucket.footprint())).collect());
+            if !store.sizes().is_empty() {
+                self.quotas_changed.send_replace(());
+            }
         }
         self.set.store(Arc::new(set));
     }

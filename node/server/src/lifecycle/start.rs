@@ -57,6 +57,8 @@ use crate::request::register::Elections;
 use crate::request::transaction::Transactions;
 use crate::request::watch::{ChangeLog, Watches};
 use crate::service::admin::Admin;
+use crate::service::deletes::RecentDeletes;
+use crate::service::notices::Notices;
 use crate::service::peer::Handler;
 use crate::service::{Access, Readiness, Service, SharedServices, bucket_change};
 use crate::time::{Clock, SystemClock};
@@ -223,6 +225,7 @@ impl Server {
             transfers: transfers.clone(),
             backups: backups.clone(),
             usage: usage.clone(),
+            tokens: access.clone(),
             regions,
             peers: peers.clone(),
             history: history.clone(),
@@ -268,6 +271,8 @@ impl Server {
             usage,
             backups,
             reporter,
+            notices: Arc::new(Notices::new(peers.clone(), history.clone())),
+            recent_deletes: RecentDeletes::default(),
             history,
             watches,
             scrubber,
@@ -304,6 +309,7 @@ impl Server {
                 usage: shared.usage.clone(),
                 backups: shared.backups.clone(),
                 history: shared.history.clone(),
+                notices: shared.notices.clone(),
                 changes: shared.watches.log().clone(),
                 reporter: shared.reporter.clone(),
                 network: network.clone(),
@@ -360,6 +366,7 @@ impl Server {
         workers.spawn("scrub", |worker| self.shared.scrubber.clone().run(worker));
         workers
             .spawn("indexes", |worker| indexes::run(store.clone(), buckets.clone(), anti_entropy.pace.clone(), worker));
+        workers.spawn("quotas", |worker| self.shared.usage.clone().run_quotas(anti_entropy.pace.clone(), worker));
         workers.spawn("omitted-hints", |worker| anti_entropy.clone().make_up_for_omissions(worker));
         workers.spawn("regions", |worker| self.shared.reporter.regions().clone().run(worker));
         workers.spawn("samples", |worker| self.shared.reporter.clone().run(worker));

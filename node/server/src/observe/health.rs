@@ -8,6 +8,7 @@ mod advice;
 mod losses;
 mod quorum_check;
 mod regions;
+mod size_check;
 mod spread_check;
 mod stopping;
 mod upgrade;
@@ -15,6 +16,7 @@ mod way_out;
 mod zone_check;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use rondo_antientropy::Delay;
 use rondo_api::reports::Findings;
@@ -27,6 +29,7 @@ use rondo_ring::{Liveness, NodeId, TopologyMember, View};
 
 use crate::background::regions::RegionWatch;
 use crate::background::stability::{ReapingStatus, StabilityDriver};
+use crate::background::usage::UsageCounter;
 use crate::base::workers::Workers;
 use crate::catalogue::buckets::Buckets;
 use crate::membership::Membership;
@@ -41,6 +44,7 @@ pub use absence::absent;
 pub use quorum_check::partitions_without;
 pub(crate) use stopping::Survey;
 pub use way_out::{Writes, lost_partitions};
+pub(crate) use zone_check::is_almost_full;
 
 /// The number of members that are named for what deleted objects wait for.
 const DELAYS_MAX: usize = 10;
@@ -75,6 +79,8 @@ pub struct Observer<'a> {
     /// Knows which buckets have data.
     pub(crate) regions: &'a RegionWatch,
     pub(crate) reaping: &'a StabilityDriver,
+    /// Knows the sizes of buckets.
+    pub(crate) usage: &'a Arc<UsageCounter>,
     pub(crate) workers: &'a Workers,
     /// The protections that this node runs without.
     pub(crate) insecure: &'a [&'static str],
@@ -136,8 +142,12 @@ impl Observer<'_> {
         let found = links.advice().chain(judgement.advice).chain(of_members);
         let found = found.chain(spread_check::advice(self, &view, is_shown));
         let of_zones = zone_check::advice(view.topology(), &self.buckets.in_force(), &self.membership.now().members);
-        let found = found.chain(of_zones);
+        let found = found.chain(of_zones).chain(size_check::of_quotas(&self.usage.quotas().fullest(), is_shown));
         add_advice(&mut cluster, &names_of_down(&view), way_out, found);
+        if let Some(full) = cluster.advice.iter_mut().find(|advice| size_check::is_about_space(advice)) {
+            self.usage.find_largest_if_due();
+            size_check::name_largest(full, &self.usage.largest(), is_shown);
+        }
         cluster.verdict = advice::verdict(&cluster, judgement.do_defaults_fail).into();
         // These members have given their own advice.
         let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());

@@ -3,12 +3,12 @@
 
 mod checks;
 mod history;
-mod hot_buckets;
 mod lag;
 mod machines;
 mod samples;
 mod stalls;
 mod summary;
+mod tally;
 mod vitals;
 
 use std::collections::BTreeMap;
@@ -38,16 +38,19 @@ use crate::background::usage::UsageCounter;
 use crate::base::events::{EventKind, EventLog};
 use crate::base::panics::vital;
 use crate::base::workers::Worker;
+use crate::catalogue::access::AccessTokens;
 use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
+use crate::observe::health::is_almost_full;
 use crate::request::drive::Driver;
 use crate::request::local_store::LocalStore;
 use crate::request::transaction::Transactions;
 use crate::time::Clock;
-pub(crate) use hot_buckets::BucketTally;
 use samples::{Sample, Samples};
 pub(crate) use stalls::Stalls;
+pub use summary::Audience;
+pub(crate) use tally::Tally;
 use vitals::RecentVitals;
 
 /// Time between two samples.
@@ -82,6 +85,8 @@ pub(crate) struct ReporterParts {
     pub(crate) backups: Arc<Backups>,
     /// Knows the large groups.
     pub(crate) usage: Arc<UsageCounter>,
+    /// Knows which access tokens expire.
+    pub(crate) tokens: Arc<AccessTokens>,
     /// Knows which intents are stuck.
     pub(crate) transactions: Arc<Transactions>,
     /// Knows which regions answer.
@@ -98,7 +103,7 @@ pub(crate) struct ReporterParts {
 pub(crate) struct Reporter {
     parts: ReporterParts,
     /// One tally for each worker.
-    tallies: Mutex<Vec<Arc<BucketTally>>>,
+    tallies: Mutex<Vec<Arc<Tally>>>,
     samples: Mutex<Samples>,
     vitals: Mutex<RecentVitals>,
     stalls: Arc<Stalls>,
@@ -136,9 +141,9 @@ impl Reporter {
         &self.parts.regions
     }
 
-    /// A tally in which one worker counts the operations of each bucket.
-    pub(crate) fn tally(&self) -> Arc<BucketTally> {
-        let tally = Arc::<BucketTally>::default();
+    /// A tally in which one worker counts the operations of its clients.
+    pub(crate) fn tally(&self) -> Arc<Tally> {
+        let tally = Arc::<Tally>::default();
         self.tallies.lock().push(tally.clone());
         tally
     }
@@ -157,6 +162,9 @@ impl Reporter {
     async fn take_samples(self: &Arc<Self>, worker: Worker) {
         loop {
             self.parts.usage.survey_if_due();
+            if self.parts.store.is_full() || self.parts.membership.now().members.iter().any(is_almost_full) {
+                self.parts.usage.find_largest_if_due();
+            }
             let reporter = self.clone();
             // The status of the store may wait for a slow disk, which must not block the control thread.
             if let Ok(sample) = worker.work(spawn_blocking(move || reporter.sample())).await {
@@ -177,7 +185,7 @@ impl Reporter {
         let (store, repair) = (self.parts.store.status(), self.parts.anti_entropy.status());
         Sample {
             requests: (self.parts.requests)(),
-            buckets: self.tallies.lock().iter().flat_map(|tally| tally.take()).collect(),
+            operations: self.tallies.lock().iter().map(|tally| tally.take()).collect(),
             vitals: Vitals {
                 window: self.parts.clock.now(),
                 cpu: rondo_metrics::cpu_time(),
@@ -241,6 +249,7 @@ impl Reporter {
     pub(crate) async fn answer(&self, local: &LocalStore, question: &[u8]) -> Vec<u8> {
         match decode(question) {
             Some(Question::Report) => encode(&self.report()),
+            Some(Question::Hot) => encode(&self.samples.lock().hottest()),
             Some(Question::History) => encode(&self.history.lock().steps()),
             Some(Question::Vitals) => encode(&self.history.lock().vitals()),
             // A node that is starting has not judged its disk yet. With an answer it would count as a sound owner.
@@ -293,12 +302,11 @@ pub struct Overview<'a> {
 }
 
 impl Overview<'_> {
-    /// What all members do that answer within a second. `is_shown` selects the buckets that may be named. `None` until
-    /// this node serves requests.
-    pub async fn nodes(&self, is_shown: impl Fn(&str) -> bool) -> Option<Nodes> {
+    /// What all members do that answer within a second. `None` until this node serves requests.
+    pub async fn nodes(&self, audience: &impl Audience) -> Option<Nodes> {
         let view = self.reporter.view()?;
         let reports = self.reports(&view).await;
-        Some(summary::of(&view, &reports, is_shown))
+        Some(summary::of(&view, &reports, audience))
     }
 
     /// The requests of the last hour, at the members that answer within a second. During an upgrade, only at this one.
@@ -331,8 +339,14 @@ impl Overview<'_> {
         if let Some((_, reports)) = collected.as_ref().filter(|(at, _)| self.driver.clock.now() < *at + REUSE_FOR) {
             return reports.clone();
         }
-        let mut reports = self.ask(view, others(view), &Question::Report).await;
+        let (mut reports, mut hot): (Reports, _) = tokio::join!(
+            biased;
+            self.ask(view, others(view), &Question::Report),
+            self.ask(view, others(view), &Question::Hot),
+        );
         reports.insert(view.this(), self.reporter.report());
+        hot.insert(view.this(), self.reporter.samples.lock().hottest());
+        reports.iter_mut().for_each(|(node, report)| report.hot = hot.remove(node).unwrap_or_default());
         collected.insert((self.driver.clock.now(), Arc::new(reports))).1.clone()
     }
 

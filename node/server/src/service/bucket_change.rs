@@ -75,6 +75,7 @@ fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion
         ("n", wanted.n.get() > version.owners_max(), "1 to 7"),
         ("conditions", is_early && wanted.conditions != Conditions::Global, "global"),
         ("strict", wanted.strict.is_some() && version < ClusterVersion::STRICT_BUCKETS, "null"),
+        ("quota", wanted.quota.is_some() && version < ClusterVersion::QUOTAS, "null"),
         ("keep_changes", is_early && wanted.keep_changes.is_some(), "null"),
         ("indexes", is_early && !wanted.indexes.is_empty(), "null"),
         ("indexes", !is_early && has_new_index && version < ClusterVersion::INDEX_OPTIONS, "lists of JSON Pointers"),

@@ -21,8 +21,8 @@ use crate::background::usage::UsageCounter;
 use crate::background::{handoff, origins};
 use crate::base::events::EventLog;
 use crate::control::{
-    BACKUP, DISK_RECORD, EVENTS, HINTS, KEPT_CHANGES, MEMBERSHIP, ORIGINS, OVERVIEW, REPAIR, TRANSFERS, USAGE, WATCH,
-    decode_with_report, encode, encode_with_report, framed,
+    BACKUP, DISK_RECORD, EVENTS, HINTS, KEPT_CHANGES, MEMBERSHIP, NOTICE, ORIGINS, OVERVIEW, REPAIR, SIZES, TRANSFERS,
+    USAGE, WATCH, decode_with_report, encode, encode_with_report, framed,
 };
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
@@ -30,6 +30,7 @@ use crate::observe::overview::Reporter;
 use crate::request::drive::Driver;
 use crate::request::replica;
 use crate::request::watch::ChangeLog;
+use crate::service::notices::Notices;
 
 /// Maximum size of an answer about a node's disk. One object may exceed it.
 const ROWS_BYTES_MAX: usize = 512 << 10;
@@ -53,6 +54,8 @@ pub(crate) struct Handler {
     pub(crate) backups: Arc<Backups>,
     /// Tells a new member what happened before it joined.
     pub(crate) history: EventLog,
+    /// Takes what other members tell all.
+    pub(crate) notices: Arc<Notices>,
     /// The last writes of watched buckets.
     pub(crate) changes: Arc<ChangeLog>,
     /// Tells other nodes how this one is.
@@ -109,7 +112,11 @@ impl Handler {
             Some(&TRANSFERS) => framed(TRANSFERS, &encode(&transfers.progress())),
             // An empty answer says that there is no count, like that of an older release, which does not know the
             // question.
-            Some(&USAGE) => framed(USAGE, &usage.usage().await.map(|usage| encode(&usage)).unwrap_or_default()),
+            Some(&USAGE) => framed(USAGE, &usage.usage().await.map(|usage| usage.encode()).unwrap_or_default()),
+            Some(&SIZES) => {
+                let view = membership.now().view.clone();
+                framed(SIZES, &usage.quotas().answer_peer(view.as_deref(), &body[1..]))
+            }
             // Some of these answers are large, and are not copied.
             Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
             Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
@@ -131,6 +138,10 @@ impl Handler {
                 let page = postcard::from_bytes(&body[1..]).map(|before| self.history.newest(before, PAGE_EVENTS));
                 framed(EVENTS, &page.map(|page| encode(&page)).unwrap_or_default())
             }
+            Some(&NOTICE) => postcard::from_bytes(&body[1..]).map_or(Bytes::new(), |notice| {
+                self.notices.take(&notice, driver.clock.now());
+                framed(NOTICE, &[])
+            }),
             _ => Bytes::new(),
         }
     }

@@ -178,6 +178,7 @@ impl Store {
         inner.engine.set_reserve(inner.guard.reserve_bytes());
         if !inner.is_only_copying() {
             inner.save_peer_disks();
+            inner.save_due_sizes();
         }
         let Some(serving) = inner.serving.get() else { return };
         if let Err(error) = inner.handle_damage(serving) {
@@ -210,6 +211,7 @@ impl Store {
     /// The mark gets the number of the last barrier: a number without a log record would look like a lost write.
     pub fn close(&self) -> Result<(), DirectoryError> {
         let inner = &self.inner;
+        inner.save_all_sizes();
         if let Some(lifecycle) = &inner.lifecycle {
             inner.send_barrier(lifecycle, inner.sync_progress.total());
         }

@@ -101,6 +101,7 @@ fn the_features_of_a_skipped_version_wait_for_the_upgrade() {
     run(node, "token create cron --scope backup").expect(1).says(&["until the upgrade is finished"]);
     run(node, "token create web --single-keys").expect(1).says(&["until the upgrade is finished"]);
     run(node, "bucket set careful strict=true").expect(1).says(&["until the upgrade"]);
+    run(node, "bucket set logs quota=1GB").expect(1).says(&["until the upgrade"]);
     cluster.make_linearizable("exact");
     let edit = |method, query| request(method, &node.url(&format!("/v1/kv/exact/k{query}")));
     let attempts = || {

@@ -10,6 +10,7 @@ mod followers;
 mod growth;
 mod maintenance;
 mod mutants;
+mod quotas;
 mod scenes;
 mod seeds;
 mod sick_nodes;

@@ -4,8 +4,10 @@
 
 mod backups;
 mod conditions;
+mod deletes;
 mod exposure;
 mod other_buckets;
+mod quotas;
 mod single_keys;
 mod transactions;
 
@@ -212,6 +214,14 @@ fn one_bucket_or_token_leaves_room_for_others() {
     let statuses: Vec<u16> = (0..12).map(|_| ask(node, "GET", "/v1/cluster", &slow).status).collect();
     assert!(statuses.contains(&429), "{statuses:?}");
     ask(node, "GET", "/v1/cluster", &admin).expect(200);
+
+    // The request itself must not use up the allowance for its first line.
+    let slowest = guarded.create(&["slowest", "--requests-per-second", "1"]);
+    eventually(PATIENCE, "a line of a batch to pass", || {
+        let line = r#"{"op":"put","bucket":"other","key":"a","value":1}"#;
+        let answer = request("POST", &node.url("/v1/batch")).token(&slowest).body(line).send().text();
+        holds(answer.contains(r#""status":204"#), || answer)
+    });
 }
 
 /// One node with N = 1 and room for eight values of a MiB in flight.

@@ -123,6 +123,22 @@ fn one_key_comes_back_as_it_was_at_a_time() {
 }
 
 #[test]
+fn a_bucket_above_its_quota_is_restored_whole_and_keeps_the_quota() {
+    let (cluster, folder) = single();
+    fill(&cluster[0], "b", 30, 1);
+    cluster[0].set_bucket("b", &json!({"quota": 1})).expect(200);
+    backup(&cluster, &folder, &[]).expect(0);
+    restore(&cluster, &folder, &["--bucket", "b", "--as", "copy"]).expect(0);
+    assert_eq!(
+        (value(&cluster, "copy/k00029").unwrap(), &properties(&cluster, "copy")["quota"]),
+        ("x".into(), &json!(1))
+    );
+    // This bucket refuses writes already.
+    restore(&cluster, &folder, &["--bucket", "b"]).expect(0);
+    assert_eq!(properties(&cluster, "b")["quota"], 1);
+}
+
+#[test]
 fn lines_above_the_rate_of_a_bucket_are_repeated_and_written_once() {
     let (cluster, folder) = single();
     fill(&cluster[0], "b", 30, 1);

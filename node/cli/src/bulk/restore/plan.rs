@@ -221,7 +221,8 @@ impl<'a> Planner<'a> {
         let limits = properties.after.limits;
         let needs = [(plan.content.keys, limits.requests_per_second), (plan.content.bytes, limits.bytes_per_second)];
         let would_crawl = needs.iter().any(|(amount, rate)| rate.is_some_and(|rate| *amount > rate.get()));
-        if would_crawl || !plan.content.fits(&properties.after) {
+        // A bucket can exceed its quota, and a restore stores other metadata than the first writes did.
+        if would_crawl || properties.after.quota.is_some() || !plan.content.fits(&properties.after) {
             properties.lift_limits();
         }
         let after = &properties.after;

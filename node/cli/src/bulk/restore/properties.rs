@@ -12,6 +12,7 @@ use crate::terminal::failure::Failure;
 
 /// A limit that is lifted. The odd number shows the next restore that one was interrupted.
 const LIFTED: Option<NonZeroU64> = NonZeroU64::new(4_000_000_001);
+const LIFTED_QUOTA: Option<NonZeroU64> = NonZeroU64::new(4_000_000_000_000_001);
 
 #[derive(Debug, Default)]
 pub(super) struct Properties {
@@ -33,7 +34,8 @@ impl Properties {
             let indexes = if before.indexes.is_empty() { &saved.indexes } else { &before.indexes }.clone();
             let keep_changes = before.keep_changes.or(saved.keep_changes);
             let strict = if before.strict == defaults.strict { saved.strict } else { before.strict };
-            Bucket { n, limits, strict, indexes, ttl: before.ttl.or(saved.ttl), keep_changes, ..saved.clone() }
+            let (ttl, quota) = (before.ttl.or(saved.ttl), before.quota.or(saved.quota));
+            Bucket { n, limits, quota, strict, indexes, ttl, keep_changes, ..saved.clone() }
         } else {
             before.clone()
         };
@@ -57,7 +59,7 @@ impl Properties {
 fn lifted(bucket: &Bucket) -> Bucket {
     let limits = TrafficLimits { requests_per_second: LIFTED, bytes_per_second: LIFTED, value_bytes: LIFTED };
     let max_siblings = if bucket.is_linearizable() { bucket.max_siblings } else { Bucket::SIBLINGS_MAX };
-    Bucket { limits, max_siblings, ..bucket.clone() }
+    Bucket { limits, quota: bucket.quota.and(LIFTED_QUOTA), max_siblings, ..bucket.clone() }
 }
 
 /// Reads properties with the rules of the nodes. Other releases can have further fields, which are left out.
@@ -104,9 +106,10 @@ mod tests {
     #[test]
     fn the_next_restore_puts_back_the_limits_that_an_interrupted_one_has_lifted() {
         let defaults = Bucket::default();
-        for fields in
-            [json!({"max_siblings": 2}), json!({"mode": "linearizable", "limits": {"value_bytes": 9}, "register_n": 3})]
-        {
+        for fields in [
+            json!({"max_siblings": 2, "quota": 9}),
+            json!({"mode": "linearizable", "limits": {"value_bytes": 9}, "register_n": 3}),
+        ] {
             let saved = parse(fields.as_object().unwrap(), &defaults).unwrap();
             let mut first = Properties::choose(saved.clone(), defaults.clone(), &defaults);
             first.lift_limits();

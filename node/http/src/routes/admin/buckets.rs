@@ -39,18 +39,20 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
         regions.iter().map(ToString::to_string).collect()
     };
     let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| client.sees_bucket(name));
-    let buckets = listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings }), properties)| ListedBucket {
-        name: name.clone(),
-        properties: &**properties,
-        own: own_fields(properties),
-        regions: regions_of(name),
-        lost: service.is_lost(name),
-        keys,
-        bytes,
-        tombstones,
-        siblings,
-        as_of: as_of.clone(),
-    });
+    let buckets =
+        listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings, .. }), properties)| ListedBucket {
+            name: name.clone(),
+            properties: &**properties,
+            own: own_fields(properties),
+            regions: regions_of(name),
+            lost: service.is_lost(name),
+            keys,
+            bytes,
+            quota_used: service.usage().quotas().used(name),
+            tombstones,
+            siblings,
+            as_of: as_of.clone(),
+        });
     let (buckets, defaults) = (buckets.collect(), service.buckets().defaults());
     Ok(json(&BucketList { buckets, defaults: &*defaults, incomplete: counted.is_incomplete }))
 }

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 use super::changes::Members;
 use super::command::Command;
+use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
@@ -37,7 +38,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     let (view, service) = (state.view()?, state.service());
     let members = Members(&view);
     let member = body.node.as_ref().map_or_else(|| members.this(), |node| members.named("node", node))?;
-    let nodes = service.overview().nodes(|_| false).await.ok_or_else(|| state.not_ready())?;
+    let nodes = service.overview().nodes(&Client::ANYONE).await.ok_or_else(|| state.not_ready())?;
     let (name, drained) = (&member.name, !body.undo);
     let others_ready = others_ready(&nodes, &service.observer().members(&view), name);
     if drained && body.if_safe {
@@ -52,7 +53,7 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
         return Err(Problem::new(Kind::ChangeRefused, format!("{name} does not answer, or runs an earlier release")));
     }
     // The others were drained to be stopped too.
-    let nodes = service.overview().nodes(|_| false).await.unwrap_or(nodes);
+    let nodes = service.overview().nodes(&Client::ANYONE).await.unwrap_or(nodes);
     let stopped = view.topology().members().iter().filter(|one| one.id == member.id || is_drained(&nodes, &one.name));
     let if_stopped = partitions_without(&service.observer(), &view, &stopped.map(|one| one.id).collect::<Vec<_>>());
     let mut response = json(&Drained { node: name.clone(), drained, others_ready, if_stopped });

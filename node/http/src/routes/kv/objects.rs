@@ -62,7 +62,7 @@ pub(crate) struct ObjectRequest {
 impl ObjectRequest {
     /// Counts the request towards the limits of its bucket, which may refuse it.
     pub(crate) fn admit(&mut self, state: &HttpState, kind: RequestKind) -> Result<(), Problem> {
-        self.rate = state.admit_to(self.key.bucket(), &self.client).map_err(|problem| match kind {
+        self.rate = state.admit_to_key(&self.key, &self.client).map_err(|problem| match kind {
             RequestKind::Write => problem.outcome(Outcome::NotApplied),
             RequestKind::Read => problem,
         })?;

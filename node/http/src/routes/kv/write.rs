@@ -23,7 +23,7 @@ use crate::routes::kv::objects::{self, ObjectRequest, failed};
 use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
 use crate::routes::kv::reply::{Acks, Payload, Reply};
-use crate::routes::kv::{documents, get};
+use crate::routes::kv::{documents, get, quota};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
@@ -102,7 +102,13 @@ pub(crate) async fn carry_out(
             .await
             .map_err(|problem| Need::Renewal.explain(state, asked, problem));
     }
+    if let Err(refusal) = quota::check(state, &write) {
+        Box::pin(quota::excuse(state, &write, refusal, timing)).await?;
+    }
     let is_conditional = write.change.condition.is_some();
+    if is_conditional && asked.client.restores(asked.key.bucket()) && !asked.bucket.is_linearizable() {
+        Box::pin(state.service().serialize_writes(asked.key.bucket())).await;
+    }
     attempt(state, write, timing).await?.map_err(|failure| {
         let problem = failed(state, failure, asked, RequestKind::Write);
         if is_conditional { Need::Condition.explain(state, asked, problem) } else { problem }
@@ -340,6 +346,7 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8])
         acks: Some(Acks { count: acks, n, hinted, sloppy }),
         siblings: has_siblings.then_some(siblings as usize),
         conflicts: 0,
+        written: None,
         warning: asked.warning.clone(),
         expires_us: if matches!(kind, WriteKind::Put | WriteKind::Delete) { 0 } else { expires_us },
     }

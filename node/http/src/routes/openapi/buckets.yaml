@@ -115,7 +115,7 @@ operations:
 schemas:
   BucketProperties:
     type: object
-    description: A linearizable bucket has only `n`, `mode`, `durability`, `ttl`, `keep_changes`, `lease_reads`, `limits`, `indexes` and `strict`.
+    description: A linearizable bucket has only `n`, `mode`, `durability`, `ttl`, `keep_changes`, `lease_reads`, `limits`, `quota`, `indexes` and `strict`.
     required: [n, mode, durability, ttl]
     properties:
       n: &n
@@ -182,6 +182,10 @@ schemas:
           bytes_per_second: {description: 'Bytes of values, written or read.', type: [integer, 'null'], minimum: 1}
           value_bytes: {description: Size of the largest value., type: [integer, 'null'], minimum: 1}
         additionalProperties: false
+      quota:
+        description: The size in bytes from which the bucket refuses writes that could grow it. Absent if there is no quota.
+        type: integer
+        minimum: 1
       indexes: &indexes
         description: The indexes by name. A change replaces all. Absent if there are none.
         type: [object, 'null']
@@ -249,6 +253,12 @@ schemas:
           - {type: 'null'}
       lease_reads: *lease_reads
       limits: *limits
+      quota:
+        description: Bytes, or a size such as `10GB`. Needs cluster version 10.
+        oneOf:
+          - {type: integer, minimum: 1}
+          - {type: string, pattern: '^[1-9][0-9]{0,5}(B|kB|[KMGT]iB|[MGT]B)?$'}
+          - {type: 'null'}
       indexes: *indexes
       strict:
         type: [boolean, 'null']

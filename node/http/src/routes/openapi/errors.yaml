@@ -49,8 +49,10 @@ errors:
         required: true
         schema: {type: string}
   Forbidden:
-    problems: [forbidden, unknown-host]
-    description: The access token does not allow the request. `scope` says what is missing.
+    problems: [forbidden, unknown-host, over-quota]
+    description: >-
+      The access token does not allow the request. `scope` says what is missing. With `over-quota`, the write could grow a bucket
+      that has reached its quota.
   TokenExists:
     problems: [token-exists, too-many-buckets]
     description: There is an access token of this name, or too many buckets and tokens.

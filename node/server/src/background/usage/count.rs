@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rondo_coordinator::Bucket;
 use rondo_ring::{PartitionId, PartitionSet, Token};
 use rondo_storage::Key;
 use rondo_storage::store::Store;
@@ -40,9 +41,19 @@ pub struct BucketUsage {
     pub tombstones: u64,
     /// Keys with more than one live version.
     pub siblings: u64,
+    /// The bytes that would count towards a quota: also keys, metadata and tombstones. Releases up to 0.4.0 do not count them.
+    #[serde(skip)]
+    pub stored: u64,
 }
 
 impl BucketUsage {
+    /// Adds a row of a bucket with these properties. `None` if it cannot be decoded.
+    pub(super) fn add_row(&mut self, key: &Key, envelope: &Bytes, now_us: u64, bucket: &Bucket) -> Option<()> {
+        self.add_object(&Object::decode_verified(envelope).ok()?, now_us, bucket.conflict);
+        self.stored += bucket.footprint().bytes(key, envelope.len());
+        Some(())
+    }
+
     /// Adds a key with its versions.
     pub(crate) fn add_object(&mut self, object: &Object, now_us: u64, conflict: Conflict) {
         let rendered = object.is_document().then(|| {
@@ -68,6 +79,7 @@ impl BucketUsage {
         self.bytes += other.bytes;
         self.tombstones += other.tombstones;
         self.siblings += other.siblings;
+        self.stored += other.stored;
     }
 
     /// Multiplies each number, to estimate a whole from a part.
@@ -78,6 +90,7 @@ impl BucketUsage {
             bytes: scaled(self.bytes),
             tombstones: scaled(self.tombstones),
             siblings: scaled(self.siblings),
+            stored: scaled(self.stored),
         }
     }
 }
@@ -188,13 +201,13 @@ impl<'a> Count<'a> {
     }
 
     fn add_row(&mut self, row: Bytes, envelope: &Bytes) {
-        let (Ok(key), Ok(object)) = (Key::from_row(row), Object::decode_verified(envelope)) else { return };
-        let (bucket, now_us) = (key.bucket(), self.now_us);
-        let conflict = self.properties.get(bucket).conflict;
-        if let Some(usage) = self.buckets.get_mut(bucket) {
-            return usage.add_object(&object, now_us, conflict);
+        let Ok(key) = Key::from_row(row) else { return };
+        let (bucket, mut usage) = (key.bucket(), BucketUsage::default());
+        let Some(()) = usage.add_row(&key, envelope, self.now_us, &self.properties.get(bucket)) else { return };
+        if let Some(sum) = self.buckets.get_mut(bucket) {
+            return sum.add(&usage);
         }
-        self.buckets.entry(bucket.to_owned()).or_default().add_object(&object, now_us, conflict);
+        self.buckets.insert(bucket.to_owned(), usage);
         self.keep_first();
     }
 
@@ -214,7 +227,10 @@ impl<'a> Count<'a> {
             let exact = if usage.keys < SAMPLED_KEYS_MIN { self.small_bucket(bucket, until) } else { None };
             let estimate = self.estimates.get(bucket).copied().unwrap_or_else(|| usage.scaled(factor));
             // Deleted keys have no names.
-            *usage = exact.map_or(estimate, |exact| BucketUsage { tombstones: estimate.tombstones, ..exact });
+            *usage = exact.map_or(estimate, |exact| {
+                let stored = if estimate.tombstones > 0 { exact.stored.max(estimate.stored) } else { exact.stored };
+                BucketUsage { tombstones: estimate.tombstones, stored, ..exact }
+            });
         }
         self.buckets = buckets;
     }
@@ -233,10 +249,10 @@ impl<'a> Count<'a> {
             return None;
         }
         let keys = self.store.buckets().keys_of_small_bucket(bucket, SMALL_BUCKET_KEYS_MAX).ok()??;
-        let (mut usage, conflict) = (BucketUsage::default(), self.properties.get(bucket).conflict);
+        let (mut usage, properties) = (BucketUsage::default(), self.properties.get(bucket));
         for key in keys.iter().filter(|key| self.partitions.covers(key.token())) {
             if let Some(envelope) = self.store.row(key.row()).ok()? {
-                usage.add_object(&Object::decode_verified(&envelope).ok()?, self.now_us, conflict);
+                usage.add_row(key, &envelope, self.now_us, &properties)?;
             }
             if Instant::now() >= until {
                 return None;

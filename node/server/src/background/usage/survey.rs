@@ -9,7 +9,6 @@ use bytes::Bytes;
 use rondo_ring::{PartitionCount, PartitionSet, Token};
 use rondo_storage::Key;
 use rondo_storage::store::Store;
-use rondo_storage::versions::Object;
 
 use super::count::{BucketUsage, Budget, CountLimits, PAGE_BYTES_MAX, PAGE_ROWS_MAX};
 use crate::catalogue::buckets::Buckets;
@@ -116,10 +115,11 @@ impl Surveyor<'_> {
         slice.rows += page.rows.len() + page.damaged;
         slice.through = page.last.filter(|_| !page.complete).map(|row| Bytes::copy_from_slice(&row));
         for (row, envelope) in page.rows {
-            let (Ok(key), Ok(object)) = (Key::from_row(row), Object::decode_verified(&envelope)) else { continue };
+            let Ok(key) = Key::from_row(row) else { continue };
             let mut usage = BucketUsage::default();
-            usage.add_object(&object, self.now_us, self.properties.get(key.bucket()).conflict);
-            slice.add(&key, &usage);
+            if usage.add_row(&key, &envelope, self.now_us, &self.properties.get(key.bucket())).is_some() {
+                slice.add(&key, &usage);
+            }
         }
         Some(())
     }

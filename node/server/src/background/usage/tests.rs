@@ -65,11 +65,29 @@ fn of(partitions: impl IntoIterator<Item = PartitionId>) -> PartitionSet {
 /// Counts with these defaults of buckets, a number of seconds after now.
 fn count_in(store: &Store, defaults: Bucket, seconds: u64) -> BTreeMap<String, BucketUsage> {
     let (now_us, partitions) = (SystemClock.now_us() + seconds * 1_000_000, all());
-    Count::new(store, &Buckets::new(defaults), now_us, &partitions).run(&mut PartitionId(3), UNLIMITED).unwrap()
+    let counted = Count::new(store, &Buckets::new(defaults), now_us, &partitions).run(&mut PartitionId(3), UNLIMITED);
+    counted.unwrap().into_iter().map(|(name, usage)| (name, shown(usage))).collect()
+}
+
+/// What clients are told.
+fn shown(usage: BucketUsage) -> BucketUsage {
+    BucketUsage { stored: 0, ..usage }
 }
 
 fn usage(keys: u64, bytes: u64, tombstones: u64, siblings: u64) -> BucketUsage {
-    BucketUsage { keys, bytes, tombstones, siblings }
+    BucketUsage { keys, bytes, tombstones, siblings, stored: 0 }
+}
+
+#[test]
+fn long_keys_and_tombstones_are_stored_bytes_which_an_earlier_release_ignores() {
+    let (store, properties) = (store(), Buckets::new(Bucket::default()));
+    write(&store, "b", &"k".repeat(1_000), &Change { value: None, ..put("") });
+    let buckets = Count::new(&store, &properties, 1, &all()).run(&mut PartitionId(0), UNLIMITED).unwrap();
+    assert!(buckets["b"].stored > 2_000, "{buckets:?}");
+    let counted = NodeUsage { partitions: Q, age: Duration::ZERO, buckets };
+    assert_eq!(NodeUsage::decode(&counted.encode()).as_ref(), Some(&counted));
+    let earlier: NodeUsage = postcard::from_bytes(&counted.encode()).unwrap();
+    assert_eq!(NodeUsage::decode(&encode(&earlier)).unwrap().buckets["b"], usage(0, 0, 1, 0));
 }
 
 #[test]
@@ -101,7 +119,7 @@ fn a_sample_stands_for_the_rest_and_small_buckets_are_exact() {
     for _ in 0..4 {
         began.push(next.0);
         let counted = Count::new(&store, &properties, 1, &partitions).run(&mut next, limits).unwrap();
-        assert_eq!(counted["small"], usage(7, 7, 0, 0));
+        assert_eq!(shown(counted["small"]), usage(7, 7, 0, 0));
         let large = counted["large"];
         assert!((7_200..=8_800).contains(&large.keys), "{large:?}");
         assert!(
@@ -124,7 +142,7 @@ fn a_large_group_is_neither_missed_nor_taken_for_typical() {
         let surveyor = Surveyor { store: &store, properties: &properties, now_us: 1 };
         surveyor.run(&partitions, CountLimits { rows, ..UNLIMITED }).unwrap().buckets
     };
-    assert_eq!(survey(usize::MAX)[bucket], usage(6_400, 6_400, 0, 0));
+    assert_eq!(shown(survey(usize::MAX)[bucket]), usage(6_400, 6_400, 0, 0));
     for first in partitions.iter() {
         let count = Count::new(&store, &properties, 1, &partitions).with_estimates(survey(1_500));
         let keys = count.run(&mut { first }, CountLimits { rows: 100, ..UNLIMITED }).unwrap()[bucket].keys;

@@ -44,10 +44,15 @@ fn uneven_zones(topology: &Topology, region: Option<&str>, n: ReplicationFactor)
     Some(Check::Zones.advice(problem, format!("Add {}", Vec::from_iter(additions).join(" and "))))
 }
 
-fn full_disk(topology: &Topology, info: &NodeInfo) -> Option<Advice> {
+/// Whether a member has little room for data left.
+pub(crate) fn is_almost_full(info: &NodeInfo) -> bool {
     let used = info.disk_used_bytes as f64;
     let free = info.disk_available_bytes as f64;
-    (used > 0.0 && free < FREE_MIN * (used + free)).then(|| {
+    used > 0.0 && free < FREE_MIN * (used + free)
+}
+
+fn full_disk(topology: &Topology, info: &NodeInfo) -> Option<Advice> {
+    is_almost_full(info).then(|| {
         let remedy = match relief(topology, info) {
             Some(nodes) => format!("Add {nodes}, make the volume larger, or delete data"),
             None => "Make the volume larger, or delete data".into(),

@@ -1,22 +1,21 @@
 //! The counters of this node in the last seconds. A report has their differences, so one request is enough for a rate.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
-use rondo_api::reports::{Backlog, Histogram, NodeReport, RequestCounts, Vitals};
+use rondo_api::reports::{Backlog, Histogram, Hot, NodeReport, RequestCounts, Vitals};
+
+use super::tally::{self, Period};
 
 /// The number of samples that are kept. Five seconds lie between the first one and the last one.
 const SAMPLES_MAX: usize = 6;
-/// Maximum number of buckets in a report.
-const BUCKETS_MAX: usize = 32;
 
 /// The counters at one moment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sample {
     /// Requests since the start.
     pub(super) requests: RequestCounts,
-    /// Operations since the last sample. A bucket appears once for each worker.
-    pub(super) buckets: Vec<(String, u64)>,
+    /// Operations since the last sample, by worker.
+    pub(super) operations: Vec<Period>,
     /// Since the start.
     pub(super) vitals: Vitals,
     pub(super) memory_bytes: Option<u64>,
@@ -67,7 +66,7 @@ impl Samples {
                 writes: since(&first.requests.writes, &last.requests.writes),
                 errors: last.requests.errors.saturating_sub(first.requests.errors),
             },
-            buckets: self.busiest(),
+            buckets: tally::busiest_buckets(self.periods()),
             cpu,
             memory_bytes: last.memory_bytes,
             hints: backlog(self.hints_peak, |sample| sample.hints),
@@ -79,15 +78,14 @@ impl Samples {
         }
     }
 
-    fn busiest(&self) -> BTreeMap<String, u64> {
-        let mut sums = BTreeMap::<&str, u64>::new();
+    /// The busiest keys and tokens, in the window of the report.
+    pub(super) fn hottest(&self) -> Hot {
+        tally::hottest(self.periods())
+    }
+
+    fn periods(&self) -> impl Iterator<Item = &Period> + Clone {
         // The operations of the first sample were before the window.
-        for (name, count) in self.kept.iter().skip(1).flat_map(|sample| &sample.buckets) {
-            *sums.entry(name).or_default() += count;
-        }
-        let mut sums = Vec::from_iter(sums);
-        sums.sort_by_key(|(_, count)| Reverse(*count));
-        sums.into_iter().take(BUCKETS_MAX).map(|(name, count)| (name.into(), count)).collect()
+        self.kept.iter().skip(1).flat_map(|sample| &sample.operations)
     }
 }
 
@@ -106,8 +104,13 @@ mod tests {
         for (second, hints) in (0..).zip(hints) {
             let requests = RequestCounts { errors: 10 * second, ..RequestCounts::default() };
             let vitals = Vitals { window: Duration::from_secs(second), ..Vitals::default() };
-            let buckets = vec![("b".into(), 3), ("b".into(), 4)];
-            samples.push(Sample { vitals, requests, buckets, hints: *hints, ..Sample::default() });
+            let of_worker = |count| {
+                let tally = tally::Tally::default();
+                (0..count).for_each(|_| tally.count("b", None, None));
+                tally.take()
+            };
+            let operations = vec![of_worker(3), of_worker(4)];
+            samples.push(Sample { vitals, requests, operations, hints: *hints, ..Sample::default() });
         }
         samples.report()
     }

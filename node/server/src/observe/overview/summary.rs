@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use rondo_api::nodes::{Activity, HotBucket, Job, NodeActivity, NodePoint, Nodes, Point, Requests, Traffic, Work};
+use rondo_api::nodes::{
+    Activity, HotBucket, HotKey, HotToken, Job, NodeActivity, NodePoint, Nodes, Point, Requests, Traffic, Work,
+};
 use rondo_api::reports::{BOUNDS_US, Backlog, Histogram, NodeReport, RequestCounts, Seen, Vitals};
 use rondo_ring::topology::Role;
 use rondo_ring::{NodeId, TopologyMember, View};
@@ -12,13 +14,23 @@ use super::Reports;
 use super::history::{STEP_SECONDS, STEPS_MAX, Step};
 use super::vitals::sync_latency;
 
-/// The number of buckets that are named.
-const HOT_BUCKETS_MAX: usize = 10;
+/// The number of buckets, of keys and of tokens that are named.
+const HOT_MAX: usize = 10;
 /// The number of points in the histories of all members together.
 const NODE_POINTS_MAX: usize = 10 * STEPS_MAX;
 
-/// The overview of a cluster. `is_shown` selects the buckets that may be named.
-pub(super) fn of(view: &View, reports: &Reports, is_shown: impl Fn(&str) -> bool) -> Nodes {
+/// Which names a client may learn from an overview.
+pub trait Audience {
+    /// Whether it may know of this bucket.
+    fn sees_bucket(&self, bucket: &str) -> bool;
+    /// Whether it may know which keys this bucket has.
+    fn sees_keys(&self, bucket: &str) -> bool;
+    /// Whether it may know the access tokens.
+    fn sees_tokens(&self) -> bool;
+}
+
+/// The overview of a cluster.
+pub(super) fn of(view: &View, reports: &Reports, audience: &impl Audience) -> Nodes {
     let mut members: Vec<_> = view.topology().members().iter().filter(|member| member.role != Role::Lost).collect();
     members.sort_by_key(|member| &member.name);
     let all: Vec<&NodeReport> = reports.values().collect();
@@ -35,7 +47,15 @@ pub(super) fn of(view: &View, reports: &Reports, is_shown: impl Fn(&str) -> bool
     Nodes {
         answered_by: view.topology().member(view.this()).map(|this| this.name.clone()).unwrap_or_default(),
         traffic: traffic(&all),
-        hot_buckets: hot_buckets(&all, is_shown),
+        hot_buckets: hottest(&all, |report| &report.buckets, |name| audience.sees_bucket(name))
+            .map(|(name, operations_per_second)| HotBucket { name, operations_per_second })
+            .collect(),
+        hot_keys: hottest(&all, |report| &report.hot.keys, |(bucket, _)| audience.sees_keys(bucket))
+            .map(|((bucket, key), operations_per_second)| HotKey { bucket, key, operations_per_second })
+            .collect(),
+        hot_tokens: hottest(&all, |report| &report.hot.tokens, |_| audience.sees_tokens())
+            .map(|(name, operations_per_second)| HotToken { name, operations_per_second })
+            .collect(),
         work: work(&all, view.partitions().get().into()),
         nodes,
         history: None,
@@ -151,17 +171,21 @@ fn quantile_ms(rates: &[f64], share: f64) -> Option<f64> {
     Some(rounded((lower_us as f64 + width_us as f64 * part) / 1e3))
 }
 
-fn hot_buckets(reports: &[&NodeReport], is_shown: impl Fn(&str) -> bool) -> Vec<HotBucket> {
-    let mut sums = BTreeMap::<&str, f64>::new();
+/// The names with the most operations, and their rates.
+fn hottest<'a, Name: Clone + Ord + 'a>(
+    reports: &[&'a NodeReport],
+    counts: fn(&NodeReport) -> &BTreeMap<Name, u64>,
+    is_shown: impl Fn(&Name) -> bool,
+) -> impl Iterator<Item = (Name, f64)> {
+    let mut sums = BTreeMap::<&Name, f64>::new();
     for report in reports {
-        for (name, count) in report.buckets.iter().filter(|(name, _)| is_shown(name)) {
+        for (name, count) in counts(report).iter().filter(|(name, _)| is_shown(name)) {
             *sums.entry(name).or_default() += rate(report, *count as f64);
         }
     }
     let mut sums = Vec::from_iter(sums);
     sums.sort_by(|(_, one), (_, other)| other.total_cmp(one));
-    let hot = |(name, rate): (&str, f64)| HotBucket { name: name.into(), operations_per_second: rounded(rate) };
-    sums.into_iter().take(HOT_BUCKETS_MAX).map(hot).collect()
+    sums.into_iter().take(HOT_MAX).map(|(name, rate)| (name.clone(), rounded(rate)))
 }
 
 fn work(reports: &[&NodeReport], partitions: u64) -> Work {

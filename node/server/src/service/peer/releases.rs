@@ -14,7 +14,8 @@ use rondo_storage::store::{DiskRecord, DiskReport};
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::background::backup::{self, BackupError, Noted};
+use crate::background::backup::last::Noted;
+use crate::background::backup::{self, BackupError};
 use crate::background::usage::NodeUsage;
 use crate::base::events::Event;
 use crate::request::watch::WatchQuestion;
@@ -149,6 +150,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             backup::Question::ManyHints(..) => _ = recode::<Option<(usize, backup::source::HintedRows)>>(answer),
             backup::Question::Mark(_) => _ = recode::<Option<backup::marks::OwnMark>>(answer),
             backup::Question::Holds => _ = recode::<Vec<(u64, Duration)>>(answer),
+            later => panic!("no release has asked {later:?}"),
         },
         OVERVIEW => match recode(question) {
             reports::Question::Report => _ = recode::<NodeReport>(answer),
@@ -157,6 +159,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::Checks => _ = recode::<reports::Findings>(answer),
             reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
             reports::Question::Machine => _ = recode::<Option<String>>(answer),
+            reports::Question::Hot => _ = recode::<reports::Hot>(answer),
             reports::Question::Lags => _ = recode::<reports::Lags>(answer),
             reports::Question::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
             reports::Question::Reach => _ = recode::<reports::Reach>(answer),

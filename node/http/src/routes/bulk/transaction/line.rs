@@ -19,8 +19,8 @@ use crate::routes::bulk::line::{self, ObjectName, Task};
 use crate::routes::bulk::result;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write, WriteKind};
-use crate::routes::kv::registers;
 use crate::routes::kv::request::Checked;
+use crate::routes::kv::{quota, registers};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
@@ -130,6 +130,7 @@ impl CheckedLine {
         condition: Option<Condition>,
     ) -> Result<(Self, RegisterOperation), Problem> {
         let write = Write::of_body(state, &asked, operation, condition).await?;
+        quota::check(state, &write)?;
         let fingerprint = write.name().map_or(0, |name| name.fingerprint.get());
         let Write { kind, change, .. } = write;
         let line = Self { asked, kind: LineKind::Write(kind), bytes: change.value_bytes(), fingerprint };
@@ -151,11 +152,11 @@ impl CheckedLine {
 pub(super) fn count(state: &HttpState, lines: &mut [CheckedLine]) -> Result<(), Problem> {
     let (service, mut buckets) = (state.service(), BTreeSet::new());
     for (index, line) in lines.iter_mut().enumerate() {
-        let bucket = line.asked.key.bucket();
+        let (key, bucket, client) = (&line.asked.key, line.asked.key.bucket(), &line.asked.client);
         line.asked.rate = if buckets.insert(bucket.to_owned()) {
-            state.admit_to(bucket, &line.asked.client).map_err(|problem| in_line(problem, index, Some(line.name())))?
+            state.admit_to_key(key, client).map_err(|problem| in_line(problem, index, Some(line.name())))?
         } else {
-            service.count_operation(bucket);
+            service.count_operation(bucket, Some(key), client.token_name());
             service.buckets().rate_limits(bucket).inspect(|rate| rate.note_request(service.now()))
         };
         if let Some(sender) = line.asked.client.sender().filter(|_| index > 0) {

@@ -1,0 +1,65 @@
+//! Refuses the writes that could grow a bucket which has reached its quota.
+
+use bytes::Bytes;
+use rondo_coordinator::Outcome;
+use rondo_storage::store::{Change, Condition};
+use rondo_storage::versions::Metadata;
+use rondo_storage::versions::document::Action;
+
+use crate::problem::{Kind, Problem};
+use crate::request::params::RequestKind;
+use crate::routes::kv::get;
+use crate::routes::kv::objects::{ObjectRequest, failed};
+use crate::routes::kv::operation::{Write, WriteKind};
+use crate::state::HttpState;
+use crate::telemetry::request_timing::RequestTiming;
+
+/// Refuses a write that could grow its bucket, if that has reached its quota.
+pub(crate) fn check(state: &HttpState, Write { asked, kind, change, .. }: &Write<'_>) -> Result<(), Problem> {
+    let Some(quota) = asked.bucket.quota.filter(|_| can_grow(*kind, change)) else { return Ok(()) };
+    let bytes = asked.bucket.footprint().bytes(&asked.key, change.value_bytes() + metadata_bytes(&change.metadata));
+    let bucket = asked.key.bucket();
+    state.service().usage().quotas().admit(bucket, quota, bytes).map_err(|used| {
+        let detail = format!(
+            "the bucket {bucket} holds {used} bytes, and its quota is {quota}; delete keys, or raise the quota"
+        );
+        // The first attempt may be what has filled the bucket.
+        let outcome = if is_retry(asked) { Outcome::Unknown } else { Outcome::NotApplied };
+        Problem::new(Kind::OverQuota, detail).outcome(outcome)
+    })
+}
+
+/// Returns the `refusal` of [`check`], unless the write replaces a known version of a register by one that is no larger. Clients
+/// renew their locks like this.
+pub(super) async fn excuse(
+    state: &HttpState,
+    Write { asked, kind, change, .. }: &Write<'_>,
+    refusal: Problem,
+    timing: &mut RequestTiming,
+) -> Result<(), Problem> {
+    let names_version = matches!(change.condition, Some(Condition::AnyOf(_))) || change.context.is_some();
+    if *kind != WriteKind::Put || !asked.bucket.is_linearizable() || !names_version {
+        return Err(refusal);
+    }
+    let read = get::fetch(state, asked, timing).await;
+    let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write))?;
+    let size = |value: &Option<Bytes>, metadata| value.as_ref().map_or(0, Bytes::len) + metadata_bytes(metadata);
+    let stored = read.object.live(state.service().wall_us()).map(|it| size(&it.value, &it.metadata)).max();
+    if Some(size(&change.value, &change.metadata)) <= stored { Ok(()) } else { Err(refusal) }
+}
+
+fn can_grow(kind: WriteKind, change: &Change) -> bool {
+    let renews_document = change.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
+    // A put whose `expires` has passed gets this condition, which never holds.
+    let stores_nothing = matches!(&change.condition, Some(Condition::AnyOf(etags)) if etags.is_empty());
+    !matches!(kind, WriteKind::Delete | WriteKind::Renew) && !renews_document && !stores_nothing
+}
+
+fn is_retry(asked: &ObjectRequest) -> bool {
+    asked.idempotency_key.is_some_and(|key| key.age().is_some()) || asked.document.repeats.is_some()
+}
+
+fn metadata_bytes(metadata: &Metadata) -> usize {
+    let user: usize = metadata.user.iter().map(|(name, value)| name.len() + value.len()).sum();
+    metadata.content_type.len() + metadata.content_encoding.len() + user
+}

@@ -1,0 +1,9 @@
+//! A quota holds within its bound, also while nodes come and go.
+
+#[test]
+fn a_quota_holds_through_a_crash_and_a_join() {
+    for seed in 0..2 {
+        let report = rondo_sim::quotas::fill(seed);
+        assert!(report.violations.is_empty(), "{}", report.complaint());
+    }
+}
