@@ -6,3 +6,4 @@ pub(crate) mod input;
 pub(crate) mod load;
 mod nodes;
 pub(crate) mod restore;
+mod sender;

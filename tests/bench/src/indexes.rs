@@ -97,7 +97,7 @@ fn median(mut all: Vec<f64>) -> f64 {
     all[all.len() / 2]
 }
 
-/// Three nodes, and values of 1 KiB. `rondo load` sends a PUT for each record, and each changes the status of its key.
+/// Three nodes, and values of 1 KiB. `rondo load` sends the records in batches, and each changes the status of its key.
 fn puts(sizes: &Sizes) -> Result<String> {
     let (cluster, keys) = (Cluster::start(sizes, 3)?, sizes.objects / 10);
     request(cluster.clients[0], "PUT", "/v1/buckets/indexed", INDEXES).ok_or("the index is refused")?;
@@ -122,6 +122,6 @@ fn puts(sizes: &Sizes) -> Result<String> {
     let [plain, indexed] = runs.map(|run| run.map(median));
     let row =
         |name, [rate, cpu_us]: [f64; 2]| format!("\n| {name} | {rate:.0} | {:.2} | {cpu_us:.0} |", rate / plain[0]);
-    let head = "| PUT | requests/s | of those without | CPU µs/request, all nodes |\n|---|---|---|---|";
+    let head = "| load | records/s | of those without | CPU µs/record, all nodes |\n|---|---|---|---|";
     Ok([head, &row("without an index", plain), &row("with one index", indexed)].concat())
 }

@@ -13,7 +13,7 @@ const REPAIRED: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_sample_survives_the_loss_of_a_node() {
-    load_while_a_node_dies(&workspace().join("node/cli/fixtures/packages.jsonl"), 500, 1);
+    load_while_a_node_dies(&workspace().join("node/cli/fixtures/packages.jsonl"), 500, 3);
 }
 
 #[test]
@@ -57,6 +57,9 @@ fn load_while_a_node_dies(path: &Path, expected: usize, concurrency: usize) {
     let all = records(path);
     assert_eq!(all.len(), expected, "{}", path.display());
     let mut cluster = Cluster::start(3);
+    // Without a limit, the load could be over before the node is killed.
+    let limit = |limits| cluster[0].set_bucket("packages", &serde_json::json!({"limits": limits})).expect(200);
+    limit(serde_json::json!({"requests_per_second": expected / 50}));
     let (endpoints, file, workers) = (cluster.endpoints(), path.to_path_buf(), concurrency.to_string());
     let loading = std::thread::spawn(move || {
         let file = file.to_str().unwrap();
@@ -68,6 +71,8 @@ fn load_while_a_node_dies(path: &Path, expected: usize, concurrency: usize) {
         holds(written >= expected as f64 / 2.0, || format!("{written} of {expected}"))
     });
     assert!(!loading.is_finished(), "the node would be killed too late to prove anything");
+    cluster[2].begin_kill();
+    limit(serde_json::Value::Null);
     cluster[2].kill();
     cluster[2].start();
     let output = loading.join().unwrap().expect(0);

@@ -9,6 +9,7 @@ mod cassandra;
 mod dynamodb;
 mod exports;
 mod json;
+mod key_parts;
 mod keys;
 pub(crate) mod lines;
 mod numbers;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::key_parts::Pad;
 use super::numbers::Mark;
 use super::types::Types;
 use crate::arguments::{BulkWrite, Target};
@@ -41,6 +42,9 @@ pub(super) struct ReadOptions {
     /// Column, field or JSON Pointer that has the key. The values of several are joined with /
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(super) key: Vec<String>,
+    /// Pad numbers in these parts of --key with zeros, such as id=10, so that the keys sort in numeric order
+    #[arg(long, value_name = "NAME=DIGITS,…", value_delimiter = ',', value_parser = Pad::parse, requires = "key")]
+    pub(super) pad: Vec<Pad>,
     /// Column, field or JSON Pointer that has the value [default with --key: the whole row, as a JSON object]
     #[arg(long, value_name = "NAME")]
     pub(super) value: Option<String>,
@@ -133,6 +137,7 @@ impl ReadOptions {
             ("--records", self.records.clone()),
             ("--columns", joined(&self.columns)),
             ("--key", joined(&self.key)),
+            ("--pad", joined(&Vec::from_iter(self.pad.iter().map(Pad::as_typed)))),
             ("--value", self.value.clone()),
             ("--types", joined(&types)),
             ("--decimal", decimal.map(|mark| mark.get_name().into())),

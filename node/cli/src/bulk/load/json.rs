@@ -4,6 +4,7 @@ use rondo_text::counted;
 use serde_json::value::RawValue;
 
 use super::arguments::{Format, ReadOptions};
+use super::key_parts::KeyParts;
 use super::record::{Entry, Found, NOT_UTF8, RECORD_BYTES_MAX, Reading};
 use super::{dynamodb, exports, keys};
 use crate::bulk::input::fields::{Fields, short};
@@ -38,6 +39,7 @@ enum Source {
 
 pub(super) struct Objects {
     source: Source,
+    key_parts: KeyParts,
     /// `None` until `--format` or the first record has decided it.
     format: Option<Format>,
     /// The first record as plain JSON, for advice on its key.
@@ -65,7 +67,7 @@ impl Source {
 }
 
 impl Objects {
-    pub(super) fn new(text: Text, options: &ReadOptions) -> Self {
+    pub(super) fn new(text: Text, key_parts: KeyParts, options: &ReadOptions) -> Self {
         let is_envelope: fn(&[u8]) -> bool = match options.format {
             None | Some(Format::Etcd | Format::Dynamodb) => |start| exports::begun_envelope(start).is_some(),
             Some(_) => |_| false,
@@ -77,12 +79,24 @@ impl Objects {
         };
         let (format, may_be_consul) = (options.format, options.format.is_none() && !options.names_fields());
         let (first, has_namespaces, records, dump_lines, missing) = Default::default();
-        Self { source, format, first, may_be_consul, has_namespaces, records, dump_lines, missing, unfinished }
+        Self {
+            source,
+            key_parts,
+            format,
+            first,
+            may_be_consul,
+            has_namespaces,
+            records,
+            dump_lines,
+            missing,
+            unfinished,
+        }
     }
 
     pub(super) fn reading(&self) -> Reading {
         let note = (self.may_be_consul && self.format == Some(Format::Json)).then_some(MAY_BE_CONSUL);
-        Reading { format: self.format.unwrap_or_default(), notes: Vec::from_iter(note.map(String::from)) }
+        let notes = note.map(String::from).into_iter().chain(self.key_parts.notes()).collect();
+        Reading { format: self.format.unwrap_or_default(), notes }
     }
 
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
@@ -124,7 +138,8 @@ impl Objects {
         self.may_be_consul = self.may_be_consul && piece.place == Place::InArray && exports::may_be_consul(&fields);
         match format {
             Format::Consul if options.format.is_some() && !options.key.is_empty() && options.value.is_none() => {
-                Ok(Some(Entry { key: keys::named(&fields, &options.key_names())?, ..exports::consul(&fields)? }))
+                let key = self.key_parts.join(&keys::named(&fields, &options.key_names())?)?;
+                Ok(Some(Entry { key, ..exports::consul(&fields)? }))
             }
             Format::Etcd | Format::Consul | Format::Dump if options.names_fields() => {
                 Err("an export has its own keys and values: leave --key and --value out, or add --format json".into())
@@ -135,7 +150,11 @@ impl Objects {
             _ => {
                 self.first.get_or_insert_with(|| text.into());
                 let is_own = name.is_none() && !options.names_fields();
-                if is_own { self.read_own(&fields, options) } else { keyed(name, text, &fields, options).map(Some) }
+                if is_own {
+                    self.read_own(&fields, options)
+                } else {
+                    self.keyed(name, text, &fields, options).map(Some)
+                }
             }
         }
     }
@@ -168,7 +187,25 @@ impl Objects {
         if options.key.is_empty() {
             return Err("an export of DynamoDB does not name its key: add --key PARTITION_KEY[,SORT_KEY]".into());
         }
-        keyed(None, item, &Fields::parse(item)?, options)
+        self.keyed(None, item, &Fields::parse(item)?, options)
+    }
+
+    /// Reads a record that has a name, or in which the user has named the key or the value.
+    fn keyed(
+        &mut self,
+        name: Option<String>,
+        text: &str,
+        fields: &Fields<'_>,
+        options: &ReadOptions,
+    ) -> Result<Entry, String> {
+        let joined = || self.key_parts.join(&keys::named(fields, &options.key_names())?);
+        let key = name.filter(|_| options.key.is_empty()).map_or_else(joined, Ok);
+        let key = key.map_err(|why| match !fields.0.is_empty() && dynamodb::is_typed(text) {
+            true => format!("{why}; items of DynamoDB need --format dynamodb"),
+            false => why,
+        })?;
+        let value = options.value.as_deref().map(|name| pointer::find(fields, name)).transpose()?;
+        Ok(Entry::json(key, value.map_or(text, RawValue::get).into()))
     }
 
     /// Reads a record, or any line of a dump.
@@ -231,15 +268,4 @@ fn record(fields: &Fields<'_>) -> Result<Entry, String> {
         return Err(refused("missing field `value`".into()));
     }
     Ok(Entry { bucket: fields.read("bucket")?, key, content })
-}
-
-/// Reads a record that has a name, or in which the user has named the key or the value.
-fn keyed(name: Option<String>, text: &str, fields: &Fields<'_>, options: &ReadOptions) -> Result<Entry, String> {
-    let key = name.filter(|_| options.key.is_empty()).map_or_else(|| keys::named(fields, &options.key_names()), Ok);
-    let key = key.map_err(|why| match !fields.0.is_empty() && dynamodb::is_typed(text) {
-        true => format!("{why}; items of DynamoDB need --format dynamodb"),
-        false => why,
-    })?;
-    let value = options.value.as_deref().map(|name| pointer::find(fields, name)).transpose()?;
-    Ok(Entry::json(key, value.map_or(text, RawValue::get).into()))
 }

@@ -11,8 +11,8 @@ use crate::bulk::input::pointer;
 const WRAPPERS: [&str; 8] =
     ["$oid", "$uuid", "$date", "$symbol", "$numberInt", "$numberLong", "$numberDouble", "$numberDecimal"];
 
-/// Joins the fields that the user has named.
-pub(super) fn named(record: &Fields<'_>, names: &[&str]) -> Result<String, String> {
+/// Returns the texts of the fields that the user has named.
+pub(super) fn named(record: &Fields<'_>, names: &[&str]) -> Result<Vec<String>, String> {
     let part = |name: &&str| {
         let value = pointer::find(record, name)?;
         text(value).ok_or_else(|| match value.get().starts_with(['{', '[']) {
@@ -20,7 +20,7 @@ pub(super) fn named(record: &Fields<'_>, names: &[&str]) -> Result<String, Strin
             false => format!("`{name}` is {}: a key is a text or a number", short(value.get())),
         })
     };
-    Ok(names.iter().map(part).collect::<Result<Vec<_>, _>>()?.join("/"))
+    names.iter().map(part).collect()
 }
 
 /// Reads the field `key` of Rondo's own records. A fraction there is most likely a mistake.

@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::{Format, ReadOptions};
 use super::json::Objects;
+use super::key_parts::KeyParts;
 use super::record::{Reading, Record};
 use super::sample::Recording;
 use super::table::Table;
@@ -200,12 +201,13 @@ impl Reader {
         if !is_table && !options.types.is_empty() {
             return Err(Broken { line: 1, what: "--types is only for tables; JSON has its own types".into() });
         }
+        let key_parts = KeyParts::new(options).map_err(|what| Broken { line: 1, what })?;
         let text = Box::new(Cursor::new(start).chain(text));
         Ok(if is_table {
-            let table = Table::open(text, options);
+            let table = Table::open(text, key_parts, options);
             table.map_or_else(|why| Self::Stopped(Some(why), Format::Csv), |table| Self::Table(table.into()))
         } else {
-            Self::Json(Objects::new(text, options).into())
+            Self::Json(Objects::new(text, key_parts, options).into())
         })
     }
 }

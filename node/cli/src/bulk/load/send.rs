@@ -4,23 +4,21 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use http::Method;
 use rondo_api::Problem;
-use rondo_client::{BatchLine, Endpoint, Request};
+use rondo_client::{Endpoint, Error, Request};
 use rondo_text::counted;
-use tokio::sync::{mpsc, oneshot};
-use xxhash_rust::xxh3::xxh3_64;
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
 
-use super::lines::{BadLine, Lines, Totals};
+use super::lines::{Lines, Totals};
 use super::record::{Reading, Record, RecordKind};
 use crate::arguments::BulkWrite;
-use crate::bulk::nodes::{Job, Nodes};
+use crate::bulk::input::fields::quoted;
+use crate::bulk::nodes::Nodes;
+use crate::bulk::sender::{Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
-
-/// Number of records that are read ahead.
-const WAITING_MAX: usize = 4;
 
 /// Result of a load.
 #[derive(Clone, Debug, Default)]
@@ -48,21 +46,24 @@ pub(crate) async fn send(
 ) -> Result<Summary, Failure> {
     let (started, nodes) = (Instant::now(), Nodes::new(endpoints, options)?);
     let so_far = RefCell::new((Summary::default(), Progress::new(expected.map(|all| all.records), "records")));
-    let (mut records, end) = read(lines);
-    let jobs = stream::poll_fn(|context| records.poll_recv(context)).map(|record| {
-        let content = record.map_err(|error| Failure::Failed(error.to_string()))?;
-        Ok(Job { bytes: content.value.len() as u64, lane: Some(lane(&content)), content })
-    });
-    let write = async |record: Record| {
+    let write = async |lane: &Lane, records: Vec<Record>| {
         let began = Instant::now();
-        put(&nodes, bucket, &record).await.map_err(|error| not_stored(&record, &error, began.elapsed()))?;
-        let (Summary { totals, has_other_buckets, .. }, progress) = &mut *so_far.borrow_mut();
-        *totals = Totals { records: totals.records + 1, bytes: totals.bytes + record.bytes };
-        *has_other_buckets |= record.bucket.is_some_and(|named| named != bucket);
-        progress.set(totals.records, Some(totals.bytes));
-        Ok(())
+        let results = store(lane, &records, bucket, options.w.as_deref()).await;
+        let results = results.map_err(|error| not_stored(&records[0], &error, began.elapsed()))?;
+        let (summary, progress) = &mut *so_far.borrow_mut();
+        let mut first_failure = None;
+        for (record, result) in records.iter().zip(results) {
+            match result {
+                Err(error) if !error.problem().is_some_and(Problem::is_expired_put) => {
+                    first_failure.get_or_insert_with(|| not_stored(record, &error, began.elapsed()));
+                }
+                _ => summary.count(record, bucket),
+            }
+        }
+        progress.set(summary.totals.records, Some(summary.totals.bytes));
+        first_failure.map_or(Ok(()), Err)
     };
-    let done = nodes.write_all(jobs, write).await;
+    let done = in_batches(&nodes, async |queue| read(lines, queue).await, write).await;
     let (summary, progress) = so_far.into_inner();
     progress.finish();
     let acknowledged = summary.totals.records;
@@ -70,43 +71,70 @@ pub(crate) async fn send(
         "stopped after {acknowledged} acknowledged; others may be stored too",
         acknowledged = counted(acknowledged, "record was", "records were")
     );
-    done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
-    let (incomplete, reading) = end.await.map(|lines| (lines.incomplete(), lines.reading())).unwrap_or_default();
+    let lines = done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
+    let (incomplete, reading) = (lines.incomplete(), lines.reading());
     Ok(Summary { duration: started.elapsed(), retries: nodes.retries(), incomplete, reading, ..summary })
 }
 
-/// Reads the lines in a thread of its own, because stdin can make it wait. The second channel returns them at their end.
-fn read(mut lines: Lines) -> (mpsc::Receiver<Result<Record, BadLine>>, oneshot::Receiver<Lines>) {
-    let (records, received) = mpsc::channel(WAITING_MAX);
-    let (ended, end) = oneshot::channel();
-    std::thread::spawn(move || {
-        // An error means that the load has failed.
-        if lines.by_ref().all(|record| records.blocking_send(record).is_ok()) {
-            let _ = ended.send(lines);
-        }
-    });
-    (received, end)
-}
-
-fn lane(record: &Record) -> u16 {
-    xxh3_64(record.key.as_bytes()) as u16
-}
-
-async fn put(nodes: &Nodes<'_>, bucket: &str, record: &Record) -> rondo_client::Result<()> {
-    // The writes of a key go to one node. With W=1, another one might not know the previous write, and make a sibling.
-    let (client, w) = (nodes.client.via(lane(record).into()), nodes.options.w.as_deref());
-    if record.kind == RecordKind::Operation {
-        return match client.batch([BatchLine::raw(with_w(&record.value, w))]).await?.remove(0) {
-            Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(()),
-            result => result.map(drop),
-        };
+impl Summary {
+    fn count(&mut self, record: &Record, plain_bucket: &str) {
+        self.totals.records += 1;
+        self.totals.bytes += record.bytes;
+        self.has_other_buckets |= record.bucket.as_ref().is_some_and(|named| named != plain_bucket);
     }
-    let request = Request::object(Method::PUT, bucket, &record.key).optional("Rondo-W", w);
-    let request = request.header("Content-Type", "application/json").body(record.value.clone());
-    client.send(&request).await?.successful().map(drop)
 }
 
-fn not_stored(record: &Record, error: &rondo_client::Error, took: Duration) -> Failure {
+/// Queues the records from a thread of its own, because stdin can make it wait. Returns the lines at their end.
+async fn read(mut lines: Lines, queue: Queue<Record>) -> Result<Lines, Failure> {
+    let (runtime, (ended, end)) = (Handle::current(), oneshot::channel());
+    let read_all = move || {
+        for record in &mut lines {
+            let record = record.map_err(|error| Failure::Failed(error.to_string()))?;
+            let (key, bytes) = (record.key.clone(), record.value.len() as u64);
+            if !runtime.block_on(queue.push(&key, bytes, record)) {
+                break;
+            }
+        }
+        Ok(lines)
+    };
+    std::thread::spawn(move || drop(ended.send(read_all())));
+    end.await.unwrap_or_else(|_| Err(Failure::Failed("the reader of the records has crashed".into())))
+}
+
+/// Returns the result of each record. Fails if the request as a whole does.
+async fn store(
+    lane: &Lane,
+    records: &[Record],
+    bucket: &str,
+    w: Option<&str>,
+) -> Result<Vec<Result<(), Error>>, Error> {
+    // A line is longer than its value, so the largest values that a node or a proxy accepts fit only into a PUT.
+    if let [Record { kind: RecordKind::Value, key, value, .. }] = records {
+        let request = Request::object(Method::PUT, bucket, key).optional("Rondo-W", w);
+        let request = request.header("Content-Type", "application/json").body(value.clone());
+        return Ok(vec![lane.client.send(&request).await?.successful().map(drop)]);
+    }
+    let lines = Vec::from_iter(records.iter().map(|record| with_w(&line(record, bucket), w)));
+    Ok(lane.send(&lines).await?.into_iter().map(|result| result.map(drop)).collect())
+}
+
+/// The line of a batch that stores a record byte for byte.
+fn line(record: &Record, bucket: &str) -> Bytes {
+    if record.kind == RecordKind::Operation {
+        return record.value.clone();
+    }
+    let (bucket, key, json) = (quoted(bucket), quoted(&record.key), String::from_utf8_lossy(&record.value));
+    // The field `value` cannot have a line feed, and loses the white space around it.
+    if json.contains('\n') || json.trim_ascii() != json {
+        let text = quoted(&json);
+        format!(r#"{{"op":"put","bucket":{bucket},"key":{key},"text":{text},"content_type":"application/json"}}"#)
+            .into()
+    } else {
+        format!(r#"{{"op":"put","bucket":{bucket},"key":{key},"value":{json}}}"#).into()
+    }
+}
+
+fn not_stored(record: &Record, error: &Error, took: Duration) -> Failure {
     let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
     let given_up = format!("given up after {:.0} s; last error: {error}", took.as_secs_f32());
     let why = if error.may_pass() { &given_up } else { error.message() };
@@ -193,10 +221,7 @@ mod tests {
         let (gone, serving) = node(vec![]).await;
         serving.await.unwrap();
         let (alive, _serving) = node(vec!["204 No Content"]).await;
-        let mut endpoints = vec![gone, alive];
-        // The key decides which is asked first.
-        endpoints.rotate_left(xxh3_64(b"a") as usize % 2);
-        let summary = load(endpoints, Duration::from_secs(30)).await.unwrap();
+        let summary = load(vec![gone, alive], Duration::from_secs(30)).await.unwrap();
         assert_eq!((summary.totals.records, summary.retries), (1, 1));
     }
 

@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 
 use super::arguments::{Format, ReadOptions};
 use super::cassandra::Python;
+use super::key_parts::KeyParts;
 use super::numbers::Decimal;
 use super::record::{EMPTY_KEY, Entry, Found, Reading};
 use super::rows::Rows;
@@ -27,6 +28,7 @@ pub(super) struct Table {
     rows: Rows<Text>,
     header: Header,
     keys: Vec<usize>,
+    key_parts: KeyParts,
     /// The columns that are stored.
     columns: Vec<Column>,
     /// Whether the value is an object of these columns, or the cell of the only one.
@@ -61,7 +63,7 @@ fn is_row_number(cell: &str) -> bool {
 }
 
 impl Table {
-    pub(super) fn open(mut text: Text, options: &ReadOptions) -> Result<Self, Broken> {
+    pub(super) fn open(mut text: Text, key_parts: KeyParts, options: &ReadOptions) -> Result<Self, Broken> {
         let mut start = Vec::new();
         text.by_ref().take(START_BYTES_MAX).read_to_end(&mut start).map_err(|error| Broken::unreadable(1, error))?;
         let header = Header::choose(&start, options)?;
@@ -77,6 +79,7 @@ impl Table {
             rows: Rows::new(whole, header.delimiter, options),
             header,
             keys,
+            key_parts,
             columns,
             is_object: value.is_none(),
         })
@@ -92,7 +95,7 @@ impl Table {
         let numbers = types::note(self.columns.iter().filter(|column| self.keys != [column.at]));
         let notes = [self.header.row_numbers.map(|_| ROW_NUMBERS.into()), backslashes, numbers];
         let format = Python::of(options.format).map_or(plain, Python::format);
-        Reading { format, notes: notes.into_iter().flatten().collect() }
+        Reading { format, notes: notes.into_iter().flatten().chain(self.key_parts.notes()).collect() }
     }
 
     pub(super) fn next(&mut self, options: &ReadOptions) -> Result<Option<Found>, Broken> {
@@ -111,7 +114,7 @@ impl Table {
             cells.trim();
         }
         let cell = |at: usize| cells.get(at).unwrap_or_default();
-        let key = self.keys.iter().map(|at| cell(*at)).collect::<Vec<_>>().join("/");
+        let key = self.key_parts.join(&Vec::from_iter(self.keys.iter().map(|at| cell(*at))))?;
         if key.is_empty() {
             let column = listed(self.keys.iter().map(|at| &self.header.names[*at]));
             return Err(format!("{EMPTY_KEY}; fill in the cell of {column}, or remove the row"));

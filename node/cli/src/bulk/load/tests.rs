@@ -72,6 +72,35 @@ fn a_line_of_a_dump_is_sent_as_it_stands_but_for_its_bucket() {
 }
 
 #[test]
+fn numbers_in_a_key_are_padded_or_refused() {
+    let keys = |text: &str, flags| Vec::from_iter(lines(text, flags).map(|record| record.unwrap().key));
+    assert_eq!(keys("c,id\nann,9\nann,010\nann,1.5\n", "--key c,id --pad ID=3"), ["ann/009", "ann/010", "ann/001.5"]);
+    assert_eq!(keys(r#"{"a":{"n":7},"b":"8"}"#, "--key /a/n,b --pad /a/n=2,b=3"), ["07/008"]);
+    assert_eq!(keys(r#"{"Item":{"c":{"S":"ann"},"n":{"N":"7"}}}"#, "--key c,n --pad n=2"), ["ann/07"]);
+    for (cell, part) in [("1000", "more than 3"), ("-1", "sign"), ("1e2", "only digits"), ("", "only digits")] {
+        refused(format!("c,id\nann,{cell}\n"), "--key c,id --pad id=3", part);
+    }
+    refused("c,id\nann,1.5\n", "--key id,c --pad id=3", "fraction");
+    refused("c,id\nann,1\n", "--key c --pad id=3", "not among the parts");
+    refused("c,id\nann,1\n", "--key c,id --pad id=3,id=4", "two widths");
+}
+
+#[test]
+fn a_sort_key_that_loses_its_order_gets_a_note() {
+    let notes = |ids: [&str; 2], flags| {
+        let mut lines = lines(ids.map(|id| format!(r#"{{"c":"ann","id":{id}}}"#)).concat(), flags);
+        lines.check().unwrap();
+        lines.reading().notes.concat()
+    };
+    assert!(notes(["9", "10"], "--key c,id").ends_with("add --pad 'id=10'"));
+    assert!(notes(["-1", "-2"], "--key c,id").contains("negative"));
+    assert_eq!(notes(["9", "10"], "--key c,id --pad id=2"), "");
+    assert_eq!(notes(["9", "10"], "--key id,c"), "", "no sort key");
+    assert_eq!(notes(["11", "10.5"], "--key c,id"), "", "the same width");
+    assert_eq!(notes(["9", r#""9b""#], "--key c,id"), "", "no numbers");
+}
+
+#[test]
 fn a_hit_is_loaded_without_its_version() {
     let hit = r#"{"op":"put","bucket":"default","key":"k","text":"a","etag":"a-1","context":"AQ"}"#;
     assert_eq!([read(hit, ""), read(hit, "--format dump")], [[r#"k="text":"a"}"#]; 2]);

@@ -1,14 +1,16 @@
 //! Writes versions with `POST /v1/batch`.
 
+use bytes::Bytes;
 use rondo_api::{Problem, push};
-use rondo_client::{Answer, BatchLine, Entry, Error};
+use rondo_client::{Answer, Entry, Error};
 use rondo_lines::{Spelling, push_version};
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 
 use super::plan::{BucketPlan, Writing};
 use super::salvage::Fate;
-use crate::bulk::nodes::{Nodes, given_up};
+use crate::bulk::nodes::given_up;
+use crate::bulk::sender::Lane;
 use crate::terminal::failure::Failure;
 
 /// What became of a line.
@@ -36,7 +38,7 @@ pub(super) enum Replacing<'a> {
 }
 
 /// The line that writes a version.
-pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing: Replacing<'_>) -> Vec<u8> {
+pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing: Replacing<'_>) -> Bytes {
     let mut out = vec![b'{'];
     let mut field = |name, value: &str| {
         push(&mut out, name, &value);
@@ -71,19 +73,12 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing:
     out.extend_from_slice(if is_list { b"\"siblings\":[{" } else { b"" });
     push_version(&mut out, version, Spelling::Exact);
     out.extend_from_slice(if is_list { b"}]}\n" } else { b"}\n" });
-    out
+    out.into()
 }
 
 /// Returns an outcome for each line. Fails if no node takes the batch.
-pub(super) async fn send(nodes: &Nodes<'_>, lines: Vec<Vec<u8>>) -> Result<Vec<Outcome>, Failure> {
-    let count = lines.len();
-    match nodes.next().batch(lines.into_iter().map(BatchLine::raw)).await {
-        Ok(results) => Ok(results.into_iter().map(outcome).collect()),
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 413) => {
-            Ok(vec![outcome(Err(error)); count])
-        }
-        Err(error) => Err(given_up(error)),
-    }
+pub(super) async fn send(lane: &Lane, lines: &[Bytes]) -> Result<Vec<Outcome>, Failure> {
+    Ok(lane.send(lines).await.map_err(given_up)?.into_iter().map(outcome).collect())
 }
 
 fn outcome(result: Result<Entry, Error>) -> Outcome {

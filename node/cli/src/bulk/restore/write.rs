@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::stream;
 use parking_lot::Mutex;
 
 use super::batch::{self, Outcome, Replacing};
@@ -12,14 +11,11 @@ use super::compare::Comparison;
 use super::plan::{Plan, Writing};
 use super::salvage::{self, Fate, Salvage};
 use super::selection::{Entries, Entry, Selection};
-use crate::bulk::nodes::{Job, Nodes};
+use crate::bulk::nodes::Nodes;
+use crate::bulk::sender::{Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
-/// Maximum number of keys in a batch. A node writes them at the same time.
-const BATCH_KEYS_MAX: usize = 32;
-/// A batch ends once its values have this many bytes.
-const BATCH_BYTES: u64 = 64 << 10;
 /// Number of refused keys that are named. Further ones are only counted.
 const NAMED_MAX: usize = 20;
 
@@ -58,11 +54,8 @@ pub(super) async fn all(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -
     let run =
         &Run { plan, nodes, written: Mutex::default(), progress: Progress::new(Some(plan.keys()), "keys").into() };
     let mut entries = selection.entries()?;
-    let batches = stream::try_unfold(&mut entries, |entries| async move {
-        let (content, bytes) = run.next_batch(entries).await?;
-        Ok((!content.is_empty()).then_some((Job { content, bytes, lane: None }, entries)))
-    });
-    nodes.write_all(batches, async |batch| run.write(batch).await).await?;
+    let feed = async |queue| run.feed(&mut entries, queue).await;
+    in_batches(nodes, feed, async |lane, batch| run.write(lane, batch).await).await?;
     match entries.damage().files.into_iter().find(|file| !plan.damage.files.contains(file)) {
         Some(file) => Err(Failure::Failed(format!("the backup has changed since it was checked: {file}"))),
         None => Ok(std::mem::take(&mut run.written.lock())),
@@ -70,13 +63,9 @@ pub(super) async fn all(selection: &Selection, plan: &Plan, nodes: &Nodes<'_>) -
 }
 
 impl Run<'_> {
-    /// Returns the next keys to write, and the size of their values.
-    async fn next_batch(&self, entries: &mut Entries<'_>) -> Result<(Vec<Entry>, u64), Failure> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < BATCH_KEYS_MAX
-            && bytes < BATCH_BYTES
-            && let Some(entry) = entries.next().await?
-        {
+    /// Queues the keys that need a write.
+    async fn feed(&self, entries: &mut Entries<'_>, queue: Queue<Entry>) -> Result<(), Failure> {
+        while let Some(entry) = entries.next().await? {
             let bucket = &self.plan.buckets[entry.key.bucket()];
             if bucket.obstacle().is_some() || self.written.lock().given_up.contains_key(&bucket.name) {
                 continue;
@@ -88,14 +77,14 @@ impl Run<'_> {
             } else if entry.versions.len() > siblings_max.into() {
                 self.note(&entry, Outcome::Refused(format!("it has more versions than max_siblings={siblings_max}")));
             } else {
-                bytes += entry.sizes().sum::<u64>();
-                batch.push(entry);
+                let key = entry.key.clone();
+                queue.push(key.key(), entry.sizes().sum(), entry).await;
             }
         }
-        Ok((batch, bytes))
+        Ok(())
     }
 
-    async fn write(&self, mut entries: Vec<Entry>) -> Result<(), Failure> {
+    async fn write(&self, lane: &Lane, mut entries: Vec<Entry>) -> Result<(), Failure> {
         // If the largest version is refused, the key stays as it was.
         entries
             .iter_mut()
@@ -103,24 +92,24 @@ impl Run<'_> {
         let mut plain = Vec::new();
         for entry in entries {
             match self.plan.buckets[entry.key.bucket()].salvage {
-                Some(salvage) => self.note(&entry, self.salvage(salvage, &entry).await?),
+                Some(salvage) => self.note(&entry, self.salvage(lane, salvage, &entry).await?),
                 None => plain.push(entry),
             }
         }
-        if plain.is_empty() { Ok(()) } else { self.replace(&plain).await }
+        if plain.is_empty() { Ok(()) } else { self.replace(lane, &plain).await }
     }
 
-    async fn replace(&self, entries: &[Entry]) -> Result<(), Failure> {
-        let lines = entries.iter().map(|entry| self.line(entry, 0, Replacing::Everything)).collect();
-        for (entry, first) in entries.iter().zip(batch::send(self.nodes, lines).await?) {
-            let outcome = if entry.versions.len() > 1 { self.write_siblings(entry, first).await? } else { first };
+    async fn replace(&self, lane: &Lane, entries: &[Entry]) -> Result<(), Failure> {
+        let lines = Vec::from_iter(entries.iter().map(|entry| self.line(entry, 0, Replacing::Everything)));
+        for (entry, first) in entries.iter().zip(batch::send(lane, &lines).await?) {
+            let outcome = if entry.versions.len() > 1 { self.write_siblings(lane, entry, first).await? } else { first };
             self.note(entry, outcome);
         }
         Ok(())
     }
 
     /// Writes a key unless the cluster has a newer state of it.
-    async fn salvage(&self, salvage: Salvage, entry: &Entry) -> Result<Outcome, Failure> {
+    async fn salvage(&self, lane: &Lane, salvage: Salvage, entry: &Entry) -> Result<Outcome, Failure> {
         // Only the first write has the condition, so it must not be left out as expired.
         let Some(version) = entry.first_live(jiff::Timestamp::now()) else { return Ok(Outcome::Expired) };
         let bucket = &self.plan.buckets[entry.key.bucket()];
@@ -128,30 +117,30 @@ impl Run<'_> {
         let answer = self.nodes.send(&request).await?;
         let first = match salvage.fate(entry, &answer) {
             Some(Fate::Added | Fate::Replaces) => {
-                self.send(self.line(entry, version, Replacing::Read(&answer))).await?
+                self.send(lane, self.line(entry, version, Replacing::Read(&answer))).await?
             }
             Some(fate) => Outcome::Spared(fate),
             None => Outcome::Refused(answer.error().to_string()),
         };
         let has_siblings = matches!(first, Outcome::Stored(_)) && entry.versions.len() > 1;
-        if has_siblings { self.write_siblings(entry, first).await } else { Ok(first) }
+        if has_siblings { self.write_siblings(lane, entry, first).await } else { Ok(first) }
     }
 
-    async fn send(&self, line: Vec<u8>) -> Result<Outcome, Failure> {
-        Ok(batch::send(self.nodes, vec![line]).await?.remove(0))
+    async fn send(&self, lane: &Lane, line: Bytes) -> Result<Outcome, Failure> {
+        Ok(batch::send(lane, &[line]).await?.remove(0))
     }
 
     /// Writes the versions one by one, because together they can be larger than a batch. One of them first replaces what
     /// the key had. Then all are written with the context of that write, so that none replaces another.
-    async fn write_siblings(&self, entry: &Entry, mut first: Outcome) -> Result<Outcome, Failure> {
+    async fn write_siblings(&self, lane: &Lane, entry: &Entry, mut first: Outcome) -> Result<Outcome, Failure> {
         for version in 1..entry.versions.len() {
             if matches!(first, Outcome::Expired) {
-                first = self.send(self.line(entry, version, Replacing::Everything)).await?;
+                first = self.send(lane, self.line(entry, version, Replacing::Everything)).await?;
             }
         }
         let Outcome::Stored(context) = &first else { return Ok(first) };
         for version in 0..entry.versions.len() {
-            match self.send(self.line(entry, version, Replacing::Context(context))).await? {
+            match self.send(lane, self.line(entry, version, Replacing::Context(context))).await? {
                 Outcome::Stored(_) | Outcome::Expired => {}
                 failed => return Ok(failed),
             }
@@ -159,7 +148,7 @@ impl Run<'_> {
         Ok(first)
     }
 
-    fn line(&self, Entry { key, versions, .. }: &Entry, version: usize, replacing: Replacing<'_>) -> Vec<u8> {
+    fn line(&self, Entry { key, versions, .. }: &Entry, version: usize, replacing: Replacing<'_>) -> Bytes {
         batch::line(&self.plan.buckets[key.bucket()], key.key(), &versions[version], replacing)
     }
 
