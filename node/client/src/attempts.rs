@@ -1,6 +1,7 @@
 //! Failover and retries: which node gets the next attempt of a request, and when (K1).
 
 mod race;
+mod tokens;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +18,7 @@ use crate::http::transport::{Reading, silent};
 use crate::idempotency::{AGE, KEY, SERIES, milliseconds};
 use crate::routing::{Member, Router, is_cut_off};
 use crate::series::Series;
-use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result};
+use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result, TokenFile};
 
 /// A timeout leaves time for this many nodes, even if all but the last one hang.
 const NODES_PER_TIMEOUT: usize = 3;
@@ -86,6 +87,8 @@ pub struct Attempts {
     /// When the limit began to count, since `began`.
     counted_from: Duration,
     idempotency_key: Option<String>,
+    /// The access token of the present attempt, if the client has a token file.
+    token: Option<String>,
     /// A retry ends it: an owner that is cut off must not learn that the request is over, and forget its attempt.
     series: Mutex<Option<Series>>,
     /// The failure of the first attempt that may have been carried out.
@@ -170,6 +173,7 @@ impl Attempts {
             began: Instant::now(),
             counted_from: Duration::ZERO,
             idempotency_key: None,
+            token: None,
             series: Mutex::default(),
             loser_in_doubt: None,
             has_resent: AtomicBool::new(false),
@@ -221,7 +225,7 @@ impl Attempts {
     }
 
     pub(crate) async fn send(&mut self, request: &Request) -> Result<Answer> {
-        Ok(self.until_decided(request, Reading::Whole).await?.0)
+        Ok(self.until_decided(request, Reading::Whole, |_| ()).await?.0)
     }
 
     /// Like [`send`](Self::send), and fails for all but a success.
@@ -231,7 +235,12 @@ impl Attempts {
 
     /// Like [`succeed`](Self::succeed), for a stream.
     pub(crate) async fn open(&mut self, request: &Request) -> Result<Lines> {
-        let (answer, lines) = self.until_decided(request, Reading::Lines).await?;
+        self.open_reporting(request, |_| ()).await
+    }
+
+    /// Like [`open`](Self::open), and reports each attempt that fails.
+    pub(crate) async fn open_reporting(&mut self, request: &Request, report: impl FnMut(&Error)) -> Result<Lines> {
+        let (answer, lines) = self.until_decided(request, Reading::Lines, report).await?;
         answer.successful().map(|_| lines).map_err(|error| self.last(error, request))
     }
 
@@ -277,9 +286,14 @@ impl Attempts {
         answer.ok_or_else(|| Error::unanswered(Reach::NotConnected, all.join("\n")))
     }
 
-    async fn until_decided(&mut self, request: &Request, reading: Reading) -> Result<(Answer, Lines)> {
+    async fn until_decided(
+        &mut self,
+        request: &Request,
+        reading: Reading,
+        mut report: impl FnMut(&Error),
+    ) -> Result<(Answer, Lines)> {
         loop {
-            match self.exchange(request, reading).await {
+            match self.exchange(request, reading).await.inspect_err(&mut report) {
                 Ok(decided) => return Ok(decided),
                 Err(error) => self.failed(error).await?,
             }
@@ -291,13 +305,21 @@ impl Attempts {
         if request.is_write && self.idempotency_key.is_none() {
             self.idempotency_key = Some(random_name()?);
             // The writes of a stream go on after its attempts have ended.
-            *self.series.get_mut() = matches!(reading, Reading::Whole).then(|| self.client.shared.series.take());
+            *self.series.get_mut() = (reading == Reading::Whole).then(|| self.client.shared.series.take(request.token));
         }
+        (self.token, self.loser_in_doubt) = (self.client.token_file().map(TokenFile::current), None);
         self.check().await?;
-        if !self.maybe_applied() {
-            self.attempted = Instant::now();
+        let mut refused_tokens = Vec::new();
+        loop {
+            if !self.maybe_applied() {
+                self.attempted = Instant::now();
+            }
+            let (answer, lines) = self.race(request, reading).await?;
+            self.reach = Reach::Sent;
+            if !self.replace_token(request, &answer, &mut refused_tokens).await {
+                return Ok((answer, lines));
+            }
         }
-        self.race(request, reading).await.inspect(|_| self.reach = Reach::Sent)
     }
 
     /// Turns to a node that answers and sees most members. One that does not see them has not failed, so it still gets the
@@ -345,7 +367,7 @@ impl Attempts {
 
     async fn ask(&self, request: &Request, sending: &Sending, silence: Duration) -> Result<(Answer, Lines)> {
         let endpoint = self.endpoint(sending.node);
-        let authorization = self.client.authorization(endpoint)?;
+        let authorization = self.client.authorization(endpoint, self.token.as_deref())?;
         let key = self.idempotency_key.as_deref().filter(|_| request.is_write);
         let age =
             key.filter(|_| sending.is_hedge || self.maybe_applied()).map(|_| milliseconds(self.attempted.elapsed()));

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::attempts::{Limit, Patience};
+use crate::credentials::token_file::checked;
 use crate::hedging::Hedging;
 use crate::http::transport::Transport;
-use crate::routing::Router;
+use crate::routing::{Router, Routing};
 use crate::series::IdleSeries;
-use crate::{Answer, Attempts, Authorities, Endpoint, Error, Lines, Request, Result};
+use crate::{Answer, Attempts, Authorities, Endpoint, Error, Lines, Request, Result, TokenFile};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A node's own deadline, and a second.
@@ -22,11 +23,15 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(6);
 const STREAM_WAIT: Duration = Duration::from_secs(15);
 /// How long an endpoint that has failed is not preferred.
 const AVOIDED_FOR: Duration = Duration::from_secs(60);
-/// Largest file with a token.
-const TOKEN_FILE_BYTES_MAX: u64 = 64 << 10;
 
-type Tokens = Box<dyn Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync>;
+type TokenOf = Box<dyn Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync>;
 type OnWarning = Box<dyn Fn(&str) + Send + Sync>;
+
+/// Where the access token of a request comes from.
+enum Tokens {
+    Function(TokenOf),
+    File(TokenFile),
+}
 
 /// A client for one cluster. Its clones are cheap, and share the connections and the table of owners.
 #[derive(Clone)]
@@ -59,8 +64,8 @@ pub struct Builder {
     endpoints: Vec<Endpoint>,
     authorities: Option<Authorities>,
     on_warning: OnWarning,
-    tokens: Tokens,
-    is_routing: bool,
+    tokens: Result<Tokens>,
+    routing: Routing,
     is_hedging: bool,
 }
 
@@ -184,10 +189,16 @@ impl Client {
         order
     }
 
-    /// The value of `Authorization` for a node.
-    pub(crate) fn authorization(&self, endpoint: &Endpoint) -> Result<Option<String>> {
-        let token = (self.shared.tokens)(endpoint).map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
-        Ok(token.map(|token| format!("Bearer {token}")))
+    pub(crate) fn token_file(&self) -> Option<&TokenFile> {
+        if let Tokens::File(file) = &self.shared.tokens { Some(file) } else { None }
+    }
+
+    /// The value of `Authorization` for a node. `of_file` is the token that the attempt has taken from the token file.
+    pub(crate) fn authorization(&self, endpoint: &Endpoint, of_file: Option<&str>) -> Result<Option<String>> {
+        let bearer = |token: &str| format!("Bearer {token}");
+        let Tokens::Function(token_of) = &self.shared.tokens else { return Ok(of_file.map(bearer)) };
+        let token = token_of(endpoint).map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
+        Ok(token.as_deref().map(bearer))
     }
 }
 
@@ -205,9 +216,9 @@ impl Builder {
         Self {
             endpoints,
             authorities: None,
-            tokens: Box::new(|_| Ok(None)),
+            tokens: Ok(Tokens::Function(Box::new(|_| Ok(None)))),
             on_warning: Box::new(|_| {}),
-            is_routing: true,
+            routing: Routing::IfEndpointsAreMembers,
             is_hedging: true,
         }
     }
@@ -220,7 +231,7 @@ impl Builder {
     }
 
     /// Reads what the command line reads: `RONDO_ENDPOINT` (default `http://127.0.0.1:7700`), `RONDO_CA_FILE`, and
-    /// `RONDO_TOKEN_FILE` or `RONDO_TOKEN`.
+    /// `RONDO_TOKEN_FILE` or `RONDO_TOKEN`. Both files may be replaced while the client runs.
     pub fn from_env() -> Result<Self> {
         let variable = |name| std::env::var(name).ok().filter(|value| !rondo_text::trim(value).is_empty());
         let file = |name| variable(name).map(|path| PathBuf::from(path.trim_end_matches(['\r', '\n'])));
@@ -228,8 +239,11 @@ impl Builder {
         let mut builder = Self::parse(&variable("RONDO_ENDPOINT").unwrap_or_else(|| "127.0.0.1:7700".into()))?;
         builder.authorities =
             file("RONDO_CA_FILE").map(Authorities::of_file).transpose().map_err(of("RONDO_CA_FILE"))?;
-        let token = file("RONDO_TOKEN_FILE").as_deref().map(read_token).transpose().map_err(of("RONDO_TOKEN_FILE"))?;
-        Ok(token.or_else(|| variable("RONDO_TOKEN")).iter().fold(builder, |builder, token| builder.token(token)))
+        Ok(match (file("RONDO_TOKEN_FILE"), variable("RONDO_TOKEN")) {
+            (Some(path), _) => builder.shared_token_file(TokenFile::open(path).map_err(of("RONDO_TOKEN_FILE"))?),
+            (None, Some(token)) => builder.token(&token),
+            (None, None) => builder,
+        })
     }
 
     /// Sets the access token.
@@ -238,12 +252,24 @@ impl Builder {
         self.tokens(move |_| Ok(Some(token.clone()?)))
     }
 
-    /// Sets a function that gives the access token for each request to a node, or the reason not to send the request.
-    pub fn tokens(self, of: impl Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync + 'static) -> Self {
-        Self { tokens: Box::new(of), ..self }
+    /// Takes the access token from a file, which may be replaced while the client runs. [`build`](Self::build) fails if it has none.
+    pub fn token_file(self, path: impl AsRef<Path>) -> Self {
+        let named = |error| Error::invalid(format!("{}: {error}", path.as_ref().display()));
+        Self { tokens: TokenFile::open(&path).map(Tokens::File).map_err(named), ..self }
     }
 
-    /// Sets a function that gets each `Rondo-Warning`, with which a node reports a likely mistake in a request.
+    /// Like [`token_file`](Self::token_file), for a file that several clients use.
+    pub fn shared_token_file(self, file: TokenFile) -> Self {
+        Self { tokens: Ok(Tokens::File(file)), ..self }
+    }
+
+    /// Sets a function that gives the access token for each request to a node, or the reason not to send the request.
+    pub fn tokens(self, of: impl Fn(&Endpoint) -> Result<Option<String>, String> + Send + Sync + 'static) -> Self {
+        Self { tokens: Ok(Tokens::Function(Box::new(of))), ..self }
+    }
+
+    /// Sets a function that gets each `Rondo-Warning`, with which a node reports a likely mistake in a request. It also learns
+    /// when the token in a file is refused, and the client falls back on the previous one.
     pub fn on_warning(self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self { on_warning: Box::new(report), ..self }
     }
@@ -253,9 +279,15 @@ impl Builder {
         Self { authorities: Some(authorities), ..self }
     }
 
+    /// Sends requests straight to the owners of a key, even if that bypasses a proxy or a load balancer among the endpoints. By
+    /// default, the client routes only if all endpoints are members.
+    pub fn with_routing(self) -> Self {
+        Self { routing: Routing::Always, ..self }
+    }
+
     /// Sends requests only to the endpoints, and never straight to the owners of a key.
     pub fn without_routing(self) -> Self {
-        Self { is_routing: false, ..self }
+        Self { routing: Routing::Never, ..self }
     }
 
     /// Sends a request to a second node only after the first has failed or timed out.
@@ -265,13 +297,13 @@ impl Builder {
 
     /// Creates the client. It connects when it is first used.
     pub fn build(self) -> Result<Client> {
-        let Self { endpoints, authorities, on_warning, tokens, is_routing, is_hedging } = self;
+        let Self { endpoints, authorities, on_warning, tokens, routing, is_hedging } = self;
         if endpoints.is_empty() {
             return Err(Error::invalid("there is no endpoint"));
         }
         let of_system = || endpoints.iter().any(Endpoint::is_tls).then(Authorities::of_system);
         let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;
-        let (failed, router) = (vec![None; endpoints.len()].into(), is_routing.then(Router::default));
+        let (failed, router) = (vec![None; endpoints.len()].into(), Router::new(routing));
         let (retries, series, lacked_receipts) = Default::default();
         let shared = Shared {
             endpoints,
@@ -284,7 +316,7 @@ impl Builder {
             series,
             lacked_receipts,
             on_warning,
-            tokens,
+            tokens: tokens?,
         };
         let patience = Patience {
             limit: Limit::Within(TIMEOUT),
@@ -295,15 +327,4 @@ impl Builder {
         };
         Ok(Client { shared: shared.into(), patience, preferred: None, is_restoring: false })
     }
-}
-
-/// Reads the access token in a file.
-pub fn read_token(file: &Path) -> Result<String> {
-    let text = rondo_text::read_file(file, TOKEN_FILE_BYTES_MAX).map_err(Error::invalid)?;
-    checked(&text).ok_or_else(|| Error::invalid("there is no access token in this file"))
-}
-
-fn checked(token: &str) -> Option<String> {
-    let token = rondo_text::trim(token);
-    (!token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic())).then(|| token.into())
 }

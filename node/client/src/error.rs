@@ -148,6 +148,13 @@ impl Error {
         self
     }
 
+    /// For an error inside a successful response. A 401 there means that the token was revoked during the request. It may have
+    /// been replaced, so the answer to a new request decides.
+    pub(crate) fn within_response(self) -> Self {
+        let is_revoked = self.problem().is_some_and(|problem| problem.status == 401);
+        if is_revoked { self.with_kind(ErrorKind::Unavailable) } else { self }
+    }
+
     pub(crate) fn is_busy(&self) -> bool {
         self.problem().is_some_and(|problem| problem.status == 429)
     }

@@ -10,10 +10,13 @@
 //! - **K4** No call waits for the table of owners, or for a member that has not answered before.
 //! - **K5** Every key arrives as it is, also `.` and `..`. Redirects and the proxies of the environment are not used.
 //! - **K6** A hedge is marked as a retry. A refused write is reported as certain only if both attempts have ended without effect.
+//! - **K7** A token file or a CA file is followed while the client runs. A file that is briefly empty or incomplete fails no call.
+//! - **K8** Unless it is told to, the client sends nothing around an endpoint that is no member.
 
 mod attempts;
 mod calls;
 mod client;
+mod credentials;
 mod error;
 mod hedging;
 mod http;
@@ -34,7 +37,8 @@ pub use calls::lock::{Lock, Locking};
 pub use calls::query::FieldValue;
 pub use calls::read::Head;
 pub use calls::watch::{Event, EventKind, Watching};
-pub use client::{Builder, Client, read_token};
+pub use client::{Builder, Client};
+pub use credentials::token_file::{TokenFile, read_token};
 pub use error::{Error, ErrorKind, Result};
 pub use http::endpoint::Endpoint;
 pub use http::request::{Request, encoded};

@@ -3,6 +3,7 @@
 //! Any node takes any request, so a stale table costs only a hop. Requests start the work in the background that is due,
 //! and never wait for it (K4). An idle client sends nothing.
 
+mod endpoints;
 mod member;
 
 use std::collections::HashMap;
@@ -15,14 +16,26 @@ use rondo_ring::{PartitionCount, Token};
 use tokio::runtime::Handle;
 
 use crate::{Client, Endpoint, Request};
+use endpoints::KnownMembers;
 pub(crate) use member::Member;
 
 /// The age at which the table is read again.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// The table of owners, and when to read it again.
-#[derive(Default)]
-pub(crate) struct Router(Mutex<(Option<Arc<Table>>, Option<Instant>)>);
+/// When requests go straight to the owners.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Routing {
+    IfEndpointsAreMembers,
+    Always,
+    Never,
+}
+
+pub(crate) struct Router {
+    /// The table of owners, and when it was last asked for.
+    table: Mutex<(Option<Arc<Table>>, Option<Instant>)>,
+    routing: Routing,
+    members: KnownMembers,
+}
 
 struct Table {
     partitions: PartitionCount,
@@ -33,6 +46,10 @@ struct Table {
 }
 
 impl Router {
+    pub(crate) fn new(routing: Routing) -> Option<Self> {
+        (routing != Routing::Never).then(|| Self { table: Mutex::default(), routing, members: KnownMembers::default() })
+    }
+
     /// The owners of a key that are known to answer, in the order of its preference list. A bucket with any N has a prefix
     /// of that list, so the first one owns the key in every bucket. It also leads the register and judges conditions.
     ///
@@ -45,12 +62,12 @@ impl Router {
 
     /// Some members that are known to answer, for a request that has no owner.
     pub(crate) fn spares(&self) -> Vec<Arc<Member>> {
-        let table = Handle::try_current().ok().and_then(|_| self.0.lock().0.clone());
+        let table = Handle::try_current().ok().and_then(|_| self.table.lock().0.clone());
         table.map(|table| table.usable_owners(0)).unwrap_or_default()
     }
 
     fn table(&self, client: &Client) -> Option<Arc<Table>> {
-        let (table, asked_at) = &mut *self.0.lock();
+        let (table, asked_at) = &mut *self.table.lock();
         if asked_at.is_none_or(|at| at.elapsed() >= TABLE_AGE_MAX) {
             *asked_at = Some(Instant::now());
             tokio::spawn(refresh(client.with_timeout(TABLE_AGE_MAX).failing_fast(), table.clone()));
@@ -67,9 +84,10 @@ async fn refresh(client: Client, old: Option<Arc<Table>>) {
     if old.is_some() && is_cut_off(&ring) {
         return;
     }
-    if let Some(router) = &client.shared.router {
+    let Some(router) = &client.shared.router else { return };
+    if router.routing == Routing::Always || router.members.include(&client.shared.endpoints, &ring.addresses).await {
         let table = Table::new(ring, &client, old.as_deref());
-        router.0.lock().0 = table.map(Arc::new);
+        router.table.lock().0 = table.map(Arc::new);
     }
 }
 

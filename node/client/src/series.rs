@@ -1,13 +1,20 @@
 //! Numbers a client's writes, so that nodes can forget those that it has the answer to (docs/decisions/0080-receipts.md).
 
+use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 
 use parking_lot::Mutex;
+use rondo_ring::Token;
+
+/// A row keeps a receipt for each series that has written it. So a key always uses the series of one pool, which has only as many
+/// as its keys have had writes at once.
+const POOLS: u64 = 1_024;
 
 /// Writes of which each begins after the one before it was answered at its first attempt.
 pub(crate) struct Series {
     name: u64,
     number: u32,
+    pool: u64,
 }
 
 impl Series {
@@ -17,17 +24,41 @@ impl Series {
     }
 }
 
-/// The series without a write in progress. There are at most as many as the client has had writes at once.
+/// The series without a write in progress, by pool.
 #[derive(Default)]
-pub(crate) struct IdleSeries(Mutex<Vec<Series>>);
+pub(crate) struct IdleSeries(Mutex<HashMap<u64, Vec<Series>>>);
 
 impl IdleSeries {
-    pub(crate) fn take(&self) -> Series {
-        self.0.lock().pop().unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number: 0 })
+    /// Takes a series for a write of this key. Requests without a single key share a pool.
+    pub(crate) fn take(&self, key: Option<Token>) -> Series {
+        // The lower bits differ also within a group.
+        let pool = key.map_or(POOLS, |token| token.0 % POOLS);
+        let idle = self.0.lock().get_mut(&pool).and_then(Vec::pop);
+        idle.unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number: 0, pool })
     }
 
     /// Takes a series back after a write that will not be repeated.
     pub(crate) fn give_back(&self, series: Series) {
-        self.0.lock().extend(series.number.checked_add(1).map(|number| Series { number, ..series }));
+        let next = series.number.checked_add(1).map(|number| Series { number, ..series });
+        self.0.lock().entry(series.pool).or_default().extend(next);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_keeps_its_series_while_other_keys_are_written() {
+        let idle = IdleSeries::default();
+        let round = || {
+            let taken = Vec::from_iter((0..64).map(|key| idle.take(Some(Token(key)))));
+            let names = Vec::from_iter(taken.iter().map(|series| series.name));
+            taken.into_iter().for_each(|series| idle.give_back(series));
+            names
+        };
+        assert_eq!(round(), round());
+        let [one, other] = [(); 2].map(|()| idle.take(Some(Token(0))));
+        assert!(one.name != other.name && one.number == 2, "concurrent writes of a key need a series each");
     }
 }

@@ -43,7 +43,7 @@ pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
     if let Some((_, client)) = LAST.with_borrow(Clone::clone).filter(|(known, _)| known == endpoints) {
         return Ok(client);
     }
-    let builder = Builder::new(endpoints.iter().cloned()).tokens(credentials::token).without_routing();
+    let builder = credentials::authorize(Builder::new(endpoints.iter().cloned())).without_routing();
     // A short command has measured no latency, so it would send every request twice to a slow or distant cluster.
     let builder = builder.without_hedging().on_warning(warn);
     let client = tls::given().into_iter().fold(builder, Builder::authorities).build()?;

@@ -83,10 +83,11 @@ fn place(text: &str) -> Result<String, ParseIntError> {
     Ok(numbers.collect::<Result<Vec<_>, _>>()?.join("-"))
 }
 
-/// A watch that says when it leaves a node.
+/// A watch that says when it leaves a node, and while it finds no other.
 pub(crate) fn begin(client: &Client, bucket: &str, prefix: &str) -> Watching {
     let watch = client.retrying_for(BEGIN_FOR).with_attempt_timeout(OPEN_WITHIN).watch(bucket, prefix);
-    watch.on_failover(|_| say("the node has ended the stream; going on with another one"))
+    let watch = watch.on_failover(|_| say("the node has ended the stream; going on with another one"));
+    watch.on_outage(|why| say(&format!("rondo: {why}; no changes arrive until a node answers again")))
 }
 
 /// Shows events, or runs the command for them, until the limit.

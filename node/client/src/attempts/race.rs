@@ -27,7 +27,6 @@ struct Finish {
 impl Attempts {
     /// Makes an attempt at the present node, and hedges it if it is late. The winner becomes the present node.
     pub(super) async fn race(&mut self, request: &Request, reading: Reading) -> Response {
-        self.loser_in_doubt = None;
         let first = Sending::new(self.current, self.patience.silence, reading);
         let Some(kind) = self.hedged_kind(request) else { return self.exchange_at(request, &first).await };
         let (winner, loser) = match self.run(request, kind, &first).await {

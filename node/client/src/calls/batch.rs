@@ -231,7 +231,12 @@ impl Client {
             let failure = match result.and_then(Answer::successful) {
                 Ok(answer) => {
                     *has_results = true;
+                    let open_before = count_open(slots);
                     let Some(failure) = note_results(slots, &answer.body) else { return Ok(()) };
+                    // A busy node may take only a few lines at a time.
+                    if count_open(slots) < open_before {
+                        attempts.extend();
+                    }
                     failure
                 }
                 Err(error) if has_receipts && self.refuses_receipts(&error) => continue,
@@ -242,7 +247,7 @@ impl Client {
             };
             slots.iter_mut().for_each(|slot| slot.guard_addition(has_receipts));
             give_up_overtaken(slots);
-            if !slots.iter().any(|slot| slot.is_open) {
+            if count_open(slots) == 0 {
                 return Err(attempts.last(failure, &request));
             }
             // Such a limit lets other keys through meanwhile, so it is no reason to give up.
@@ -256,6 +261,10 @@ impl Client {
 
 fn slots(lines: impl IntoIterator<Item = impl Into<BatchLine>>) -> Result<Vec<Slot>> {
     lines.into_iter().map(|line| line.into().0.map(Slot::new)).collect()
+}
+
+fn count_open(slots: &[&mut Slot]) -> usize {
+    slots.iter().filter(|slot| slot.is_open).count()
 }
 
 /// In a batch that is not divided, the repetition of a line must not come after the later lines on its key.
@@ -308,7 +317,7 @@ fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
     let answers = body.split(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]));
     for (slot, answer) in slots.iter_mut().zip(answers).filter(|(slot, _)| slot.is_open) {
         match serde_json::from_slice(answer).ok().and_then(|stored| result_of(&slot.line, stored)) {
-            Some(result) => slot.note(result, Some(body.slice_ref(answer))),
+            Some(result) => slot.note(result.map_err(Error::within_response), Some(body.slice_ref(answer))),
             // The node has ended before it could answer.
             None => slot.note(Err(Error::unanswered(Reach::Sent, "the answer to its line is missing")), None),
         }

@@ -108,7 +108,7 @@ async fn follow(mut lines: Lines, total: &mut u64) -> Result<()> {
     while let Some(text) = lines.next().await? {
         let line: Line = serde_json::from_slice(&text).map_err(Error::not_rondo)?;
         if let Some(problem) = line.error {
-            return Err(problem.into());
+            return Err(Error::from(problem).within_response());
         }
         *total = before.saturating_add(line.deleted);
         if line.end {

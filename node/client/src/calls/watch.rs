@@ -18,6 +18,9 @@ use crate::{Attempts, Client, Entry, Error, Items, Lines, Request, Result, Value
 const SILENCE: Duration = Duration::from_secs(35);
 /// A stream that ends sooner counts as a failed attempt, so that the pauses grow.
 const STEADY_AFTER: Duration = Duration::from_secs(5);
+/// An outage is reported once it has lasted this long, and then at this interval.
+const OUTAGE_AFTER: Duration = Duration::from_secs(5);
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A watch that has not begun. Its methods set options. Once it is awaited, no later write is missed.
 #[must_use = "a watch does nothing until it is awaited"]
@@ -34,6 +37,7 @@ pub struct Watching {
     watched: String,
     state: Option<WatchState>,
     on_failover: Box<dyn Fn(&Error) + Send>,
+    on_outage: Box<dyn Fn(&Error) + Send>,
 }
 
 /// What has happened.
@@ -112,6 +116,7 @@ impl Client {
             watched: format!("{}/{}", encoded(bucket), encoded(prefix)),
             state: None,
             on_failover: Box::new(|_| ()),
+            on_outage: Box::new(|_| ()),
         }
     }
 }
@@ -176,6 +181,11 @@ impl Watching {
     pub fn on_failover(self, tell: impl Fn(&Error) + Send + 'static) -> Self {
         Self { on_failover: Box::new(tell), ..self }
     }
+
+    /// Sets a function that learns why no node continues the watch: after 5 s, and then every 30 s. Events are late meanwhile.
+    pub fn on_outage(self, tell: impl Fn(&Error) + Send + 'static) -> Self {
+        Self { on_outage: Box::new(tell), ..self }
+    }
 }
 
 impl IntoFuture for Watching {
@@ -186,7 +196,7 @@ impl IntoFuture for Watching {
         Box::pin(async move {
             self.id = self.place()?;
             let attempts = Attempts::new(&self.client, &self.request);
-            let mut watch = Watch { options: self, attempts, stream: None, has_ended: false };
+            let mut watch = Watch { options: self, attempts, stream: None, report_at: None, has_ended: false };
             // The first block is a comment, with the id from which another node would go on.
             let first = watch.block().await?;
             if first.is_none() {
@@ -215,6 +225,8 @@ struct Watch {
     attempts: Attempts,
     /// The present response, and when it began.
     stream: Option<(Lines, Instant)>,
+    /// When to report that the stream is still lost. `None` until that has first happened.
+    report_at: Option<Instant>,
     /// Whether a node has said that the watch has caught up.
     has_ended: bool,
 }
@@ -229,8 +241,7 @@ impl Watch {
     async fn block(&mut self) -> Result<Option<Event>> {
         loop {
             let Some((lines, began)) = &mut self.stream else {
-                let request = self.options.request.clone().optional("Last-Event-ID", self.options.id.as_deref());
-                self.stream = Some((self.attempts.open(&request).await?, Instant::now()));
+                self.stream = Some((self.open().await?, Instant::now()));
                 continue;
             };
             let error = match read(lines).await {
@@ -244,10 +255,22 @@ impl Watch {
             if began.elapsed() > STEADY_AFTER && !self.options.is_once {
                 self.attempts.progress();
             }
-            self.stream = None;
+            (self.stream, self.report_at) = (None, Some(Instant::now() + OUTAGE_AFTER));
             (self.options.on_failover)(&error);
             self.attempts.failed(error).await?;
         }
+    }
+
+    async fn open(&mut self) -> Result<Lines> {
+        let request = self.options.request.clone().optional("Last-Event-ID", self.options.id.as_deref());
+        let (report_at, tell) = (&mut self.report_at, &mut self.options.on_outage);
+        let report = move |error: &Error| {
+            if report_at.is_some_and(|time| time <= Instant::now()) {
+                *report_at = Some(Instant::now() + OUTAGE_INTERVAL);
+                tell(error);
+            }
+        };
+        self.attempts.open_reporting(&request, report).await
     }
 
     fn event(&mut self, Block { id, resume, kind, data }: Block) -> Result<Option<Event>> {

@@ -16,7 +16,7 @@ use tokio::task::LocalSet;
 use super::connection::{Connection, NoAnswer, ReadResponse};
 use super::mix::Operation;
 use super::open_loop::OpenLoop;
-use super::requests::{Recipe, Requests, Series};
+use super::requests::{IdleSeries, Recipe, Requests};
 use super::tally::{Done, Tally};
 use crate::terminal::failure::Failure;
 
@@ -114,6 +114,7 @@ struct Shared {
     done: AtomicU64,
     /// Number of repeats that are left.
     repeats: AtomicI64,
+    series: IdleSeries,
 }
 
 impl View {
@@ -162,7 +163,7 @@ fn not_started(error: std::io::Error) -> Failure {
 pub(crate) async fn start(run: Run) -> Result<Running, Failure> {
     let open_loop = run.open_loop();
     let (issued, done, repeats) = (AtomicU64::new(0), AtomicU64::new(0), AtomicI64::new(run.repeats));
-    let shared = Arc::new(Shared { run, open_loop, issued, done, repeats });
+    let shared = Arc::new(Shared { run, open_loop, issued, done, repeats, series: IdleSeries::new() });
     let (begin_sender, begin) = watch::channel(None);
     let (mut opened, mut ends) = (Vec::new(), Vec::new());
     for thread in 0..shared.run.threads {
@@ -232,8 +233,19 @@ async fn work(
 
 /// A connection with the requests for its node.
 struct Way {
+    endpoint: Endpoint,
     requests: Requests,
+    built_at: Instant,
     connection: Connection,
+}
+
+impl Way {
+    /// Builds the constant parts of the requests again from time to time, because the token file may have been replaced.
+    fn refresh(&mut self, recipe: &Recipe, now: Instant) {
+        if now - self.built_at >= Duration::from_secs(1) {
+            (self.requests, self.built_at) = (Requests::new(recipe, &self.endpoint), now);
+        }
+    }
 }
 
 /// Sends one request at a time.
@@ -241,7 +253,6 @@ struct Client {
     shared: Arc<Shared>,
     /// One for each target of the routes, or a single one without routes.
     ways: Vec<Way>,
-    series: Series,
     random: SmallRng,
     tally: Rc<RefCell<Tally>>,
 }
@@ -251,12 +262,13 @@ impl Client {
         let run = &shared.run;
         let own = std::slice::from_ref(&run.targets[number % run.targets.len()]);
         let way = |target: &Target| Way {
+            endpoint: target.endpoint.clone(),
             requests: Requests::new(&run.recipe, &target.endpoint),
+            built_at: Instant::now(),
             connection: Connection::new(&target.endpoint, target.address, run.timeout),
         };
         Self {
             ways: run.recipe.routes.as_ref().map_or(own, |routes| &routes.targets).iter().map(way).collect(),
-            series: Series::new(),
             random: SmallRng::seed_from_u64(run.seed.wrapping_add(number as u64)),
             shared,
             tally,
@@ -270,12 +282,15 @@ impl Client {
             key.clear();
             recipe.keys.write(recipe.keys.pick(number, &mut self.random), &mut key);
             let way = recipe.routes.as_ref().map_or(0, |routes| routes.target_of(&recipe.bucket, &key));
+            let mut series = recipe.has_idempotency_keys.then(|| self.shared.series.take(&key));
             let operation =
-                self.ways[way].requests.write(recipe, &key, &mut self.series, &mut self.random, &mut request);
+                self.ways[way].requests.write(recipe, &key, series.as_mut(), &mut self.random, &mut request);
             let started = Instant::now();
             let due = due.unwrap_or(started);
             let result = self.exchange(way, &request).await;
             let ended = Instant::now();
+            series.into_iter().for_each(|series| self.shared.series.give_back(&key, series));
+            self.ways[way].refresh(&self.shared.run.recipe, ended);
             let done = Done {
                 operation,
                 sent_bytes: request.len(),

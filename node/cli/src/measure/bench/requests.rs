@@ -4,15 +4,20 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
 
 use http::Method;
+use parking_lot::Mutex;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rondo_client::{Endpoint, Request};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::keys::Keys;
 use super::mix::{Mix, Operation};
 use super::routes::Routes;
 use super::values::Values;
 use crate::connection::credentials;
+
+/// The number of pools of series, as in the client libraries.
+const POOLS: usize = 1_024;
 
 /// What all requests of a run share.
 #[derive(Debug)]
@@ -46,7 +51,7 @@ struct Head {
     last: Vec<u8>,
 }
 
-/// The writes of one connection, which follow each other like those of a series in a client library.
+/// Writes that follow each other, as in a client library.
 #[derive(Debug)]
 pub(crate) struct Series {
     /// Not from the seed, or the nodes would take a later run for a repetition.
@@ -54,8 +59,30 @@ pub(crate) struct Series {
     writes: u32,
 }
 
-impl Series {
+/// The series without a write in progress. A key always uses those of one pool, so that its row keeps few receipts.
+#[derive(Debug)]
+pub(crate) struct IdleSeries(Vec<Mutex<Vec<Series>>>);
+
+impl IdleSeries {
     pub(crate) fn new() -> Self {
+        Self(std::iter::repeat_with(Mutex::default).take(POOLS).collect())
+    }
+
+    pub(crate) fn take(&self, key: &[u8]) -> Series {
+        self.pool(key).lock().pop().unwrap_or_else(Series::new)
+    }
+
+    pub(crate) fn give_back(&self, key: &[u8], series: Series) {
+        self.pool(key).lock().push(series);
+    }
+
+    fn pool(&self, key: &[u8]) -> &Mutex<Vec<Series>> {
+        &self.0[xxh3_64(key) as usize % POOLS]
+    }
+}
+
+impl Series {
+    fn new() -> Self {
         Self { name: RandomState::new().hash_one(0), writes: 0 }
     }
 
@@ -104,12 +131,13 @@ impl Requests {
         }
     }
 
-    /// Replaces the content of `out` with a request for this key. Returns its operation.
+    /// Replaces the content of `out` with a request for this key. A write in a series gets an `Idempotency-Key`. Returns the
+    /// operation.
     pub(crate) fn write(
         &self,
         recipe: &Recipe,
         key: &[u8],
-        series: &mut Series,
+        series: Option<&mut Series>,
         random: &mut SmallRng,
         out: &mut Vec<u8>,
     ) -> Operation {
@@ -125,7 +153,7 @@ impl Requests {
         out.extend_from_slice(&head.before_key);
         out.extend_from_slice(key);
         out.extend_from_slice(&head.after_key);
-        if recipe.has_idempotency_keys && !matches!(operation, Operation::Get | Operation::List) {
+        if let Some(series) = series.filter(|_| !matches!(operation, Operation::Get | Operation::List)) {
             series.write_headers(out);
         }
         out.extend_from_slice(&head.last);
@@ -162,7 +190,7 @@ mod tests {
         let (endpoint, mut random) = ("h:7700".parse().unwrap(), SmallRng::seed_from_u64(1));
         let mut text = |mix: &str| {
             let (recipe, mut out) = (recipe(mix), b"old".to_vec());
-            Requests::new(&recipe, &endpoint).write(&recipe, b"002", &mut Series::new(), &mut random, &mut out);
+            Requests::new(&recipe, &endpoint).write(&recipe, b"002", None, &mut random, &mut out);
             out
         };
         assert_eq!(text("get"), b"GET /v1/kv/b/002 HTTP/1.1\r\nHost: h:7700\r\nRondo-R: 1\r\n\r\n");
@@ -176,7 +204,7 @@ mod tests {
         let (requests, mut out) = (Requests::new(&keyed, &endpoint), Vec::new());
         let mut series = Series { name: 0xab, writes: 0 };
         for headers in ["0", "1\r\nIdempotency-Series: ab:1"] {
-            requests.write(&keyed, b"002", &mut series, &mut random, &mut out);
+            requests.write(&keyed, b"002", Some(&mut series), &mut random, &mut out);
             let end = format!("Idempotency-Key: 00000000000000ab000000000000000{headers}\r\nContent-Length: 0\r\n\r\n");
             assert!(out.ends_with(end.as_bytes()), "{}", String::from_utf8_lossy(&out));
         }
