@@ -2,6 +2,7 @@
 //!
 //! The entries have numbers for names, and a new token takes the place of a revoked one.
 
+mod expiry;
 pub(crate) mod revocations;
 
 use std::collections::{HashMap, HashSet};
@@ -136,6 +137,8 @@ pub struct Sender {
     pub in_flight: InFlight,
     /// When the audit log last noted that this sender reads a backup, in µs since the process started.
     noted_us: AtomicU64,
+    /// When this node last saw the token, in seconds since 1970. 0: not since it started.
+    used_s: AtomicU64,
 }
 
 /// What requests hold of the limits of a node.
@@ -160,8 +163,8 @@ pub struct InFlight {
 impl Sender {
     fn new(name: String, grant: Grant, hash: [u8; 32]) -> Arc<Self> {
         let rate = RateLimits::new(&grant.limits);
-        let (is_revoked, in_flight, noted_us) = Default::default();
-        Arc::new(Self { name, grant, hash, is_revoked, rate, in_flight, noted_us })
+        let (is_revoked, in_flight, noted_us, used_s) = Default::default();
+        Arc::new(Self { name, grant, hash, is_revoked, rate, in_flight, noted_us, used_s })
     }
 
     /// The token as a backup has it.
@@ -283,6 +286,7 @@ impl AccessTokens {
         let mut candidates = known.get(&key(&hash)).into_iter().chain(of_files.iter());
         let found = candidates.find(|sender| sender.hash.ct_eq(&hash).into());
         let found = found.filter(|sender| !sender.is_revoked.load(Ordering::Relaxed)).ok_or(TokenRefused::Unknown)?;
+        found.note_use(now_s);
         let has_expired = found.grant.expires_s.is_some_and(|expires_s| expires_s <= now_s);
         if has_expired { Err(TokenRefused::Expired) } else { Ok(found.clone()) }
     }

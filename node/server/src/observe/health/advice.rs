@@ -41,6 +41,9 @@ pub(super) fn shown(advice: &Advice, may_know: impl Fn(Subject<'_>) -> bool) -> 
         Some(Subject::Key { .. }) => "a key that this access token may not read is very large, or was damaged",
         Some(Subject::Group { .. }) => "a group that this access token may not read is far larger than its share",
         Some(Subject::Index { .. }) => "an index of another bucket is being built",
+        Some(Subject::Token) => {
+            "an access token that is in use expires soon, or has expired; an administrator sees its name"
+        }
         None => &advice.problem,
     };
     Advice { problem: problem.into(), ..advice.clone() }

@@ -98,6 +98,7 @@ impl Reporter {
         }));
         advice.extend(self.troubled_keys(&this));
         advice.extend(self.unfinished_indexes(&this));
+        advice.extend(self.parts.tokens.expiry_advice(self.parts.store.clock().now_us() / 1_000_000));
         advice.extend(self.parts.usage.large_groups().iter().map(|group| large_group(&this, group)));
         advice.extend(kept_documents(&view, &this, &store));
         advice.extend(self.wrong_clock(&this));
