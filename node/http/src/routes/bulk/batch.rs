@@ -10,6 +10,7 @@ mod run;
 mod width;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
@@ -53,6 +54,9 @@ struct BatchRequest {
     /// The trace that every operation carries to the other nodes.
     trace: Option<Arc<Trace>>,
     client: Client,
+    /// The request has counted towards the rate limit of its token, which pays for one line. Otherwise requests could use up a
+    /// low limit, and no line would ever pass.
+    has_paid_line: AtomicBool,
     _admitted: Permit,
     _held: Permit,
 }
@@ -97,6 +101,7 @@ impl BatchRequest {
             request_id,
             trace,
             client,
+            has_paid_line: AtomicBool::new(true),
             _admitted: admitted,
             _held: held,
         })

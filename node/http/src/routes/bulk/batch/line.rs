@@ -1,10 +1,11 @@
 //! One line of a batch. It becomes the same read or write as a single request, so that the same rules apply.
 
+use std::sync::atomic::Ordering;
+
 use rondo_coordinator::Failure;
 use rondo_lines::batch::Line;
 
 use crate::admission::Class;
-use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::content_negotiation::ResponseFormat;
 pub(super) use crate::routes::bulk::line::{ObjectName, Parsed, name};
@@ -55,21 +56,23 @@ pub(super) async fn answer(
 }
 
 /// A line needs the access of a request of its own, and counts like one.
-fn check_access(state: &HttpState, line: &Line, client: &Client) -> Result<(), Problem> {
-    client.confirm(state)?;
-    check_scopes(line, client)?;
-    state.admit(Class::TokenRate, client).map(drop)
+fn check_access(state: &HttpState, line: &Line, batch: &BatchRequest) -> Result<(), Problem> {
+    batch.client.confirm(state)?;
+    check_scopes(line, &batch.client)?;
+    let is_paid = batch.has_paid_line.swap(false, Ordering::Relaxed);
+    state.admit(if is_paid { Class::Free } else { Class::TokenRate }, &batch.client).map(drop)
 }
 
 async fn carry_out(
     state: &HttpState,
-    BatchRequest { client, expired_puts, absent_etag, .. }: &BatchRequest,
+    batch: &BatchRequest,
     line: Line,
     line_name: LineName,
     weight: &Weight,
     timing: &mut RequestTiming,
 ) -> Result<Reply, Problem> {
-    check_access(state, &line, client)?;
+    check_access(state, &line, batch)?;
+    let BatchRequest { client, expired_puts, absent_etag, .. } = batch;
     let has_spare_room = matches!(weight, Weight::Extra(_));
     let _admitted = state.admit(if has_spare_room { Class::Free } else { Class::Request }, client)?;
     // The batch as a whole counts among the uploads. Its lines do not count again.
