@@ -22,7 +22,11 @@ tests:
       - {series: 'rondo_check_failing{job="a", instance="n1", check="backup_age"}', values: "0x162 1x38"}
       - {series: 'rondo_check_failing{job="a", instance="n2", check="backup_age"}', values: "0x200"}
       - {series: 'rondo_check_failing{job="b", instance="n1", check="backup"}', values: "0x156 1x44"}
+      - {series: 'rondo_check_failing{job="a", instance="n2", check="backup_consistency"}', values: "0x6 1x194"}
     promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RondoBackupInconsistent", alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{labels: '{job="a"}', value: 1}]
       - expr: count by (job) (ALERTS{alertname="RondoBackupFails"})
         eval_time: 28h
         exp_samples: [{labels: '{job="b"}', value: 1}]

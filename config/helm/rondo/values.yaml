@@ -160,7 +160,7 @@ backup:
   # A PersistentVolumeClaim to use instead of the destination. It is mounted at /backups, with a folder for each release's full name.
   existingClaim: ""
   keep: 48
-  # Whether transactions wait during the copy, so that a backup has each one whole or not at all.
+  # Whether the Job fails if its backup is not consistent. Backups are consistent without this, unless nodes fail.
   holdTransactions: false
   # Public keys of age to which the backups are encrypted.
   encryptTo: []

@@ -106,6 +106,9 @@ impl Register {
             (Leading::Proposing { .. }, RegisterEvent::Proposed(Err(refused))) => {
                 self.on_refused(refused, now, actions);
             }
+            // An election waits for this node's own promise. If its disk hangs, another owner must lead (C21).
+            (Leading::Electing, RegisterEvent::Wake) if self.plan.steps_down(view) => self.pause(now, 0, actions),
+            (Leading::Electing, RegisterEvent::Wake) => self.watch_own_disk(now, actions),
             (Leading::Electing, RegisterEvent::Elected(Ok(()))) => {
                 self.plan = plan(&self.request, view);
                 if self.plan.owns() { self.propose(None, actions) } else { self.pause(now, 0, actions) }
@@ -391,6 +394,13 @@ impl Register {
         }
         self.enter(Step::Leading(Leading::Electing));
         actions.push(RegisterAction::Elect { step: self.number, above: self.outvoted_by });
+        self.watch_own_disk(now, actions);
+    }
+
+    fn watch_own_disk(&self, now: Now, actions: &mut RegisterActions) {
+        if let Some(delay) = self.plan.scope.view.failover_delay().filter(|_| !mutant("awaits its own promise")) {
+            actions.push(RegisterAction::WakeAt((now + delay).min(self.request.deadline)));
+        }
     }
 
     /// Notes the round that an owner has promised to another leader.

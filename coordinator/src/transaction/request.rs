@@ -147,6 +147,11 @@ impl TransactionRequest {
         self.lines.iter().filter(|line| locks(line)).map(|line| line.key.clone()).collect()
     }
 
+    /// Whether it has a line that changes its key.
+    pub fn writes(&self) -> bool {
+        self.kind() == Kind::Writes
+    }
+
     pub(super) fn kind(&self) -> Kind {
         if self.lines.iter().all(Line::reads) {
             return Kind::Reads;

@@ -1,6 +1,7 @@
 //! What `rondo backup` and the nodes tell each other (docs/decisions/0037-backups.md).
 
 mod marks;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use marks::{Hold, Marks, MarksRequest, Transactions};
+pub use snapshot::{Snapshot, SnapshotAnswer, SnapshotRequest};
 
 /// Media type of a [`PageRequest`] and a [`Page`].
 pub const PAGE_TYPE: &str = "application/vnd.rondo.backup";
@@ -35,6 +37,9 @@ pub struct PageRequest {
     /// The [regions to do without](Gaps::absent_regions). They follow the other fields, where earlier releases ignore them.
     #[serde(skip)]
     pub without: Vec<String>,
+    /// The id of the [`Snapshot`] from which to take the keys of linearizable buckets. It follows the regions.
+    #[serde(skip)]
+    pub snapshot: Option<u64>,
 }
 
 impl PageRequest {
@@ -45,15 +50,15 @@ impl PageRequest {
 
     /// Encodes the request of a client.
     pub fn encode(&self) -> Vec<u8> {
-        encode(&(self, &self.without))
+        encode(&(self, &self.without, self.snapshot))
     }
 
     /// Decodes the request of a client. It reads the lengths first, because a row takes up to eight times its encoding.
     pub fn decode_bounded(bytes: &[u8]) -> Option<Self> {
         let (_source, after, known): (Option<u128>, &[u8], usize) = postcard::from_bytes(bytes).ok()?;
         let is_bounded = after.len() <= Self::AFTER_BYTES_MAX && known <= Self::KNOWN_MAX;
-        let (request, without) = is_bounded.then(|| decode_with_regions(bytes))??;
-        Some(Self { without, ..request })
+        let (request, without, rest) = is_bounded.then(|| decode_with_regions(bytes))??;
+        Some(Self { without, snapshot: decode(rest).flatten(), ..request })
     }
 }
 
@@ -69,17 +74,18 @@ pub struct SurveyRequest {
 impl SurveyRequest {
     /// Decodes the request of a client.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        decode_with_regions(bytes).map(|(partitions, without)| Self { partitions, without })
+        decode_with_regions(bytes).map(|(partitions, without, _)| Self { partitions, without })
     }
 }
 
-/// Decodes a request and the names of regions behind it. That of an earlier release has none.
-fn decode_with_regions<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Vec<String>)> {
+/// Decodes a request and the names of regions behind it, and returns the remaining bytes. That of an earlier release has no names.
+fn decode_with_regions<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, Vec<String>, &[u8])> {
     /// Maximum size of the names.
     const BYTES_MAX: usize = 4 << 10;
     match postcard::take_from_bytes(bytes).ok()? {
-        (request, []) => Some((request, Vec::new())),
-        (request, rest) => Some((request, (rest.len() <= BYTES_MAX).then(|| decode(rest))??)),
+        (request, []) => Some((request, Vec::new(), &[])),
+        (_, rest) if rest.len() > BYTES_MAX => None,
+        (request, rest) => postcard::take_from_bytes(rest).ok().map(|(names, rest)| (request, names, rest)),
     }
 }
 
@@ -141,20 +147,28 @@ pub struct Page {
     /// Whether a row is the committed primary of a transaction, whose other keys may lack their new versions. It follows the digest.
     #[serde(skip)]
     pub has_commit: bool,
+    /// Whether its keys of linearizable buckets are from the [snapshot](PageRequest::snapshot) that was asked for. It comes last.
+    #[serde(skip)]
+    pub is_from_snapshot: bool,
 }
 
 impl Page {
     /// Encodes the page with its digest.
     pub fn encode(&self) -> Vec<u8> {
         // Other pages keep the bytes of earlier releases.
-        if self.has_commit { encode(&(self, self.digest, true)) } else { encode(&(self, self.digest)) }
+        match (self.has_commit, self.is_from_snapshot) {
+            (has_commit, true) => encode(&(self, self.digest, has_commit, true)),
+            (true, false) => encode(&(self, self.digest, true)),
+            (false, false) => encode(&(self, self.digest)),
+        }
     }
 
     /// Decodes a page. That of an earlier release has no digest.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (page, rest) = postcard::take_from_bytes(bytes).ok()?;
         let (digest, rest) = postcard::take_from_bytes(rest).unwrap_or((None, &[][..]));
-        Some(Self { digest, has_commit: decode(rest).unwrap_or_default(), ..page })
+        let (has_commit, rest) = postcard::take_from_bytes(rest).unwrap_or((false, &[][..]));
+        Some(Self { digest, has_commit, is_from_snapshot: decode(rest).unwrap_or_default(), ..page })
     }
 }
 
@@ -175,7 +189,8 @@ pub struct Surveyed {
 #[serde(deny_unknown_fields)]
 pub struct BackupFinding {
     /// `restored`: the data is from another cluster's backup. `foreign`: a backup was refused, because its place is another
-    /// cluster's. `plain`: a backup without encryption was written beside encrypted ones.
+    /// cluster's. `plain`: a backup without encryption was written beside encrypted ones. `inconsistent`: the last backup may have half of a
+    /// transaction.
     pub finding: Finding,
 }
 
@@ -188,6 +203,7 @@ pub enum Finding {
     Restored,
     Foreign,
     Plain,
+    Inconsistent,
 }
 
 /// A row of a page.
@@ -314,7 +330,7 @@ pub struct ListedBackup {
     /// What it lacks, because regions were out of reach, as text for people. Absent if it lacks nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lacks: Option<String>,
-    /// `whole`: it has each transaction whole or not at all. `maybe-split`: it may have half of one. Absent if the cluster had
+    /// `whole`: it is consistent. `maybe-split`: it may have half of a transaction. Absent if the cluster had
     /// seen no transaction.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Transactions")]
@@ -351,7 +367,7 @@ mod tests {
     #[test]
     fn the_regions_to_do_without_follow_what_earlier_releases_send() {
         let (partitions, without) = (3..9, vec!["eu".to_owned()]);
-        let page = PageRequest { without: without.clone(), ..PageRequest::default() };
+        let page = PageRequest { without: without.clone(), snapshot: Some(7), ..PageRequest::default() };
         assert_eq!(PageRequest::decode_bounded(&page.encode()), Some(page));
         let survey = SurveyRequest { partitions: partitions.clone(), without };
         assert_eq!(
@@ -368,9 +384,9 @@ mod tests {
     fn a_page_comes_back_as_it_was() {
         let rows = vec![PageRow::Known((1, u64::MAX)), PageRow::New(Bytes::from("key"), Bytes::from("envelope"))];
         let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
-        let page =
-            Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets, digest: Some(7), has_commit: true };
-        let earlier = Some(Page { digest: None, has_commit: false, ..page.clone() });
+        let earlier = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets, ..Page::default() };
+        let page = Page { digest: Some(7), has_commit: true, is_from_snapshot: true, ..earlier.clone() };
+        let earlier = Some(earlier);
         assert_eq!([decode(&page.encode()), Page::decode(&encode(&page))], [earlier.clone(), earlier]);
         assert_eq!(Page::decode(&page.encode()), Some(page));
         assert_eq!(decode::<Page>(b""), None);

@@ -67,5 +67,5 @@ async fn unfit(
     }
     verifier.ledger.expire_share(&catalogue.chain(&manifest.name).unwrap_or_default());
     let damage = verifier.damage(catalogue, &manifest.name, options.depth).await?;
-    Ok(damage.first().map(|damage| format!("is not whole ({damage})")))
+    Ok(damage.first().map(|damage| format!("is damaged ({damage})")))
 }

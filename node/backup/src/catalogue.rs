@@ -24,7 +24,7 @@ const CONTINUED_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// The state of a backup.
 #[derive(Debug)]
 pub enum State {
-    /// The backup has a manifest. Only a [`Verifier`](crate::Verifier) can tell whether it is whole.
+    /// The backup has a manifest. Only a [`Verifier`](crate::Verifier) can tell whether it is intact.
     Complete(Box<Manifest>),
     /// The backup has no manifest. It is running, or was interrupted. `None`: its plan cannot be read.
     Interrupted(Option<Plan>),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
-use rondo_api::backup::{Finding, Gaps, LiveCount, PageRequest, RowId, Transactions};
+use rondo_api::backup::{Finding, Gaps, LiveCount, PageRequest, RowId, Snapshot, Transactions};
 
 use crate::index::Index;
 use crate::pace::Pace;
@@ -18,7 +18,7 @@ use crate::survey::Survey;
 use crate::transactions::Witness;
 use crate::{
     BackupName, BackupReader, BackupWriter, Catalogue, Depth, Error, Manifest, PartitionWriter, Plan, Recipients,
-    Target, Verifier, base,
+    Target, Verifier, base, snapshot,
 };
 
 /// Maximum number of partitions that are copied at the same time.
@@ -27,6 +27,9 @@ const PARTITIONS_MAX: usize = 2;
 const CLOCK_GAP_MAX: SignedDuration = SignedDuration::from_secs(30);
 /// Pause before the next name is tried. Each second has one.
 const NAME_PAUSE: Duration = Duration::from_millis(100);
+
+const SNAPSHOT_LOST: &str = "continuing without the snapshot of the linearizable buckets: too few members still hold it, \
+    because they have restarted, left or run short of disk space";
 
 /// What to copy, and how.
 #[derive(Debug, Default)]
@@ -47,10 +50,8 @@ pub struct CopyOptions {
     pub depth: Depth,
     /// `None`: nothing is encrypted.
     pub encrypt_to: Option<Recipients>,
-    /// `None`: the copy rests for as long as it works, unless it holds transactions.
+    /// `None`: the copy rests for as long as it works.
     pub mib_per_second: Option<u32>,
-    /// Whether transactions that write must wait while the rows are copied.
-    pub holds_transactions: bool,
 }
 
 /// An earlier backup.
@@ -76,8 +77,17 @@ struct Copy<'a> {
     /// What the earlier backup holds, by bucket, without the partitions that this one has itself.
     shared: &'a Mutex<BTreeMap<String, LiveCount>>,
     pace: Mutex<Pace>,
+    seen: &'a Seen,
+    snapshot: Option<&'a Snapshot>,
+}
+
+/// What the pages have shown about transactions.
+#[derive(Default)]
+struct Seen {
     /// Whether a page had the committed primary of a transaction.
-    has_commit: &'a AtomicBool,
+    has_commit: AtomicBool,
+    /// Whether a page was not from the snapshot.
+    has_left_snapshot: AtomicBool,
 }
 
 /// Makes a backup in the target of the verifier.
@@ -88,23 +98,33 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     check_place(source, &verifier.target, &catalogue, &options, &gaps).await?;
     let earlier = base::choose(source, verifier, &catalogue, &options, &gaps).await?;
     let base = earlier.as_ref().map(BackupReader::manifest);
-    let writer = begin(source, &verifier.target, &catalogue, base, &options, &gaps).await?;
+    let mut witness = Witness::begin(source).await?;
+    let writer = begin(source, &verifier.target, &catalogue, base, &options, &gaps, &witness).await?;
+    // This follows the choice of the name, which promises all earlier writes.
+    let needs_snapshot = witness.has_seen_any() && !gaps.lacks_buckets();
+    let snapshot = if needs_snapshot { snapshot::take(source).await? } else { None };
+    if snapshot.is_none() {
+        witness.settle(source).await?;
+    }
     source.copied(writer.live());
     let shared = base.iter().flat_map(|base| &base.buckets).map(|(name, bucket)| (name.clone(), bucket.live));
-    let (shared, has_commit) = (Mutex::new(shared.collect::<BTreeMap<_, _>>()), AtomicBool::new(false));
+    let (shared, seen) = (Mutex::new(shared.collect::<BTreeMap<_, _>>()), Seen::default());
     let is_continued = writer.missing().len() < usize::from(writer.partitions());
     let copying = async {
+        // This follows the snapshot, so that the owners catch up with all that it has.
+        let mut survey = Survey::take(source, &options, &gaps).await?;
+        snapshot.iter().for_each(|snapshot| survey.limit_to(snapshot, &gaps));
         let copy = Copy {
             verifier: &*verifier,
-            // This follows the choice of the name, which promises all earlier writes.
-            survey: Survey::take(source, &options, &gaps).await?,
+            survey,
             waiting: Mutex::new((0..writer.partitions()).collect()),
             missing: writer.missing(),
             shared: &shared,
-            pace: Pace::new(options.mib_per_second.or(options.holds_transactions.then_some(u32::MAX))).into(),
+            pace: Pace::new(options.mib_per_second).into(),
             earlier: earlier.as_ref(),
             writer: &writer,
-            has_commit: &has_commit,
+            seen: &seen,
+            snapshot: snapshot.as_ref(),
         };
         // A region may have gone away since the beginning.
         if let Some(known) = &mut definitions.gaps {
@@ -113,7 +133,8 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
         let pages = |reader| Pages { source, reader, without: &gaps.absent_regions };
         try_join_all((0..PARTITIONS_MAX).map(|reader| copy.work(pages(reader)))).await.map(drop)
     };
-    let witness = Witness::of(source, options.holds_transactions.then(|| writer.run()), copying).await?;
+    snapshot::keep_during(source, snapshot.as_ref(), copying).await?;
+    witness.end(source).await?;
     // The backup can have rows of buckets that were made meanwhile, and of those that were dropped and reset.
     let latest = source.definitions().await?;
     add_gaps(definitions.gaps.get_or_insert_default(), latest.gaps);
@@ -129,7 +150,10 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     let finished = Timestamp::now().strftime("%FT%TZ").to_string();
     // The marks say nothing of the rows that an earlier run has copied, nor of those that the backup lacks.
     let is_witnessed = !is_continued && definitions.gaps.as_ref().is_none_or(Gaps::is_empty);
-    let transactions = match has_commit.into_inner() {
+    let is_from_snapshot = snapshot.is_some() && !seen.has_left_snapshot.into_inner();
+    let transactions = match seen.has_commit.into_inner() {
+        // A committed primary in a snapshot is only waiting for its release.
+        _ if is_from_snapshot => Some(Transactions::Whole),
         true => Some(Transactions::MaybeSplit),
         false if !witness.has_seen_any() => None,
         false if is_witnessed => Some(witness.verdict()),
@@ -182,6 +206,7 @@ async fn begin(
     base: Option<&Manifest>,
     options: &CopyOptions,
     gaps: &Gaps,
+    witness: &Witness,
 ) -> Result<BackupWriter, Error> {
     let plan = Plan {
         cluster: options.cluster.clone(),
@@ -194,8 +219,8 @@ async fn begin(
     let run = getrandom::u64().map_err(|error| refused(format!("cannot get random numbers: {error}")))?;
     if let Some((name, partitions)) = catalogue.to_continue(&plan, Timestamp::now())
         && options.allows_partitions(partitions)
-        // Transactions may have run since the interruption.
-        && !options.holds_transactions
+        // The partitions of the interrupted run are from another snapshot.
+        && !witness.has_seen_any()
     {
         source.notice(&format!("continuing the backup {name}"));
         return BackupWriter::resume(target.clone(), name.clone(), Plan { partitions, ..plan }, run).await;
@@ -280,11 +305,17 @@ impl Copy<'_> {
         let first = PageRequest { source: self.survey.source(partition), ..PageRequest::default() };
         let (mut wanted, mut began) = (Some(first), Instant::now());
         while let Some(request) = wanted {
-            let (page, size) = pages.get(partition, request, known).await?;
+            let snapshot = self.snapshot.filter(|_| !self.seen.has_left_snapshot.load(Ordering::Relaxed));
+            let snapshot = snapshot.map(|snapshot| snapshot.id);
+            let (page, size) = pages.get(partition, PageRequest { snapshot, ..request }, known).await?;
             let next = |after| PageRequest { source: Some(page.source), after, ..PageRequest::default() };
             wanted = page.next.clone().map(next);
             page.buckets.values().for_each(|live| pages.source.copied(*live));
-            self.has_commit.fetch_or(page.has_commit, Ordering::Relaxed);
+            self.seen.has_commit.fetch_or(page.has_commit, Ordering::Relaxed);
+            let has_left = snapshot.is_some() && !page.is_from_snapshot;
+            if has_left && !self.seen.has_left_snapshot.swap(true, Ordering::Relaxed) {
+                pages.source.notice(SNAPSHOT_LOST);
+            }
             writer.add(page).await?;
             began = self.rest(size, began).await;
         }

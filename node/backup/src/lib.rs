@@ -12,11 +12,12 @@
 //! - **B2** Each byte of a backup is covered by a checksum.
 //! - **B3** The index of a partition lists exactly the rows that the partition had. A backup that builds on another one
 //!   takes from it only the rows that its own index lists. So a deleted key does not come back.
-//! - **B4** A backup is removed only after those that are kept in its place were read and found whole.
+//! - **B4** A backup is removed only after those that are kept in its place were read and found intact.
 //! - **B5** A backup shares an index only if the digest of the rows that were copied for it is the cluster's present one.
 //! - **B6** A backup that was made without a region or a lost bucket says what it lacks, and takes the place of no backup that lacks less.
 //! - **B7** A backup from after a recovery takes the place of none from before it, unless the operator says so.
 //! - **B8** A backup of a cluster that has seen transactions says whether it may have half of one.
+//! - **B9** In such a cluster, the keys of linearizable buckets are copied from a snapshot. Transactions pause only while it is taken.
 
 mod base;
 mod catalogue;
@@ -35,6 +36,7 @@ mod plan;
 mod reader;
 mod rows;
 mod s3;
+mod snapshot;
 mod source;
 mod survey;
 mod target;

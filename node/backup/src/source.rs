@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use rondo_api::backup::{
-    Definitions, Finding, LiveCount, Marks, MarksRequest, Page, PageRequest, RowId, SurveyRequest, Surveyed,
+    Definitions, Finding, LiveCount, Marks, MarksRequest, Page, PageRequest, RowId, SnapshotAnswer, SnapshotRequest,
+    SurveyRequest, Surveyed,
 };
 
 use crate::error::Error;
@@ -33,6 +34,11 @@ pub trait Source {
 
     /// Returns what the members have seen of transactions. `None` if the cluster version has none.
     fn marks(&self, request: MarksRequest) -> impl Future<Output = Result<Option<Marks>, Self::Error>>;
+
+    /// Takes, renews or releases a snapshot of the linearizable buckets.
+    fn snapshot(&self, _request: SnapshotRequest) -> impl Future<Output = Result<SnapshotAnswer, Self::Error>> {
+        async { Ok(SnapshotAnswer::Unsupported) }
+    }
 
     /// Tells the operator something.
     fn notice(&self, text: &str);

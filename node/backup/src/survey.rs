@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use rondo_api::backup::{Gaps, LiveCount, SurveyRequest, Surveyed};
+use rondo_api::backup::{Gaps, LiveCount, Snapshot, SurveyRequest, Surveyed};
 
 use crate::{BackupReader, CopyOptions, Error, Source};
 
@@ -51,6 +51,14 @@ impl Survey {
             all.extend(source.survey(request).await?);
         }
         if all.len() == usize::from(count) { Ok(Self(all)) } else { Err(Error::UnknownPage.into()) }
+    }
+
+    /// Forgets the results that do not hold for a snapshot. An owner without it may have reaped one of its keys since. And
+    /// without some regions, an owner may have caught up with too few others.
+    pub(crate) fn limit_to(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
+        for surveyed in &mut self.0 {
+            surveyed.take_if(|it| !snapshot.holders.contains(&it.source) || !gaps.absent_regions.is_empty());
+        }
     }
 
     /// The cluster's partitions within one of a backup that has `count`.

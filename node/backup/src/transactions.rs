@@ -1,7 +1,7 @@
-//! Finds out whether a backup has each transaction whole or not at all (B8), and holds transactions back to that end.
+//! Finds out whether any transaction has run during a copy. If none has, the backup is consistent even without a snapshot (B8).
 //!
-//! The hold proves nothing: it may lapse, and a member that is cut off does not know of it. The proof comes from the members
-//! that answer both before and after the copy. If they meet every majority, one of them stores the commit of each transaction.
+//! The proof comes from the members that answer both before and after the copy. If they meet every majority, one of them stores
+//! the commit of each transaction.
 //!
 //! | that member stores the commit | what the backup has |
 //! |---|---|
@@ -9,23 +9,17 @@
 //! | between its answers | Unknown, and the mark has changed. |
 //! | after its last answer | Nothing, unless it has copied the primary from an owner that was faster. That row shows the commit. |
 
-use std::convert::Infallible;
-use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::future::{Either, select};
-use rondo_api::backup::{Hold, Marks, MarksRequest, Transactions};
+use rondo_api::backup::{Marks, MarksRequest, Transactions};
 use tokio::time::{Instant, sleep};
 
 use crate::Source;
 
-/// Pause between two renewals of a hold.
-const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 /// The marks must stand still for this time before the copy begins. The last owner gets its writes after the others.
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
-/// How long a backup waits for transactions to end: with a hold, and without.
-const HELD_PATIENCE: Duration = Duration::from_secs(30);
-const PLAIN_PATIENCE: Duration = Duration::from_secs(2);
+/// How long a backup without a snapshot waits for transactions to end.
+const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The marks from before and after a copy. There are none below the cluster version of transactions.
 pub(crate) struct Witness {
@@ -34,38 +28,29 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    /// Reads the marks around a copy. With the id of a `hold`, transactions wait meanwhile.
-    pub(crate) async fn of<S: Source>(
-        source: &S,
-        hold: Option<u64>,
-        copy: impl Future<Output = Result<(), S::Error>>,
-    ) -> Result<Self, S::Error> {
-        let Some(id) = hold else {
-            let before = settle(source, Hold::Unchanged, PLAIN_PATIENCE).await?;
-            return Self::after(source, before, copy).await;
-        };
-        let before = settle(source, Hold::Renew(id), HELD_PATIENCE).await?;
-        if !before.as_ref().is_some_and(|marks| marks.is_quiet && marks.meets_majorities) {
-            // The hold would stop clients for nothing.
-            end(source, id).await;
-            return Self::after(source, before, copy).await;
-        }
-        let witness = match select(pin!(Self::after(source, before, copy)), pin!(renew(source, id))).await {
-            Either::Left((witness, _)) => witness,
-            Either::Right((never, _)) => match never {},
-        };
-        end(source, id).await;
-        witness
+    /// Reads the marks before a copy.
+    pub(crate) async fn begin<S: Source>(source: &S) -> Result<Self, S::Error> {
+        Ok(Self { before: source.marks(MarksRequest::default()).await?, after: None })
     }
 
-    async fn after<S: Source>(
-        source: &S,
-        before: Option<Marks>,
-        copy: impl Future<Output = Result<(), S::Error>>,
-    ) -> Result<Self, S::Error> {
-        copy.await?;
-        let among = before.as_ref().map(|marks| marks.of_members.keys().copied().collect());
-        Ok(Self { before, after: source.marks(MarksRequest { hold: Hold::Unchanged, among }).await? })
+    /// Reads them again until the cluster is quiet, or the patience ends.
+    pub(crate) async fn settle<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
+        let until = Instant::now() + PATIENCE;
+        while self.has_seen_any() && Instant::now() < until {
+            sleep(SETTLING_PAUSE).await;
+            let earlier = std::mem::replace(&mut self.before, source.marks(MarksRequest::default()).await?);
+            if self.before == earlier && earlier.is_some_and(|marks| marks.is_quiet) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the marks after the copy.
+    pub(crate) async fn end<S: Source>(&mut self, source: &S) -> Result<(), S::Error> {
+        let among = self.before.as_ref().map(|marks| marks.of_members.keys().copied().collect());
+        self.after = source.marks(MarksRequest { among, ..MarksRequest::default() }).await?;
+        Ok(())
     }
 
     /// Whether the cluster has ever had a transaction.
@@ -93,33 +78,6 @@ fn stand_still(before: &Marks, after: &Marks) -> bool {
     let has_lost_none = before.of_members.keys().all(|member| after.of_members.contains_key(member));
     let is_same = after.of_members.iter().all(|(member, mark)| earlier(member).flatten() == *mark);
     before.is_complete && after.is_complete && has_lost_none && is_same
-}
-
-/// Returns the marks once the cluster is quiet, or after the `patience`.
-async fn settle<S: Source>(source: &S, hold: Hold, patience: Duration) -> Result<Option<Marks>, S::Error> {
-    let (until, mut earlier) = (Instant::now() + patience, None);
-    loop {
-        let Some(marks) = source.marks(MarksRequest { hold, among: None }).await? else { return Ok(None) };
-        let is_settled = marks.is_quiet && (!marks.has_any() || earlier.as_ref() == Some(&marks));
-        if is_settled || Instant::now() >= until {
-            return Ok(Some(marks));
-        }
-        earlier = Some(marks);
-        sleep(SETTLING_PAUSE).await;
-    }
-}
-
-async fn renew(source: &impl Source, id: u64) -> Infallible {
-    loop {
-        sleep(RENEWAL_PAUSE).await;
-        // If this fails, the hold may lapse. The marks then show whether a transaction has run.
-        drop(source.marks(MarksRequest { hold: Hold::Renew(id), among: None }).await);
-    }
-}
-
-async fn end(source: &impl Source, id: u64) {
-    // If this fails, the hold lapses.
-    drop(tokio::time::timeout(Hold::LIFETIME, source.marks(MarksRequest { hold: Hold::End(id), among: None })).await);
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Finds out which backups are whole, and removes old ones only if others are (B4). It needs no private key.
+//! Finds out which backups are intact, and removes old ones only if others are (B4). It needs no private key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -162,7 +162,7 @@ impl Verifier {
         Ok(damage)
     }
 
-    /// Removes the backups before the last `keep` whole ones, except those that others build on. If there is something to
+    /// Removes the backups before the last `keep` intact ones, except those that others build on. If there is something to
     /// remove, damage to the newest backup is an error.
     pub async fn prune(&mut self, catalogue: &Catalogue, mut keep: usize) -> Result<Pruned, Error> {
         let (mut warnings, now) = (Vec::new(), Timestamp::now());

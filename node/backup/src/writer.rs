@@ -86,11 +86,6 @@ impl BackupWriter {
         &self.name
     }
 
-    /// The random number of this run.
-    pub(crate) fn run(&self) -> u64 {
-        self.begun.run
-    }
-
     pub(crate) fn partitions(&self) -> u16 {
         self.begun.plan.partitions
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_api::backup::{
-    Definitions, Hold, LiveCount, Marks, MarksRequest, Page, PageRequest, PageRow, RowId, SurveyRequest, Surveyed,
-    Transactions, encode,
+    Definitions, Hold, LiveCount, Marks, MarksRequest, Page, PageRequest, PageRow, RowId, Snapshot, SnapshotAnswer,
+    SnapshotRequest, SurveyRequest, Surveyed, Transactions, encode,
 };
 use rondo_backup::{
     BackupName, BackupReader, BackupWriter, Catalogue, CopyOptions, Depth, Error, Plan, Since, Source, Target,
@@ -374,14 +374,17 @@ async fn only_partitions_whose_copied_rows_are_unchanged_are_shared() {
 struct Marked {
     marks: RefCell<Vec<u64>>,
     has_commit: bool,
-    holds: RefCell<Vec<Hold>>,
+    /// `None`: it takes no snapshots. Otherwise whether it still holds its snapshot when a page is asked for.
+    keeps_snapshot: Option<bool>,
+    asked: RefCell<Vec<SnapshotRequest>>,
 }
 
 impl Source for Marked {
     type Error = Error;
 
-    async fn page(&self, _: usize, _: u16, _: PageRequest) -> Result<Bytes, Error> {
-        Ok(Page { has_commit: self.has_commit, digest: Some(1), ..Page::default() }.encode().into())
+    async fn page(&self, _: usize, _: u16, request: PageRequest) -> Result<Bytes, Error> {
+        let is_from_snapshot = request.snapshot == Some(7) && self.keeps_snapshot == Some(true);
+        Ok(Page { has_commit: self.has_commit, digest: Some(1), is_from_snapshot, ..Page::default() }.encode().into())
     }
 
     async fn survey(&self, SurveyRequest { partitions, .. }: SurveyRequest) -> Result<Vec<Option<Surveyed>>, Error> {
@@ -393,32 +396,54 @@ impl Source for Marked {
     }
 
     async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, Error> {
-        self.holds.borrow_mut().push(request.hold);
+        assert_eq!(request.hold, Hold::Unchanged);
         let mut marks = self.marks.borrow_mut();
         let mark = if marks.len() > 1 { Some(marks.remove(0)) } else { marks.first().copied() };
         let of_members = [(1, mark)].into();
         Ok(Some(Marks { epoch: 1, of_members, is_complete: true, meets_majorities: true, is_quiet: true }))
     }
 
+    async fn snapshot(&self, request: SnapshotRequest) -> Result<SnapshotAnswer, Error> {
+        self.asked.borrow_mut().push(request);
+        let taken = |_| SnapshotAnswer::Taken(Snapshot { id: 7, holders: vec![1] });
+        Ok(self.keeps_snapshot.map_or(SnapshotAnswer::Unsupported, taken))
+    }
+
     fn notice(&self, _: &str) {}
 }
 
-/// B8. A hold that has lapsed shows as a changed mark. An increment copies a partition with a commit again.
+/// B8 and B9.
 #[tokio::test]
-async fn a_hold_does_not_make_a_backup_claim_more_than_the_marks_and_the_rows_show() {
-    let folder = tempfile::tempdir().unwrap();
-    for (marks, has_commit, expected) in [
-        (vec![5], true, Some(Transactions::MaybeSplit)),
-        (vec![5], true, Some(Transactions::MaybeSplit)),
-        (vec![5, 5, 6], false, Some(Transactions::MaybeSplit)),
-        (vec![4, 5], false, Some(Transactions::Whole)),
-        (vec![], false, None),
+async fn a_backup_claims_no_more_than_its_snapshot_the_marks_and_the_rows_show() {
+    use Transactions::{MaybeSplit, Whole};
+    for (marks, keeps_snapshot, has_commit, expected) in [
+        (vec![5, 6], Some(true), false, Some(Whole)),
+        (vec![5, 6], Some(false), false, Some(MaybeSplit)),
+        (vec![5], Some(false), false, Some(Whole)),
+        (vec![5], Some(true), true, Some(Whole)),
+        (vec![5], None, true, Some(MaybeSplit)),
+        (vec![5, 5, 6], None, false, Some(MaybeSplit)),
+        (vec![4, 5], None, false, Some(Whole)),
+        (vec![], Some(true), false, None),
     ] {
-        let source = Marked { marks: marks.into(), has_commit, ..Marked::default() };
-        let (since, holds_transactions) = (Some(Since::Latest), true);
-        let options = CopyOptions { partitions: 1, has_surveys: true, since, holds_transactions, ..Default::default() };
+        let folder = tempfile::tempdir().unwrap();
+        let source = Marked { marks: marks.into(), has_commit, keeps_snapshot, ..Marked::default() };
+        let options = CopyOptions { partitions: 1, has_surveys: true, ..Default::default() };
         let manifest = copy(&source, &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
         assert_eq!((manifest.transactions, manifest.format), (expected, if expected.is_some() { 4 } else { 3 }));
-        assert!(matches!(source.holds.take()[..], [Hold::Renew(id), .., Hold::End(ended)] if id == ended));
+        let asked = source.asked.take();
+        assert_eq!(asked.is_empty(), expected.is_none(), "a cluster without transactions takes no snapshot");
+        assert_eq!(asked.last() == Some(&SnapshotRequest::Release(7)), expected.and(keeps_snapshot).is_some());
+    }
+}
+
+#[tokio::test]
+async fn an_increment_copies_a_partition_with_a_commit_again() {
+    let (folder, source) = (tempfile::tempdir().unwrap(), Marked { has_commit: true, ..Marked::default() });
+    for _ in 0..2 {
+        let options =
+            CopyOptions { partitions: 1, has_surveys: true, since: Some(Since::Latest), ..Default::default() };
+        let manifest = copy(&source, &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
+        assert_eq!(manifest.transactions, Some(Transactions::MaybeSplit));
     }
 }

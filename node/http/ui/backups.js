@@ -52,7 +52,7 @@ function where(target, node) {
 }
 
 const shown = (state, transactions) =>
-  transactions === "maybe-split" ? badge("may split transactions", "warn") : badge(state, TONES[state]);
+  transactions === "maybe-split" ? badge("not consistent", "warn") : badge(state, TONES[state]);
 
 function list({ target, backups, running }) {
   if (!backups.length) return target && empty("There is no backup in this place yet.");

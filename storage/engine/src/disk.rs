@@ -60,7 +60,7 @@ use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use parking_lot::Mutex;
 
 use self::catalogue::{Catalogue, log_dir};
-use self::core::{Core, ScanLimits};
+use self::core::{Core, Pinned, ScanLimits};
 use self::files::unopenable;
 use self::log::Log;
 use self::row::{IoMode, ReadError};
@@ -68,7 +68,7 @@ use self::scrub::Scrub;
 use self::writer::{Command, QueuedBatch, Writer};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, FlushObserver,
-    KEY_BYTES_MAX, Keyspace, Order, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress, Summarize,
+    KEY_BYTES_MAX, Keyspace, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress, Summarize,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -278,6 +278,11 @@ impl Engine for DiskEngine {
     ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
         self.check_open()?;
         self.core.scan_summaries(from, to, ScanLimits { rows: limit, bytes: SCAN_BYTES_MAX, examined: usize::MAX })
+    }
+
+    fn pin_objects(&self) -> Result<Box<dyn PinnedObjects>, EngineError> {
+        self.check_open()?;
+        Ok(Box::new(Pinned::take(Arc::clone(&self.core))))
     }
 
     fn observe_flushes(&self, observer: Arc<dyn FlushObserver>) {

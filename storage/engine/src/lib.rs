@@ -256,6 +256,12 @@ pub struct ScanPart {
     pub examined: usize,
 }
 
+/// The rows of [`Keyspace::Objects`] as they were when [`Engine::pin_objects`] was called.
+pub trait PinnedObjects: Send + Sync {
+    /// Returns the value that a key had. May wait for the disk.
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+}
+
 /// Ordered, durable maps. Reads are synchronous and may wait for the disk unless their documentation says otherwise.
 /// Writes never block.
 pub trait Engine: Send + Sync + 'static {
@@ -330,6 +336,12 @@ pub trait Engine: Send + Sync + 'static {
     ) -> Result<Vec<(Bytes, Scanned)>, EngineError> {
         let rows = self.scan(Keyspace::Objects, from, to, limit)?;
         Ok(rows.into_iter().map(|(key, value)| (key, Scanned::Value(value))).collect())
+    }
+
+    /// Keeps the objects of all published batches readable as they are now. It does not wait for the disk. The memtables and
+    /// the files of this moment take their space until the result is dropped.
+    fn pin_objects(&self) -> Result<Box<dyn PinnedObjects>, EngineError> {
+        Err(EngineError::Read("this engine keeps no earlier states".into()))
     }
 
     /// Sets the observer of all later flushes. Only the first call has an effect.

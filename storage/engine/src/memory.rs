@@ -239,7 +239,22 @@ fn restore(map: &mut BTreeMap<Bytes, Bytes>, key: &Bytes, value: Option<Bytes>) 
     }
 }
 
+/// A copy of the objects.
+struct Pinned(BTreeMap<Bytes, Bytes>);
+
+impl super::PinnedObjects for Pinned {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.0.get(key).cloned())
+    }
+}
+
 impl Engine for MemoryEngine {
+    fn pin_objects(&self) -> Result<Box<dyn super::PinnedObjects>, EngineError> {
+        let state = self.state.lock();
+        state.check_disk()?;
+        Ok(Box::new(Pinned(state.maps[Keyspace::Objects as usize].clone())))
+    }
+
     fn is_short_of_space(&self) -> bool {
         self.state.lock().is_short_of_space
     }

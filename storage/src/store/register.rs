@@ -4,6 +4,7 @@
 //! present round. Otherwise an earlier leader may have written a later version, so a majority must be asked first: the
 //! first touch of a key in a round.
 
+pub(super) mod snapshot;
 mod waiters;
 
 use std::sync::Arc;

@@ -46,7 +46,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let (key, envelope) = row();
     let rows = vec![PageRow::Known((1, u64::MAX)), PageRow::New(key, envelope)];
     let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 2, bytes: 9 })]);
-    let page = Page { digest: None, has_commit: false, source: u128::MAX, rows, next: Some(Bytes::new()), buckets };
+    let page = Page { source: u128::MAX, rows, next: Some(Bytes::new()), buckets, ..Page::default() };
     let asked =
         PageRequest { source: Some(1), after: Bytes::from("key"), known: vec![(1, 2)], ..PageRequest::default() };
     [vec![encoded(&record), encoded(&stable), encoded(&progress), encoded(&page), encoded(&asked)], reports(), checks()]

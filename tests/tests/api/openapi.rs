@@ -393,6 +393,7 @@ fn backups_are_answered_as_it_says() {
     document.check("POST", PAGE, page("3", "text/plain").expect(415));
     document.check("POST", "/v1/admin/backup/survey", page("survey", binary).expect(200));
     document.check("POST", "/v1/admin/backup/transactions", page("transactions", binary).expect(200));
+    document.check("POST", "/v1/admin/backup/snapshot", page("snapshot", binary).expect(200));
     const FINDING: &str = "/v1/admin/backup/finding";
     for (finding, status) in [("plain", 200), ("other", 400)] {
         let report = request("POST", &cluster[0].url(FINDING)).body(json!({"finding": finding}).to_string());

@@ -1,4 +1,4 @@
-//! `POST /v1/admin/backup/transactions`: how a backup holds transactions back, and learns whether one has run.
+//! `POST /v1/admin/backup/transactions`: how a backup learns whether a transaction has run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +17,7 @@ pub struct MarksRequest {
 }
 
 /// What becomes of the hold with a random id. While a member has a hold, it begins no transaction that writes.
+/// Only `rondo backup --hold-transactions` of release 0.4.0 asks for one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hold {
     /// Nothing changes.
@@ -69,8 +70,8 @@ impl Transactions {
     /// What the backup has, as the rest of a sentence that begins with it.
     pub fn in_words(self) -> &'static str {
         match self {
-            Self::Whole => "has each transaction whole or not at all",
-            Self::MaybeSplit => "may have half of a transaction",
+            Self::Whole => "is consistent",
+            Self::MaybeSplit => "is not consistent: it may have half of a transaction",
         }
     }
 }

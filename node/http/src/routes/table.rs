@@ -57,7 +57,7 @@ routes! {
     "/v1/kv/{bucket}"
         GET    listKeys               listing::answer,            Bucket(&[Read]),        No,     List,       Listing;
         POST   postObject             change::post,               Bucket(&[Write]),       No,     Post,       Request;
-        DELETE deleteObjects          delete_many::answer,        Bucket(&[Write]),       No,     DeleteMany, Listing;
+        DELETE deleteObjects          delete_many::answer,        Bucket(&[Write]),       Range,  DeleteMany, Listing;
     "/v1/kv/{bucket}/{key}"
         GET    getObject              get::get,                   Bucket(&[Read]),        No,     Get,        Request;
         // An addition returns the sum, and a PATCH can return the value.
@@ -159,6 +159,8 @@ routes! {
         GET    getBackupDefinitions   backup::definitions,        Backups,                Page,   Other,      Free;
     "/v1/admin/backup/finding"
         POST   reportBackupFinding    backup::report,             Backups,                Change, Other,      Free;
+    "/v1/admin/backup/snapshot"
+        POST   askForSnapshot         backup::snapshot,           Backups,                Page,   Other,      Free;
     "/v1/admin/backup/survey"
         POST   surveyPartitions       backup::survey,             Backups,                Page,   Other,      Free;
     "/v1/admin/backup/transactions"

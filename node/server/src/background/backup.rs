@@ -5,8 +5,10 @@ mod check;
 mod gaps;
 mod hold;
 mod job;
+pub(crate) mod last;
 pub(crate) mod marks;
 mod progress;
+pub(crate) mod snapshot;
 pub(crate) mod source;
 mod survey;
 
@@ -15,23 +17,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rondo_api::backup::{Finding, FinishedBackup, Hold, PageRequest, decode, encode};
+use rondo_api::backup::{Finding, Hold, PageRequest, decode, encode};
 use rondo_api::reports::BackupShare;
-use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_storage::store::{DataDirectory, Store};
-use rondo_text::counted;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
 
 use crate::background::anti_entropy::AntiEntropy;
 use crate::background::regions::RegionWatch;
 use crate::background::usage::UsageCounter;
-use crate::base::events::{EventKind, EventLog};
+use crate::base::events::EventLog;
 use crate::catalogue::access::AccessTokens;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
@@ -40,7 +39,9 @@ use crate::time::Clock;
 use hold::Holds;
 use job::JobState;
 pub use job::{BackupJob, BackupJobError};
+use last::{Last, Noted};
 use progress::AskedPartitions;
+use snapshot::{Snapshots, Step};
 use source::HintCursor;
 
 /// The record of the last complete backup in the data directory.
@@ -93,6 +94,9 @@ pub enum BackupError {
         /// What happened, as the rest of a sentence.
         why: String,
     },
+    /// Too few owners still hold the snapshot that a request names.
+    #[error("too few members still hold the snapshot")]
+    SnapshotLost,
 }
 
 /// A question about backups. These types are the wire format (postcard).
@@ -118,14 +122,15 @@ pub(crate) enum Question {
     Mark(Hold),
     /// Asks for the holds in force. The answer is a `Vec<(u64, Duration)>` with the time that each has left. Since cluster version 9.
     Holds,
-}
-
-/// The last complete backup, as every node stores it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Noted {
-    backup: FinishedBackup,
-    /// Who reported it, for the event history.
-    by: String,
+    /// Like `Last`, but the answer is an `Option<Last>`. Since cluster version 10.
+    LastWithConsistency(Option<Last>),
+    /// Asks for a step of the snapshot with this id. The answer is an `Option<Standing>`. Since release 0.5.0, like
+    /// those below.
+    Snapshot(u64, Step),
+    /// Like `PageWithout`, with the registers of the snapshot with this id.
+    PageOfSnapshot(PartitionId, PageRequest, Vec<String>, u64),
+    /// Asks for rows of the snapshot with this id. The answer is an `Option<Differing>`.
+    SnapshotRows(u64, Vec<snapshot::rows::Wanted>),
 }
 
 /// The part of this node in the cluster's backups.
@@ -133,7 +138,7 @@ pub struct Backups {
     parts: BackupParts,
     /// The runtime of the control thread, to which the connections belong.
     control: Handle,
-    last: Mutex<Option<Noted>>,
+    last: Mutex<Option<Last>>,
     /// Limits the pages that this node reads at the same time.
     pages: Semaphore,
     /// What a running backup has asked this node for.
@@ -144,6 +149,8 @@ pub struct Backups {
     finding: Mutex<Option<Finding>>,
     /// The backups for which transactions wait.
     holds: Arc<Holds>,
+    /// This node's parts of snapshots.
+    snapshots: Mutex<Snapshots>,
 }
 
 /// The components that [`Backups`] needs.
@@ -197,6 +204,7 @@ impl Backups {
             job,
             finding: Mutex::default(),
             holds,
+            snapshots: Mutex::default(),
         });
         let read = backups.clone();
         let help = "When the last complete backup began, since 1970; 0 if there is none";
@@ -206,7 +214,7 @@ impl Backups {
     }
 
     fn last_seconds(&self) -> f64 {
-        let began = |noted: &Noted| noted.backup.started_seconds();
+        let began = |noted: &Last| noted.backup.started_seconds();
         self.last.lock().as_ref().and_then(began).unwrap_or_default() as f64
     }
 
@@ -235,17 +243,38 @@ impl Backups {
         // The owner may have gone since the survey.
         request.source = request.source.filter(|source| sources.contains(&NodeId(*source)));
         if let Some(source) = request.source {
-            return self.page_of(&view, NodeId(source), partition, request).await;
+            match self.page_of(&view, NodeId(source), partition, request.clone()).await {
+                Err(BackupError::SnapshotLost) => request.source = None,
+                page => return page,
+            }
         }
+        match self.first_page_of(&view, &sources, partition, &request).await {
+            // The backup goes on, and learns from the page that it may not be consistent.
+            Err(BackupError::SnapshotLost) => {
+                self.first_page_of(&view, &sources, partition, &PageRequest { snapshot: None, ..request }).await
+            }
+            page => page,
+        }
+    }
+
+    /// Returns the page of the first owner that can send it.
+    async fn first_page_of(
+        self: &Arc<Self>,
+        view: &View,
+        sources: &[NodeId],
+        partition: PartitionId,
+        request: &PageRequest,
+    ) -> Result<Bytes, BackupError> {
         let mut failure = None;
-        for source in sources {
-            match self.page_of(&view, source, partition, request.clone()).await {
+        for &source in sources {
+            match self.page_of(view, source, partition, request.clone()).await {
                 Ok(page) => return Ok(page),
+                Err(BackupError::SnapshotLost) => failure = Some(BackupError::SnapshotLost),
                 // The first one knows best.
                 Err(error) => drop(failure.get_or_insert(error)),
             }
         }
-        Err(failure.unwrap_or_else(|| self.too_few(&view, partition, self.parts.buckets.n_min(), &[])))
+        Err(failure.unwrap_or_else(|| self.too_few(view, partition, self.parts.buckets.n_min(), &[])))
     }
 
     /// The live owners that have the rows of every bucket, `without` some regions. This node comes first, then its region:
@@ -269,9 +298,10 @@ impl Backups {
             return self.own_page(partition, request).await;
         }
         let limit = if request.source.is_none() { FIRST_PAGE_LIMIT } else { PAGE_LIMIT };
-        let question = match request.without.clone() {
-            without if without.is_empty() => Question::Page(partition, request),
-            without => Question::PageWithout(partition, request, without),
+        let question = match (request.without.clone(), request.snapshot) {
+            (without, Some(id)) => Question::PageOfSnapshot(partition, request, without, id),
+            (without, None) if without.is_empty() => Question::Page(partition, request),
+            (without, None) => Question::PageWithout(partition, request, without),
         };
         let answer = self.ask(source, &question, limit).await;
         answer.unwrap_or_else(|| Err(interrupted(view, partition, source, "does not answer")))
@@ -302,52 +332,18 @@ impl Backups {
                 }
                 Question::Mark(hold) => encode(&backups.own_mark(hold).await),
                 Question::Holds => encode(&backups.holds.remaining()),
-                Question::Last(last) => {
-                    backups.keep(last).await;
-                    encode(&*backups.last.lock())
+                Question::Last(noted) => {
+                    encode(&backups.answer_last(noted.map(Last::from)).await.map(Last::into_noted))
                 }
+                Question::LastWithConsistency(noted) => encode(&backups.answer_last(noted).await),
+                Question::Snapshot(id, step) => encode(&backups.own_step(id, step).await),
+                Question::PageOfSnapshot(partition, request, without, id) => {
+                    encode(&backups.own_page(partition, PageRequest { without, snapshot: Some(id), ..request }).await)
+                }
+                Question::SnapshotRows(id, wanted) => encode(&backups.own_snapshot_rows(id, wanted).await),
             }
         }));
         answering.await.unwrap_or_default()
-    }
-
-    /// Notes a backup, unless a later one is noted already.
-    async fn keep(&self, noted: Option<Noted>) {
-        let Some(noted) = noted else { return };
-        {
-            let mut last = self.last.lock();
-            if last.as_ref().is_some_and(|last| last.backup.started >= noted.backup.started) {
-                return;
-            }
-            *last = Some(noted.clone());
-        }
-        *self.asked.lock() = AskedPartitions::default();
-        self.job.lock().forget_failure();
-        *self.finding.lock() = None;
-        let FinishedBackup { name, target, keys, .. } = &noted.backup;
-        let detail = format!("{name} with {keys} in {target}", keys = counted(keys, "key", "keys"));
-        self.parts.history.note(EventKind::Backup, "", &detail, &noted.by);
-        let directory = self.parts.directory.clone();
-        let stored = spawn_blocking(move || directory.put_record(FILE, &noted)).await;
-        if let Ok(Err(error)) = stored {
-            tracing::warn!(%error, "the last backup is noted in memory only");
-        }
-    }
-
-    /// Exchanges the note of the last backup with all members that answer, and returns the latest.
-    async fn exchange_last(self: Arc<Self>) -> Option<FinishedBackup> {
-        let (view, own) = (self.view().ok()?, self.last.lock().clone());
-        let mut asked = JoinSet::new();
-        for node in others(&view) {
-            let (backups, question) = (self.clone(), Question::Last(own.clone()));
-            asked.spawn(rondo_host::task(
-                async move { backups.ask::<Option<Noted>>(node, &question, ANSWER_LIMIT).await },
-            ));
-        }
-        for noted in asked.join_all().await {
-            self.keep(noted.flatten()).await;
-        }
-        self.last.lock().as_ref().map(|last| last.backup.clone())
     }
 
     /// Returns a page of a partition for a backup, encoded. Every write that a majority of the owners acknowledged
@@ -355,18 +351,6 @@ impl Backups {
     pub async fn page(self: &Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
         let page = self.control.spawn(rondo_host::task(self.clone().find_page(partition, request)));
         page.await.expect("invariant: a page is neither cancelled nor does it panic")
-    }
-
-    /// Notes a complete backup on all members that answer. `by` names who reported it, for the event history.
-    pub async fn note(self: &Arc<Self>, backup: FinishedBackup, by: String) {
-        self.keep(Some(Noted { backup, by })).await;
-        self.last().await;
-    }
-
-    /// The last complete backup that any member knows of.
-    pub async fn last(self: &Arc<Self>) -> Option<FinishedBackup> {
-        let last = self.control.spawn(rondo_host::task(self.clone().exchange_last()));
-        last.await.expect("invariant: the question is neither cancelled nor does it panic")
     }
 }
 

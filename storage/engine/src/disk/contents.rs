@@ -51,8 +51,20 @@ impl Contents {
         if let Some(version) = self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key)) {
             return Ok(RowLookup::InMemtable(version));
         }
+        self.get_from_tables(keyspace, key, mode).map(RowLookup::InTables)
+    }
+
+    /// Returns the value that a key had at `snapshot`, which must have been taken together with this `Contents`.
+    pub(super) fn get_at(&self, keyspace: Keyspace, key: &[u8], snapshot: u64) -> Result<Option<Bytes>, ReadError> {
+        match self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get_at(key, snapshot)) {
+            Some(version) => Ok(version.value),
+            None => self.get_from_tables(keyspace, key, IoMode::Blocking),
+        }
+    }
+
+    fn get_from_tables(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Result<Option<Bytes>, ReadError> {
         let row = self.tables[keyspace as usize].get(key, mode)?;
-        Ok(RowLookup::InTables(row.map(|row| self.values.read(row, mode)).transpose()?.flatten()))
+        Ok(row.map(|row| self.values.read(row, mode)).transpose()?.flatten())
     }
 
     /// See [`crate::Engine::size`].

@@ -1,5 +1,6 @@
 //! State shared by the writer, the background threads and readers.
 
+use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,7 +16,7 @@ use super::memtable::Snapshots;
 use super::row::{IoMode, ReadError};
 use super::signal::{BackgroundWork, Signal};
 use super::space::{Room, Space};
-use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, Order, ScanPart, Scanned, Summarize};
+use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, Order, PinnedObjects, ScanPart, Scanned, Summarize};
 
 /// Number of spins before a waiting reader yields its core to the writer.
 const SPINS: u32 = 64;
@@ -55,8 +56,6 @@ pub(super) struct Core {
     pub(super) failing: AtomicBool,
     /// True if the log syncer knows of writes that are not on disk yet.
     pub(super) syncer_has_work: AtomicBool,
-    /// True if nothing was written for some seconds. The log syncer sets it.
-    pub(super) is_idle: AtomicBool,
     /// Locked before `snapshots`.
     pub(super) gaps: Mutex<Gaps>,
     pub(super) snapshots: Snapshots,
@@ -93,7 +92,6 @@ impl Core {
             entering: AtomicU64::new(0),
             failing: AtomicBool::new(false),
             syncer_has_work: AtomicBool::new(false),
-            is_idle: AtomicBool::new(false),
             gaps: Mutex::default(),
             snapshots: Snapshots::default(),
             wants_flush: AtomicBool::new(false),
@@ -238,25 +236,46 @@ pub(super) struct ScanLimits {
 }
 
 /// The sequence number at which a scan reads. Memtables keep the versions that it sees.
-pub(super) struct Snapshot<'a> {
+pub(super) struct Snapshot<C: Deref<Target = Core>> {
     pub(super) number: u64,
     keyspace: Keyspace,
-    all: &'a Snapshots,
+    core: C,
 }
 
-impl<'a> Snapshot<'a> {
-    /// Registers the last published number, and returns it with the contents of that moment.
-    pub(super) fn take(core: &'a Core, keyspace: Keyspace) -> (Self, Arc<Contents>) {
-        let mut all = core.snapshots.lock();
-        let number = core.published.load(Ordering::Acquire);
-        all[keyspace as usize].push(number);
-        (Self { number, keyspace, all: &core.snapshots }, Arc::clone(&core.catalogue.now()))
+/// A snapshot of the objects that outlasts the call which took it.
+pub(super) struct Pinned {
+    snapshot: Snapshot<Arc<Core>>,
+    contents: Arc<Contents>,
+}
+
+impl Pinned {
+    pub(super) fn take(core: Arc<Core>) -> Self {
+        let (snapshot, contents) = Snapshot::take(core, Keyspace::Objects);
+        Self { snapshot, contents }
     }
 }
 
-impl Drop for Snapshot<'_> {
+impl PinnedObjects for Pinned {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.contents.get_at(Keyspace::Objects, key, self.snapshot.number)?)
+    }
+}
+
+impl<C: Deref<Target = Core>> Snapshot<C> {
+    /// Registers the last published number, and returns it with the contents of that moment.
+    pub(super) fn take(core: C, keyspace: Keyspace) -> (Self, Arc<Contents>) {
+        let mut all = core.snapshots.lock();
+        let number = core.published.load(Ordering::Acquire);
+        all[keyspace as usize].push(number);
+        let contents = Arc::clone(&core.catalogue.now());
+        drop(all);
+        (Self { number, keyspace, core }, contents)
+    }
+}
+
+impl<C: Deref<Target = Core>> Drop for Snapshot<C> {
     fn drop(&mut self) {
-        let numbers = &mut self.all.lock()[self.keyspace as usize];
+        let numbers = &mut self.core.snapshots.lock()[self.keyspace as usize];
         if let Some(at) = numbers.iter().position(|&number| number == self.number) {
             numbers.swap_remove(at);
         }

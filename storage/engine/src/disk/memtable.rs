@@ -104,9 +104,14 @@ impl Memtable {
 
     /// Returns the latest version of a row.
     pub(super) fn get(&self, key: &[u8]) -> Option<RowVersion> {
+        self.get_at(key, u64::MAX)
+    }
+
+    /// Returns the version that a row had at `snapshot`.
+    pub(super) fn get_at(&self, key: &[u8], snapshot: u64) -> Option<RowVersion> {
         let head = head_of(key);
         let part = self.parts[self.part_of(head)].read();
-        part.get(&MemKeyRef { head, key } as &dyn AsMemKey).map(|row| row.latest.clone())
+        part.get(&MemKeyRef { head, key } as &dyn AsMemKey)?.at(snapshot).cloned()
     }
 
     /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`. Removed rows are included.

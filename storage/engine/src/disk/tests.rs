@@ -96,7 +96,7 @@ fn an_engine_at_rest_gives_the_memory_of_its_memtables_back() {
 }
 
 #[test]
-fn an_engine_at_rest_or_on_a_full_disk_keeps_no_spare_segments() {
+fn an_engine_with_few_writes_or_on_a_full_disk_keeps_no_spare_segments() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path(), &EngineOptions { log_bytes_max: 1 << 20, ..small() });
     let spares = || fs::read_dir(dir.path().join("spare")).map_or(0, Iterator::count);
@@ -110,12 +110,15 @@ fn an_engine_at_rest_or_on_a_full_disk_keeps_no_spare_segments() {
     make_spares();
     engine.set_reserve(u64::MAX);
     until(&engine, "no spares on a full disk", |_| {
-        write(1);
+        write(30 << 10);
         spares() == 0
     });
     engine.set_reserve(0);
     make_spares();
-    until(&engine, "no spares at rest", |_| spares() == 0);
+    until(&engine, "no spares during a trickle of writes", |_| {
+        write(1);
+        spares() == 0
+    });
 }
 
 /// Rows are replaced, removed, flushed and merged before a running scan reads them.
@@ -134,7 +137,7 @@ fn a_scan_under_way_keeps_what_it_will_read() {
     };
     (0..3).for_each(|turn| write(turn, Some(Bytes::from_static(b"before"))));
     assert_eq!(engine.status().flushes_total, 0, "all versions went to one memtable");
-    let (snapshot, contents) = Snapshot::take(&engine.core, Keyspace::Objects);
+    let (snapshot, contents) = Snapshot::take(&*engine.core, Keyspace::Objects);
     let mut turn = 3;
     until(&engine, "merged tables", |status| {
         (0..10).for_each(|_| {

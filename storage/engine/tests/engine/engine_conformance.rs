@@ -83,6 +83,7 @@ for_every_engine!(
     a_scan_is_bounded_in_bytes,
     keys_and_values_out_of_range_are_refused,
     keyspaces_do_not_touch_each_other,
+    pinned_objects_outlast_writes_flushes_and_merges,
     a_closed_engine_says_so,
     published_never_goes_down,
     random_histories_agree_with_the_model,
@@ -90,6 +91,31 @@ for_every_engine!(
 
 fn get<E: Engine>(engine: &E, key: &str) -> Option<Bytes> {
     engine.get(Keyspace::Objects, key.as_bytes()).unwrap()
+}
+
+fn pinned_objects_outlast_writes_flushes_and_merges<S: Subject>() {
+    let subject = S::new();
+    let engine = subject.engine().as_ref();
+    engine.keep_values_apart();
+    // Every third key has a large value, and each round removes every fifth of the keys.
+    let value = |round: usize, key: usize| {
+        let repeats = if key.is_multiple_of(3) { 2_000 } else { 1 };
+        (!(round + key).is_multiple_of(5)).then(|| format!("{round}-{key}").repeat(repeats))
+    };
+    let mut pinned = Vec::new();
+    for round in 0..12 {
+        for key in 0..30 {
+            let (name, value) = (key.to_string(), value(round, key));
+            let write = value.map_or(del(Keyspace::Objects, &name), |value| put(Keyspace::Objects, &name, &value));
+            commit(engine, Batch::from_iter([write])).unwrap();
+        }
+        pinned.push(engine.pin_objects().unwrap());
+    }
+    for (round, objects) in pinned.iter().enumerate() {
+        for key in 0..30 {
+            assert_eq!(objects.get(key.to_string().as_bytes()).unwrap(), value(round, key).map(Bytes::from));
+        }
+    }
 }
 
 fn e1_a_batch_is_there_as_a_whole_after_reopening<S: Subject>() {

@@ -6,6 +6,7 @@
 //! partition's stable context has grown.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -70,6 +71,10 @@ impl Inner {
         };
         if object.is_in_use() && !object.is_dead(self.clock.now_us()) {
             return self.list_again(&access, key, &object);
+        }
+        // A snapshot may have a value of this key, and a backup finds that through this row.
+        if object.register().is_some() && self.snapshots.load(Ordering::SeqCst) > 0 {
+            return Ok(());
         }
         let stable = self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key);
         if !stable.can_reap(&object) || object.awaits_repetition(self.clock.now_us()) {

@@ -4,7 +4,8 @@ use rondo_model::transactions::{Data, Mix};
 use rondo_sim::crowds::{self, Crowd};
 use rondo_sim::plan::faults::{Fault, Rates};
 use rondo_sim::plan::transactions::TransactionPlan;
-use rondo_sim::{Setup, kinds};
+use rondo_sim::sickness::AILMENTS;
+use rondo_sim::{Setup, kinds, snapshots};
 
 use crate::scenes::{ms, quiet, slow_requests, with_faults};
 use crate::seeds::{first, run_these};
@@ -96,6 +97,37 @@ fn transactions_that_write_few_rows_at_a_time_stay_serializable() {
 #[test]
 fn the_keys_of_a_coordinator_that_dies_at_any_step_take_writes_within_two_seconds() {
     run_these([first(kinds::deaths, 3)]).check(&["dead coordinators", "intents of dead coordinators"]);
+}
+
+#[test]
+fn backups_are_consistent_and_disturb_no_transaction_beside_any_sick_node() {
+    // The last two seeds have five nodes.
+    for seed in 0..AILMENTS.len() as u64 + 2 {
+        let report = snapshots::back_up(seed, "");
+        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+        let count = |what| report.happened.get(what).copied().unwrap_or(0);
+        assert!(count("consistent backups") >= 1 && count("rows from a snapshot") >= 10, "{:?}", report.happened);
+        assert_eq!(count("lost snapshots"), 0, "seed {seed}");
+    }
+}
+
+/// C21. The node has begun an election when its disk hangs.
+#[test]
+fn a_candidate_whose_disk_hangs_lets_another_owner_lead() {
+    let hung_disk = (1..).step_by(2 * AILMENTS.len()).take(10);
+    let mut reports = hung_disk.map(|seed| snapshots::back_up(seed, "awaits its own promise"));
+    let failed = reports.find(|report| report.violations.iter().any(|it| it.invariant == snapshots::UNDISTURBED));
+    let report = snapshots::back_up(failed.expect("no candidate's disk has hung").setup.seed, "");
+    assert!(report.violations.is_empty(), "{:?}", report.violations);
+}
+
+#[test]
+fn a_snapshot_needs_its_witnesses_and_the_parts_of_a_majority() {
+    for mutant in ["takes snapshots amid transactions", "trusts its own part of a snapshot"] {
+        let splits =
+            |seed| snapshots::back_up(seed, mutant).violations.iter().any(|it| it.invariant == snapshots::CONSISTENT);
+        assert!((0..20).any(splits), "{mutant} splits no transaction");
+    }
 }
 
 /// With this seed, the clocks of the nodes are far apart.

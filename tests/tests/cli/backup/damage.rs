@@ -14,7 +14,7 @@ fn a_damaged_backup_is_not_whole_and_nothing_builds_on_it() {
     backup(&cluster, &folder, &[]).expect(0);
     spoil(&rows_file(&last_folder(&folder)));
     let quick = rondo(["backup", "ls", folder.to_str().unwrap(), "--quick"]).run().expect(0).text();
-    assert!(quick.contains("complete") && !quick.contains("whole"), "{quick}");
+    assert!(quick.contains("complete") && !quick.contains("intact"), "{quick}");
     backup(&cluster, &folder, &["--since", "latest", "--keep", "2", "--quick"])
         .expect(1)
         .says(&["nothing was removed"]);

@@ -1,12 +1,14 @@
-//! No restore brings back half of a transaction without saying so (B8).
+//! A backup is consistent by default (B9), and no restore brings back half of a transaction without saying so (B8).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 
+use rustix::process::Signal;
+
 use super::*;
 use crate::api::transactions::{line, results, transaction, transfer};
 
-const WHOLE: &str = "has each transaction whole or not at all";
+const WHOLE: &str = "is consistent";
 const HALF: &str = "half of a transaction";
 const ACCOUNTS: usize = 16;
 
@@ -51,10 +53,8 @@ fn a_backup_between_transactions_has_each_whole_and_a_restore_of_a_part_may_not(
     open_accounts(&cluster);
     // The cluster remembers that it has seen a transaction.
     cluster.nodes_mut()[0].restart();
-    eventually(SOON, "a backup after the release of the home", || {
-        backup(&cluster, &folder, &["--since", "latest"]).expect(0);
-        holds(kind_of_last(&folder) == "whole", || kind_of_last(&folder).to_string())
-    });
+    backup(&cluster, &folder, &["--since", "latest"]).expect(0).says(&[WHOLE]);
+    assert_eq!(kind_of_last(&folder), "whole");
     let empty = small(1).start();
     let planned = |into: &Cluster, more: &[&str]| restore(into, &folder, &[more, &["--dry-run"]].concat()).expect(0);
     planned(&empty, &["--bucket", "bank"]).says(&[HALF, "leaves out the linearizable bucket locks"]);
@@ -68,41 +68,83 @@ fn a_backup_between_transactions_has_each_whole_and_a_restore_of_a_part_may_not(
     rondo(args(&disks, &empty.endpoints())).run().says(&[HALF, "old disks"]);
 }
 
+/// Runs the work while a client of each of these nodes makes transfers, all of which must succeed.
+fn beside_transfers(nodes: &[Node], work: impl FnOnce()) {
+    let stopped = &AtomicBool::new(false);
+    scope(|scope| {
+        let _stop = Stop(stopped);
+        for node in nodes {
+            scope.spawn(move || {
+                for turn in (0..).take_while(|_| !stopped.load(Ordering::Relaxed)) {
+                    results(transaction(node, &transfer(&account(turn), &account(turn + 5), 1 + turn as i64)));
+                }
+            });
+        }
+        work();
+    });
+}
+
+fn total(cluster: &Cluster, bucket: &str) -> i64 {
+    let balance = |number| value(cluster, &format!("{bucket}/{number}")).unwrap().parse::<i64>().unwrap();
+    (0..ACCOUNTS).map(balance).sum()
+}
+
 #[test]
-fn under_load_and_without_a_member_only_a_held_backup_has_each_transaction_whole() {
+fn under_load_and_without_a_member_each_backup_is_consistent() {
     let mut cluster = small_for_faults(3).start();
     let folder = cluster.directory().join("backups");
     open_accounts(&cluster);
     cluster.nodes_mut()[2].kill();
     cluster.settled(&[0, 1], "degraded");
-    let (cluster, stopped) = (&cluster, &AtomicBool::new(false));
-    scope(|scope| {
-        let _stop = Stop(stopped);
-        for node in &cluster.nodes()[..2] {
-            scope.spawn(move || {
-                for turn in (0..).take_while(|_| !stopped.load(Ordering::Relaxed)) {
-                    let lines = transfer(&account(turn), &account(turn + 5), 1 + turn as i64 % 3);
-                    transaction(node, &lines).send().expect_any(&[200, 409, 503]);
-                }
-            });
-        }
-        let plain = eventually(SOON, "a transaction during a backup", || {
-            let output = backup(cluster, &folder, &[]).expect(0);
-            holds(kind_of_last(&folder) == "maybe-split", String::new).map(|()| output)
+    for copy in ["full", "increment"] {
+        beside_transfers(&cluster.nodes()[..2], || {
+            backup(&cluster, &folder, &["--since", "latest"]).expect(0).says(&[WHOLE]);
         });
-        plain.says(&["warning", HALF, "--hold-transactions"]);
-        restore(cluster, &folder, &["--bucket", "bank", "--as", "copy", "--dry-run"]).expect(0).says(&[HALF]);
-        backup(cluster, &folder, &["--since", "latest", "--hold-transactions"]).expect(0).says(&[WHOLE]);
-    });
-    assert_eq!(cluster[0].metric("rondo_transactions_held"), 0.0);
-    let restored = small(1).start();
-    check_silent(&restore(&restored, &folder, &[]).expect(0).says(&[WHOLE]), HALF);
-    let balance = |number| value(&restored, &account(number)).unwrap().parse::<usize>().unwrap();
-    assert_eq!((0..ACCOUNTS).map(balance).sum::<usize>(), 1_000 * ACCOUNTS);
+        restore(&cluster, &folder, &["--bucket", "bank", "--as", copy]).expect(0).says(&[WHOLE]);
+        assert_eq!(total(&cluster, copy), 1_000 * ACCOUNTS as i64);
+    }
+    let listed = rondo(["backup", "ls", folder.to_str().unwrap()]).run().expect(0).text();
+    assert_eq!(listed.matches("intact, consistent").count(), 2, "{listed}");
 }
 
 #[test]
-fn a_hold_stops_only_transactions_that_write_and_lapses_by_itself() {
+fn a_backup_that_loses_its_snapshot_is_stored_and_shown_as_not_consistent() {
+    const FAILING: &str = r#"rondo_check_failing{check="backup_consistency"}"#;
+    let mut cluster = small(2).env("RONDO_N", 2).start();
+    let (folder, endpoints) = (cluster.directory().join("backups"), cluster.endpoints());
+    open_accounts(&cluster);
+    // At 1 MiB/s, these keep the backup busy.
+    (0..12).for_each(|number| put(&cluster, &format!("filler/{number}"), &"x".repeat(500_000)));
+    let mut command = command(binary());
+    command.args(args(&["backup", folder.to_str().unwrap(), "--rate", "1"], &endpoints));
+    let mut running = Child::spawn(command, &cluster.directory().join("backup.log"));
+    let files = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().map(|file| file.unwrap().path());
+    // The first file of a backup only has its plan.
+    eventually(SOON, "copied rows", || holds(files(folder.clone()).flat_map(files).count() > 1, String::new));
+    running.signal(Signal::STOP);
+    cluster.nodes_mut().iter_mut().for_each(Node::restart);
+    cluster.settled(&[0, 1], "healthy");
+    results(transaction(&cluster[0], &transfer("bank/1", "bank/2", 1)));
+    running.signal(Signal::CONT);
+    assert!(running.wait(SOON).success());
+
+    assert_eq!(kind_of_last(&folder), "maybe-split");
+    let shown = |command| rondo(["backup", command, folder.to_str().unwrap()]).run().expect(0).text();
+    assert!(shown("ls").contains("intact, not consistent") && shown("verify").contains("but 1 is not consistent"));
+    restore(&cluster, &folder, &["--bucket", "bank", "--as", "copy", "--dry-run"]).expect(0).says(&[HALF]);
+    // Every member knows it, also after a restart.
+    cluster.nodes_mut()[1].restart();
+    for node in cluster.nodes() {
+        eventually(SOON, "the alert's metric", || holds(node.metric(FAILING) == 1.0, String::new));
+    }
+    let status = || rondo(args(&["status"], &endpoints)).run().text();
+    eventually(SOON, "a warning", || holds(status().contains("is not consistent"), status));
+    backup(&cluster, &folder, &["--since", "latest"]).expect(0).says(&[WHOLE]);
+    eventually(SOON, "the end of the warning", || holds(!status().contains("is not consistent"), status));
+}
+
+#[test]
+fn a_hold_of_the_previous_release_stops_only_transactions_that_write_and_lapses_by_itself() {
     let mut cluster = small(2).start();
     open_accounts(&cluster);
     let hold = |cluster: &Cluster| {
@@ -129,7 +171,7 @@ fn a_hold_stops_only_transactions_that_write_and_lapses_by_itself() {
 }
 
 #[test]
-fn the_backup_of_a_node_can_hold_transactions_too() {
+fn the_backup_of_a_node_is_consistent_too_and_accepts_the_released_option() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = small(1).env("RONDO_BACKUP_TARGET", folder.path().display()).start();
     open_accounts(&cluster);

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use rondo_backup::{BackupName, Depth, Since};
 
 use crate::arguments::{BulkWrite, Target};
+use crate::bulk::ttl::NewTtl;
 use crate::terminal::output::Output;
 
 /// `rondo backup`.
@@ -26,7 +27,7 @@ pub(crate) struct BackupArgs {
     /// Encrypt keys, values and tokens to this public key of age. Can be repeated
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt_to: Vec<String>,
-    /// Afterwards remove all but the last COUNT whole backups, and those that they build on
+    /// Afterwards remove all but the last COUNT intact backups, and those that they build on
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) keep: Option<u16>,
     /// Let --keep also remove backups from before a `rondo recover`, which may have the only copies of lost keys
@@ -35,7 +36,7 @@ pub(crate) struct BackupArgs {
     /// Go on in the place of a lost cluster, after its restore. Needed once: that cluster's backups are then refused here
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// Let transactions that write wait during the copy, so that the backup has each one whole or not at all. Other requests go on
+    /// Exit with 7 instead of only warning if the backup is not consistent. It is stored in either case
     #[arg(long)]
     pub(crate) hold_transactions: bool,
     /// Copy at most this many MiB per second [default: half of what is possible]. Nodes also slow the backup down while
@@ -63,7 +64,7 @@ impl Check {
 /// A command that needs no cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// List the backups in a folder, and check which are whole
+    /// List the backups in a folder, and check which are intact and consistent
     Ls(LsArgs),
     /// Read backups and check every file
     Verify(VerifyArgs),
@@ -102,7 +103,7 @@ pub(crate) struct RestoreArgs {
     /// Folder of the backups, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR", required_unless_present = "disks")]
     pub(crate) folder: Option<String>,
-    /// Name of the backup [default: the last complete one]
+    /// Name of the backup [default: the last complete one, or the last one before --undo-from]
     pub(crate) name: Option<BackupName>,
     /// Take the last backup that was complete at this time: 2026-12-22T17:05Z, 2026-12-22T18:05+01:00 or "2h ago"
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), conflicts_with = "name")]
@@ -124,15 +125,29 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with_all = ["folder", "at", "tokens", "identity", "overwrite_registers"])]
     pub(crate) disks: Vec<PathBuf>,
-    /// With --disks: also write the keys of which the cluster has no trace. Those that were deleted since come back too
-    #[arg(long, conflicts_with = "folder")]
+    /// Write only the keys that have no value now, whenever they were deleted. With --undo-from or --disks: also write the
+    /// keys of which the cluster has no trace
+    #[arg(long)]
     pub(crate) missing: bool,
+    /// Write only the keys whose last write or delete in the cluster lies between this time and --undo-until
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()))]
+    #[arg(requires = "undo_until", conflicts_with_all = ["disks", "other"])]
+    pub(crate) undo_from: Option<Timestamp>,
+    /// The end of the window of --undo-from: a time, "5m ago" or now
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), requires = "undo_from")]
+    pub(crate) undo_until: Option<Timestamp>,
+    /// Give every restored value this TTL, such as 30d or none, in place of its saved expiry. Expired values come back too
+    #[arg(long, value_name = "DURATION", requires = "one_bucket")]
+    pub(crate) ttl: Option<NewTtl>,
     /// With --disks: only keys that were last written after this time
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), conflicts_with = "folder")]
     pub(crate) written_after: Option<Timestamp>,
     /// Print the plan, and change nothing
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// With --dry-run: list the keys that differ, with both values. --output json prints one line for each
+    #[arg(long, requires = "dry_run")]
+    pub(crate) diff: bool,
     /// Also write into linearizable buckets that hold keys. This sets their counters and locks back. A bucket that has lost
     /// keys takes requests again
     #[arg(long)]
@@ -163,6 +178,7 @@ fn since(text: &str) -> Result<Since, String> {
 fn time(text: &str, now: Timestamp) -> Result<Timestamp, &'static str> {
     let text = rondo_text::trim(text).to_ascii_lowercase();
     let time = match text.strip_suffix("ago") {
+        _ if text == "now" => Some(now),
         Some(duration) => rondo_text::duration(duration).and_then(|duration| now.checked_sub(duration).ok()),
         None => text.replace(" utc", "z").replace(" +", "+").replace(" -", "-").parse().ok(),
     };
@@ -179,6 +195,7 @@ mod tests {
         for text in ["2026-12-22T17:05Z", "2026-12-22 18:05:00 +0100", " 2026-12-22 17:05 UTC", "1h30m ago"] {
             assert_eq!(time(text, now), Ok(then), "{text}");
         }
+        assert_eq!(time("Now", now), Ok(now));
         for text in ["", "2026", "2026-12-22", "2026-12-22 17:05", "long ago"] {
             assert!(time(text, now).is_err(), "{text}");
         }

@@ -17,8 +17,8 @@ use crate::connection::client::fetch;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
 
-const NOT_HELD: &str = "the backup is stored, but transactions were not held back for certain: the hold has lapsed, an intent is \
-    stuck, or members are away or have changed. Look at `rondo status`, and run the command again";
+const INCONSISTENT: &str =
+    "the backup is stored, but is not consistent. Look at `rondo status`, and run the command again";
 
 pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> {
     let (began, endpoints) = (Instant::now(), &args.target.endpoint);
@@ -37,7 +37,6 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         depth: args.check.depth().min(Depth::Recent),
         encrypt_to,
         mib_per_second: args.rate,
-        holds_transactions: args.hold_transactions,
     };
     let mut verifier = verifier(Arc::new(Target::create(folder)?));
     let nodes = Nodes::new(endpoints, buckets.live().keys)?;
@@ -61,10 +60,8 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         Some(warning) => say(&format!("warning: {warning}")),
         None => {}
     }
-    match (manifest.may_split_transactions(), args.hold_transactions) {
-        (true, true) => return Err(Failure::Unavailable(NOT_HELD.into())),
-        (true, false) => say("with --hold-transactions, a backup has each one whole or not at all"),
-        (false, _) => {}
+    if args.hold_transactions && manifest.may_split_transactions() {
+        return Err(Failure::Unavailable(INCONSISTENT.into()));
     }
     Ok(())
 }

@@ -40,7 +40,11 @@ impl LastBackup {
 
 /// Tells the cluster of a complete backup.
 pub(super) async fn note(endpoints: &[Endpoint], manifest: &Manifest, target: String) -> Result<(), Failure> {
-    Ok(call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?.successful().map(drop)?)
+    call(endpoints, admin("backup", &json!(manifest.note(target))), PATIENCE).await?.successful()?;
+    if manifest.may_split_transactions() {
+        report(endpoints, Finding::Inconsistent).await;
+    }
+    Ok(())
 }
 
 /// Lets `rondo status` show a finding. The command has printed it too, so it may fail, as it does with an earlier release.

@@ -55,9 +55,11 @@ impl Listed<'_> {
         ]
         .map(|cell| cell.unwrap_or_else(|| "-".into()));
         let lacks = self.manifest.and_then(|manifest| manifest.gaps.in_words()).map(|what| format!("lacks {what}"));
-        let mut state = self.error.clone().or(lacks).unwrap_or_else(|| self.state.into());
+        // Programs rely on the word in the JSON. People would take it for a statement about transactions.
+        let word = if self.state == "whole" { "intact" } else { self.state };
+        let mut state = self.error.clone().or(lacks).unwrap_or_else(|| word.into());
         if let Some(transactions) = self.manifest.and_then(|manifest| manifest.transactions) {
-            state = format!("{state}; {}", transactions.in_words());
+            state = format!("{state}, {}", transactions.in_words().trim_start_matches("is "));
         }
         vec![self.name.to_string(), age(self.name.started(), Timestamp::now()), keys, size, builds_on, state]
     }

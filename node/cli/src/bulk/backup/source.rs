@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use rondo_api::backup::{
-    Definitions, Finding, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, SurveyRequest, Surveyed, decode,
-    encode,
+    Definitions, Finding, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, SnapshotAnswer, SnapshotRequest,
+    SurveyRequest, Surveyed, decode, encode,
 };
 use rondo_backup::Source;
 use rondo_client::{Answer, Attempts, Client, Endpoint, Error, Request};
@@ -23,7 +23,7 @@ use crate::terminal::progress::Progress;
 const FIRST_PATIENCE: Duration = Duration::from_secs(130);
 /// Time limit for a further page. The nodes have 30 s for it.
 const PATIENCE: Duration = Duration::from_secs(40);
-/// Time limit for the marks, for which the nodes have 2 s. Another node must be asked before a hold lapses.
+/// Time limit for the marks or a snapshot, which take a node up to 4 s. Another node must be asked before a snapshot expires.
 const MARKS_PATIENCE: Duration = Duration::from_secs(5);
 /// How long to look for a node that continues.
 const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -113,6 +113,15 @@ impl Source for Nodes<'_> {
 
     async fn marks(&self, wanted: MarksRequest) -> Result<Option<Marks>, Failure> {
         marks_in(self.ask(0, "transactions", || (encode(&wanted), MARKS_PATIENCE)).await?)
+    }
+
+    async fn snapshot(&self, wanted: SnapshotRequest) -> Result<SnapshotAnswer, Failure> {
+        let answer = self.ask(0, "snapshot", || (encode(&wanted), MARKS_PATIENCE)).await?;
+        // Earlier releases take the path for that of a partition.
+        if answer.status == StatusCode::BAD_REQUEST {
+            return Ok(SnapshotAnswer::Unsupported);
+        }
+        Ok(decode(&answer.successful()?.body).ok_or(rondo_backup::Error::UnknownPage)?)
     }
 
     fn found(&self, finding: Finding) {

@@ -4,7 +4,8 @@
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use rondo_api::backup::{
-    BackupFinding, FinishedBackup, LastBackup, MarksRequest, PAGE_TYPE, PageRequest, SurveyRequest, decode, encode,
+    BackupFinding, FinishedBackup, LastBackup, MarksRequest, PAGE_TYPE, PageRequest, SnapshotRequest, SurveyRequest,
+    decode, encode,
 };
 use rondo_ring::PartitionId;
 use rondo_server::{BackupError, BackupJob};
@@ -74,7 +75,7 @@ pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let allowed = r#"{} or {"hold_transactions":true}"#;
     let Command { body, by, .. } = Command::<BackupWanted>::read(state, parts, incoming, allowed).await?;
-    let options = BackupJob { by, holds_transactions: body.hold_transactions };
+    let options = BackupJob { by, must_be_consistent: body.hold_transactions };
     state
         .service()
         .backups()
@@ -109,7 +110,7 @@ pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&survey))))
 }
 
-/// `POST /v1/admin/backup/transactions`: the members hold transactions back, and tell their marks.
+/// `POST /v1/admin/backup/transactions`: the members tell their marks.
 pub(crate) async fn marks(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     check_type(&parts.headers)?;
@@ -120,12 +121,23 @@ pub(crate) async fn marks(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&marks))))
 }
 
+/// `POST /v1/admin/backup/snapshot`: the members take, renew or release a snapshot.
+pub(crate) async fn snapshot(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+    Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
+    check_type(&parts.headers)?;
+    let limits = BodyLimits { bytes_max: MARKS_BYTES_MAX, stall: state.limits().body_stall() };
+    let wanted = decode::<SnapshotRequest>(&body::collect_small(incoming, limits).await?);
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a request for a snapshot"))?;
+    let answer = state.service().backups().snapshot(wanted).await.map_err(|error| refused(&error))?;
+    Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&answer))))
+}
+
 /// `POST /v1/admin/backup/finding`
 pub(crate) async fn report(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let allowed = r#"{"finding":"restored", "foreign" or "plain"}"#;
+    let allowed = r#"{"finding":"restored", "foreign", "plain" or "inconsistent"}"#;
     let Command { body, .. } = Command::<BackupFinding>::read(state, parts, incoming, allowed).await?;
-    state.service().backups().report(body.finding);
+    state.service().backups().report(body.finding).await;
     Ok(json(&body))
 }
 
@@ -149,7 +161,9 @@ fn refused(error: &BackupError) -> Problem {
     let kind = match error {
         BackupError::NotServing => Kind::NotReady,
         BackupError::NoSuchPartition { .. } => Kind::BadParameter,
-        BackupError::TooFewOwners { .. } | BackupError::Interrupted { .. } => Kind::Unavailable,
+        BackupError::TooFewOwners { .. } | BackupError::Interrupted { .. } | BackupError::SnapshotLost => {
+            Kind::Unavailable
+        }
     };
     Problem::new(kind, error.to_string())
 }

@@ -44,6 +44,16 @@ operations:
     requestBody: {required: true, json: $BackupFinding}
     responses: {200: {description: The finding., json: $BackupFinding}}
     errors: [MediaType, TimedOut]
+  askForSnapshot:
+    tags: [Backups]
+    summary: Takes, renews or releases a snapshot of the linearizable buckets, for `rondo backup`
+    description: Body and response have a binary format that may change with each release.
+    requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
+    responses:
+      200:
+        description: The snapshot, or the reason why there is none.
+        content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
+    errors: [MediaType, TimedOut]
   surveyPartitions:
     tags: [Backups]
     summary: Lets owners catch up in a range of partitions, for `rondo backup`
@@ -56,7 +66,7 @@ operations:
     errors: [MediaType, TimedOut]
   askForTransactionMarks:
     tags: [Backups]
-    summary: Holds transactions back, and tells whether one has run, for `rondo backup`
+    summary: Tells whether a transaction has run, for `rondo backup`
     description: Body and response have a binary format that may change with each release.
     requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
     responses:
@@ -313,7 +323,7 @@ operations:
         type: object
         additionalProperties: false
         properties:
-          hold_transactions: {type: boolean, description: Whether transactions that write wait during the copy.}
+          hold_transactions: {type: boolean, description: Whether a backup that is not consistent counts as a failure.}
     responses: {202: {description: The backup has begun., json: $BackupList}}
     errors: [BackupRefused, MediaType]
   getBackupDefinitions:

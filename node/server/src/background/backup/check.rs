@@ -21,12 +21,24 @@ impl Backups {
         let has_failed = matches!(*self.job.lock(), JobState::Failed(_));
         let failed =
             || Check::Backup.advice(format!("the last backup by {this} failed"), "Its log says why: rondo log");
-        has_failed.then(failed).into_iter().chain(self.reported()).chain(self.missing())
+        has_failed.then(failed).into_iter().chain(self.reported()).chain(self.missing()).chain(self.inconsistent())
     }
 
-    /// Shows a finding until the next backup is noted, or this node restarts. Each run of a schedule reports it again.
-    pub fn report(&self, finding: Finding) {
-        *self.finding.lock() = Some(finding);
+    /// Shows a finding until the next backup is noted. Most findings are also forgotten when this node restarts, but each run of
+    /// a schedule reports them again.
+    pub async fn report(self: &Arc<Self>, finding: Finding) {
+        match finding {
+            Finding::Inconsistent => self.note_inconsistency().await,
+            Finding::Restored | Finding::Foreign | Finding::Plain => *self.finding.lock() = Some(finding),
+        }
+    }
+
+    fn inconsistent(&self) -> Option<Advice> {
+        let name = self.last.lock().as_ref().filter(|last| last.is_inconsistent)?.backup.name.clone();
+        Some(Check::BackupConsistency.advice(
+            format!("the last backup, {name}, is not consistent: it may have half of a transaction"),
+            "The log of the backup has the reason. Make another backup when the cluster is healthy",
+        ))
     }
 
     fn reported(&self) -> Option<Advice> {
@@ -34,6 +46,7 @@ impl Backups {
         let finding = (*self.finding.lock())?;
         let (problem, remedy) = match finding {
             Finding::Restored if self.parts.age_max.is_zero() || self.last.lock().is_some() => return None,
+            Finding::Inconsistent => return None,
             Finding::Restored => {
                 ("the data is from another cluster's backup, and this cluster has none yet", take_over)
             }
@@ -68,7 +81,7 @@ impl Backups {
     pub(crate) async fn learn_missed(self: Arc<Self>, worker: Worker) {
         loop {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            if self.view().is_ok() && self.missing().is_some() {
+            if self.view().is_ok() && (self.missing().is_some() || self.inconsistent().is_some()) {
                 worker.work(self.clone().exchange_last()).await;
                 tokio::time::sleep(ASK_INTERVAL).await;
             }

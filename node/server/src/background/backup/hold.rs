@@ -1,4 +1,7 @@
-//! While a backup has a hold on this node, the node begins no transaction that writes. All other requests go on.
+//! A backup can make transactions that write wait on this node. All other requests go on.
+//!
+//! A *pause* lasts while a snapshot is taken, and fails no transaction. A *hold* lasts for a whole copy, and only the command line
+//! of release 0.4.0 asks for one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +22,10 @@ use crate::time::Clock;
 const HOLDS_MAX: usize = 16;
 /// Maximum number of transactions that wait. They count among the requests in flight, and must leave room for the others.
 const WAITING_MAX: usize = 512;
-/// How often a waiting transaction looks whether the holds have ended.
-const PAUSE: Duration = Duration::from_millis(50);
+/// How often a waiting transaction checks whether it may begin.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// A pause ends after this time, whatever becomes of its backup. It suffices for regions that are 150 ms apart.
+pub(super) const PAUSE_MAX: Duration = Duration::from_millis(1_500);
 /// How long the first transaction after a start waits for the holds of the other members.
 const LEARNING_LIMIT: Duration = Duration::from_millis(250);
 
@@ -38,6 +43,16 @@ struct State {
     until: BTreeMap<u64, Now>,
     waiting: usize,
     running: usize,
+    pause: Option<Pause>,
+}
+
+/// The latest pause, which may have ended.
+#[derive(Clone, Copy)]
+struct Pause {
+    /// The id of its snapshot.
+    id: u64,
+    began: Now,
+    until: Now,
 }
 
 /// Counts a transaction until it is dropped.
@@ -57,6 +72,15 @@ impl State {
         self.until.retain(|_, until| *until > now);
         !self.until.is_empty()
     }
+
+    fn is_paused(&self, now: Now) -> bool {
+        self.pause.is_some_and(|pause| now < pause.until)
+    }
+
+    /// After a pause, transactions run for at least as long as it has lasted. So several backups cannot add their pauses up.
+    fn may_pause(&self, id: u64, now: Now) -> bool {
+        self.pause.is_none_or(|last| last.id != id && now >= last.until + last.until.saturating_sub(last.began))
+    }
 }
 
 impl Holds {
@@ -64,9 +88,25 @@ impl Holds {
         let holds = Arc::new(Self { clock, state: Mutex::default(), learnt: OnceCell::new() });
         let read = holds.clone();
         metrics.register_gauge("transactions_held", "1 while a backup holds transactions back", None, move || {
-            f64::from(u8::from(read.state.lock().is_held(clock.now())))
+            let mut state = read.state.lock();
+            f64::from(u8::from(state.is_held(clock.now()) || state.is_paused(clock.now())))
         });
         holds
+    }
+
+    /// Begins the pause for a snapshot.
+    pub(super) fn pause(&self, id: u64) {
+        let (mut state, now) = (self.state.lock(), self.clock.now());
+        if state.may_pause(id, now) {
+            state.pause = Some(Pause { id, began: now, until: now + PAUSE_MAX });
+        }
+    }
+
+    /// Ends the pause for a snapshot.
+    pub(super) fn resume(&self, id: u64) {
+        if let Some(pause) = self.state.lock().pause.as_mut().filter(|pause| pause.id == id) {
+            pause.until = pause.until.min(self.clock.now());
+        }
     }
 
     /// Changes a hold. Returns whether a transaction is still running.
@@ -111,8 +151,8 @@ impl Holds {
             return Some(running);
         }
         let _waiting = self.count_if(|state| &mut state.waiting, |state| state.waiting < WAITING_MAX)?;
-        while self.clock.now() + PAUSE < deadline {
-            tokio::time::sleep(PAUSE).await;
+        while self.clock.now() + CHECK_INTERVAL < deadline {
+            tokio::time::sleep(CHECK_INTERVAL).await;
             if let Some(running) = begin() {
                 return Some(running);
             }
@@ -122,6 +162,16 @@ impl Holds {
 }
 
 impl Backups {
+    /// Waits while a snapshot is taken, but for at most half of the time until the deadline. A transaction that begins all the
+    /// same only makes the backup try again.
+    pub async fn wait_for_snapshot(&self, deadline: Now) {
+        let Holds { clock, state, .. } = &*self.holds;
+        let until = clock.now() + deadline.saturating_sub(clock.now()) / 2;
+        while state.lock().is_paused(clock.now()) && clock.now() + CHECK_INTERVAL < until {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
     /// Waits until a transaction that writes may begin. It counts as running until the result is dropped. `None` if a backup
     /// holds it back until its deadline, or if too many wait.
     pub async fn admit_transaction(self: &Arc<Self>, deadline: Now) -> Option<Counted> {

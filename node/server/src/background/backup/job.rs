@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rondo_api::backup::{
-    BackupList, Definitions, Finding, ListedBackup, LiveCount, Marks, MarksRequest, PageRequest, SurveyRequest,
-    Surveyed,
+    BackupList, Definitions, Finding, ListedBackup, LiveCount, Marks, MarksRequest, PageRequest, SnapshotAnswer,
+    SnapshotRequest, SurveyRequest, Surveyed,
 };
 use rondo_backup::{BackupBucket, BackupName, Catalogue, CopyOptions, Source, State, Target, Verifier, copy};
 use rondo_coordinator::{Bucket, BucketState};
@@ -15,9 +15,10 @@ use rondo_host::spawn_blocking;
 use rondo_ring::PartitionId;
 use serde_json::{Map, Value};
 
+use super::last::Last;
 use super::progress::AskedPartitions;
 use super::survey::has_surveys;
-use super::{BackupError, Backups, Noted};
+use super::{BackupError, Backups};
 use crate::base::panics::{Panicked, contained_call};
 
 /// The number of backups that are listed.
@@ -28,8 +29,8 @@ const LISTED_MAX: usize = 100;
 pub struct BackupJob {
     /// Who has asked, for the event history.
     pub by: String,
-    /// Whether transactions that write wait during the copy.
-    pub holds_transactions: bool,
+    /// Whether a backup that is not consistent counts as a failure.
+    pub must_be_consistent: bool,
 }
 
 /// Why a node does not begin a backup, or has not completed it. A later backup continues an incomplete one.
@@ -53,9 +54,9 @@ pub enum BackupJobError {
     /// The backup is stored, but regions with whole buckets were out of reach.
     #[error("{0}")]
     LacksBuckets(String),
-    /// The backup is stored, but its hold has not worked.
-    #[error("the backup {0} is stored, but may have half of a transaction, although they were to be held back")]
-    NotHeld(BackupName),
+    /// The backup is stored, but the client had asked for a consistent one.
+    #[error("the backup {0} is stored, but is not consistent: it may have half of a transaction")]
+    Inconsistent(BackupName),
     /// The system refused a thread.
     #[error("the backup cannot start: {0}")]
     System(#[from] std::io::Error),
@@ -114,7 +115,7 @@ impl Backups {
     }
 
     async fn write(self: &Arc<Self>, target: &str, job: BackupJob) -> Result<(), BackupJobError> {
-        let BackupJob { by, holds_transactions } = job;
+        let BackupJob { by, must_be_consistent } = job;
         let cluster = self.parts.membership.now().founding.as_ref().map(|founding| founding.cluster);
         let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
         let options = CopyOptions {
@@ -123,7 +124,6 @@ impl Backups {
             has_surveys: has_surveys(&*self.view()?),
             size: self.size().await,
             encrypt_to: encrypt_to.map_err(BackupJobError::Recipients)?,
-            holds_transactions,
             ..CopyOptions::default()
         };
         let mut verifier = Verifier::new(Arc::new(Target::create(target)?), drop);
@@ -135,12 +135,15 @@ impl Backups {
             Some(warning) => tracing::warn!("{warning}"),
             None => {}
         }
-        self.keep(Some(Noted { backup: manifest.note(target.into()), by })).await;
-        source.1.get().into_iter().for_each(|finding| self.report(finding));
+        let is_inconsistent = manifest.may_split_transactions();
+        self.keep(Some(Last { backup: manifest.note(target.into()), by, is_inconsistent })).await;
+        if let Some(finding) = source.1.get() {
+            self.report(finding).await;
+        }
         // The backup is complete, even if this node stops before the others know it.
-        drop(self.control.spawn(rondo_host::task(self.clone().exchange_last())).await);
-        if holds_transactions && manifest.may_split_transactions() {
-            return Err(BackupJobError::NotHeld(manifest.name));
+        self.last().await;
+        if must_be_consistent && is_inconsistent {
+            return Err(BackupJobError::Inconsistent(manifest.name));
         }
         Ok(())
     }
@@ -211,6 +214,10 @@ impl Source for ThisNode<'_> {
 
     async fn marks(&self, request: MarksRequest) -> Result<Option<Marks>, BackupJobError> {
         Ok(self.0.marks(request).await?)
+    }
+
+    async fn snapshot(&self, request: SnapshotRequest) -> Result<SnapshotAnswer, BackupJobError> {
+        Ok(self.0.snapshot(request).await?)
     }
 
     fn found(&self, finding: Finding) {

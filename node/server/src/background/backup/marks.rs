@@ -57,13 +57,11 @@ impl Backups {
     }
 
     /// Whether the owners that do not count are too few to accept the write of any register.
-    fn meet_majorities(&self, view: &View, counts: impl Fn(NodeId) -> bool) -> bool {
+    pub(super) fn meet_majorities(&self, view: &View, counts: impl Fn(NodeId) -> bool) -> bool {
         let mut registers = self.parts.buckets.by_quorums(view).into_keys().filter(|quorums| quorums.is_linearizable);
         registers.all(|quorums| {
-            view.partitions().all().all(|partition| {
-                let owners = quorums.placement(view, partition).read_set();
-                2 * owners.iter().filter(|owner| !counts(**owner)).count() <= owners.len()
-            })
+            let is_met = |partition| meets_every_majority(quorums.placement(view, partition).read_set(), &counts);
+            view.partitions().all().all(is_met)
         })
     }
 
@@ -80,8 +78,13 @@ impl Backups {
     }
 }
 
+/// Whether every majority of these owners has one that counts.
+pub(super) fn meets_every_majority(owners: &[NodeId], counts: impl Fn(NodeId) -> bool) -> bool {
+    2 * owners.iter().filter(|owner| !counts(**owner)).count() <= owners.len()
+}
+
 /// Whether no key of this node has an intent that changes keys. The rows of a partition that has moved away stay for a while.
-fn is_quiet(store: &Store, buckets: &Buckets, view: &View) -> Result<bool, StoreError> {
+pub(super) fn is_quiet(store: &Store, buckets: &Buckets, view: &View) -> Result<bool, StoreError> {
     let intents = store.registers().intents(None, INTENTS_MAX)?;
     for (key, _) in intents.iter().filter(|(key, _)| is_owned(buckets, view, key.row())) {
         if store.registers().has_changing_intent(key)? {

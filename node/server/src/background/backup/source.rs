@@ -2,12 +2,14 @@
 //! for them. Then any write that a majority has acknowledged before is among its rows.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::RoundOutcome;
 use rondo_api::backup::{LiveCount, Page, PageRequest, PageRow};
 use rondo_host::spawn_blocking;
+use rondo_ring::view::NodeList;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
@@ -16,6 +18,8 @@ use rondo_storage::versions::Object;
 use serde::{Deserialize, Serialize};
 
 use super::gaps::{common_owners, is_in, owners};
+use super::marks::meets_every_majority;
+use super::snapshot::Part;
 use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
 use crate::background::merge::{self, Sender};
 use crate::background::usage::BucketUsage;
@@ -24,7 +28,7 @@ use crate::catalogue::buckets::Buckets;
 /// Maximum number of rows in a page.
 const ROWS_MAX: usize = 4_096;
 /// Size of the rows after which a page ends, in bytes. The last row may exceed it.
-const BYTES_MAX: usize = 512 << 10;
+pub(super) const BYTES_MAX: usize = 512 << 10;
 
 /// Where the next page of hints begins: the node that they are kept for, and the last row.
 pub(super) type HintCursor = (NodeId, Bytes);
@@ -38,30 +42,74 @@ pub(crate) struct HintedRows {
     next: Option<HintCursor>,
 }
 
+/// The rows of a page, as they are stored.
+#[derive(Default)]
+pub(super) struct Scanned {
+    /// Row key and envelope.
+    pub(super) rows: Vec<(Bytes, Bytes)>,
+    /// See [`Page::next`].
+    next: Option<Bytes>,
+}
+
+impl Scanned {
+    /// Leaves the rows from this place on to the next page.
+    pub(super) fn end_before(&mut self, place: usize) {
+        self.rows.truncate(place);
+        self.next = Some(self.rows.last().expect("invariant: a page that ends early has a row").0.clone());
+    }
+}
+
 impl Backups {
     /// Returns a page of this node's rows. Before the first one, this node catches up with the other owners.
-    pub(super) async fn own_page(&self, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
+    pub(super) async fn own_page(
+        self: &Arc<Self>,
+        partition: PartitionId,
+        request: PageRequest,
+    ) -> Result<Bytes, BackupError> {
         let view = self.view()?;
         let Ok(_permit) = self.pages.try_acquire() else {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
         };
         let without = &request.without.clone();
+        let with_part = |id| Ok((id, self.part_for(id, partition).ok_or(BackupError::SnapshotLost)?));
+        let snapshot = request.snapshot.map(with_part).transpose()?;
         if request.source.is_none() {
             self.check_whole(&view, partition, without)?;
             let complete = self.catch_up(&view, &[partition], without).await?;
             self.check_owners(&view, partition, &complete[&partition], without)?;
+            // Without some regions, the owners that suffice for other buckets may lack a write of a register.
+            let is_met = |owners: &NodeList| meets_every_majority(owners, |it| complete[&partition].contains(&it));
+            if snapshot.is_some() && !self.owners_of_registers(&view, partition).iter().all(is_met) {
+                return Err(BackupError::SnapshotLost);
+            }
         }
         self.parts.anti_entropy.pace.before_page(Duration::ZERO).await;
-        let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
-        let reading = spawn_blocking(move || {
-            let page = read(&store, &buckets, &planned, partition, &request)?;
-            Ok::<_, StoreError>(Page { source: planned.this().0, ..page }.encode())
-        });
-        let page = reading.await.expect("invariant: the read does not panic and is not cancelled");
+        let page = self.read_page(&view, partition, request, snapshot).await;
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
         self.check_whole(&view, partition, without)?;
-        let unreadable = |error| interrupted(&view, partition, view.this(), &format!("cannot read its rows: {error}"));
-        page.map(Bytes::from).map_err(unreadable)
+        page
+    }
+
+    async fn read_page(
+        self: &Arc<Self>,
+        view: &Arc<View>,
+        partition: PartitionId,
+        request: PageRequest,
+        snapshot: Option<(u64, Arc<Part>)>,
+    ) -> Result<Bytes, BackupError> {
+        const ENDS: &str = "invariant: the read does not panic and is not cancelled";
+        let unreadable =
+            |error: StoreError| interrupted(view, partition, view.this(), &format!("cannot read its rows: {error}"));
+        let (store, planned) = (self.parts.store.clone(), view.clone());
+        let scanning = spawn_blocking(move || Ok((scan(&store, &planned, partition, &request)?, request)));
+        let (mut scanned, request) = scanning.await.expect(ENDS).map_err(unreadable)?;
+        if let Some(snapshot) = snapshot {
+            scanned = self.rewind(snapshot, partition, scanned).await?;
+        }
+        let (store, buckets, planned) = (self.parts.store.clone(), self.parts.buckets.clone(), view.clone());
+        let encoding =
+            spawn_blocking(move || Ok(to_page(&store, &buckets, &planned, &request, scanned)?.encode().into()));
+        encoding.await.expect(ENDS).map_err(unreadable)
     }
 
     /// Those of the partitions in which this node owns the rows of every bucket, `without` some regions, and its reads count.
@@ -209,19 +257,13 @@ fn needed(owners: usize) -> usize {
     owners.div_ceil(2)
 }
 
-/// Reads the page that was asked for.
-fn read(
-    store: &Store,
-    buckets: &Buckets,
-    view: &View,
-    partition: PartitionId,
-    request: &PageRequest,
-) -> Result<Page, StoreError> {
+/// Reads the rows of the page that was asked for.
+fn scan(store: &Store, view: &View, partition: PartitionId, request: &PageRequest) -> Result<Scanned, StoreError> {
     let (first, last) = view.partitions().tokens(partition);
     let after = Some(&request.after[..]).filter(|after| !after.is_empty());
     let begin = after.map_or(first, token_of);
     if begin < first || begin > last {
-        return Ok(Page::default());
+        return Ok(Scanned::default());
     }
     let upto = request.known_upto.map_or(last, Token).clamp(begin, last);
     let scan = store.scan_tokens((first, upto), after, ROWS_MAX, BYTES_MAX)?;
@@ -233,6 +275,17 @@ fn read(
         None if upto < last => Some(behind(upto)),
         next => next,
     };
+    Ok(Scanned { rows: scan.rows, next })
+}
+
+/// Counts the rows, and leaves out those that the backup has already.
+fn to_page(
+    store: &Store,
+    buckets: &Buckets,
+    view: &View,
+    request: &PageRequest,
+    scan: Scanned,
+) -> Result<Page, StoreError> {
     let (mut usage, now_us) = (BTreeMap::<String, BucketUsage>::new(), store.clock().now_us());
     let (mut rows, mut digest, mut has_commit) = (Vec::with_capacity(scan.rows.len()), 0, false);
     let is_wanted = |(row, _): &(Bytes, Bytes)| request.without.is_empty() || is_owned(buckets, view, row);
@@ -258,7 +311,8 @@ fn read(
     }
     let live = |BucketUsage { keys, bytes, .. }| LiveCount { keys, bytes };
     let buckets = usage.into_iter().map(|(name, usage)| (name, live(usage))).collect();
-    Ok(Page { source: 0, rows, next, buckets, digest: Some(digest), has_commit })
+    let (source, is_from_snapshot) = (view.this().0, request.snapshot.is_some());
+    Ok(Page { source, rows, next: scan.next, buckets, digest: Some(digest), has_commit, is_from_snapshot })
 }
 
 /// The token at the beginning of a row key.

@@ -27,6 +27,7 @@ pub(super) async fn run(
     trace: Option<Arc<Trace>>,
 ) -> Result<TransactionResult, Problem> {
     let bytes = request.lines.iter().filter_map(|line| line.operation.change()).map(Change::value_bytes).sum();
+    let (writes, deadline) = (request.writes(), request.deadline);
     let admit = |class| state.admit(class, client).map_err(|refused| refused.outcome(Outcome::NotApplied));
     let mut queued = pin!(state.service().queue_transaction(request, trace));
     let ready = match poll_immediate(&mut queued).await {
@@ -40,6 +41,10 @@ pub(super) async fn run(
         Ok(ready) => ready,
         Err(failure) => return Ok(Err(failure)),
     };
+    // This follows the queues, so that a snapshot need not wait for all the transactions of a hot key.
+    if writes {
+        state.service().backups().wait_for_snapshot(deadline).await;
+    }
     let turn = admit(Class::Transaction(bytes))?;
     let result = state.service().transaction(ready, memory).await;
     turn.complete(&failure::for_backlog(&result), state.service().now());

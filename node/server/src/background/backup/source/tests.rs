@@ -48,6 +48,16 @@ fn key(number: usize) -> Key {
     Key::new("b", &number.to_string()).unwrap()
 }
 
+fn read(
+    store: &Store,
+    buckets: &Buckets,
+    view: &View,
+    partition: PartitionId,
+    request: &PageRequest,
+) -> Result<Page, StoreError> {
+    to_page(store, buckets, view, request, scan(store, view, partition, request)?)
+}
+
 /// Reads all pages of a partition. Each request names at most `known_max` rows, as the command line does.
 fn pages(store: &Store, partition: u16, known: &[(u64, u64)], known_max: usize) -> Vec<Page> {
     let (buckets, view, mut request) = (Buckets::new(Bucket::default()), view(), PageRequest::default());
@@ -120,7 +130,7 @@ fn a_cursor_of_another_partition_leads_nowhere() {
     (0..100).for_each(|number| drop(write(&store, &key(number), "v")));
     let request = PageRequest { after: behind(Token(u64::MAX)), ..PageRequest::default() };
     let page = read(&store, &Buckets::new(Bucket::default()), &view(), PartitionId(0), &request).unwrap();
-    assert_eq!(page, Page::default());
+    assert_eq!((page.rows, page.next), (vec![], None));
 }
 
 #[test]

@@ -1,0 +1,54 @@
+//! The registers of this disk as they were at one moment, for a backup.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use crate::engine::PinnedObjects;
+use crate::store::directory::disk_space::AllowedWrites;
+use crate::store::{Inner, Registers, StoreError};
+use crate::versions::Object;
+
+/// While a snapshot exists, no register is reaped. So a scan of the current rows finds every key that it has.
+///
+/// It keeps the engine's files of that moment open, and so delays the reuse of their space.
+pub struct RegisterSnapshot {
+    inner: Arc<Inner>,
+    objects: Box<dyn PinnedObjects>,
+}
+
+impl Registers<'_> {
+    /// Takes a snapshot of all published writes. It copies nothing, and does not wait for the disk.
+    pub fn snapshot(&self) -> Result<RegisterSnapshot, StoreError> {
+        self.inner.check_space(AllowedWrites::Everything)?;
+        let objects = self.inner.engine.pin_objects()?;
+        self.inner.snapshots.fetch_add(1, Ordering::SeqCst);
+        Ok(RegisterSnapshot { inner: self.inner.clone(), objects })
+    }
+}
+
+impl RegisterSnapshot {
+    /// The envelope that a row had. Waits for the disk.
+    pub fn row(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        match self.objects.get(row)? {
+            Some(envelope) if Object::decode(&envelope).is_err() => Err(StoreError::Damaged),
+            found => Ok(found),
+        }
+    }
+
+    /// Whether the disk is so full that the snapshot should be dropped.
+    pub fn needs_its_space(&self) -> bool {
+        self.inner.check_space(AllowedWrites::Everything).is_err()
+    }
+}
+
+impl Drop for RegisterSnapshot {
+    fn drop(&mut self) {
+        self.inner.snapshots.fetch_sub(1, Ordering::SeqCst);
+        // Reaping has passed over the registers.
+        if let Some(serving) = self.inner.serving.get() {
+            serving.trees.partitions().all().for_each(|partition| serving.stable.set_due(partition));
+        }
+    }
+}
