@@ -56,7 +56,7 @@ fn one_token_fills_only_its_own_bucket(stage: &Stage) {
     (0..9).for_each(|key| drop(put(key).expect(204)));
     stage.run("bucket set logs quota=100kB");
     stage.status_says("bucket logs uses 9");
-    assert!(stage.run("bucket ls -o json").contains("quota_used"));
+    assert!(stage.run("bucket ls --output json").contains("quota_used"));
 
     let mut keys = 9..;
     let refused = eventually(PATIENCE, "a refusal", || {
