@@ -1,17 +1,19 @@
 //! For build scripts: tells the tests what this machine has, as `cfg(has = "shims")`, `cfg(has = "curl")` and so on. A test that
 //! needs what is missing is ignored.
 
-const PROGRAMS: [&str; 20] = [
+const PROGRAMS: [&str; 23] = [
     "bash",
     "curl",
     "dpkg-shlibdeps",
     "fish",
     "flock",
+    "go",
     "gzip",
     "helm",
     "jq",
     "kubectl",
     "nginx",
+    "node",
     "openssl",
     "prometheus",
     "promtool",
@@ -20,6 +22,7 @@ const PROGRAMS: [&str; 20] = [
     "systemd-analyze",
     "terraform",
     "tofu",
+    "tsc",
     "weed",
     "zsh",
 ];

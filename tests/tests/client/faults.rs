@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use rondo_client::{Client, ErrorKind, EventKind};
-use rondo_tests::{Cluster, Node, for_a_while, rondo};
+use rondo_tests::{Cluster, Node, for_a_while};
 
 use super::proxy::{Sent, page, with_proxy};
 use super::{SOON, names, next_with, ok, only, shared, start, wait};
@@ -55,77 +55,24 @@ pub(super) fn losing<'a>(node: &'a Node, meanwhile: impl Fn() + Sync + 'a) -> im
 }
 
 #[test]
-fn a_write_whose_answer_is_lost_happens_once() {
+fn an_update_whose_write_is_in_doubt_does_not_call_its_function_again() {
     let (cluster, db) = shared();
-    let direct = cluster[0].url("");
-    let ((), seen) = with_proxy(losing(&cluster[1], || ()), |url| {
-        assert_eq!(ok(only(&[url, &direct]).add("counters", "lost", 1)), 1);
-        assert_eq!(ok(only(&[url, &direct]).add("documents", "lost", 1).field("/n")), 1);
-        ok(only(&[url, &direct]).put("lost", "k", "1").if_absent());
-        let sum = ok(only(&[url, &direct]).batch([db.add("counters", "lost", 1)])).remove(0);
-        assert_eq!(sum.unwrap().json().unwrap(), Some(2));
-    });
-    assert_eq!(seen.iter().filter(|sent| !sent.is_read()).count(), 4);
-    assert_eq!(
-        [("lost", "k"), ("counters", "lost")].map(|(b, key)| ok(db.get(b, key)).json().unwrap()),
-        [Some(1), Some(2)]
-    );
-    let replace = || drop(ok(db.put("lost", "later", "2").w("all")));
-    with_proxy(losing(&cluster[1], replace), |url| ok(only(&[url, &direct]).put("lost", "later", "1").if_absent()));
-    assert_eq!(ok(db.get("lost", "later")).json().unwrap(), Some(2), "the repetition has undone a later write");
     // The first attempt reaches no node, which the client cannot know.
     let overtaken = |sent: &Sent| {
         if sent.is_read() {
             return sent.forward(&cluster[1]);
         }
-        replace();
+        ok(db.put("lost", "later", "2").w("all"));
         page("502 Bad Gateway")
     };
-    with_proxy(overtaken, |url| {
-        let error = wait(only(&[url, &direct]).put("lost", "later", "1").if_absent()).unwrap_err();
-        assert!(error.kind() == ErrorKind::ConditionFailed && error.maybe_applied(), "{error:?}");
-        let mut calls = 0;
-        let change = |_: &_| {
-            calls += 1;
-            Ok("3")
-        };
-        let error = wait(only(&[url, &direct]).update("lost", "later", change)).unwrap_err();
-        assert!(error.maybe_applied() && calls == 1, "{error:?}");
-    });
-}
-
-#[test]
-fn commands_go_on_when_their_node_dies_before_or_after_a_write() {
-    let (cluster, db) = shared();
-    let run = |line: &str, dies: &(dyn Fn(&Sent) + Sync)| {
-        let endpoints = |url: &str| format!("{url},{}", cluster[0].url(""));
-        let command = |url: &str| rondo(line.split(' ')).env("RONDO_ENDPOINT", endpoints(url)).run();
-        let silent = |sent: &Sent| {
-            dies(sent);
-            Vec::new()
-        };
-        with_proxy(silent, command).0
+    let mut calls = 0;
+    let change = |_: &_| {
+        calls += 1;
+        Ok("3")
     };
-    let after = |sent: &Sent| drop(sent.forward(&cluster[1]));
-    for dies in [&after as &(dyn Fn(&Sent) + Sync), &|_| ()] {
-        for key in ["counters/cut", "counters/..", "documents/cut"] {
-            run(&format!(r#"put {key} {{"a":1}}"#), dies).expect(0);
-            run(&format!(r#"patch {key} {{"b":2}}"#), dies).expect(0);
-            assert_eq!(run(&format!("get {key}"), dies).expect(0).text(), r#"{"a":1,"b":2}"#);
-            run(&format!("del {key}"), dies).expect(0);
-            run(&format!("get {key}"), dies).expect(5);
-        }
-        run("put counters/cut 1 --if-none-match", dies).expect(0);
-        run("del counters/cut --if-match *", dies).expect(0);
-    }
-    let replaced = |sent: &Sent| {
-        after(sent);
-        ok(db.put("lost", "cut", "2").w("all"));
-    };
-    run("put lost/cut 1 --if-none-match", &replaced).expect(0);
-    assert_eq!(ok(db.get("lost", "cut")).json().unwrap(), Some(2));
-    let output = run("put lost/cut 1 --if-none-match", &|_| ());
-    output.expect(3).says(&["may have carried out"]);
+    let update = |url: &str| wait(only(&[url, &cluster[0].url("")]).update("lost", "later", change));
+    let error = with_proxy(overtaken, update).0.unwrap_err();
+    assert!(error.maybe_applied() && calls == 1, "{error:?}");
 }
 
 #[test]
@@ -205,13 +152,6 @@ fn an_addition_passes_a_limit_of_one_request_a_second() {
     cluster[0].set_bucket("limited", &properties).expect(200);
     let (sum, _) = with_proxy(|sent: &Sent| sent.forward(&cluster[0]), |url| ok(only(&[url]).add("limited", "k", 7)));
     assert_eq!(sum, 7);
-}
-
-#[test]
-fn retry_after_is_obeyed() {
-    let busy = |_: &_| page("429 Too Many Requests\r\nretry-after: 60");
-    let (error, seen) = with_proxy(busy, |url| wait(only(&[url]).put("b", "k", "v")).unwrap_err());
-    assert_eq!((error.kind(), error.maybe_applied(), seen.len()), (ErrorKind::Unavailable, false, 1));
 }
 
 #[test]

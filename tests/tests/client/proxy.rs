@@ -18,10 +18,25 @@ impl Sent {
         self.head.starts_with("GET ")
     }
 
+    /// The path, without the query.
+    pub(super) fn path(&self) -> &str {
+        self.head.split([' ', '?']).nth(1).unwrap()
+    }
+
+    pub(super) fn with_path(&self, path: &str) -> Self {
+        Self { head: self.head.replacen(self.path(), path, 1), body: self.body.clone() }
+    }
+
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
+        fields.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    }
+
     /// Returns the node's response.
     pub(super) fn forward(&self, node: &Node) -> Vec<u8> {
         let (mut stream, mut response) = (TcpStream::connect(node.client_addr()).unwrap(), Vec::new());
-        stream.write_all(&[self.head.as_bytes(), b"connection: close\r\n\r\n", &self.body].concat()).unwrap();
+        let head = self.head.replace("connection: keep-alive\r\n", "").replace("Connection: keep-alive\r\n", "");
+        stream.write_all(&[head.as_bytes(), b"connection: close\r\n\r\n", &self.body].concat()).unwrap();
         stream.read_to_end(&mut response).unwrap();
         response
     }

@@ -1,16 +1,17 @@
 """Makes the calls of `tests/tests/client/table`, which posts endpoints and lines to the address that this prints."""
 
+import asyncio
 import json
 import traceback
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from rondo import Batch, BatchFailed, Client, Entry, RondoError, Unavailable, Version
+from rondo import AsyncClient, Batch, BatchFailed, Client, Entry, Event, Item, RondoError, Unavailable, Version
 
 Line = dict[str, Any]
 
 
-def call(target: Client | Batch, line: Line) -> Any:
+def call(target: Client | AsyncClient | Batch, line: Line) -> Any:
     arguments = [line[name] for name in ("bucket", "key", "value", "add") if name in line]
     options = {name: line[name] for name in ("ttl", "keep_ttl", "field", "min", "max", "conflicts") if name in line}
     if "context" in line:
@@ -24,22 +25,54 @@ def call(target: Client | Batch, line: Line) -> Any:
     return getattr(target, line["op"])(*arguments, **options)
 
 
-def results(db: Client, lines: list[Line]) -> list[Any]:
-    try:
+def batch_of(lines: list[Line]) -> Batch:
+    batch = Batch()
+    for line in lines:
+        call(batch, line)
+    return batch
+
+
+def listed(items: list[Item]) -> Entry:
+    return Entry(None, None, tuple(value for item in items for value in item.values))
+
+
+def watched(events: list[Event]) -> list[str]:
+    return [event.key for event in events if event.key]
+
+
+def results(endpoints: str, settings: Line, lines: list[Line]) -> list[Any]:
+    with Client(endpoints, **settings) as db:
         match lines:
             case [{"op": "list", "bucket": bucket, "key": key}]:
-                return [Entry(None, None, tuple(value for item in db.items(bucket, key) for value in item.values))]
+                return [listed(list(db.items(bucket, key)))]
+            case [{"op": "watch", "bucket": bucket, "after": after}]:
+                return [watched(list(db.watch(bucket, after=after, once=True)))]
             case [line]:
                 return [call(db, line)]
-        batch = Batch()
-        for line in lines:
-            call(batch, line)
-        return db.batch(batch)
+        return db.batch(batch_of(lines))
+
+
+async def async_results(endpoints: str, settings: Line, lines: list[Line]) -> list[Any]:
+    async with AsyncClient(endpoints, **settings) as db:
+        match lines:
+            case [{"op": "list", "bucket": bucket, "key": key}]:
+                return [listed([item async for item in db.items(bucket, key)])]
+            case [{"op": "watch", "bucket": bucket, "after": after}]:
+                return [watched([event async for event in db.watch(bucket, after=after, once=True)])]
+            case [line]:
+                return [await call(db, line)]
+        return await db.batch(batch_of(lines))
+
+
+def results_or_errors(path: str, endpoints: str, lines: list[Line]) -> list[Any]:
+    arguments = endpoints, {name: lines[0][name] for name in ["token_file"] if name in lines[0]}, lines
+    try:
+        return asyncio.run(async_results(*arguments)) if path == "/async" else results(*arguments)
     except RondoError as error:
         return error.results if isinstance(error, BatchFailed) else [error]
 
 
-def shown(line: Line, result: Version | RondoError | int | None) -> Line:
+def shown(line: Line, result: Version | RondoError | int | list[str] | None) -> Line:
     if isinstance(result, RondoError):
         status = 503 if result.maybe_applied or isinstance(result, Unavailable) else result.problem.get("status")
         outcome = "unknown" if result.maybe_applied else "not-applied"
@@ -61,8 +94,7 @@ class Handler(BaseHTTPRequestHandler):
         endpoints, lines = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         status = 200
         try:
-            with Client(endpoints) as db:
-                body = json.dumps(list(map(shown, lines, results(db, lines))))
+            body = json.dumps(list(map(shown, lines, results_or_errors(self.path, endpoints, lines))))
         except Exception:  # noqa: BLE001
             status, body = 500, traceback.format_exc()
         self.send_response_only(status)

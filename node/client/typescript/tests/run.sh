@@ -20,4 +20,4 @@ echo '{"type": "module"}' >package.json
 npm install --no-audit --no-fund "$logs"/rondo-client-*.tgz
 tsc --noEmit --strict --target es2022 --module node16 types.ts
 [ $# -gt 0 ] || set -- *.test.js
-node --test --test-reporter=spec "$@"
+node --test --test-timeout=300000 --test-reporter=spec "$@"

@@ -51,7 +51,7 @@ function shown(line, result) {
   }
   const version = { etag: result.etag, context: result.context };
   // The client cannot ask for the conflicts of a document. The Rust client reads each key afterwards, and does.
-  const wrapped = (value) => (line.conflicts ? { value } : value);
+  const wrapped = (value) => (line.op === "get" && line.conflicts ? { value } : value);
   const values = result.values.map((value) => ({ value: wrapped(value.json()), expires: value.expires }));
   if (values.length === 0) return { ...version, status: ["get", "list"].includes(line.op) ? 404 : 204 };
   return values.length === 1

@@ -9,9 +9,15 @@ use super::{failure, joined, parsed};
 
 pub(super) fn call(endpoints: &str, ca_file: &Path, lines: &[Value]) -> Vec<Value> {
     let command = if let [line] = lines { rondo(arguments(line)) } else { rondo(["batch"]).stdin(joined(lines)) };
+    let command =
+        lines[0]["token_file"].as_str().into_iter().fold(command, |it, file| it.env("RONDO_TOKEN_FILE", file));
     let output = command.env("RONDO_ENDPOINT", endpoints).env("RONDO_CA_FILE", ca_file).run();
     let mut printed = parsed(&output.text());
-    if printed.len() > 1 {
+    if lines[0]["op"] == "watch" && output.code == 0 {
+        let keys = Vec::from_iter(printed.iter().filter_map(|event| event["key"].as_str()));
+        return vec![json!({"status": 200, "value": keys})];
+    }
+    if printed.len() > 1 && lines.len() > 1 {
         return printed;
     }
     let result = match (output.code, printed.pop()) {
@@ -29,17 +35,17 @@ pub(super) fn call(endpoints: &str, ca_file: &Path, lines: &[Value]) -> Vec<Valu
 
 fn arguments(line: &Value) -> Vec<String> {
     let text = |name: &str| line[name].as_str().map_or_else(|| line[name].to_string(), String::from);
-    let ([op, bucket, key], value) = (["op", "bucket", "key"].map(text), &line["value"]);
-    let mut words = match &*op {
-        "get" if line["conflicts"] == true => format!("get {bucket} {key} --conflicts"),
-        "list" => format!("ls {bucket} {key} --values"),
-        "put" => format!("put {bucket} {key} {value} --content-type application/json"),
-        "patch" => format!("patch {bucket} {key} {value}"),
-        "json_patch" => format!("patch {bucket} {key} {value} --json-patch"),
-        "add" => format!("add {bucket} {key} {}", line["add"]),
-        "delete" => format!("del {bucket} {key}"),
-        "delete_many" => format!("bucket drop {bucket} --prefix {key} --yes"),
-        _ => format!("{op} {bucket} {key}"),
+    let op = text("op");
+    let (mut words, operand) = match &*op {
+        "get" if line["conflicts"] == true => ("get --conflicts".into(), None),
+        "list" => ("ls --values".into(), None),
+        "watch" => (format!("watch --once --after {}", text("after")), None),
+        "put" => ("put --content-type application/json".into(), line.get("value")),
+        "json_patch" => ("patch --json-patch".into(), line.get("value")),
+        "add" => (op.clone(), line.get("add")),
+        "delete" => ("del".into(), None),
+        "delete_many" => (format!("bucket drop --yes --prefix {}", text("key")), None),
+        _ => (op.clone(), line.get("value")),
     };
     for name in line.as_object().unwrap().keys() {
         let flag = name.replace('_', "-");
@@ -50,5 +56,7 @@ fn arguments(line: &Value) -> Vec<String> {
             _ => continue,
         };
     }
-    words.split(' ').chain(["--output", "json"]).map(String::from).collect()
+    let key = (!matches!(&*op, "watch" | "delete_many")).then(|| text("key"));
+    let operands = [Some(text("bucket")), key, operand.map(Value::to_string)].into_iter().flatten();
+    words.split(' ').chain(["--output", "json", "--"]).map(String::from).chain(operands).collect()
 }

@@ -1,4 +1,4 @@
-//! The columns of the table. Each fault hits the first of three nodes.
+//! The faults that every kind of call meets. Each hits the first of three nodes.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -21,13 +21,13 @@ type Fault = fn(&mut Stage, Calls<'_>);
 
 /// The last one does not end.
 pub(super) const FAULTS: [(&str, Fault); 7] = [
-    ("lost", answers_are_lost),
-    ("limited", rate_limited),
-    ("frozen", frozen),
-    ("cut", cut_off),
-    ("killed", killed),
-    ("busy", busy),
-    ("certificate", bad_certificate),
+    ("lost answer", answers_are_lost),
+    ("429 of a rate limit", rate_limited),
+    ("frozen node", frozen),
+    ("node that is cut off", cut_off),
+    ("killed node", killed),
+    ("429 of a busy node", busy),
+    ("bad certificate", bad_certificate),
 ];
 
 pub(super) struct Stage {

@@ -2,11 +2,16 @@
 //!
 //! Every call gets a new client, which begins at the node with the fault. Afterwards its key is written at other nodes, and
 //! read once the fault has ended. So an attempt that is carried out late shows too.
+//!
+//! The clients also play the [`scenarios`] of a proxy. With `--nocapture`, the test prints all results as a table.
 
 mod command_line;
+mod drivers;
 mod faults;
 mod python;
+mod report;
 mod rust;
+mod scenarios;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -17,6 +22,7 @@ use rondo_tests::{Cluster, request};
 use serde_json::{Value, json};
 
 use faults::{FAULTS, Stage};
+use report::{FAILED, applies};
 
 const KINDS: &[Kind] = &[Kind::Siblings, Kind::Merge, Kind::Linearizable];
 /// On a busy machine, the healthy nodes can be too slow for a call. Each further one meets the fault again.
@@ -59,13 +65,14 @@ impl Row {
         Self::Batch,
     ];
 
-    /// The kinds of buckets for each of its calls.
-    fn buckets(self) -> impl Iterator<Item = &'static [Kind]> {
+    /// The kinds of buckets for each of its calls. A client makes most calls in the same way in any bucket, so the kinds take
+    /// turns: every fault meets each kind in some client, and every client meets each kind in some fault.
+    fn buckets(self, turn: usize) -> impl Iterator<Item = &'static [Kind]> {
         match self {
             Self::Batch => KINDS.chunks(KINDS.len()),
             Self::Patch | Self::Add => KINDS[1..].chunks(1),
             Self::JsonPatch | Self::BoundedAdd => KINDS[2..].chunks(1),
-            _ => KINDS.chunks(1),
+            _ => KINDS[turn % KINDS.len()..][..1].chunks(1),
         }
     }
 
@@ -183,8 +190,8 @@ impl<'a> Cell<'a> {
 }
 
 /// The calls mostly wait, so they all run at the same time.
-fn in_each<'a>(cells: &mut [Cell<'a>], work: impl Fn(&mut Cell<'a>) + Sync) {
-    std::thread::scope(|scope| cells.iter_mut().for_each(|cell| _ = scope.spawn(|| work(cell))));
+fn in_each<'a>(cells: &mut [Vec<Cell<'a>>], work: impl Fn(&mut Cell<'a>) + Sync) {
+    std::thread::scope(|scope| cells.iter_mut().flatten().for_each(|cell| _ = scope.spawn(|| work(cell))));
 }
 
 fn create_buckets(cluster: &Cluster) {
@@ -193,37 +200,65 @@ fn create_buckets(cluster: &Cluster) {
     }
 }
 
-#[test]
-#[cfg_attr(not(has = "python3"), ignore = "needs Python 3.11, and installs the dependencies of the client")]
-fn every_call_of_every_client_gets_past_every_fault() {
-    let mut stage = Stage::start();
-    create_buckets(&stage.cluster);
-    let (ca_file, healthy) = (stage.ca_file(), stage.healthy());
-    let python = python::Python::start(stage.cluster.directory(), &ca_file);
-    let libraries: [(&str, Library<'_>); 3] = [
-        ("rust", &|endpoints, lines| rust::call(endpoints, Authorities::of_file(&ca_file).unwrap(), lines)),
-        ("python", &|endpoints, lines| python.call(endpoints, lines)),
-        ("command", &|endpoints, lines| command_line::call(endpoints, &ca_file, lines)),
-    ];
-    let mut columns = Vec::new();
-    for (fault, during) in FAULTS {
-        let mut cells = Vec::new();
-        for (&row, (name, library)) in Row::ALL.iter().flat_map(|row| libraries.map(|library| (row, library))) {
-            cells.extend(row.buckets().map(|kinds| Cell::new(&format!("{fault}-{name}"), row, kinds, library)));
-        }
+/// Lets each kind of call meet each fault. Returns the cells of each fault, and in them those of each client.
+fn meet_faults<'a>(stage: &mut Stage, clients: &[(&str, Library<'a>)]) -> Vec<Vec<Vec<Cell<'a>>>> {
+    let healthy = stage.healthy();
+    let mut all = Vec::new();
+    for (number, (fault, during)) in FAULTS.into_iter().enumerate() {
+        let cells_of = |(column, &(client, library)): (usize, &(&str, Library<'a>))| {
+            let name = format!("{fault} {client}").replace(' ', "-");
+            let rows = Row::ALL.iter().filter(|row| applies(client, &format!("{row:?}")));
+            let calls = rows.flat_map(|&row| row.buckets(number + column).map(move |kinds| (row, kinds)));
+            Vec::from_iter(calls.map(|(row, kinds)| Cell::new(&name, row, kinds, library)))
+        };
+        let mut cells = Vec::from_iter(clients.iter().enumerate().map(cells_of));
         in_each(&mut cells, |cell| cell.on_each_key(Row::Put, &healthy));
-        during(&mut stage, &mut |faulty| {
+        during(stage, &mut |faulty| {
             in_each(&mut cells, |cell| {
                 cell.meet(faulty, &healthy);
                 [Row::Get, Row::Put].into_iter().for_each(|row| cell.on_each_key(row, &healthy));
             });
         });
-        println!("{fault}: {} calls, until {:.0?}", cells.len(), now());
-        columns.push(cells);
+        println!("{fault}: until {:.0?}", now());
+        all.push(cells);
     }
-    columns.iter_mut().for_each(|cells| in_each(cells, |cell| cell.on_each_key(Row::Get, &healthy)));
-    let complaints = Vec::from_iter(columns.iter().flatten().flat_map(Cell::complaints));
-    assert!(complaints.is_empty(), "{}", complaints.join("\n"));
+    all.iter_mut().for_each(|cells| in_each(cells, |cell| cell.on_each_key(Row::Get, &healthy)));
+    all
+}
+
+fn judged(cells: &[Cell<'_>]) -> String {
+    let complaints = Vec::from_iter(cells.iter().flat_map(Cell::complaints));
+    complaints.iter().for_each(|complaint| eprintln!("{complaint}"));
+    if complaints.is_empty() { format!("ok, {} calls", cells.len()) } else { FAILED.into() }
+}
+
+#[test]
+#[cfg_attr(
+    not(all(has = "python3", has = "node", has = "tsc", has = "go")),
+    ignore = "needs Python 3.11, Node 20, tsc and Go, and installs the dependencies of the Python client"
+)]
+fn every_client_gets_past_every_fault() {
+    let (shared, _) = super::shared();
+    let mut stage = Stage::start();
+    create_buckets(&stage.cluster);
+    let ca_file = stage.ca_file();
+    let [python, typescript, go] =
+        [python::start, drivers::typescript, drivers::go].map(|start| start(stage.cluster.directory(), &ca_file));
+    let clients: [(&str, Library<'_>); 6] = [
+        ("Rust", &|endpoints, lines| rust::call(endpoints, Authorities::of_file(&ca_file).unwrap(), lines)),
+        ("Python", &|endpoints, lines| python.call("/sync", endpoints, lines)),
+        ("Python async", &|endpoints, lines| python.call("/async", endpoints, lines)),
+        ("command line", &|endpoints, lines| command_line::call(endpoints, &ca_file, lines)),
+        ("TypeScript", &|endpoints, lines| typescript.call("/", endpoints, lines)),
+        ("Go", &|endpoints, lines| go.call("/", endpoints, lines)),
+    ];
+    let mut rows = scenarios::run(&shared, &clients);
+    drop(shared);
+    for ((fault, _), cells) in FAULTS.iter().zip(meet_faults(&mut stage, &clients)) {
+        rows.push((format!("each call: {fault}"), cells.iter().map(|cells| judged(cells)).collect()));
+    }
+    report::print(&clients.map(|(name, _)| name), &rows);
+    assert!(rows.iter().flat_map(|(_, results)| results).all(|result| result != FAILED), "see the table above");
 }
 
 /// The clients put the lines of one key into separate requests. A program without them relies on the node.

@@ -11,6 +11,7 @@ use crate::client::wait;
 
 pub(super) fn call(endpoints: &str, authorities: Authorities, lines: &[Value]) -> Vec<Value> {
     let builder = Builder::parse(endpoints).unwrap().authorities(authorities);
+    let builder = lines[0]["token_file"].as_str().into_iter().fold(builder, Builder::token_file);
     let db = builder.without_routing().build().unwrap();
     if let [line] = lines {
         return vec![wait(single(&db, line)).unwrap_or_else(failed)];
@@ -28,6 +29,14 @@ async fn single(db: &Client, line: &Value) -> Result<Value> {
         "list" => {
             let values = db.list(bucket, key).dump().next().await?.map(|found| found.values()).transpose()?;
             return Ok(shown(line, Entry { values: values.unwrap_or_default(), ..Entry::default() }));
+        }
+        "watch" => {
+            let mut events = db.watch(bucket, key).after(line["after"].as_str().unwrap()).once().await?;
+            let mut keys = Vec::new();
+            while let Some(event) = events.next().await? {
+                keys.extend(event.key);
+            }
+            return Ok(json!({"status": 200, "value": keys}));
         }
         "put" => storing(db.put(bucket, key, value), line).await?,
         "patch" => editing(db.patch(bucket, key, value), line).await?,
