@@ -109,3 +109,8 @@ pub fn read_without_waiting(file: &File, into: &mut [u8], offset: u64) -> io::Re
 pub fn begin_write_back(file: &File, offset: u64) {
     let _ = rustix::fs::fadvise(file, offset, None, Advice::DontNeed);
 }
+
+/// Drops a file that was just synced from the page cache.
+pub fn drop_cached_pages(file: &File) {
+    let _ = rustix::fs::fadvise(file, 0, None, Advice::DontNeed);
+}

@@ -66,3 +66,6 @@ pub fn read_without_waiting(_file: &File, _into: &mut [u8], _offset: u64) -> io:
 
 /// Leaves the writing to the next sync.
 pub fn begin_write_back(_file: &File, _offset: u64) {}
+
+/// Leaves the pages in the cache.
+pub fn drop_cached_pages(_file: &File) {}

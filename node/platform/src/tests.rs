@@ -33,6 +33,7 @@ macro_rules! promises_of {
                 let file = File::options().append(true).open(&named).unwrap();
                 extend(&file, 1, 1 << 16).unwrap();
                 begin_write_back(&file, 0);
+                drop_cached_pages(&file);
                 assert_eq!(fs::read(&named).unwrap(), [&b"a"[..], &[0; 1 << 16]].concat());
                 assert!(file.metadata().unwrap().blocks() * 512 >= 1 << 16);
             }

@@ -6,17 +6,20 @@ mod new_tables;
 mod reclaim;
 
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use self::new_tables::NewTables;
 use self::reclaim::Reclaimer;
 use super::core::Core;
 use super::merge_iterator::MergeIterator;
 use super::signal::BackgroundWork;
+use super::spares::Demand;
 use super::table::{Codec, WriteBack};
 use crate::{EngineError, Keyspace};
 
 /// Writes waiting memtables to tables, and removes the log segments that are no longer needed.
 pub(super) fn flush_loop(core: &Core) {
+    let mut demand = Demand::new(Instant::now());
     let mut seen = 0;
     while !core.signal.wait_for_work(&mut seen) {
         if !core.catalogue.now().waiting().is_empty() {
@@ -31,14 +34,16 @@ pub(super) fn flush_loop(core: &Core) {
         if let Err(error) = core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest could not be written; the engine will retry");
         }
-        core.log.release(core.catalogue.released.load(Ordering::Acquire), room_for_log(core));
+        release_log(core, &mut demand);
         core.measure_space();
     }
 }
 
-/// Returns how much the log may take together with its spares. These pay off only under load, and must not fill the disk.
-fn room_for_log(core: &Core) -> u64 {
-    if core.is_idle.load(Ordering::Relaxed) { 0 } else { core.options.log_bytes_max.min(core.measure_space().ample()) }
+/// Takes the flushed segments out of the log, and keeps as many spares as it will soon need. They must not fill the disk.
+fn release_log(core: &Core, demand: &mut Demand) {
+    core.log.release(core.catalogue.released.load(Ordering::Acquire));
+    let demand_bytes = demand.update(core.log.bytes_total.load(Ordering::Relaxed), Instant::now());
+    core.log.trim_spares(demand_bytes, core.options.log_bytes_max.min(core.measure_space().ample()));
 }
 
 /// Writes one table per keyspace, and the value tables. If several memtables have a row, the newest version is written.

@@ -174,13 +174,17 @@ impl LogShared {
         self.progress.lock().durable = written;
     }
 
-    /// Removes the segments whose batches are all in tables, which are the batches up to `flushed`. Their files stay as
-    /// spares, as far as these and the log together fit into `bytes_max`.
-    pub(super) fn release(&self, flushed: u64, bytes_max: u64) {
+    /// Removes the segments whose batches are all in tables, which are the batches up to `flushed`. Their files become spares.
+    pub(super) fn release(&self, flushed: u64) {
         while let Some(released) = self.take_oldest(flushed) {
             self.spares.retire(&self.dir, released.id, self.segment_bytes);
         }
-        self.spares.shrink_to(bytes_max.saturating_sub(self.bytes()) / self.segment_bytes);
+    }
+
+    /// Removes the spares that exceed `demand_bytes`, or that do not fit into `bytes_max` together with the log.
+    pub(super) fn trim_spares(&self, demand_bytes: u64, bytes_max: u64) {
+        let room_bytes = bytes_max.saturating_sub(self.bytes());
+        self.spares.shrink_to(demand_bytes.min(room_bytes) / self.segment_bytes);
     }
 
     fn take_oldest(&self, flushed: u64) -> Option<ClosedSegment> {

@@ -90,7 +90,6 @@ impl LogSyncer<'_> {
         } else if !self.idle.is_notified && self.idle.since.elapsed() >= IDLE_AFTER {
             self.idle.is_notified = writer.try_send(Command::Idle).is_ok();
         }
-        self.core.is_idle.store(self.idle.since.elapsed() >= IDLE_AFTER, Ordering::Relaxed);
     }
 
     /// Prepares the next part of the next segment, unless the segment is ready.

@@ -128,7 +128,7 @@ impl NewSegment {
         // The old name must be gone for good before the header changes, and the header on disk before the new name.
         sync_dir(dir)?;
         file.write_all_at(&header.encode(), 0)?;
-        file.sync_data()?;
+        sync_and_uncache(&file)?;
         fs::rename(spare, &path)?;
         let segment = Segment { header, file: Arc::new(file) };
         Ok(Self { segment: Some(segment), path, written, is_durable: false })
@@ -151,7 +151,7 @@ impl NewSegment {
         }
         let zeros = vec![0; usize::try_from(len).expect("invariant: `ZEROS_BYTES` is small")];
         self.file().write_all_at(&zeros, self.written)?;
-        self.file().sync_data()?;
+        sync_and_uncache(self.file())?;
         self.written += len;
         Ok(true)
     }
@@ -173,6 +173,15 @@ impl NewSegment {
         self.make_durable(dir)?;
         Ok(self.segment.take().expect("invariant: the segment is taken only here"))
     }
+}
+
+/// Syncs a file that records will overwrite, and drops it from the page cache. Linux caches a large write in large folios,
+/// and a small write dirties a whole folio. Each sync of the log would then count as up to a megabyte of writes, for as long
+/// as the file is reused. Records end on a page boundary, so the dropped pages are never read back.
+fn sync_and_uncache(file: &File) -> io::Result<()> {
+    file.sync_data()?;
+    rondo_platform::drop_cached_pages(file);
+    Ok(())
 }
 
 impl Drop for NewSegment {

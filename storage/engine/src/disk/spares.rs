@@ -4,16 +4,24 @@
 //! They wait outside the log's directory, and get their next header there. So each name in the log has one header for
 //! its whole life, and a start never reads a spare. Earlier releases do not either.
 
+use std::collections::VecDeque;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
 use super::segment;
 
 const DIR: &str = "spare";
+/// A spare is kept if the log would reach it within this time, at its current rate.
+const NEEDED_WITHIN: Duration = Duration::from_secs(60);
+/// The current rate is the average over this time, so a short pause removes no spares.
+const RATE_WINDOW: Duration = Duration::from_secs(5);
+/// Minimum time between two samples, which limits their number.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 pub(super) struct Spares {
@@ -69,5 +77,77 @@ impl Spares {
 pub(super) fn remove(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
         tracing::warn!(path = %path.display(), %error, "a commit log segment cannot be removed");
+    }
+}
+
+/// Predicts how much the log will soon write. It goes by bytes, because a node is rarely without any writes: reaping, the
+/// renewals of a lock or one slow client would take hours to fill a segment.
+#[derive(Debug)]
+pub(super) struct Demand {
+    /// Oldest first, and never empty. Only the first can be older than [`RATE_WINDOW`].
+    samples: VecDeque<Sample>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    logged_bytes: u64,
+    at: Instant,
+}
+
+impl Demand {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { samples: VecDeque::from([Sample { logged_bytes: 0, at: now }]) }
+    }
+
+    /// Takes the bytes logged since the start, and returns those to expect within [`NEEDED_WITHIN`].
+    pub(super) fn update(&mut self, logged_bytes: u64, now: Instant) -> u64 {
+        if self.samples.back().is_some_and(|newest| now - newest.at >= SAMPLE_INTERVAL) {
+            self.samples.push_back(Sample { logged_bytes, at: now });
+        }
+        while self.samples.get(1).is_some_and(|second| now - second.at >= RATE_WINDOW) {
+            self.samples.pop_front();
+        }
+        let oldest = self.samples[0];
+        let elapsed = (now - oldest.at).max(RATE_WINDOW);
+        ((logged_bytes - oldest.logged_bytes) as f64 * NEEDED_WITHIN.div_duration_f64(elapsed)) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const KIB: u64 = 1 << 10;
+    const MIB: u64 = 1 << 20;
+
+    /// Returns the demand after each second, given the bytes logged in it.
+    fn demands(seconds: &[u64]) -> Vec<u64> {
+        let mut now = Instant::now();
+        let mut demand = Demand::new(now);
+        let mut logged_bytes = 0;
+        let after = |bytes: &u64| {
+            now += Duration::from_secs(1);
+            logged_bytes += bytes;
+            demand.update(logged_bytes, now)
+        };
+        seconds.iter().map(after).collect()
+    }
+
+    #[test]
+    fn a_steady_load_needs_a_minute_of_its_writes() {
+        assert_eq!(demands(&[2 * MIB; 10])[4..], [120 * MIB; 6]);
+    }
+
+    #[test]
+    fn bursts_keep_the_demand_up_during_their_pauses() {
+        assert_eq!(demands(&[10 * MIB, 0, 0, 0, 0].repeat(3)), [120 * MIB; 15]);
+    }
+
+    #[test]
+    fn the_demand_follows_a_load_down_to_a_trickle_within_five_seconds() {
+        for trickle in [0, 100, 20 * KIB] {
+            let seconds = [[50 * MIB; 5], [trickle; 5]].concat();
+            assert_eq!(demands(&seconds).last(), Some(&(60 * trickle)));
+        }
     }
 }

@@ -35,7 +35,7 @@ fn with_reused_file(dir: &Path) -> Log {
     let mut log = begin(dir, SMALL_BYTES);
     write(&mut log, 14, Durability::Fsync);
     let old = fs::read(segment::path(log.shared.dir(), 1)).unwrap();
-    log.shared.release(7, u64::MAX);
+    log.shared.release(7);
     while log.shared.prepare_next().unwrap() {}
     let new = fs::read(segment::path(log.shared.dir(), 3)).unwrap();
     let (start, salt) = (RECORDS_START as usize, 24..32);
@@ -98,20 +98,23 @@ fn a_file_with_a_second_name_or_of_another_size_is_not_reused() {
     fs::hard_link(segment::path(log.shared.dir(), 1), dir.path().join("checkpoint")).unwrap();
     log.append(&mut vec![0; 2 * SMALL_BYTES as usize], 1, Durability::Fsync).unwrap();
     log.rotate().unwrap();
-    log.shared.release(8, u64::MAX);
+    log.shared.release(8);
     assert_eq!((segment::list(log.shared.dir()).unwrap(), spares(dir.path())), (vec![3], 0));
 }
 
 #[test]
-fn spares_stay_within_the_limit_of_the_log_and_go_with_their_process() {
+fn spares_stay_within_the_demand_and_the_limit_of_the_log_and_go_with_their_process() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = begin(dir.path(), SMALL_BYTES);
     write(&mut log, 6 * 7, Durability::Interval);
-    log.shared.release(4 * 7, 5 * SMALL_BYTES);
+    log.shared.release(4 * 7);
+    log.shared.trim_spares(u64::MAX, 5 * SMALL_BYTES);
     assert_eq!((segment::list(log.shared.dir()).unwrap(), spares(dir.path())), (vec![5, 6], 3));
+    log.shared.trim_spares(3 * SMALL_BYTES - 1, u64::MAX);
+    assert_eq!(spares(dir.path()), 2);
     log.shared.give_up_unused();
     assert_eq!(spares(dir.path()), 0);
-    log.shared.release(5 * 7, 5 * SMALL_BYTES);
+    log.shared.release(5 * 7);
     assert_eq!(spares(dir.path()), 1);
     begin(dir.path(), SMALL_BYTES);
     assert_eq!(spares(dir.path()), 0);
@@ -155,4 +158,39 @@ fn a_segment_gets_zeros_only_after_one_with_many_syncs() {
     assert_eq!(next_after(Durability::Fsync, 128), SEGMENT_BYTES);
     assert_eq!(next_after(Durability::Interval, 128), RECORDS_START);
     assert_eq!(next_after(Durability::Fsync, 12), RECORDS_START, "the batches are large");
+}
+
+/// Returns the bytes that this thread has dirtied in the page cache.
+#[cfg(target_os = "linux")]
+fn dirtied_bytes() -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs a TMPDIR on a disk, whose dirty pages are counted"]
+fn a_small_record_dirties_only_its_own_pages_after_zeros_or_large_records() {
+    const SEGMENT_BYTES: u64 = 4 << 20;
+    const RECORDS: u64 = 32;
+    let assert_cheap = |log: &mut Log, what: &str| {
+        while log.shared.prepare_next().unwrap() {}
+        log.rotate().unwrap();
+        let before = dirtied_bytes();
+        write(log, log.last() + RECORDS, Durability::Fsync);
+        let pages = (dirtied_bytes() - before) / rustix::param::page_size() as u64;
+        // The file system may add a page of metadata to each sync.
+        assert!((RECORDS..=3 * RECORDS).contains(&pages), "{pages} pages for {RECORDS} records {what}");
+    };
+    let dir = tempfile::tempdir().unwrap();
+    assert_cheap(&mut begin(dir.path(), SEGMENT_BYTES), "after zeros");
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = begin(dir.path(), SEGMENT_BYTES);
+    for _ in 0..2 {
+        log.append(&mut vec![0; 3 << 20], 1, Durability::Fsync).unwrap();
+    }
+    log.shared.release(1);
+    assert_eq!(spares(dir.path()), 1);
+    assert_cheap(&mut log, "in a reused file");
 }
