@@ -136,17 +136,15 @@ fn a_dump_goes_on_after_the_death_of_its_node_and_in_a_torn_file() {
         assert!(fs::read_to_string(&path).unwrap() == whole, "after {length} bytes");
         assert!(!partial.exists());
     }
-    let cut = &whole[..whole.len() - 3];
-    let cut = &cut[..=cut.rfind('\n').unwrap()];
+    // The last 300 records, without the end line.
+    let cut: String = whole.split_inclusive('\n').skip(1_700).take(300).collect();
     fs::write(&path, cut).unwrap();
     let load = rondo(args(&["load", path.to_str().unwrap(), "--bucket", "cut"], &cluster[1].url(""))).run().expect(1);
     load.says(&["incomplete", "everything in it is loaded"]);
     rondo(["load", "--check", path.to_str().unwrap()]).run().expect(1).says(&["incomplete"]);
     // The command in front of the pipe has failed before its first line.
     rondo(args(&["load", "-"], &cluster[1].url(""))).stdin("").run().expect(1).says(&["there are no lines"]);
-    assert!(
-        dump(&cluster[2], "cut?values=true&after=k01998").expect(200).text().ends_with("{\"end\":true,\"count\":1}\n")
-    );
+    assert!(dump(&cluster[2], "cut?values=true").expect(200).text().ends_with("{\"end\":true,\"count\":300}\n"));
 }
 
 #[test]
