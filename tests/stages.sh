@@ -22,12 +22,15 @@ lane() {
     lanes+=($!)
 }
 
+join_last() {
+    local number=$((${#lanes[@]} - 1))
+    wait "${lanes[number]}"
+    cat "$work/lane-$number"
+    unset "lanes[number]"
+}
+
 join() {
-    for number in "${!lanes[@]}"; do
-        wait "${lanes[number]}"
-        cat "$work/lane-$number"
-    done
-    lanes=()
+    while [ "${#lanes[@]}" -gt 0 ]; do join_last; done
 }
 
 stop_after_failure() {
@@ -139,7 +142,8 @@ containers() {
     lacks docker info || cargo_test --test system -- --include-ignored --test-threads 3 deploy::containers::
 }
 
-# Runs every stage that follows the build. Lanes that the caller has begun end before the stages that need a quiet machine.
+# Runs every stage that follows the build. The timed tests mostly wait, so the simulations and the caller's lanes, which must
+# have the lowest priority too, may go on beside them. A priority has no effect on containers, so those run alone.
 all_tests() {
     stage readme_tests
     stage build_further_tests
@@ -149,8 +153,9 @@ all_tests() {
     lane simulations
     lane disk_faults long_tests root_tests console python_client typescript_client generated_clients
     stage real_clusters
-    join
+    join_last
     stage time_limits
+    join
     stage containers
     stop_after_failure
 }
