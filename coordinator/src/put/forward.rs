@@ -17,7 +17,8 @@
 //!
 //! Every node sends a conditional write to the same owner: the first in the preference list that is up. That owner
 //! judges the writes of all clients one after the other (`reading.rs`). This is exact while the nodes agree on which
-//! owners are up. If they do not, two owners may each accept a write, and the key then has two versions.
+//! owners are up. If they do not, two owners may each accept a write, and the key then has two versions. While
+//! a restore runs, the other writes of its bucket take the same way ([`Locality::is_serial`](super::Locality::is_serial)).
 //!
 //! A node that is no owner any more refuses, and names the present owners. They are asked instead. A node that does not
 //! know yet that it has become an owner is asked again after a while.
@@ -58,7 +59,7 @@ impl Write {
         self.identity.write_id = write_id.get();
         self.pause_doublings = None;
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
-        forwarding.nodes.seeks_common_node = self.kind.is_conditional();
+        forwarding.nodes.seeks_common_node = self.goes_to_judge();
         forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_repetitions();
         self.phase = Phase::Forwarding(forwarding);
         self.advance_forwarding(now, actions, Forwarding::ask_next);

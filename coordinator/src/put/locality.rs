@@ -12,13 +12,15 @@ use crate::bucket::Conditions;
 use crate::consistency_level::ConsistencyLevel;
 use crate::plan::Purpose;
 
-/// What a write with `local-quorum` depends on. It does not travel: each node that gets the write fills it in.
+/// What decides where a write is coordinated. It does not travel: each node that gets the write fills it in.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Locality {
     /// The node that the client has asked, if that is another one.
     pub forwarded_by: Option<NodeId>,
     /// The property of the bucket.
     pub conditions: Conditions,
+    /// Whether the write goes to the judge of its key even without a condition, so that it cannot race with one that has one.
+    pub is_serial: bool,
 }
 
 impl Locality {

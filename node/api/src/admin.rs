@@ -144,7 +144,7 @@ pub struct Event {
     /// What has happened.
     #[schemars(extend("enum" = [
         "joined", "left", "removed", "leaving", "staying", "moved", "down", "up", "repaired", "refused", "recovered",
-        "backup", "drained", "resumed", "resizing", "resized", "upgraded"
+        "backup", "drained", "resumed", "resizing", "resized", "upgraded", "deleted"
     ]))]
     pub kind: String,
     /// Name of the member that the event is about. `null` if it is about the whole cluster.

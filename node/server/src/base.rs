@@ -7,4 +7,5 @@ pub mod memory;
 pub mod panics;
 pub(crate) mod rate_limit;
 pub(crate) mod recent_size;
+pub(crate) mod serial_buckets;
 pub(crate) mod workers;

@@ -7,10 +7,15 @@ use crate::bucket::QuorumKind;
 use crate::put::{Origin, Write};
 
 impl Write {
-    /// Whether a client's conditional write goes to another owner although this node is an owner.
+    /// Whether every node sends the write to the same owner.
+    pub(in crate::put) fn goes_to_judge(&self) -> bool {
+        self.kind.is_conditional() || self.request.locality.is_serial
+    }
+
+    /// Whether a client's write goes to another owner although this node is an owner.
     pub(in crate::put) fn is_judged_elsewhere(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
-        self.kind.is_conditional() && is_from_client && self.judges().first() != Some(&self.plan.this)
+        self.goes_to_judge() && is_from_client && self.judges().first() != Some(&self.plan.this)
     }
 
     /// Whether another node has sent the write to this node as a fallback. It does so in a sloppy quorum if it has reached no
@@ -23,6 +28,8 @@ impl Write {
     pub(in crate::put) fn coordinators(&self) -> NodeList {
         let mut nodes = if self.kind.is_conditional() {
             self.judges()
+        } else if self.request.locality.is_serial {
+            self.judges().into_iter().chain(self.fallbacks.available().iter().rev().copied()).collect()
         } else if self.plan.owns() {
             NodeList::from_slice(&[self.plan.this])
         } else {
@@ -38,7 +45,7 @@ impl Write {
 
     /// The owners that may coordinate a write that this node's store has refused.
     pub(in crate::put) fn other_coordinators(&self) -> NodeList {
-        let mut owners = if self.kind.is_conditional() { self.judges() } else { self.reachable_coordinators() };
+        let mut owners = if self.goes_to_judge() { self.judges() } else { self.reachable_coordinators() };
         owners.retain(|owner| *owner != self.plan.this);
         owners
     }

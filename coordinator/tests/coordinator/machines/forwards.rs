@@ -233,6 +233,20 @@ fn a_condition_is_judged_by_the_next_owner_in_the_order_of_all_nodes() {
     assert_eq!(forwards(&actions).pop().unwrap().0, owners[1]);
 }
 
+#[test]
+fn a_serial_write_goes_to_the_judge_although_it_has_no_condition() {
+    let (of_judge, of_other, owners) = views(0);
+    let of_owner = Arc::new(View::new(owners[2], of_judge.topology().clone(), |_| Liveness::Up));
+    let first_asked = |view: &Arc<View>, is_serial| {
+        let mut request = write_request(2, QuorumKind::Strict, client());
+        request.locality.is_serial = is_serial;
+        forwards(&DrivenWrite::start(request, view).1).pop().map(|(to, _)| to)
+    };
+    assert_eq!(first_asked(&of_owner, false), None);
+    let asked = [&of_judge, &of_owner, &of_other].map(|view| first_asked(view, true));
+    assert_eq!(asked, [None, Some(owners[0]), Some(owners[0])]);
+}
+
 /// The second owner may have found the receipt that the silent one has left for this very request.
 #[test]
 fn an_answer_stays_replayed_only_if_no_other_owner_may_have_begun_the_write() {

@@ -23,13 +23,14 @@ use crate::terminal::output::{self, say};
 /// Time for one repetition. A node that is not ready refuses most pages, which is a finding and no reason to wait.
 const PAGE_WAIT: Duration = Duration::from_secs(2);
 const LOG: &str = "log.json";
+const EVENTS: &str = "events.json";
 /// What is collected from each node, and the names of the files.
 const PAGES: [(&str, &str); 11] = [
     ("cluster.json", "/v1/cluster"),
     ("ready.json", "/readyz?verbose"),
     ("metrics.txt", "/metrics"),
     (LOG, "/v1/admin/log"),
-    ("events.json", "/v1/events?limit=1000"),
+    (EVENTS, "/v1/events?limit=1000"),
     ("transfers.json", "/v1/transfers"),
     ("repair.json", "/v1/repair"),
     ("hints.json", "/v1/hints"),
@@ -105,7 +106,11 @@ impl Bundle {
             match page(node, path).await {
                 Ok(answer) if answer.status.is_success() => {
                     self.files += 1;
-                    let content = if file == LOG { without_details(&answer) } else { answer.body };
+                    let content = match file {
+                        LOG => without_details(&answer),
+                        EVENTS => without_ranges(&answer),
+                        _ => answer.body,
+                    };
                     self.add(&format!("{name}/{file}"), &content);
                 }
                 Ok(answer) => self.missing(name, path, &answer.error().to_string()),
@@ -150,6 +155,15 @@ fn without_details(answer: &Answer) -> Bytes {
         lines.retain(|line| !has_details(line));
     }
     log.to_string().into()
+}
+
+/// Removes the ranges of deletes, which can have keys.
+fn without_ranges(answer: &Answer) -> Bytes {
+    let Ok(mut page) = answer.json::<Value>() else { return Bytes::new() };
+    for event in page["events"].as_array_mut().into_iter().flatten().filter(|event| event["kind"] == "deleted") {
+        event["detail"] = event["detail"].as_str().and_then(|detail| detail.split(": ").next()).into();
+    }
+    page.to_string().into()
 }
 
 fn write(file: &Path, packed: &[u8]) -> io::Result<()> {

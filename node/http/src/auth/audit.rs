@@ -1,4 +1,4 @@
-//! Requests that the audit log notes: those that change members, buckets or access tokens.
+//! Requests that the audit log notes: those that change members, buckets or access tokens, and deletes of many keys.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http::{Extensions, Request};
 use rondo_api::json::Json;
-use rondo_server::{AuditEntry, Scope, Sender, Service};
+use rondo_server::{AuditEntry, AuditFileKind, Scope, Sender, Service};
 
 /// Maximum size of a noted body, in characters. It has names and numbers, but no values.
 const BODY_CHARS_MAX: usize = 2_000;
@@ -26,6 +26,8 @@ pub(crate) enum Audit {
     Read,
     /// A page of a backup.
     Page,
+    /// A delete of many keys. Its handler records it with its count, unless its token is refused.
+    Range,
 }
 
 /// What is known of a request for an administrative action. It is an extension of the request, and handlers add to it.
@@ -57,6 +59,16 @@ impl AuditedRequest {
         self.sender.get().map(|sender| &**sender)
     }
 
+    /// The method and the path.
+    pub(crate) fn action(&self) -> &str {
+        &self.action
+    }
+
+    /// Who sent the request, for the event history: the name of its access token, or else the address of its client.
+    pub(crate) fn by(&self) -> String {
+        self.sender().map_or_else(|| self.client.to_string(), |sender| format!("the token {}", sender.name))
+    }
+
     pub(crate) fn set_sender(&self, sender: Arc<Sender>) {
         // Each request is checked once.
         let _ = self.sender.set(sender);
@@ -81,6 +93,7 @@ impl Drop for AuditNote<'_> {
             Audit::Change | Audit::Token => true,
             Audit::Read => sender.is_some(),
             Audit::Page => sender.is_some_and(|sender| sender.notes_page(service.now())),
+            Audit::Range => matches!(status, Some(401 | 403)),
         };
         if !is_noted {
             return;
@@ -89,14 +102,17 @@ impl Drop for AuditNote<'_> {
         let copies = |sender: &Sender| request.kind == Audit::Page && sender.grant.allows_backups();
         let is_trusted = |sender: &Sender| sender.grant.scopes.contains(&Scope::Admin) || copies(sender);
         let is_admin = sender.is_some_and(is_trusted) && *status != Some(403);
+        let is_of_stranger = service.access().requires_tokens() && !is_admin;
         service.access().audit(&AuditEntry {
             client: &request.client.to_string(),
             token: sender.map(|sender| &*sender.name),
             action: &request.action,
             body: request.body.get().map_or("", String::as_str),
+            range: "",
+            deleted: None,
             status: *status,
             request_id,
-            is_of_stranger: service.access().requires_tokens() && !is_admin,
+            file: if is_of_stranger { AuditFileKind::Strangers } else { AuditFileKind::Admins },
         });
     }
 }

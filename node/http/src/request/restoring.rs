@@ -1,11 +1,21 @@
-//! A linearizable bucket that has lost most copies of some keys refuses requests. The header `Rondo-Restoring` lets an operator
-//! put the keys back before clients get at them.
+//! The header `Rondo-Restoring`, with which an operator puts keys back.
+//!
+//! - A linearizable bucket that has lost most copies of some keys refuses other requests, but takes these.
+//! - A read tells when its key was last written or deleted.
+//! - A condition also holds against concurrent writes that have none ([`Service::serialize_writes`](rondo_server::Service::serialize_writes)).
 
 use http::request::Parts;
+use http::{HeaderName, HeaderValue};
+use rondo_api::rfc3339;
+use rondo_storage::versions::Object;
 
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
+use crate::routes::kv::objects::header_text;
 use crate::state::HttpState;
+
+/// The response header with the time of [`last_write`].
+pub(crate) const WRITTEN: HeaderName = HeaderName::from_static("rondo-written");
 
 /// Marks a request that has the header.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +29,13 @@ pub(crate) fn take(parts: &mut Parts) -> Result<(), Problem> {
         parts.extensions.insert(Restoring);
     }
     Ok(())
+}
+
+/// When a key was last written or deleted. That is unknown once its tombstone has been reaped.
+pub(crate) fn last_write(object: &Object) -> HeaderValue {
+    let last_us = object.siblings.iter().map(|version| version.metadata.modified_us).max();
+    let known_us = last_us.filter(|at_us| *at_us != 0 && !object.is_unwritten_register());
+    known_us.map_or(HeaderValue::from_static("unknown"), |at_us| header_text(rfc3339(at_us)))
 }
 
 /// Refuses a request on the keys of a bucket that is lost.

@@ -223,7 +223,7 @@ mod tests {
         for path in PATHS {
             let is_of_data = ["/v1/kv/", "/v1/terraform/", "/v1/batch", "/v1/transaction"].contains(&path.fixed);
             for route in path.routes.iter().filter(|route| is_of_data || route.method != "GET") {
-                assert_eq!(route.audit == Audit::No, is_of_data, "{route:?}");
+                assert_eq!(matches!(route.audit, Audit::No | Audit::Range), is_of_data, "{route:?}");
             }
         }
         let audits = ["GET /v1/tokens", "POST /v1/tokens", "GET /v1/local/b/k", "POST /v1/admin/backup/7"];

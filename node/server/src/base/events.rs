@@ -1,4 +1,4 @@
-//! The event history of this node: who joined, left, went down or came back, when, and who requested it.
+//! The event history of this node: who joined, left, went down or came back, which ranges were deleted, when, and who requested it.
 //!
 //! The last events are in memory, so that neither writing nor reading them waits for the disk. A thread appends them to
 //! a file of JSON lines in the data directory.
@@ -11,6 +11,7 @@ use rondo_ring::topology::{Role, TopologyMember};
 use rondo_ring::{Replication, Topology};
 use rondo_storage::store::{WallClock, replace_with_room};
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::{self, File};
@@ -25,6 +26,8 @@ use crate::time::SystemClock;
 
 /// The number of events that are kept.
 pub(crate) const EVENTS_MAX: usize = 10_000;
+/// How many of them may be about deletes, which any client can cause.
+const DELETES_MAX: usize = 1_000;
 /// A file with this many lines is replaced by one with the events that are kept.
 const LINES_MAX: usize = 2 * EVENTS_MAX;
 /// The rest of a longer text is left out.
@@ -71,6 +74,8 @@ pub enum EventKind {
     Resized,
     /// The cluster version has risen.
     Upgraded,
+    /// A request has deleted many keys. Only from cluster version 10 on.
+    Deleted,
 }
 
 impl fmt::Display for EventKind {
@@ -102,12 +107,17 @@ impl Event {
     /// Where `detail` has the name of a bucket. Histories of all releases have only the sentence.
     pub fn bucket_in_detail(&self) -> Option<Range<usize>> {
         let (before, rest) = match self.kind {
-            EventKind::Resizing | EventKind::Resized => ("bucket ", &self.detail[..]),
+            EventKind::Resizing | EventKind::Resized | EventKind::Deleted => ("bucket ", &self.detail[..]),
             EventKind::Refused => (" keys of ", self.detail.split_once(LATE_WRITES)?.0),
             _ => return None,
         };
         let start = rest.find(before)? + before.len();
         Some(start..rest.find(',').unwrap_or(rest.len()).max(start))
+    }
+
+    /// Where the range of a delete begins in `detail`. It can have the names of keys.
+    pub fn range_in_detail(&self) -> Option<usize> {
+        self.detail.find(": ").filter(|_| self.kind == EventKind::Deleted)
     }
 }
 
@@ -145,6 +155,11 @@ impl EventLog {
         Self { node: node_name.into(), history, has_older, wake }
     }
 
+    /// The name of this node.
+    pub(crate) fn node(&self) -> &str {
+        &self.node
+    }
+
     /// Adds an event about this node.
     pub(crate) fn note_own(&self, kind: EventKind, detail: &str) {
         self.note(kind, &self.node, detail, "");
@@ -152,12 +167,21 @@ impl EventLog {
 
     /// Adds an event. Never waits for the disk.
     pub(crate) fn note(&self, kind: EventKind, subject: &str, detail: &str, by: &str) {
-        let [subject, detail, by] = [subject, detail, by].map(|text| text.chars().take(TEXT_CHARS_MAX).collect());
+        self.add(&self.node, kind, [subject, detail, by]);
+    }
+
+    /// Adds an event about deletes that a member has carried out.
+    pub(crate) fn note_deletes(&self, node: &str, detail: &str, by: &str) {
+        self.add(node, EventKind::Deleted, ["", detail, by]);
+    }
+
+    fn add(&self, node: &str, kind: EventKind, texts: [&str; 3]) {
+        let [subject, detail, by] = texts.map(|text| text.chars().take(TEXT_CHARS_MAX).collect());
         let at_us = SystemClock.now_us();
         let mut history = self.history.lock();
         // Near the clock, like the counter of a dot. So numbers increase even if the last lines, or the file, were lost.
         let number = history.last_key_value().map_or(at_us, |(last, _)| at_us.max(last.saturating_add(1)));
-        let event = Event { number, at_us, node: self.node.clone(), kind, subject, detail, by };
+        let event = Event { number, at_us, node: node.into(), kind, subject, detail, by };
         history.insert(number, Arc::new(event));
         keep_last(&mut history);
         drop(history);
@@ -203,8 +227,26 @@ impl EventLog {
 }
 
 fn keep_last(history: &mut History) {
+    if history.len() > DELETES_MAX {
+        thin_out_deletes(history);
+    }
     while history.len() > EVENTS_MAX {
         history.pop_first();
+    }
+}
+
+/// Removes the oldest deletes of the senders that have the most, so that a busy one pushes out only its own.
+fn thin_out_deletes(history: &mut History) {
+    let mut by_sender: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    for event in history.values().rev().filter(|event| event.kind == EventKind::Deleted) {
+        by_sender.entry(&event.by).or_default().push(event.number);
+    }
+    let mut newest_first = Vec::from_iter(by_sender.into_values());
+    for _ in DELETES_MAX..newest_first.iter().map(Vec::len).sum() {
+        let busiest = newest_first.iter_mut().max_by_key(|numbers| (numbers.len(), Reverse(numbers.last().copied())));
+        if let Some(oldest) = busiest.and_then(Vec::pop) {
+            history.remove(&oldest);
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! The audit log: who asked this node to change the cluster, a bucket or an access token, from where, and what came of
-//! it. A thread appends the entries to a file of JSON lines, so that no request waits for the disk.
+//! The audit log: who asked this node to change the cluster, a bucket or an access token, or to delete many keys, from where,
+//! and what came of it. A thread appends the entries to a file of JSON lines, so that no request waits for the disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -21,6 +21,7 @@ type Names = (&'static str, &'static str);
 const OF_ADMINS: Names = ("audit.jsonl", "audit.1.jsonl");
 /// Others have files of their own, so that they cannot push out what administrators did.
 const OF_STRANGERS: Names = ("audit-refused.jsonl", "audit-refused.1.jsonl");
+const OF_DELETES: Names = ("audit-deletes.jsonl", "audit-deletes.1.jsonl");
 /// A file of this size becomes the previous one.
 const BYTES_MAX: u64 = 32 << 20;
 /// Maximum number of entries that wait for the disk. Further ones are only counted.
@@ -40,19 +41,37 @@ pub struct AuditEntry<'a> {
     /// Body of the request, as far as it was read.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub body: &'a str,
+    /// The range of a delete of many keys, in words.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub range: &'a str,
+    /// The number of keys that such a delete has removed. `None` until it has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<u64>,
     /// Status of the response. `None` if the client did not wait for it.
     pub status: Option<u16>,
     /// Id of the request.
     pub request_id: &'a str,
-    /// Whether the client lacks the scope `admin` for this request, although it needs it.
+    /// The file for the entry.
     #[serde(skip)]
-    pub is_of_stranger: bool,
+    pub file: AuditFileKind,
+}
+
+/// The files of the audit log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditFileKind {
+    /// What administrators have asked for.
+    Admins,
+    /// Requests whose clients lack the scope that they need.
+    Strangers,
+    /// Deletes of many keys, which need only the scope `write`.
+    Deletes,
 }
 
 /// The audit log of this node.
 pub(crate) struct AuditLog {
     of_admins: AuditFile,
     of_strangers: AuditFile,
+    of_deletes: AuditFile,
 }
 
 impl AuditLog {
@@ -65,12 +84,17 @@ impl AuditLog {
             io::Result::Ok(AuditFile::new(node_name, lines, rate))
         };
         let of_strangers = open(OF_STRANGERS, RateLimits::of_requests(STRANGERS_PER_SECOND))?;
-        Ok(Self { of_admins: open(OF_ADMINS, RateLimits::default())?, of_strangers })
+        let of_deletes = open(OF_DELETES, RateLimits::default())?;
+        Ok(Self { of_admins: open(OF_ADMINS, RateLimits::default())?, of_strangers, of_deletes })
     }
 
     /// Adds an entry. Never waits for the disk.
     pub(crate) fn note(&self, entry: &AuditEntry<'_>, now: Now) {
-        if entry.is_of_stranger { &self.of_strangers } else { &self.of_admins }.note(entry, now);
+        match entry.file {
+            AuditFileKind::Admins => self.of_admins.note(entry, now),
+            AuditFileKind::Strangers => self.of_strangers.note(entry, now),
+            AuditFileKind::Deletes => self.of_deletes.note(entry, now),
+        }
     }
 }
 
@@ -173,7 +197,9 @@ mod tests {
             body: "{\"node\":\"n2\"}",
             status: Some(status),
             request_id: "1",
-            is_of_stranger: false,
+            range: "",
+            deleted: None,
+            file: AuditFileKind::Admins,
         };
         let mut writer = Writer { directory: directory.path().into(), names: OF_ADMINS, file: None };
         let (lines, received) = sync_channel(4);

@@ -59,6 +59,7 @@ impl Service {
             // This node may have to repeat it.
             request.change.attempt.since_us = self.driver.local.store().clock().slowest_us();
         }
+        request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now());
         let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
         vital(async {
             match writing {

@@ -60,8 +60,7 @@ fn sender(headers: &HeaderMap, request: Option<&AuditedRequest>) -> Result<Strin
         (by, _) => Ok(match (by, request.and_then(AuditedRequest::sender)) {
             (Some(by), Some(token)) => format!("{by} with the token {}", token.name),
             (Some(by), None) => by,
-            (None, Some(token)) => format!("the token {}", token.name),
-            (None, None) => request.map_or_else(|| "unknown address".into(), |request| request.client().to_string()),
+            (None, _) => request.map_or_else(|| "unknown address".into(), AuditedRequest::by),
         }),
     }
 }

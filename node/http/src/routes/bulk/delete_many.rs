@@ -1,5 +1,7 @@
 //! `DELETE /v1/kv/{bucket}?prefix=P` or `?all=true`: deletes all keys that a listing would show.
 
+mod record;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +32,7 @@ use crate::routes::kv::operation::{Operation, Write};
 use crate::routes::kv::write;
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
+use record::Record;
 
 const PARAMS: SupportedParams =
     SupportedParams { values: &["prefix", "after", "end", "r", "w", "quorum", "timeout"], flags: &["all"] };
@@ -77,6 +80,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     params::refuse_metadata(&parts.headers)?;
     let headers = RondoHeaders::read(&parts.headers)?.of_many_keys()?;
     state.admit_to(&bucket, &client)?;
+    let record = Record::new(&parts.extensions, id, &bucket, &query);
     let listing = ListingRequest::new(state, client, bucket, &query, &headers, timing.trace.clone())?;
     let mut listing = listing.with_a_majority(state);
     listing.loads_values = true;
@@ -92,7 +96,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let next_line = Instant::now() + LINE_INTERVAL;
     let deletes =
         Deletes { state: state.clone(), listing, options, pieces, deleted: 0, is_sloppy, reported: 0, next_line };
-    stream::spawn(deletes.pieces.clone(), id, deletes.run(first, id.to_owned(), admitted));
+    stream::spawn(deletes.pieces.clone(), id, deletes.run(first, record, id.to_owned(), admitted));
     Ok(response)
 }
 
@@ -114,9 +118,19 @@ fn check_prefix(query: &Query<'_>, bucket: &Bucket) -> Result<Option<Warning>, P
 
 impl Deletes {
     /// Deletes page after page. Stops when the client is gone.
-    async fn run(mut self, first: ListAnswer, id: String, _admitted: Permit) {
+    async fn run(mut self, first: ListAnswer, record: Record, id: String, _admitted: Permit) {
+        if first.next.is_some() {
+            record.begin(&self.state);
+        }
+        let result = self.delete_all(first).await;
+        let status = match &result {
+            Ok(()) => Some(200),
+            Err(Stopped::Failed(problem)) => Some(problem.kind().status().as_u16()),
+            Err(Stopped::Gone) => None,
+        };
+        record.end(&self.state, self.deleted as u64, status);
         let mut line = Vec::new();
-        match self.delete_all(first).await {
+        match result {
             Ok(()) => push_line(&mut line, &Progress { end: true, ..self.progress() }),
             Err(Stopped::Failed(problem)) => {
                 push_line(&mut line, &self.progress());

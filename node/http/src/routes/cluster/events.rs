@@ -1,5 +1,6 @@
 //! `/v1/events`: the event history of the cluster, as this node has noted it.
 
+use rondo_api::Subject;
 use rondo_api::admin::{self, Events};
 use rondo_server::{Event, EventKind};
 
@@ -22,7 +23,10 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     // One event more than the page has shows whether there is a next page.
     let mut events = state.service().history().newest(before, limit + 1);
     let client = Client::of(&parts.extensions);
-    events.iter_mut().for_each(|event| hide_bucket(event, |bucket| client.sees_bucket(bucket)));
+    for event in &mut events {
+        hide_range(event, |bucket| client.sees(Subject::Key { bucket }));
+        hide_bucket(event, |bucket| client.sees_bucket(bucket));
+    }
     if !client.sees_backups() {
         events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
     }
@@ -32,6 +36,14 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 fn hide_bucket(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
     if let Some(name) = event.bucket_in_detail().filter(|name| !is_shown(&event.detail[name.clone()])) {
         event.detail.replace_range(name, "(hidden)");
+    }
+}
+
+fn hide_range(event: &mut Event, sees_keys: impl Fn(&str) -> bool) {
+    if let Some((name, range)) = event.bucket_in_detail().zip(event.range_in_detail())
+        && !sees_keys(&event.detail[name])
+    {
+        event.detail.truncate(range);
     }
 }
 
@@ -99,6 +111,7 @@ mod tests {
         for (kind, detail) in [
             (EventKind::Resizing, "bucket NAME, from n=3 to n=2"),
             (EventKind::Resized, "bucket NAME, n=2"),
+            (EventKind::Deleted, "bucket NAME, 7 keys: all keys"),
             (EventKind::Refused, "7 keys of NAME from before its mode changed are now in rondo.late-writes"),
             (
                 EventKind::Refused,

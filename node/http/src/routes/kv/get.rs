@@ -19,7 +19,7 @@ use crate::request::content_negotiation::{ListFormat, ResponseFormat};
 use crate::request::query::{Query, SupportedParams};
 use crate::request::range;
 use crate::request::read_conditions::ReadConditions;
-use crate::request::{params, path};
+use crate::request::{params, path, restoring};
 use crate::routes::kv::documents;
 use crate::routes::kv::multipart::{self, Multipart};
 use crate::routes::kv::objects::{self, CONTEXT, DELETED, ObjectRequest, SIBLINGS};
@@ -80,18 +80,31 @@ pub(crate) async fn read(
         let narrowed = Box::pin(documents::narrow(state, asked, version, &mut read.object)).await;
         narrowed.map_err(|problem| add_acks(problem, &read))?;
     }
-    let mut reply = if lists_much {
+    let reply = if lists_much {
         let (format, conditions) = (format.clone(), conditions.clone());
-        Box::pin(list_aside(asked, &read, move |asked, read| answer(asked, read, now_us, &format, &conditions))).await?
+        Box::pin(list_aside(asked, &read, move |asked, read| answer(asked, read, now_us, &format, &conditions))).await
     } else {
-        answer(asked, &read, now_us, format, conditions)?
+        answer(asked, &read, now_us, format, conditions)
     };
+    let mut reply = with_last_write(reply, asked, &read.object)?;
     if read.object.is_document() {
         let (conflicts, token) = Box::pin(documents::conflicts_and_token(state, asked, read.object)).await;
         reply.conflicts = conflicts;
         reply.context = Some(token);
     }
     Ok(reply)
+}
+
+/// Tells a restore when the key was last written, whether it has a value or not.
+fn with_last_write(reply: Result<Reply, Problem>, asked: &ObjectRequest, object: &Object) -> Result<Reply, Problem> {
+    if !asked.client.restores(asked.key.bucket()) {
+        return reply;
+    }
+    let written = restoring::last_write(object);
+    match reply {
+        Ok(reply) => Ok(Reply { written: Some(Box::new(written)), ..reply }),
+        Err(problem) => Err(problem.header(restoring::WRITTEN, written)),
+    }
 }
 
 /// The result for a register that a transaction has read at this time.

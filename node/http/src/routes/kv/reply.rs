@@ -9,6 +9,7 @@ use rondo_storage::versions::{ETag, Sibling};
 use crate::mistake::Warning;
 use crate::request::conditions::{PREFERENCE_APPLIED, REPRESENTATION};
 use crate::request::representation_headers::{add_times, confine, describe};
+use crate::request::restoring::WRITTEN;
 use crate::routes::kv::documents::CONFLICTS;
 use crate::routes::kv::objects::{
     self, ACKS, CONTEXT, EXPIRES, HINTED, IDEMPOTENCY_REPLAYED, QUORUM, SIBLINGS, header_text, quoted,
@@ -37,6 +38,8 @@ pub(crate) struct Reply {
     /// Whether a write gets the answer of an earlier request with its `Idempotency-Key`.
     pub(crate) is_replayed: bool,
     pub(crate) warning: Option<Warning>,
+    /// For a restore: when the key was last written.
+    pub(crate) written: Option<Box<HeaderValue>>,
 }
 
 #[derive(Default)]
@@ -97,6 +100,9 @@ impl Reply {
         }
         if self.is_replayed {
             headers.insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+        }
+        if let Some(written) = self.written {
+            headers.insert(WRITTEN, *written);
         }
         if let Some(warning) = self.warning {
             warning.add_to(&mut headers);

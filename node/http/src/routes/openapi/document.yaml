@@ -14,6 +14,7 @@ info:
     (`internal`), or a 421 (`other-cluster`) if its header `Rondo-Cluster` has the id of another cluster.
     It gets a 400 if its header `Rondo-Min-Version` is above the cluster version.
     With `Rondo-Restoring: true` and the scope `admin`, it can use a bucket that refuses others with `bucket-lost`.
+    A read of a key then also has the header `Rondo-Written`, and a condition also holds against writes that have none.
     A write obeys or refuses `If-Unmodified-Since`, `Content-Range` and the digests of its body.
   license: {name: Apache License 2.0, identifier: Apache-2.0}
 

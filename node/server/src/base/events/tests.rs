@@ -41,6 +41,17 @@ fn wait_for_file(directory: &TempDir, expected: &[Event]) {
 }
 
 #[test]
+fn a_client_that_deletes_all_day_pushes_out_only_its_own_events() {
+    let delete = |number, by: &str| Event { kind: EventKind::Deleted, by: by.into(), ..event(number) };
+    let busy = (3..3 + EVENTS_MAX as u64).map(|number| delete(number, "busy"));
+    let all = [event(1), delete(2, "rare")].into_iter().chain(busy);
+    let mut history: History = all.map(|event| (event.number, Arc::new(event))).collect();
+    keep_last(&mut history);
+    let kept = Vec::from_iter(history.into_keys());
+    assert_eq!((kept.len(), &kept[..2], kept.last()), (1 + DELETES_MAX, &[1, 2][..], Some(&(2 + EVENTS_MAX as u64))));
+}
+
+#[test]
 fn events_outlive_the_process_and_their_numbers_never_go_down() {
     // The clock was ahead when the last event was noted.
     let ahead = SystemClock.now_us() + 1_000_000_000_000;

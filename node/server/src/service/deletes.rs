@@ -1,0 +1,137 @@
+//! Deletes of many keys in the event history of all members.
+//!
+//! An application may delete ranges all day. So only its first deletes of each minute get an event at once. The others share one
+//! at the end of that minute, which describes the largest of them: that is the one to look at after an accident.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_ring::ClusterVersion;
+use rondo_text::counted;
+
+use crate::service::notices::Notice;
+use crate::service::{Service, SharedServices};
+
+const PERIOD: Duration = Duration::from_secs(60);
+/// The deletes of one sender that get events of their own in a period.
+const SINGLE_MAX: usize = 5;
+/// The number of senders that are told apart in a period. Further ones count as one.
+const SENDERS_MAX: usize = 1_024;
+
+/// A request that has deleted many keys.
+#[derive(Clone, Debug)]
+pub struct RangeDelete {
+    /// The bucket.
+    pub bucket: String,
+    /// The range, in words.
+    pub range: String,
+    /// The number of keys that were deleted.
+    pub keys: u64,
+    /// Whether the request has reached the end of its range.
+    pub is_complete: bool,
+    /// Who sent it.
+    pub by: String,
+}
+
+/// The deletes of one sender since the first one of its period.
+#[derive(Debug, Default)]
+struct Period {
+    single: usize,
+    /// The further ones: their number, their keys, and the largest.
+    requests: u64,
+    keys: u64,
+    largest: Option<RangeDelete>,
+}
+
+/// The periods that have not ended, by sender.
+#[derive(Debug, Default)]
+pub(crate) struct RecentDeletes(Mutex<BTreeMap<String, Period>>);
+
+impl RangeDelete {
+    /// The detail of an event. [`Event`](crate::Event) finds the bucket and the range in it.
+    fn detail(&self, remark: &str) -> String {
+        let (keys, end) = (counted(self.keys, "key", "keys"), if self.is_complete { "" } else { ", stopped early" });
+        format!("bucket {}, {keys}{end}{remark}: {}", self.bucket, self.range)
+    }
+}
+
+impl Period {
+    /// Counts a delete. Returns it if it gets an event of its own.
+    fn add(&mut self, delete: RangeDelete) -> Option<RangeDelete> {
+        if self.single < SINGLE_MAX {
+            self.single += 1;
+            return Some(delete);
+        }
+        self.requests += 1;
+        self.keys += delete.keys;
+        if self.largest.as_ref().is_none_or(|largest| largest.keys < delete.keys) {
+            self.largest = Some(delete);
+        }
+        None
+    }
+
+    /// The detail and the sender of the event for the further deletes, if there were any.
+    fn summary(self) -> Option<(String, String)> {
+        let (largest, requests) = (self.largest?, counted(self.requests, "further delete", "further deletes"));
+        let remark =
+            format!(", the largest of {requests} with {} in the last minute", counted(self.keys, "key", "keys"));
+        Some((largest.detail(&remark), largest.by))
+    }
+}
+
+impl Service {
+    /// Adds a delete of many keys to the event history of all members that are up. Does not wait for them.
+    pub fn note_range_delete(&self, delete: RangeDelete) {
+        if delete.keys == 0 {
+            return;
+        }
+        let mut periods = self.shared.recent_deletes.0.lock();
+        let is_told_apart = periods.len() < SENDERS_MAX || periods.contains_key(&delete.by);
+        let sender = if is_told_apart { delete.by.clone() } else { String::new() };
+        if !periods.contains_key(&sender) {
+            rondo_host::spawn(end_period(self.shared.clone(), sender.clone()));
+        }
+        if let Some(delete) = periods.entry(sender).or_default().add(delete) {
+            rondo_host::spawn(publish(self.shared.clone(), delete.detail(""), delete.by));
+        }
+    }
+}
+
+async fn end_period(shared: Arc<SharedServices>, sender: String) {
+    tokio::time::sleep(PERIOD).await;
+    let period = shared.recent_deletes.0.lock().remove(&sender);
+    if let Some((detail, by)) = period.and_then(Period::summary) {
+        publish(shared, detail, by).await;
+    }
+}
+
+async fn publish(shared: Arc<SharedServices>, detail: String, by: String) {
+    // Release 0.4.0 could read neither the file nor a page of the history with such an event.
+    let view = shared.membership.now().view.clone();
+    let Some(view) = view.filter(|view| view.cluster_version() >= ClusterVersion::DELETE_EVENTS) else { return };
+    let notice = Notice::Deleted { node: shared.history.node().into(), detail, by };
+    shared.notices.take(&notice, shared.clock.now());
+    shared.notices.tell(&view, &notice).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_delete_stands_out_among_many_small_ones() {
+        let delete = |keys| {
+            let (bucket, range, by) = ("b".into(), format!("prefix \"{keys}\""), "the token t".into());
+            RangeDelete { bucket, range, keys, is_complete: true, by }
+        };
+        let mut period = Period::default();
+        let single = (0..100).filter_map(|at| period.add(delete(if at == 50 { 9_000 } else { 1 })));
+        assert_eq!(Vec::from_iter(single.map(|it| it.detail(""))), ["bucket b, 1 key: prefix \"1\""; SINGLE_MAX]);
+        let expected =
+            "bucket b, 9000 keys, the largest of 95 further deletes with 9094 keys in the last minute: prefix \"9000\"";
+        assert_eq!(period.summary(), Some((expected.into(), "the token t".into())));
+        assert_eq!(Period::default().summary(), None);
+    }
+}
