@@ -7,3 +7,4 @@ pub(crate) mod load;
 mod nodes;
 pub(crate) mod restore;
 mod sender;
+pub(crate) mod ttl;

@@ -84,6 +84,15 @@ fn a_load_and_a_restore_pass_over_it_and_keep_the_live_value() {
     assert!(run(&["restore", &backup]).text().contains("1 has expired"));
     let put = line("b", "k", json!({"text": "old", "expires": PAST}));
     std::fs::write(&dump, format!("{put}\n{{\"end\":true,\"count\":1}}\n")).unwrap();
-    run(&["load", &dump]);
+    assert!(run(&["load", &dump]).says(&["1 expired record was not stored"]).text().contains(": 0 records"));
     assert_eq!(get(node, "b/k").text(), "live");
+
+    let versions = ["one", "two"].map(|text| json!({"text": text, "expires": PAST}));
+    let several = line("b", "several", json!({"siblings": versions}));
+    std::fs::write(&dump, format!("{put}\n{several}\n{{\"end\":true,\"count\":2}}\n")).unwrap();
+    run(&["load", &dump, "--bucket", "empty"]).says(&["2 expired records were not stored"]);
+    run(&["load", &dump, "--ttl", "9d"]);
+    let loaded = get(node, "b/k");
+    assert!(loaded.text() == "old" && loaded.header("Rondo-Expires").is_some());
+    assert_eq!(node.get("/v1/kv/b/several").expect(409).header("Rondo-Siblings"), Some("2"));
 }

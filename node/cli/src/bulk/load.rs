@@ -51,7 +51,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     let sent = send::send(lines, totals, bucket, &args.target.endpoint, &args.write).await;
     let summary = sent.map_err(|failure| with_advice(failure, &recording, args))?;
     show(args, &summary)?;
-    let changed = totals.is_some_and(|checked| checked != summary.totals);
+    let changed = totals.is_some_and(|checked| checked != summary.sent());
     if changed {
         return Err(Failure::Failed("the file has changed since it was checked; load it again".into()));
     }
@@ -108,9 +108,14 @@ fn show(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
         "bucket": args.read.bucket.as_deref().or((!summary.has_other_buckets).then_some(DEFAULT_BUCKET)),
         "records": summary.totals.records,
         "bytes": summary.totals.bytes,
+        "expired": summary.expired.records,
         "seconds": summary.duration.as_secs_f64(),
         "retries": summary.retries,
     });
+    if summary.expired.records > 0 {
+        let records = counted(summary.expired.records, "expired record was", "expired records were");
+        say(&format!("warning: {records} not stored; --ttl stores them with another TTL, or with none"));
+    }
     report(args, &summary.reading, &in_words(summary, &args.file, args.read.bucket.as_deref()), fields)
 }
 

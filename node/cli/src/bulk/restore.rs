@@ -2,13 +2,18 @@
 
 mod batch;
 mod compare;
+mod conditional;
+mod diff;
+mod earlier;
 mod plan;
+mod policy;
+mod present;
 mod properties;
 mod report;
-mod salvage;
 mod selection;
 mod tokens;
 mod transactions;
+mod unsaved;
 mod write;
 
 use std::time::Instant;
@@ -18,6 +23,7 @@ use rondo_backup::Damage;
 use rondo_client::Endpoint;
 
 use self::plan::{BucketPlan, Plan};
+use self::policy::Policy;
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
@@ -28,19 +34,27 @@ use crate::terminal::output::say;
 
 pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let (began, mut nodes) = (Instant::now(), Nodes::new(&args.target.endpoint, &args.write)?);
+    if args.undo_from.zip(args.undo_until).is_some_and(|(from, until)| from >= until) {
+        return Err(Failure::Usage("--undo-from must be before --undo-until".into()));
+    }
     let selection = Selection::open(args).await?;
     // This fails before the backup is read if no node is reachable.
     let listed = Buckets::read(&args.target.endpoint).await?;
-    if listed.buckets.iter().any(|bucket| bucket.lost) {
+    let is_conditional = Policy::chosen(args).is_some() || !args.disks.is_empty();
+    if is_conditional || listed.buckets.iter().any(|bucket| bucket.lost) {
         nodes.client = nodes.client.restoring();
     }
     let mut plan = Plan::make(args, &selection, listed, &nodes).await?;
     report::warnings(&plan).for_each(|warning| say(&warning));
     plan.transactions = transactions::announce(args, &selection, &plan).await;
+    plan.unsaved = unsaved::count(args, &selection, &plan, &nodes).await?;
     if args.dry_run {
+        compare::overwrites(&plan).for_each(|warning| say(&warning));
         return report::planned(args, &plan);
     }
     prepare_buckets(&mut plan, &nodes).await;
+    // Only now are the limits lifted that would slow down the reads.
+    compare::announce_overwrites(&selection, &mut plan, &nodes).await;
     let written = write::all(&selection, &plan, &nodes).await;
     let mut problems = finish_buckets(&plan, &nodes).await;
     let written = written.map_err(|failure| {

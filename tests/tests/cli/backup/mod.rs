@@ -14,6 +14,7 @@ mod s3;
 mod s3_settings;
 mod succession;
 mod transactions;
+mod undo;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -8,6 +8,7 @@ use super::key_parts::Pad;
 use super::numbers::Mark;
 use super::types::Types;
 use crate::arguments::{BulkWrite, Target};
+use crate::bulk::ttl::NewTtl;
 use crate::terminal::output::shell_word;
 use crate::terminal::typed;
 
@@ -69,6 +70,9 @@ pub(super) struct ReadOptions {
     /// Remove white space around the cells of a table
     #[arg(long)]
     pub(super) trim: bool,
+    /// Give every record this TTL, such as 30d or none, in place of its own expiry. Expired records are then stored too
+    #[arg(long, value_name = "DURATION")]
+    pub(super) ttl: Option<NewTtl>,
     /// Largest value that the nodes accept, such as 65536 or 8MiB
     #[arg(long, value_name = "BYTES", default_value_t = rondo_config::HttpLimits::default().value_bytes)]
     #[arg(value_parser = typed::size)]

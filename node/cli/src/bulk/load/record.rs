@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use rondo_api::ValueForm;
+use rondo_api::{ValueForm, rfc3339};
 use rondo_lines::batch::check_put;
 use rondo_storage::Key;
 
 use super::arguments::{Format, ReadOptions};
-use crate::bulk::input::fields::{object, quoted};
+use crate::bulk::input::fields::{Fields, object, quoted};
+use crate::bulk::ttl::NewTtl;
 
 /// The bucket of records that name none.
 pub(crate) const DEFAULT_BUCKET: &str = "default";
@@ -76,6 +77,9 @@ impl Entry {
         let Self { bucket: named, key, mut content } = self;
         let bucket = options.bucket.as_deref().or(named.as_deref()).unwrap_or(DEFAULT_BUCKET);
         Key::new(bucket, &key).map_err(|error| error.to_string())?;
+        if let Some(ttl) = options.ttl {
+            replace_expiry(&mut content, ttl)?;
+        }
         let (kind, bucket, sizes, value) = match (&mut content[..], &named) {
             ([("value", json)], None) => (RecordKind::Value, None, vec![json.len() as u64], std::mem::take(json)),
             _ => {
@@ -93,4 +97,23 @@ impl Entry {
         }
         Ok(Record { line, bucket, key, value: value.into(), bytes: sizes.iter().sum(), kind })
     }
+}
+
+/// Gives a value, or each of its siblings, the expiry of this TTL.
+fn replace_expiry(content: &mut Vec<(&'static str, String)>, ttl: NewTtl) -> Result<(), String> {
+    let expires = serde_json::json!(Some(ttl.expires_us()).filter(|at_us| *at_us != 0).map(rfc3339)).to_string();
+    let Some((_, siblings)) = content.iter_mut().find(|(name, _)| *name == "siblings") else {
+        content.retain(|(name, _)| *name != "expires");
+        content.push(("expires", expires));
+        return Ok(());
+    };
+    let mut versions = Vec::new();
+    for (_, version) in Fields::parts(siblings)?.0 {
+        let fields = Fields::parse(version.get())?;
+        let kept =
+            fields.0.iter().filter(|(name, _)| name != "expires").map(|(name, it)| (&name[..], it.get().to_owned()));
+        versions.push(object(kept.chain([("expires", expires.clone())])));
+    }
+    *siblings = format!("[{}]", versions.join(","));
+    Ok(())
 }

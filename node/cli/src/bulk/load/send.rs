@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::Method;
 use rondo_api::Problem;
-use rondo_client::{Endpoint, Error, Request};
+use rondo_client::{Endpoint, Entry, Error, Request};
 use rondo_text::counted;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -23,7 +23,10 @@ use crate::terminal::progress::Progress;
 /// Result of a load.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
+    /// The records that were stored.
     pub(crate) totals: Totals,
+    /// Those that the nodes have left out, because they have expired.
+    pub(crate) expired: Totals,
     pub(crate) duration: Duration,
     pub(crate) retries: u64,
     /// Why records of a dump or an export were missing.
@@ -54,13 +57,14 @@ pub(crate) async fn send(
         let mut first_failure = None;
         for (record, result) in records.iter().zip(results) {
             match result {
-                Err(error) if !error.problem().is_some_and(Problem::is_expired_put) => {
+                Ok(Stored::Yes) => summary.count(record, bucket),
+                Ok(Stored::Expired) => summary.expired.add(record),
+                Err(error) => {
                     first_failure.get_or_insert_with(|| not_stored(record, &error, began.elapsed()));
                 }
-                _ => summary.count(record, bucket),
             }
         }
-        progress.set(summary.totals.records, Some(summary.totals.bytes));
+        progress.set(summary.sent().records, Some(summary.totals.bytes));
         first_failure.map_or(Ok(()), Err)
     };
     let done = in_batches(&nodes, async |queue| read(lines, queue).await, write).await;
@@ -76,10 +80,27 @@ pub(crate) async fn send(
     Ok(Summary { duration: started.elapsed(), retries: nodes.retries(), incomplete, reading, ..summary })
 }
 
+/// What the nodes have done with a record that they do not refuse.
+enum Stored {
+    Yes,
+    Expired,
+}
+
+impl Totals {
+    fn add(&mut self, record: &Record) {
+        self.records += 1;
+        self.bytes += record.bytes;
+    }
+}
+
 impl Summary {
+    /// All records that were sent.
+    pub(crate) fn sent(&self) -> Totals {
+        Totals { records: self.totals.records + self.expired.records, bytes: self.totals.bytes + self.expired.bytes }
+    }
+
     fn count(&mut self, record: &Record, plain_bucket: &str) {
-        self.totals.records += 1;
-        self.totals.bytes += record.bytes;
+        self.totals.add(record);
         self.has_other_buckets |= record.bucket.as_ref().is_some_and(|named| named != plain_bucket);
     }
 }
@@ -107,15 +128,21 @@ async fn store(
     records: &[Record],
     bucket: &str,
     w: Option<&str>,
-) -> Result<Vec<Result<(), Error>>, Error> {
+) -> Result<Vec<Result<Stored, Error>>, Error> {
     // A line is longer than its value, so the largest values that a node or a proxy accepts fit only into a PUT.
     if let [Record { kind: RecordKind::Value, key, value, .. }] = records {
         let request = Request::object(Method::PUT, bucket, key).optional("Rondo-W", w);
         let request = request.header("Content-Type", "application/json").body(value.clone());
-        return Ok(vec![lane.client.send(&request).await?.successful().map(drop)]);
+        return Ok(vec![lane.client.send(&request).await?.successful().map(|_| Stored::Yes)]);
     }
     let lines = Vec::from_iter(records.iter().map(|record| with_w(&line(record, bucket), w)));
-    Ok(lane.send(&lines).await?.into_iter().map(|result| result.map(drop)).collect())
+    let stored = |result: Result<Entry, Error>| match result {
+        // A put that has expired succeeds without a version if the key has no value.
+        Ok(entry) if entry.version.context.is_none() => Ok(Stored::Expired),
+        Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Ok(Stored::Expired),
+        result => result.map(|_| Stored::Yes),
+    };
+    Ok(lane.send(&lines).await?.into_iter().map(stored).collect())
 }
 
 /// The line of a batch that stores a record byte for byte.

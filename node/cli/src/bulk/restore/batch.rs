@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use rondo_api::{Problem, push};
-use rondo_client::{Answer, Entry, Error};
+use rondo_client::{Entry, Error, Version};
 use rondo_lines::{Spelling, push_version};
 use rondo_storage::store::BlindPut;
 use rondo_storage::versions::Sibling;
 
 use super::plan::{BucketPlan, Writing};
-use super::salvage::Fate;
+use super::policy::Fate;
 use crate::bulk::nodes::given_up;
 use crate::bulk::sender::Lane;
 use crate::terminal::failure::Failure;
@@ -16,9 +16,11 @@ use crate::terminal::failure::Failure;
 /// What became of a line.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
-    /// With the context of the write.
-    Stored(String),
+    /// With the ETag and the context of the write.
+    Stored(Version),
     Expired,
+    /// Its condition does not hold, because a client was faster.
+    Overtaken(String),
     /// The nodes will never take it.
     Refused(String),
     /// They have not taken it so far.
@@ -33,8 +35,11 @@ pub(super) enum Replacing<'a> {
     Everything,
     /// What this context covers.
     Context(&'a str),
-    /// What this answer to a read has shown, and only if the key has not changed since.
-    Read(&'a Answer),
+    /// What this context covers, and only if the key has this ETag. Without one, the key must have no value.
+    Unchanged {
+        context: &'a str,
+        etag: Option<&'a str>,
+    },
 }
 
 /// The line that writes a version.
@@ -50,12 +55,12 @@ pub(super) fn line(bucket: &BucketPlan, key: &str, version: &Sibling, replacing:
     let context = match replacing {
         Replacing::Everything => None,
         Replacing::Context(context) => Some(context),
-        Replacing::Read(answer) => {
-            match answer.header("ETag") {
-                Some(etag) => field("if_match", etag.trim_matches('"')),
+        Replacing::Unchanged { context, etag } => {
+            match etag {
+                Some(etag) => field("if_match", etag),
                 None => field("if_none_match", "*"),
             }
-            answer.header("Rondo-Context")
+            Some(context)
         }
     };
     context.into_iter().for_each(|context| field("context", context));
@@ -83,8 +88,10 @@ pub(super) async fn send(lane: &Lane, lines: &[Bytes]) -> Result<Vec<Outcome>, F
 
 fn outcome(result: Result<Entry, Error>) -> Outcome {
     match result {
-        Ok(entry) => entry.version.context.map_or(Outcome::Expired, Outcome::Stored),
+        Ok(entry) if entry.version.context.is_none() => Outcome::Expired,
+        Ok(entry) => Outcome::Stored(entry.version),
         Err(error) if error.problem().is_some_and(Problem::is_expired_put) => Outcome::Expired,
+        Err(error) if error.problem().is_some_and(|it| it.status == 412) => Outcome::Overtaken(error.message().into()),
         Err(error) if error.may_pass() => Outcome::Unavailable(error.message().into()),
         Err(error) => Outcome::Refused(error.message().into()),
     }

@@ -3,26 +3,33 @@
 use std::collections::BTreeMap;
 
 use http::StatusCode;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use rondo_api::Cluster;
 use rondo_api::backup::Transactions;
 use rondo_backup::{BackupName, BackupReader, Damage, Manifest};
 use rondo_client::{Request, encoded};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
+use rondo_ring::ClusterVersion;
 use rondo_storage::versions::Conflict;
 use rondo_text::counted;
 use serde_json::{Map, Value};
 
 use super::compare::{self, Comparison};
+use super::earlier;
+use super::policy::Policy;
+use super::present::{self, Present};
 use super::properties::{self, Properties};
-use super::salvage::Salvage;
 use super::selection::{Selection, refuse};
 use super::tokens::Tokens;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
+use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
+
+/// The key that is read to find out what a node tells about keys. It is valid in every kind of bucket.
+const PROBE_KEY: &str = "rondo/restore";
 
 pub(super) struct Plan {
     /// `None` for old disks.
@@ -37,6 +44,8 @@ pub(super) struct Plan {
     pub(super) is_succession: bool,
     /// What the restored keys will have of transactions. `None` if neither they nor the cluster have seen one.
     pub(super) transactions: Option<Transactions>,
+    /// The number of keys that were written in the window of `--undo-from`, and that the backup lacks.
+    pub(super) unsaved: u64,
 }
 
 #[derive(Debug, Default)]
@@ -48,12 +57,11 @@ pub(super) struct BucketPlan {
     /// Whether the bucket in the cluster has any key.
     pub(super) holds_keys: bool,
     /// Whether it is the very bucket that was saved. Its clients may be running, even if all locks are free.
-    is_original: bool,
+    pub(super) is_original: bool,
     /// `None` if the keys were not compared with the cluster's.
     pub(super) comparison: Option<Comparison>,
     pub(super) writing: Writing,
-    /// Set if no newer value may be replaced.
-    pub(super) salvage: Option<Salvage>,
+    pub(super) policy: Policy,
     /// Whether the bucket refuses its clients, because it has lost keys.
     pub(super) is_lost: bool,
     /// Why the bucket must not be restored over what is there.
@@ -119,20 +127,31 @@ impl Plan {
         if plan.damage != Damage::default() && !args.skip_damaged {
             return Err(refuse(&[&plan.damage.files[..], &plan.losses()].concat()));
         }
-        if let Some(key) = args.key.as_ref().filter(|_| plan.keys() == 0 && plan.damage.partitions.is_empty()) {
-            return Err(Failure::NotFound(format!("{} has no value of {key:?}", plan.origin)));
+        if plan.keys() == 0 && plan.damage.partitions.is_empty() {
+            plan.explain_emptiness(args).await?;
         }
         for (name, bucket) in &mut plan.buckets {
             bucket.is_original = bucket.name == *name && !is_foreign;
             let planned = planner.bucket(bucket, &selection.buckets[name].properties).await;
             bucket.failure = planned.err().map(|failure| failure.message().into());
         }
-        compare::all(selection, &mut plan.buckets, nodes, |bucket| args.dry_run || bucket.has_live_registers()).await?;
+        let is_compared = |bucket: &BucketPlan| args.dry_run || bucket.has_live_registers();
+        compare::all(args, selection, &mut plan.buckets, nodes, is_compared).await?;
         plan.buckets
             .values_mut()
             .filter(|bucket| bucket.has_live_registers())
             .for_each(|bucket| bucket.guard_registers(args));
         Ok(plan)
+    }
+
+    /// Says that the backup has none of the selected keys, and which one has. A bucket without keys still gets its properties.
+    async fn explain_emptiness(&self, args: &RestoreArgs) -> Result<(), Failure> {
+        let (origin, advice) = (&self.origin, earlier::advice(args, self.backup.as_ref()).await);
+        if let Some(key) = &args.key {
+            return Err(Failure::NotFound(format!("{origin} has no value of {key:?}{advice}")));
+        }
+        say(&format!("warning: {origin} has no key of this selection{advice}"));
+        Ok(())
     }
 
     /// Reads and counts the selected keys.
@@ -172,6 +191,7 @@ impl Plan {
             damage,
             is_succession: false,
             transactions: None,
+            unsaved: 0,
         })
     }
 
@@ -206,17 +226,34 @@ impl<'a> Planner<'a> {
             .map(str::parse)
             .transpose()
             .map_err(|why| Failure::Failed(format!("--w: {why}")))?;
-        let cluster: Cluster = nodes.send(&Request::get("/v1/cluster")).await?.successful()?.json()?;
+        let answer = nodes.send(&Request::get("/v1/cluster")).await?.successful()?;
+        check_window(args, present::date(&answer, "Date").unwrap_or_else(Timestamp::now))?;
+        let cluster: Cluster = answer.json()?;
+        let is_upgrading =
+            cluster.upgrade.as_ref().is_none_or(|it| it.cluster_version < ClusterVersion::DELETE_EVENTS.0);
+        if is_upgrading && Policy::chosen(args).is_some() {
+            say(
+                "warning: the upgrade is not finished; a write through a node of release 0.4.0 can race with the restore",
+            );
+        }
         let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
         Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
     }
 
     async fn bucket(&self, plan: &mut BucketPlan, saved: &Map<String, Value>) -> Result<(), Failure> {
         let (before, holds_keys) = self.examine(&plan.name).await?;
-        let mut properties = Properties::choose(properties::parse(saved, &self.defaults)?, before, &self.defaults);
+        let mut saved = properties::parse(saved, &self.defaults)?;
+        if self.args.ttl.is_some() {
+            // The saved TTL may be the very mistake.
+            saved.ttl = before.ttl;
+        }
+        let mut properties = Properties::choose(saved, before, &self.defaults);
         let needs_mode = !properties.before.stores_like(&properties.after);
         if holds_keys && self.args.key.is_some() {
             properties.keep();
+        } else if Policy::chosen(self.args).is_some() && (holds_keys || plan.is_original && !needs_mode) {
+            // Clients are using the bucket, and a change of its properties is a later write too.
+            properties.keep_own();
         }
         let limits = properties.after.limits;
         let needs = [(plan.content.keys, limits.requests_per_second), (plan.content.bytes, limits.bytes_per_second)];
@@ -237,23 +274,31 @@ impl<'a> Planner<'a> {
             plan.conflict = Some("its keys have siblings, which it would not keep here; reset it, or use --as".into());
         }
         plan.is_lost = self.listed.buckets.iter().any(|bucket| bucket.name == plan.name && bucket.lost);
-        plan.salvage = self.salvage(plan.is_lost, after);
-        (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after, plan.salvage), holds_keys, properties);
-        Ok(())
+        plan.policy = Policy::of_bucket(self.args, plan.is_lost, after.is_linearizable());
+        (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after, &plan.policy), holds_keys, properties);
+        if Policy::chosen(self.args).is_some() && plan.content.keys > 0 {
+            self.check_policy(plan).await
+        } else {
+            Ok(())
+        }
     }
 
-    fn salvage(&self, is_lost: bool, bucket: &Bucket) -> Option<Salvage> {
-        // No client has written or deleted a key of a lost bucket since the loss.
-        (is_lost || !self.args.disks.is_empty()).then(|| Salvage {
-            replaces_older: is_lost || !bucket.is_linearizable(),
-            adds_missing: is_lost || self.args.missing || self.args.other.is_some(),
-        })
+    /// Checks that `--missing` or `--undo-from` can be applied to a bucket.
+    async fn check_policy(&self, plan: &mut BucketPlan) -> Result<(), Failure> {
+        let is_named = self.args.bucket.is_some() || self.args.key.is_some() || self.args.overwrite_registers;
+        if plan.properties.after.is_linearizable() && !is_named {
+            let why = "it is linearizable, so released locks could return and counters go back; name it with --bucket";
+            plan.conflict.get_or_insert(why.into());
+            return Ok(());
+        }
+        let present = Present::read(self.nodes, (&plan.name, PROBE_KEY), plan.properties.before_r()).await?;
+        present.and_then(|present| plan.policy.check(&present)).map_err(Failure::Failed)
     }
 
-    fn writing(&self, bucket: &Bucket, salvage: Option<Salvage>) -> Writing {
+    fn writing(&self, bucket: &Bucket, policy: &Policy) -> Writing {
         let owners = self.members.min(bucket.n.get().into());
         match self.w.unwrap_or(bucket.w) {
-            _ if bucket.is_linearizable() && (self.args.overwrite_registers || salvage.is_some()) => {
+            _ if bucket.is_linearizable() && (self.args.overwrite_registers || policy.is_conditional()) => {
                 Writing::OverRegisters
             }
             _ if bucket.is_linearizable() => Writing::NewRegisters,
@@ -281,6 +326,17 @@ impl<'a> Planner<'a> {
                 (key, _) => return Ok((bucket, key.is_some())),
             }
         }
+    }
+}
+
+/// Refuses a window that has not ended by the time of the nodes. It would take in what clients write during the restore.
+fn check_window(args: &RestoreArgs, now: Timestamp) -> Result<(), Failure> {
+    // The date of a response is rounded down to a second, and a server may keep it for another one.
+    match args.undo_until.filter(|until| until.duration_since(now) > SignedDuration::from_secs(2)) {
+        Some(until) => {
+            Err(Failure::Usage(format!("--undo-until: {until} is in the future; the nodes' clock shows {now}")))
+        }
+        None => Ok(()),
     }
 }
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use http::Method;
 use rondo_client::encoded;
-use rondo_coordinator::{Bucket, TrafficLimits};
+use rondo_coordinator::{Bucket, ConsistencyLevel, TrafficLimits};
 use serde_json::{Map, Value, json};
 
 use crate::bulk::nodes::Nodes;
@@ -46,6 +46,23 @@ impl Properties {
     /// Leaves the bucket as it is.
     pub(super) fn keep(&mut self) {
         (self.during, self.after) = (self.before.clone(), self.before.clone());
+    }
+
+    /// Leaves the bucket as it is, except for the limits that an interrupted restore has lifted.
+    pub(super) fn keep_own(&mut self) {
+        if self.before != lifted(&self.saved) {
+            self.keep();
+        }
+    }
+
+    /// The R with which keys are compared in the plan. `None` in a linearizable bucket.
+    pub(super) fn before_r(&self) -> Option<ConsistencyLevel> {
+        (!self.before.is_linearizable()).then_some(ConsistencyLevel::Quorum)
+    }
+
+    /// The same while keys are written.
+    pub(super) fn during_r(&self) -> Option<ConsistencyLevel> {
+        (!self.during.is_linearizable()).then_some(ConsistencyLevel::Quorum)
     }
 
     /// Lifts the limits while the keys are written, if they are those of the backup. It held these keys in spite of them.

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use rondo_coordinator::ConsistencyLevel;
 use rondo_text::counted;
 use serde_json::{Value, json};
 
 use super::compare::Comparison;
 use super::plan::{BucketPlan, Plan, Writing};
+use super::policy::Policy;
 use super::properties::{Properties, difference, shown};
 use super::transactions;
 use super::write::Written;
@@ -34,7 +36,12 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
             && plan.backup.is_some();
         let registers =
             || format!("bucket {name} gets the locks and counters of the backup: raise its fencing numbers");
-        (saved != after).then(kept).into_iter().chain(has_registers.then(registers))
+        let is_local =
+            bucket.policy.is_conditional() && !after.is_linearizable() && after.w == ConsistencyLevel::LocalQuorum;
+        let local = || {
+            format!("warning: bucket {name} has w=local-quorum, so a write in another site can race with the restore")
+        };
+        (saved != after).then(kept).into_iter().chain(has_registers.then(registers)).chain(is_local.then(local))
     });
     let tokens = plan
         .tokens
@@ -57,31 +64,33 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let tokens: Vec<_> = plan.tokens.new.iter().map(|token| token.name.as_str()).collect();
     let expired: u64 = plan.contents().map(|content| content.expired).sum();
     require_live_key(args, plan, expired)?;
-    let salvaged = plan.buckets.values().filter(|bucket| bucket.salvage.is_some() && bucket.obstacle().is_none());
-    let spared = salvaged.filter_map(|bucket| bucket.comparison).fold(Comparison::default(), |all, one| Comparison {
-        equal: all.equal + one.equal,
-        diverged: all.diverged + one.diverged,
-        withheld: all.withheld + one.withheld,
-        ..all
-    });
-    let keys = (plan.keys() - expired).saturating_sub(spared.equal + spared.diverged + spared.withheld);
+    let conditional = plan.buckets.values().filter(|it| it.policy.is_conditional() && it.obstacle().is_none());
+    let spared = conditional.filter_map(|bucket| bucket.comparison).fold(Comparison::default(), Comparison::plus);
+    let keys = (plan.keys() - expired).saturating_sub(spared.spared());
     let (name, origin) = (&plan.backup, &plan.origin);
-    say_diverged(spared);
+    say_what_stays(args, plan, Left { written: keys, expired, spared });
+    let summary = format!(
+        "{} of {origin} would be restored{}; nothing was written",
+        counted(keys, "key", "keys"),
+        mention_expired(expired)
+    );
     let printed = match args.target.output {
+        // Stdout has the keys, and nothing else.
+        _ if args.diff => {
+            say(&summary);
+            Ok(())
+        }
         Output::Table => {
             let rows: Vec<_> = plan.buckets.values().map(row).collect();
             let table = table(&["bucket", "keys", "size", "new", "replaced", "equal", "properties to set"], &rows);
             let tokens = if tokens.is_empty() { String::new() } else { format!("tokens: {}\n", tokens.join(", ")) };
-            let expired = mention_expired(expired);
-            print(&format!(
-                "{table}\n{tokens}{keys} of {origin} would be restored{expired}; nothing was written",
-                keys = counted(keys, "key", "keys")
-            ))
+            print(&format!("{table}\n{tokens}{summary}"))
         }
         Output::Json => print_json(&json!({
             "name": name,
             "keys": keys,
             "expired": expired,
+            "not_in_backup": plan.unsaved,
             "buckets": Value::from_iter(plan.buckets.values().map(bucket_json)),
             "tokens": tokens,
             "damaged": plan.damage.files,
@@ -94,36 +103,64 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
         .filter(|bucket| bucket.obstacle().is_none() && !bucket.content.fits(&bucket.properties.during));
     let refusals =
         tight.map(|bucket| format!("bucket {} refuses keys: raise limits.value_bytes or max_siblings", bucket.name));
-    verdict(plan, refusals.collect(), Vec::from_iter(withheld(spared))).and(printed)
+    verdict(plan, refusals.collect(), left_out(args, spared).collect()).and(printed)
 }
 
 /// Fails if the one key that `--key` asks for has expired.
 fn require_live_key(args: &RestoreArgs, plan: &Plan, expired: u64) -> Result<(), Failure> {
     let Some(key) = args.key.as_ref().filter(|_| expired > 0) else { return Ok(()) };
-    Err(Failure::NotFound(format!("the value of {key:?} in {} has expired", plan.origin)))
+    Err(Failure::NotFound(format!(
+        "the value of {key:?} in {} has expired; --ttl restores it with another TTL",
+        plan.origin
+    )))
 }
 
-fn say_diverged(Comparison { diverged, .. }: Comparison) {
-    if diverged > 0 {
-        say(&format!(
-            "{diverged}; --bucket with --as restores a copy to compare",
-            diverged = counted(
-                diverged,
-                "key keeps another value, or stays deleted",
-                "keys keep another value, or stay deleted"
-            )
-        ));
+/// How many keys a restore writes, and how many it does not.
+struct Left {
+    written: u64,
+    expired: u64,
+    spared: Comparison,
+}
+
+/// Says which keys stay as they are, although the restore has done what it was asked to.
+fn say_what_stays(args: &RestoreArgs, plan: &Plan, Left { written, expired, spared }: Left) {
+    let lists = if args.diff { "" } else { "; --dry-run --diff lists such keys" };
+    if spared.diverged > 0 {
+        let keys = counted(
+            spared.diverged,
+            "key keeps another value, or stays deleted",
+            "keys keep another value, or stay deleted",
+        );
+        let why = if args.undo_from.is_some() { ", because of a write outside the window" } else { "" };
+        say(&format!("{keys}{why}{lists}"));
+    }
+    if plan.unsaved > 0 {
+        let keys = counted(plan.unsaved, "key stays that was", "keys stay that were");
+        say(&format!("{keys} written in the window and that the backup lacks{lists}"));
+    }
+    if expired > 0 && args.key.is_none() {
+        say("expired values are left out; --bucket with --ttl restores them with another TTL, or with none");
+    }
+    if Policy::chosen(args) == Some(Policy::Missing) && written == 0 && spared.spared() > 0 {
+        say(&format!("no key of {} is missing; for keys that were deleted before it, add --at", plan.origin));
     }
 }
 
-fn withheld(Comparison { withheld, .. }: Comparison) -> Option<String> {
-    (withheld > 0).then(|| {
-        let keys = counted(withheld, "key is", "keys are");
-        format!(
-            "{keys} left out, because the cluster has no trace of such keys: they were lost, or were deleted since. \
-             --missing brings back both kinds; --bucket, --prefix and --written-after narrow that"
-        )
-    })
+/// The keys that the restore should perhaps have written, but could not decide on.
+fn left_out(args: &RestoreArgs, Comparison { withheld, too_late, .. }: Comparison) -> impl Iterator<Item = String> {
+    let no_trace = match args.undo_from {
+        Some(_) => {
+            "the cluster no longer knows when such keys were deleted. --missing brings them back, even if that was \
+             outside the window; --bucket and --prefix narrow that"
+        }
+        None => {
+            "the cluster has no trace of such keys: they were lost, or were deleted since. --missing brings back both \
+             kinds; --bucket, --prefix and --written-after narrow that"
+        }
+    };
+    let late = "the values in the backup are not from before the window; choose an earlier backup";
+    let causes = [(withheld, no_trace), (too_late, late)].into_iter().filter(|(keys, _)| *keys > 0);
+    causes.map(|(keys, why)| format!("{} left out, because {why}", counted(keys, "key is", "keys are")))
 }
 
 fn still_lost(plan: &Plan) -> impl Iterator<Item = String> {
@@ -171,7 +208,7 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
     let Written { keys, bytes: size, expired, refused, named, spared, named_spared, given_up } = written;
     let (name, origin, seconds) = (&plan.backup, &plan.origin, took.as_secs_f64());
     named_spared.iter().for_each(|line| say(line));
-    say_diverged(spared);
+    say_what_stays(args, plan, Left { written: keys, expired, spared });
     require_live_key(args, plan, expired)?;
     let lacks_keys = refused > 0 || !given_up.is_empty() || plan.buckets.values().any(|it| it.failure.is_some());
     let transactions = transactions::after(plan.transactions, lacks_keys);
@@ -195,6 +232,8 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
             "known": spared.equal,
             "diverged": spared.diverged,
             "withheld": spared.withheld,
+            "too_late": spared.too_late,
+            "not_in_backup": plan.unsaved,
             "expired": expired,
             "tokens": tokens,
             "buckets": Value::from_iter(plan.buckets.values().map(bucket_json)),
@@ -213,7 +252,7 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
             "keys are not restored, because the nodes refuse them",
         )
     }));
-    verdict(plan, problems, withheld(spared).into_iter().chain(still_lost(plan)).collect()).and(printed)
+    verdict(plan, problems, left_out(args, spared).chain(still_lost(plan)).collect()).and(printed)
 }
 
 /// Fails unless everything comes back. It is a conflict if nothing else is wrong.

@@ -10,8 +10,12 @@ use rondo_storage::key::check_bucket;
 use rondo_storage::store::{DirectoryError, OldDisks, OldObjects};
 use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
 
+use super::earlier;
+use super::policy::Policy;
+use super::present::micros;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::backup::{check_name, none_complete, open};
+use crate::bulk::ttl::NewTtl;
 use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
@@ -24,7 +28,10 @@ pub(super) struct Selection {
     prefix: String,
     key: Option<Key>,
     /// In µs since 1970.
-    written_after_us: Option<i64>,
+    written_after_us: Option<u64>,
+    ttl: Option<NewTtl>,
+    /// Whether the state of the cluster selects among the keys too.
+    depends_on_cluster: bool,
 }
 
 /// Where the keys come from.
@@ -59,19 +66,32 @@ impl Selection {
             .iter()
             .try_for_each(|name| check_bucket(name))
             .map_err(|why| Failure::Usage(format!("--as: {why}")))?;
-        let key = args.key.as_ref().map(|text| key(args.bucket.as_deref(), text)).transpose()?;
-        let (origin, mut buckets, damage) = match &args.folder {
-            Some(folder) => {
-                let (backup, damage) = open_backup(args, folder).await?;
-                let buckets = backup.manifest().buckets.clone();
-                (Origin::Backup(Box::new(backup)), buckets, damage)
-            }
-            None => {
-                let disks = OldDisks::open(&args.disks, args.skip_damaged).map_err(unreadable)?;
-                let buckets = buckets_on(&disks, &Buckets::read(&args.target.endpoint).await?)?;
-                (Origin::Disks(disks), buckets, Damage::default())
-            }
+        selected_key(args)?;
+        let Some(folder) = &args.folder else {
+            let disks = OldDisks::open(&args.disks, args.skip_damaged).map_err(unreadable)?;
+            let buckets = buckets_on(&disks, &Buckets::read(&args.target.endpoint).await?)?;
+            return Self::new(args, Origin::Disks(disks), buckets, Damage::default());
         };
+        let (backup, damage) = open_backup(args, folder).await?;
+        let name = backup.manifest().name.clone();
+        match Self::of_backup(args, backup, damage) {
+            Err(Failure::NotFound(why)) => Err(Failure::NotFound(why + &earlier::advice(args, Some(&name)).await)),
+            selection => selection,
+        }
+    }
+
+    pub(super) fn of_backup(args: &RestoreArgs, backup: BackupReader, damage: Damage) -> Result<Self, Failure> {
+        let buckets = backup.manifest().buckets.clone();
+        Self::new(args, Origin::Backup(Box::new(backup)), buckets, damage)
+    }
+
+    fn new(
+        args: &RestoreArgs,
+        origin: Origin,
+        mut buckets: BTreeMap<String, BackupBucket>,
+        damage: Damage,
+    ) -> Result<Self, Failure> {
+        let key = selected_key(args)?;
         if let Some(wanted) = key.as_ref().map(Key::bucket).or(args.bucket.as_deref()) {
             let Some(found) = buckets.remove_entry(wanted) else {
                 let all = Vec::from_iter(buckets.into_keys()).join(", ");
@@ -79,8 +99,9 @@ impl Selection {
             };
             buckets = [found].into();
         }
-        let written_after_us = args.written_after.map(Timestamp::as_microsecond);
-        Ok(Self { origin, damage, buckets, prefix: args.prefix.clone(), key, written_after_us })
+        let written_after_us = args.written_after.map(micros);
+        let (prefix, depends_on_cluster) = (args.prefix.clone(), Policy::chosen(args).is_some());
+        Ok(Self { origin, damage, buckets, prefix, key, written_after_us, ttl: args.ttl, depends_on_cluster })
     }
 
     pub(super) fn backup(&self) -> Option<&BackupReader> {
@@ -88,7 +109,7 @@ impl Selection {
     }
 
     pub(super) fn has_whole_buckets(&self) -> bool {
-        self.key.is_none() && self.prefix.is_empty() && self.written_after_us.is_none()
+        self.key.is_none() && self.prefix.is_empty() && self.written_after_us.is_none() && !self.depends_on_cluster
     }
 
     pub(super) fn entries(&self) -> Result<Entries<'_>, Failure> {
@@ -124,16 +145,19 @@ impl Reading<'_> {
 
 impl Entries<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<Entry>, Failure> {
-        let Selection { buckets, prefix, key: only, written_after_us, .. } = self.selection;
+        let Selection { buckets, prefix, key: only, written_after_us, ttl, .. } = self.selection;
         while let Some((key, mut object)) = self.reading.next().await? {
             let is_selected = key.key().starts_with(prefix) && only.as_ref().is_none_or(|only| *only == key);
             let Some(bucket) = buckets.get(key.bucket()).filter(|_| is_selected) else { continue };
             object.render();
             let is_lww = bucket.properties.get("conflict").is_some_and(|conflict| conflict == "lww");
             // The nodes leave out what has expired by their clocks. That of this machine may be wrong.
-            let versions: Vec<_> =
+            let mut versions: Vec<_> =
                 object.shown(0, if is_lww { Conflict::Lww } else { Conflict::Siblings }).cloned().collect();
-            let is_recent = |it: &Sibling| written_after_us.is_none_or(|time| it.metadata.modified_us as i64 > time);
+            if let Some(expires_us) = ttl.map(NewTtl::expires_us) {
+                versions.iter_mut().for_each(|version| version.metadata.expires_us = expires_us);
+            }
+            let is_recent = |it: &Sibling| written_after_us.is_none_or(|time| it.metadata.modified_us > time);
             if versions.iter().any(is_recent) {
                 return Ok(Some(Entry { key, versions, context: object.context }));
             }
@@ -159,12 +183,12 @@ impl Entry {
     }
 
     pub(super) fn is_live(&self, at: Timestamp) -> bool {
-        self.first_live(at).is_some()
+        self.versions.iter().any(|version| version.is_live(micros(at)))
     }
 
-    /// The place of the first version that has not expired.
-    pub(super) fn first_live(&self, at: Timestamp) -> Option<usize> {
-        self.versions.iter().position(|version| version.is_live(at.as_microsecond().try_into().unwrap_or_default()))
+    /// When the last of its versions was written, in µs since 1970.
+    pub(super) fn written_us(&self) -> u64 {
+        self.versions.iter().map(|version| version.metadata.modified_us).max().unwrap_or_default()
     }
 }
 
@@ -191,15 +215,20 @@ fn buckets_on(disks: &OldDisks, listed: &Buckets) -> Result<BTreeMap<String, Bac
     Ok(buckets)
 }
 
-fn key(bucket: Option<&str>, text: &str) -> Result<Key, Failure> {
-    let parts = bucket.map(|bucket| (bucket, text)).or_else(|| text.split_once('/'));
+fn selected_key(args: &RestoreArgs) -> Result<Option<Key>, Failure> {
+    let Some(text) = args.key.as_deref() else { return Ok(None) };
+    let parts = args.bucket.as_deref().map(|bucket| (bucket, text)).or_else(|| text.split_once('/'));
     let (bucket, key) = parts.ok_or_else(|| Failure::Usage("--key needs BUCKET/KEY, or --bucket".into()))?;
-    Key::new(bucket, key).map_err(|why| Failure::Usage(format!("--key: {why}")))
+    Key::new(bucket, key).map(Some).map_err(|why| Failure::Usage(format!("--key: {why}")))
+}
+
+pub(super) fn identities(args: &RestoreArgs) -> Result<Identities, Failure> {
+    let identities = args.identity.as_deref().map(Identities::read).transpose();
+    Ok(identities.map_err(|why| Failure::Usage(format!("--identity: {why}")))?.unwrap_or_default())
 }
 
 async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, Damage), Failure> {
-    let identities = args.identity.as_deref().map(Identities::read).transpose();
-    let identities = identities.map_err(|why| Failure::Usage(format!("--identity: {why}")))?;
+    let identities = identities(args)?;
     let (target, catalogue) = open(folder).await?;
     let name = args.name.as_ref().map_or_else(|| last(&catalogue, folder, args), Ok)?;
     check_name(&catalogue, folder, name)?;
@@ -214,6 +243,11 @@ async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, 
             catalogue.last_without_gaps(name).map(|other| format!("; the last one that lacks nothing is {other}"));
         say(&format!("warning: {warning}{}", other.unwrap_or_default()));
     }
+    if chain.first().zip(args.undo_from).is_some_and(|(manifest, from)| manifest.finished_at() > from) {
+        say(&format!(
+            "warning: the backup {name} ended after --undo-from, so it can lack keys that were deleted in the window"
+        ));
+    }
     if let Some(before) = catalogue.last_before_recovery(name) {
         say(&format!("warning: the backup {name} can lack what a recovery has given up; restore that from {before}"));
     }
@@ -224,12 +258,13 @@ async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, 
         let other = other.map(|other| format!("; the last one that cannot is {other}"));
         say(&format!("{sentence}{}", other.unwrap_or_default()));
     }
-    Ok((BackupReader::new(target, chain).unlock(identities.unwrap_or_default())?, damage))
+    Ok((BackupReader::new(target, chain).unlock(identities)?, damage))
 }
 
 /// The last backup that was complete at the wanted time. It may be damaged: only the operator chooses an older one.
 fn last<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs) -> Result<&'a BackupName, Failure> {
-    let at = args.at.unwrap_or(Timestamp::MAX);
+    let wanted = args.at.or(args.undo_from);
+    let at = wanted.unwrap_or(Timestamp::MAX);
     for (name, state) in catalogue.backups().iter().rev().filter(|(name, _)| name.started() <= at) {
         match state {
             State::Interrupted(_) => say(&format!("the backup {name} is passed over: it has no manifest")),
@@ -240,5 +275,5 @@ fn last<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs) -> Resul
         }
     }
     let too_early = |at| Failure::NotFound(format!("{folder}: no backup was complete at {at}"));
-    Err(args.at.map_or_else(|| none_complete(folder), too_early))
+    Err(wanted.map_or_else(|| none_complete(folder), too_early))
 }

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rondo_client::Version;
 
 use super::batch::{self, Outcome, Replacing};
 use super::compare::Comparison;
-use super::plan::{Plan, Writing};
-use super::salvage::{self, Fate, Salvage};
+use super::conditional;
+use super::plan::{BucketPlan, Plan, Writing};
+use super::policy::{Fate, Policy};
 use super::selection::{Entries, Entry, Selection};
 use crate::bulk::nodes::Nodes;
 use crate::bulk::sender::{Lane, Queue, in_batches};
@@ -40,6 +42,20 @@ impl Written {
     /// Whether no key has failed.
     pub(super) fn is_complete(&self) -> bool {
         self.refused == 0 && self.given_up.is_empty()
+    }
+
+    fn spare(&mut self, entry: &Entry, bucket: &str, policy: &Policy, fate: Fate) {
+        self.spared.count(fate);
+        let why = match (fate, policy) {
+            // Whoever asks for the missing keys expects the others to stay.
+            (Fate::Known | Fate::Added | Fate::Replaces, _) | (_, Policy::Missing) => return,
+            (Fate::Diverged, _) => "has changed",
+            (Fate::Withheld, _) => "is missing",
+            (Fate::TooLate, _) => "was saved too late",
+        };
+        if self.named_spared.len() < NAMED_MAX {
+            self.named_spared.push(format!("key {:?} in bucket {bucket} {why}", entry.key.key()));
+        }
     }
 }
 
@@ -73,7 +89,7 @@ impl Run<'_> {
             let siblings_max = bucket.properties.during.max_siblings;
             if bucket.writing == Writing::Needless {
                 let is_live = entry.is_live(jiff::Timestamp::now());
-                self.note(&entry, if is_live { Outcome::Stored(String::new()) } else { Outcome::Expired });
+                self.note(&entry, if is_live { Outcome::Stored(Version::default()) } else { Outcome::Expired });
             } else if entry.versions.len() > siblings_max.into() {
                 self.note(&entry, Outcome::Refused(format!("it has more versions than max_siblings={siblings_max}")));
             } else {
@@ -89,12 +105,11 @@ impl Run<'_> {
         entries
             .iter_mut()
             .for_each(|entry| entry.versions.sort_by_key(|version| Reverse(version.value.as_ref().map(Bytes::len))));
-        let mut plain = Vec::new();
-        for entry in entries {
-            match self.plan.buckets[entry.key.bucket()].salvage {
-                Some(salvage) => self.note(&entry, self.salvage(lane, salvage, &entry).await?),
-                None => plain.push(entry),
-            }
+        let is_conditional = |entry: &Entry| self.plan.buckets[entry.key.bucket()].policy.is_conditional();
+        let (conditional, plain): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_conditional);
+        for entries in conditional.chunks(conditional::KEYS_MAX) {
+            let outcomes = conditional::write(self.plan, self.nodes, lane, entries).await?;
+            entries.iter().zip(outcomes).for_each(|(entry, outcome)| self.note(entry, outcome));
         }
         if plain.is_empty() { Ok(()) } else { self.replace(lane, &plain).await }
     }
@@ -106,24 +121,6 @@ impl Run<'_> {
             self.note(entry, outcome);
         }
         Ok(())
-    }
-
-    /// Writes a key unless the cluster has a newer state of it.
-    async fn salvage(&self, lane: &Lane, salvage: Salvage, entry: &Entry) -> Result<Outcome, Failure> {
-        // Only the first write has the condition, so it must not be left out as expired.
-        let Some(version) = entry.first_live(jiff::Timestamp::now()) else { return Ok(Outcome::Expired) };
-        let bucket = &self.plan.buckets[entry.key.bucket()];
-        let request = salvage::request(&bucket.name, bucket.properties.during.is_linearizable(), entry);
-        let answer = self.nodes.send(&request).await?;
-        let first = match salvage.fate(entry, &answer) {
-            Some(Fate::Added | Fate::Replaces) => {
-                self.send(lane, self.line(entry, version, Replacing::Read(&answer))).await?
-            }
-            Some(fate) => Outcome::Spared(fate),
-            None => Outcome::Refused(answer.error().to_string()),
-        };
-        let has_siblings = matches!(first, Outcome::Stored(_)) && entry.versions.len() > 1;
-        if has_siblings { self.write_siblings(lane, entry, first).await } else { Ok(first) }
     }
 
     async fn send(&self, lane: &Lane, line: Bytes) -> Result<Outcome, Failure> {
@@ -138,7 +135,7 @@ impl Run<'_> {
                 first = self.send(lane, self.line(entry, version, Replacing::Everything)).await?;
             }
         }
-        let Outcome::Stored(context) = &first else { return Ok(first) };
+        let Outcome::Stored(Version { context: Some(context), .. }) = &first else { return Ok(first) };
         for version in 0..entry.versions.len() {
             match self.send(lane, self.line(entry, version, Replacing::Context(context))).await? {
                 Outcome::Stored(_) | Outcome::Expired => {}
@@ -153,29 +150,24 @@ impl Run<'_> {
     }
 
     fn note(&self, entry: &Entry, outcome: Outcome) {
-        let (written, bucket) = (&mut *self.written.lock(), &self.plan.buckets[entry.key.bucket()].name);
+        let BucketPlan { name: bucket, policy, .. } = &self.plan.buckets[entry.key.bucket()];
+        let written = &mut *self.written.lock();
         match outcome {
             Outcome::Stored(_) => {
                 written.keys += 1;
                 written.bytes += entry.sizes().sum::<u64>();
             }
             Outcome::Expired => written.expired += 1,
-            Outcome::Refused(why) => {
+            Outcome::Overtaken(_) if policy.is_conditional() => written.spare(entry, bucket, policy, Fate::Diverged),
+            Outcome::Overtaken(why) | Outcome::Refused(why) => {
                 written.refused += 1;
                 written.named.push(format!("key {:?} in bucket {bucket}: {why}", entry.key.key()));
                 written.named.truncate(NAMED_MAX);
             }
             Outcome::Unavailable(why) => drop(written.given_up.insert(bucket.clone(), why)),
-            Outcome::Spared(fate) => {
-                written.spared.count(fate);
-                if fate != Fate::Known && written.named_spared.len() < NAMED_MAX {
-                    let why = if fate == Fate::Withheld { "is missing" } else { "has changed" };
-                    written.named_spared.push(format!("key {:?} in bucket {bucket} {why}", entry.key.key()));
-                }
-            }
+            Outcome::Spared(fate) => written.spare(entry, bucket, policy, fate),
         }
-        let Comparison { equal, diverged, withheld, .. } = written.spared;
-        let done = written.keys + written.expired + written.refused + equal + diverged + withheld;
+        let done = written.keys + written.expired + written.refused + written.spared.spared();
         self.progress.lock().set(done, Some(written.bytes));
     }
 }
