@@ -246,7 +246,7 @@ bench-groups: ## the latest 50 of a group: 12 nodes against 3, a million keys ag
 bench-indexes: ## queries among a million keys against 100,000, a build, and PUTs with an index (BENCH_OBJECTS, BENCH_ROWS=builds)
 	$(BENCH_SUITE) indexes
 
-bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES)
+bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES, BENCH_ROWS=transfers)
 	$(BENCH_SUITE) backup
 
 bench-linearizable: ## compares linearizable buckets with eventual ones

@@ -1,5 +1,7 @@
 //! Rates and memory of backups and restores, with some keys and with ten times as many.
 
+mod transfers;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -25,6 +27,14 @@ struct Cost {
 }
 
 pub(crate) fn run(sizes: &Sizes) -> Result<String> {
+    match &sizes.rows[..] {
+        "" => costs(sizes),
+        "transfers" => transfers::run(sizes),
+        other => Err(format!("BENCH_ROWS: {other:?} is not valid; this benchmark has only \"transfers\"").into()),
+    }
+}
+
+fn costs(sizes: &Sizes) -> Result<String> {
     let (few, many) = (drill(sizes, sizes.backup_keys / 10)?, drill(sizes, sizes.backup_keys)?);
     let mut table = "| command | keys | s | keys/s | its MiB | ratio | a node's MiB, before | at most |\n".to_owned();
     table.push_str("|---|---|---|---|---|---|---|---|");

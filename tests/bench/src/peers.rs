@@ -3,7 +3,7 @@
 mod choice;
 pub(crate) mod etcd;
 mod hot_key;
-mod load;
+pub(crate) mod load;
 mod nats;
 mod requests;
 mod sustained;

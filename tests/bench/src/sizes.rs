@@ -52,7 +52,8 @@ pub(crate) struct Sizes {
     /// `BENCH_PARTS`: number of parts in `steady`, each as long as one run.
     pub(crate) parts: usize,
     /// `BENCH_ROWS`: the measurements of `regions`, separated by commas. Empty: all. For `indexes`, `builds` measures only
-    /// the memory of builds. `peers/choice.rs` has the names for `peers`, and `BENCH_SYSTEMS`.
+    /// the memory of builds. For `backup`, `transfers` measures transactions during a backup.
+    /// `peers/choice.rs` has the names for `peers`, and `BENCH_SYSTEMS`.
     pub(crate) rows: String,
     /// `BENCH_REQUESTS`: number of requests of each kind in `instructions`.
     pub(crate) requests: u64,

@@ -82,7 +82,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    fn sum(parts: Vec<Self>) -> Self {
+    pub(crate) fn sum(parts: Vec<Self>) -> Self {
         let failures = parts.iter().map(|part| part.failures).sum();
         let mut latencies = Vec::from_iter(parts.into_iter().flat_map(|part| part.latencies));
         latencies.sort_unstable();
