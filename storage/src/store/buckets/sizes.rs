@@ -1,6 +1,6 @@
 //! The sizes of the buckets with a quota, by partition (docs/decisions/0105-quotas.md).
 //!
-//! Every change of a row adjusts the size of its bucket, whoever has caused it. A [`count`] in the background adds the rows that
+//! Every change of a row adjusts the size of its bucket, also a repair or an expiry. A [`count`] in the background adds the rows that
 //! were there before, and corrects what a crash or a failed write has left wrong. The sizes are [`saved`] for the next start.
 
 mod count;

@@ -14,7 +14,7 @@ use crate::world::World;
 use crate::world::http::request;
 
 const NODES: usize = 4;
-/// With their N. The second one has keys that nobody can report while a node is down.
+/// With their N. The second one has keys that no member can report while a node is down.
 const BUCKETS: [(&str, u8); 2] = [("triple", 3), ("single", 1)];
 const QUOTA: usize = 400_000;
 const VALUE_BYTES: usize = 4_000;

@@ -41,7 +41,7 @@ pub(super) struct Ledger {
     shares: BTreeMap<NodeId, Share>,
     /// With the time until which the member is avoided.
     faults: BTreeMap<NodeId, (Fault, Now)>,
-    /// The most owners of one partition that were passed over. A bucket whose N is no greater has keys that nobody reports.
+    /// The most owners of one partition that were passed over. A bucket whose N is no greater has keys that no member reports.
     passed_over: u8,
     totals: BTreeMap<String, Total>,
     /// What has happened since the totals were computed.
