@@ -219,7 +219,7 @@ fn meet_faults<'a>(stage: &mut Stage, clients: &[(&str, Library<'a>)]) -> Vec<Ve
                 [Row::Get, Row::Put].into_iter().for_each(|row| cell.on_each_key(row, &healthy));
             });
         });
-        println!("{fault}: until {:.0?}", now());
+        eprintln!("{fault}: until {:.0?}", now());
         all.push(cells);
     }
     all.iter_mut().for_each(|cells| in_each(cells, |cell| cell.on_each_key(Row::Get, &healthy)));

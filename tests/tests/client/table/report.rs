@@ -18,7 +18,7 @@ pub(super) const FAILED: &str = "FAILED";
 /// Prints a row for each scenario, with a result for each client, as Markdown.
 pub(super) fn print(clients: &[&str], rows: &[(String, Vec<String>)]) {
     let line = |first: &str, others: Vec<&str>| {
-        println!("| {first:<34} | {} |", Vec::from_iter(others.iter().map(|text| format!("{text:<13}"))).join(" | "));
+        eprintln!("| {first:<34} | {} |", Vec::from_iter(others.iter().map(|text| format!("{text:<13}"))).join(" | "));
     };
     line("scenario", clients.to_vec());
     line("---", vec!["---"; clients.len()]);
@@ -26,6 +26,6 @@ pub(super) fn print(clients: &[&str], rows: &[(String, Vec<String>)]) {
         line(scenario, results.iter().map(String::as_str).collect());
     }
     for (client, case, why) in NOT_APPLICABLE {
-        println!("n/a: {case} in {client}, because {why}");
+        eprintln!("n/a: {case} in {client}, because {why}");
     }
 }
