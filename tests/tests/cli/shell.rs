@@ -44,7 +44,7 @@ impl Shell {
     }
 
     /// Writes each script to the file that its second line names.
-    fn at(cluster: Arc<Cluster>) -> Self {
+    pub(super) fn at(cluster: Arc<Cluster>) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let page = fs::read_to_string(workspace().join("docs/guides/recipes.md")).unwrap();
         let scripts: Vec<&str> = page.split("```sh\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
@@ -71,7 +71,7 @@ impl Shell {
     fn on_machine(&self, machine: usize, line: &str) -> Command {
         let programs = [self.directory.path(), binary().parent().unwrap()].map(|path| path.display().to_string());
         let mut nodes: Vec<String> = self.cluster.nodes().iter().map(|node| node.url("")).collect();
-        nodes.rotate_left(machine % 3);
+        nodes.rotate_left(machine % self.cluster.nodes().len());
         let mut command = command(Path::new("sh"));
         command.args(["-c", line]).current_dir(self.directory.path()).env("MACHINE", machine.to_string());
         command.env("PATH", format!("{}:{}", programs.join(":"), std::env::var("PATH").unwrap()));

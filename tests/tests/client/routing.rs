@@ -6,8 +6,8 @@ use rondo_client::{Authorities, Builder, Client, ErrorKind};
 use rondo_tests::{Cluster, Node, eventually, holds, own_ip, request, rondo, ticks};
 use serde_json::json;
 
-use super::proxy::with_proxy_at;
-use super::{SOON, ok, wait};
+use super::proxy::{Sent, page, with_proxy, with_proxy_at};
+use super::{SOON, ok, shared, wait};
 
 /// A key of the bucket whose first owner is this node.
 fn key_of(node: &Node, bucket: &str) -> String {
@@ -68,13 +68,34 @@ fn requests_go_to_the_first_owner_and_never_to_a_stranger_at_its_address() {
 }
 
 #[test]
+fn a_proxy_is_bypassed_only_on_request() {
+    let (cluster, _) = shared();
+    let read_only = |sent: &Sent| if sent.is_read() { sent.forward(&cluster[0]) } else { page("403 Forbidden") };
+    with_proxy(read_only, |url| {
+        let builder = |endpoints: &str| Builder::parse(endpoints).unwrap().without_hedging();
+        let with_member = format!("{url},{}", cluster[0].url(""));
+        let by_default = [url, &with_member].map(|endpoints| builder(endpoints).build().unwrap());
+        let routing = builder(url).with_routing().build().unwrap();
+        let mut bypassed = 0;
+        // The other clients have had at least as long to find the owners.
+        eventually(SOON, "writes around the proxy", || {
+            for db in &by_default {
+                assert_eq!(wait(db.put("proxied", "k", "v")).unwrap_err().problem().unwrap().status, 403);
+            }
+            bypassed += usize::from(wait(routing.put("proxied", "k", "v")).is_ok());
+            holds(bypassed >= 10, || bypassed.to_string())
+        });
+    });
+}
+
+#[test]
 fn members_that_cannot_be_reached_cost_no_attempt() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     silent.set_nonblocking(true).unwrap();
     let cluster =
         Cluster::builder(1).arguments(&["--advertise-client", &silent.local_addr().unwrap().to_string()]).start();
     cluster[0].set_bucket("b", &json!({"n": 1})).expect(200);
-    let db = Client::new(&cluster.endpoints()).unwrap();
+    let db = Builder::parse(&cluster.endpoints()).unwrap().with_routing().build().unwrap();
     let _check = eventually(SOON, "the check of the member", || {
         ok(db.put("b", "k", "v"));
         silent.accept().map_err(|error| error.to_string())
