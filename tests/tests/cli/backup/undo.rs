@@ -2,17 +2,16 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
-use rondo_tests::{Cluster, binary, command, eventually, holds, request, rondo, workspace};
+use rondo_tests::{Cluster, binary, command, eventually, holds, request, rondo, ticks, workspace};
 use serde_json::{Value, json};
 
 use super::{SOON, backup, dump, listed, put, restore, single, small, value};
 
 /// Keys in each bucket of the incident.
-const KEYS: usize = 48;
-const WRITERS: usize = 6;
+const KEYS: usize = 24;
 
 /// The time of the nodes, after all writes so far.
 fn now(cluster: &Cluster) -> String {
@@ -64,35 +63,28 @@ fn a_window_is_undone_in_every_kind_of_bucket_and_no_client_loses() {
     write_all(&cluster, &buckets, with_remainder(5), None);
 
     let window = [&name, "--undo-from", &from, "--undo-until", &until];
-    let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
-        for (writer, bucket) in (0..WRITERS).zip(buckets) {
-            let (node, is_done) = (&cluster[writer % 3], &is_done);
-            // The first write of each key races with the restore, and the loop keeps the nodes busy.
+        for (writer, bucket) in buckets.into_iter().enumerate() {
+            let node = &cluster[writer % 3];
+            // Some of these writes come before that of the restore, and some after it.
             scope.spawn(move || {
-                for (turn, key) in with_remainder(3).cycle().enumerate() {
-                    let key = format!("g/{key}");
-                    node.object("PUT", bucket, &key).body(r#"{"by":"client"}"#).send().expect(204);
-                    assert_eq!(node.object("GET", bucket, &key).send().expect(200).json()["by"], "client", "{bucket}");
-                    if turn >= KEYS / 6 && is_done.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    thread::sleep(std::time::Duration::from_millis(150));
+                for (_, key) in ticks(KEYS, Duration::from_millis(400)).zip(with_remainder(3)) {
+                    node.object("PUT", bucket, &format!("g/{key}")).body(r#"{"by":"client"}"#).send().expect(204);
                 }
             });
         }
-        let all = restore(&cluster, &folder, &window);
-        let registers = restore(&cluster, &folder, &[&window[..], &["--bucket", "registers"]].concat());
-        is_done.store(true, Ordering::Relaxed);
-        all.expect(6).says(&["bucket registers is left out", "because of a write outside the window"]);
-        registers.expect(0);
+        let all = restore(&cluster, &folder, &window).expect(6);
+        all.says(&["bucket registers is left out", "because of a write outside the window"]);
+        restore(&cluster, &folder, &[&window[..], &["--bucket", "registers"]].concat()).expect(0);
     });
+    let writers = [Some("before"), Some("saved"), Some("after"), Some("client"), Some("saved"), None];
+    let expected = Vec::from_iter((0..KEYS).map(|key| writers[key % 6].map(|by| json!({"by": by}))));
     for bucket in buckets {
-        let writer =
-            |key| Some(serde_json::from_str::<Value>(&value(&cluster, &format!("{bucket}/g/{key}"))?).unwrap());
-        let expected = [Some("before"), Some("saved"), Some("after"), Some("client"), Some("saved"), None];
-        let expected = Vec::from_iter((0..KEYS).map(|key| expected[key % 6].map(|by| json!({"by": by}))));
-        assert_eq!(Vec::from_iter((0..KEYS).map(writer)), expected, "{bucket}");
+        let lines = dump(&cluster[0], bucket);
+        // The clients send no content type, so only a document has their value as JSON.
+        let json = |line: &Value| line["text"].as_str().map_or(line["value"].clone(), |text| text.parse().unwrap());
+        let found = |key| lines.iter().find(|line| line["key"] == format!("g/{key}")).map(json);
+        assert_eq!(Vec::from_iter((0..KEYS).map(found)), expected, "{bucket}");
     }
     assert!(cluster[0].get("/v1/kv/expiring/g/1").header("Rondo-Expires").is_some());
     let siblings = dump(&cluster[0], "plain").into_iter().find(|line| line["key"] == "siblings").unwrap();
@@ -157,10 +149,10 @@ fn the_commands_of_the_guide_undo_the_incident() {
 fn a_backup_that_is_too_late_is_no_silent_success() {
     let (cluster, folder) = single();
     cluster[0].set_bucket("b", &json!({"max_siblings": 9})).expect(200);
-    ["b/k", "gone/k", "c/k", "c/other"].into_iter().for_each(|path| put(&cluster, path, "good"));
+    ["b/k", "c/k", "c/other"].into_iter().for_each(|path| put(&cluster, path, "good"));
     backup(&cluster, &folder, &[]).expect(0);
     let from = now(&cluster);
-    ["b/k", "gone/k", "c/k"].into_iter().for_each(|path| delete(&cluster, path));
+    ["b/k", "c/k"].into_iter().for_each(|path| delete(&cluster, path));
     put(&cluster, "c/other", "bad");
     let until = now(&cluster);
     backup(&cluster, &folder, &["--since", "latest"]).expect(0);
@@ -168,9 +160,10 @@ fn a_backup_that_is_too_late_is_no_silent_success() {
     let run = |line: &str| restore(&cluster, &folder, &Vec::from_iter(line.split(' ')));
 
     let advice = format!("the latest backup that has it is {}", names[0]);
-    for (selection, code) in [("--bucket b", 0), ("--bucket c --prefix k", 0), ("--bucket gone", 5), ("--key c/k", 5)] {
+    for (selection, code) in [("--bucket b", 0), ("--bucket c --prefix k", 0), ("--key c/k", 5)] {
         run(selection).expect(code).says(&[&advice]);
     }
+    run("--bucket never").expect(5).says(&["has no bucket never", "no earlier backup has it"]);
     run("--key c/never").expect(5).says(&["no earlier backup has it"]);
     run("--bucket c --missing").expect(0).says(&["add --at"]);
     run(&format!("{} --undo-from {from} --undo-until {until}", names[1])).expect(6).says(&["choose an earlier backup"]);

@@ -27,7 +27,7 @@ pub(super) enum Policy {
 pub(super) struct Undo {
     /// In µs since 1970.
     pub(super) window: RangeInclusive<u64>,
-    /// Whether the keys come back of which nobody can tell any more when they were deleted.
+    /// Whether keys come back that were deleted at an unknown time.
     adds_missing: bool,
 }
 

@@ -47,7 +47,7 @@ impl Written {
     fn spare(&mut self, entry: &Entry, bucket: &str, policy: &Policy, fate: Fate) {
         self.spared.count(fate);
         let why = match (fate, policy) {
-            // Whoever asks for the missing keys expects the others to stay.
+            // An operator who asks for the missing keys expects the others to stay.
             (Fate::Known | Fate::Added | Fate::Replaces, _) | (_, Policy::Missing) => return,
             (Fate::Diverged, _) => "has changed",
             (Fate::Withheld, _) => "is missing",
