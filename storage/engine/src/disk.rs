@@ -68,7 +68,8 @@ use self::scrub::Scrub;
 use self::writer::{Command, QueuedBatch, Writer};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, FlushObserver,
-    KEY_BYTES_MAX, Keyspace, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress, Summarize,
+    KEY_BYTES_MAX, Keyspace, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress,
+    Summarize,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
