@@ -8,6 +8,7 @@ mod faults;
 mod followers;
 mod hedging;
 mod idempotency;
+mod loads;
 mod locks;
 mod numbers;
 mod odd_items;
@@ -17,6 +18,7 @@ mod queries;
 mod routing;
 mod series;
 mod table;
+mod token_files;
 mod transactions;
 
 use std::sync::{Arc, LazyLock};

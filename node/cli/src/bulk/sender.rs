@@ -23,7 +23,7 @@ const BATCH_ITEMS_MAX: usize = 500;
 /// A larger item goes alone. This leaves room for escapes within the 1 MiB that nginx accepts by default.
 const BATCH_BYTES_MAX: u64 = 256 << 10;
 /// The factor by which a lane's limit grows after a batch without retries, and shrinks after one with retries.
-const GROWTH: usize = 8;
+const GROWTH: usize = 16;
 /// Maximum size of the items that are queued or in flight, at any concurrency.
 const PENDING_BYTES_MAX: u64 = 32 << 20;
 /// Maximum number of these items. It keeps a batch short even on a slow cluster, which must still remember it at a retry.
@@ -176,7 +176,7 @@ mod tests {
     #[tokio::test]
     async fn batches_grow_up_to_their_limit() {
         let items = Vec::from_iter((0..1_100).map(|key| (key.to_string(), 1)));
-        assert_eq!(Vec::from_iter(batches(1, &items).await.iter().map(Vec::len)), [1, 8, 64, 500, 500, 27]);
+        assert_eq!(Vec::from_iter(batches(1, &items).await.iter().map(Vec::len)), [1, 16, 256, 500, 327]);
     }
 
     #[tokio::test]
