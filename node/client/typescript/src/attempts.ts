@@ -6,6 +6,7 @@ import { checkNames, randomName } from "./text.js";
 import { backoffMs, duration, pause, stopwatch, unlessLate } from "./time.js";
 
 const ATTEMPT_MS_MIN = 20;
+const TOKEN_WAIT_MS = 5000;
 const SERIES_NUMBER_MAX = 2 ** 32 - 1;
 const VISIBLE_ASCII = /^[!-~]+$/;
 
@@ -41,11 +42,10 @@ interface Series {
 
 /** What the requests of a client share. */
 export class Nodes {
+  /** Requests begin at the first one. The one that has failed last is at the end. */
   readonly endpoints: string[];
   readonly timeoutMs: number;
   readonly attemptTimeoutMs: number;
-  /** Requests begin at this endpoint until it fails. */
-  current: string;
   /** There are at most as many as the client has had writes at once. */
   readonly idleSeries: Series[] = [];
   readonly fetch: typeof fetch;
@@ -54,12 +54,15 @@ export class Nodes {
   constructor(endpoints: string | readonly string[], settings: Settings) {
     checkNames(settings, ["token", "timeoutMs", "attemptTimeoutMs", "fetch"]);
     this.endpoints = (typeof endpoints === "string" ? endpoints.split(",") : endpoints).map(baseUrl);
-    if (!this.endpoints[0]) throw new TypeError("there is no endpoint");
-    this.current = this.endpoints[0];
+    if (this.endpoints.length === 0) throw new TypeError("there is no endpoint");
     this.timeoutMs = duration(settings.timeoutMs ?? 30_000, "timeoutMs");
     this.attemptTimeoutMs = duration(settings.attemptTimeoutMs ?? 6_000, "attemptTimeoutMs");
     this.fetch = settings.fetch ?? ((url, init) => fetch(url, init));
     this.#token = settings.token;
+  }
+
+  leave(endpoint: string): void {
+    this.endpoints.sort((one, other) => Number(one === endpoint) - Number(other === endpoint));
   }
 
   async authorization(): Promise<string | undefined> {
@@ -89,6 +92,8 @@ export class Attempts {
   /** Runs since the first attempt that may have been carried out. */
   #age = stopwatch();
   #deadline: number;
+  /** Until then, a 401 is retried. After progress, the next one starts the wait. */
+  #tokenDeadline = 0;
   #failures = 0;
   #authorization: string | undefined;
   readonly #notBefore = new Map<string, number>();
@@ -97,12 +102,12 @@ export class Attempts {
     checkIdempotency(options);
     this.#nodes = nodes;
     this.#options = options;
-    this.endpoint = nodes.current;
+    this.endpoint = nodes.endpoints[0] as string;
     this.#deadline = performance.now() + nodes.timeoutMs;
     if (kind === "read") return;
     this.#idempotencyKey = options.idempotencyKey ?? randomName();
     // A series lets the nodes forget a write once it is answered, but a caller with its own key may repeat it later.
-    if (!options.idempotencyKey) this.#series = nodes.idleSeries.pop() ?? { name: randomName(), number: 0 };
+    if (!options.idempotencyKey) this.#series = nodes.idleSeries.pop() ?? { name: randomName(), number: 1 };
   }
 
   /** Repeats the request until `read` accepts a response. */
@@ -144,6 +149,8 @@ export class Attempts {
       return connection;
     } catch (error) {
       connection.close();
+      // Callers with a short time limit of their own give up before any attempt finds that the node is frozen.
+      if (this.#options.signal?.aborted) this.#nodes.leave(this.endpoint);
       throw error;
     }
   }
@@ -154,7 +161,7 @@ export class Attempts {
     this.maybeApplied ||= failure.isUnknown && this.#idempotencyKey !== undefined;
     this.#throwIfAborted();
     const error = failure.toError(this.endpoint, this.maybeApplied);
-    if (!failure.isRetryable && !(await this.#hasTokenRotated(failure))) {
+    if (!failure.isRetryable && !(failure.problem.status === 401 && (await this.#expectsToken()))) {
       this.finish();
       throw error;
     }
@@ -166,6 +173,7 @@ export class Attempts {
   /** Notes that the request has made progress, and allows it this much more time. */
   extend(ms: number): void {
     this.#deadline = performance.now() + ms;
+    this.#tokenDeadline = Number.POSITIVE_INFINITY;
   }
 
   /**
@@ -186,25 +194,25 @@ export class Attempts {
     return {
       "idempotency-key": this.#idempotencyKey,
       "idempotency-age": hasAge ? String(Math.ceil((idempotencyAgeMs ?? 0) + this.#age())) : undefined,
-      // The first write of a series does not name it, because it may be the only one.
-      "idempotency-series": this.#series?.number ? `${this.#series.name}:${this.#series.number}` : undefined,
+      "idempotency-series": this.#series && `${this.#series.name}:${this.#series.number}`,
     };
   }
 
   /** Chooses the endpoint that may be asked first, and returns the time until then. */
   #moveOn(retryAfterMs: number): number {
-    const { endpoints, current } = this.#nodes;
+    const { endpoints } = this.#nodes;
+    this.#nodes.leave(this.endpoint);
     const round = Math.floor(this.#failures++ / endpoints.length);
     this.#notBefore.set(this.endpoint, performance.now() + retryAfterMs + backoffMs(round));
     const readyAt = (endpoint: string): number => this.#notBefore.get(endpoint) ?? 0;
-    this.endpoint = endpoints.reduce((best, next) => (readyAt(next) < readyAt(best) ? next : best), current);
-    this.#nodes.current = this.endpoint;
+    this.endpoint = endpoints.reduce((best, next) => (readyAt(next) < readyAt(best) ? next : best));
     return Math.max(0, readyAt(this.endpoint) - performance.now());
   }
 
-  /** The token may have been replaced and revoked while the request was on its way. */
-  async #hasTokenRotated(failure: Failure): Promise<boolean> {
-    return failure.problem.status === 401 && (await this.#currentAuthorization()) !== this.#authorization;
+  /** The token may have been replaced and revoked while the request was on its way, or its successor may be late. */
+  async #expectsToken(): Promise<boolean> {
+    this.#tokenDeadline = Math.min(this.#tokenDeadline, performance.now() + TOKEN_WAIT_MS);
+    return performance.now() < this.#tokenDeadline || (await this.#currentAuthorization()) !== this.#authorization;
   }
 
   async #currentAuthorization(): Promise<string | undefined> {

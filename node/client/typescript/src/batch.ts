@@ -5,11 +5,12 @@ import { type Line, textOf } from "./calls.js";
 import type { Connection, Request } from "./connection.js";
 import { Aborted, Failure, kindOf, type Problem, RondoError, Unavailable } from "./errors.js";
 import { parseAnswer } from "./json.js";
+import { toUtf8 } from "./text.js";
 import { type Answer, Entry } from "./value.js";
 
 const REQUEST_LINES_MAX = 1000;
-/** A longer line gets a request of its own. */
-const REQUEST_CHARACTERS_MAX = 4 << 20;
+/** What nginx takes by default. A longer line gets a request of its own. */
+const REQUEST_BYTES_MAX = 1 << 20;
 /** Keeps the place of a line that is done: a node recognises a retried line by the idempotency key and its number. */
 const DONE = '{"end":true}';
 const NDJSON = { "content-type": "application/x-ndjson" };
@@ -73,17 +74,18 @@ export async function exchange(nodes: Nodes, lines: Line[], options: Options): P
 function divided(all: Pending[], { idempotencyKey }: Options): Pending[][] {
   const requests: Pending[][] = [];
   const names = new Set<string>();
-  let characters = 0;
+  let bytes = 0;
   for (const pending of all) {
     const name = `${pending.line.bucket}/${pending.line.key}`;
-    characters += pending.text.length;
+    const size = toUtf8(pending.text).length + 1;
+    bytes += size;
     // A node knows a line by its place in the request, so a batch with the caller's key must stay whole.
     if (idempotencyKey && names.has(name)) throw new TypeError(`a batch with an idempotencyKey has ${name} twice`);
-    const isFull = !idempotencyKey && (names.size === REQUEST_LINES_MAX || characters > REQUEST_CHARACTERS_MAX);
+    const isFull = !idempotencyKey && (names.size === REQUEST_LINES_MAX || bytes > REQUEST_BYTES_MAX);
     if (requests.length === 0 || isFull || names.has(name)) {
       requests.push([]);
       names.clear();
-      characters = pending.text.length;
+      bytes = size;
     }
     requests.at(-1)?.push(pending);
     names.add(name);

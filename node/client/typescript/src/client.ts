@@ -23,6 +23,8 @@ import { backoffMs, pause } from "./time.js";
 import { Entry, type Item, Value, type Version } from "./value.js";
 import { type WatchEvent, type WatchOptions, watch } from "./watch.js";
 
+const JSON_TYPE = /^[^;]*[/+]json\s*(;|$)/i;
+
 /** The options of a write that is not part of a batch. */
 type Alone<T> = T & Interruptible & Idempotency;
 type UpdateOptions = Pick<GetOptions & WriteOptions, "r" | "w"> & Interruptible;
@@ -83,7 +85,7 @@ export class Client {
 
   /**
    * Reads a key and stores what `change` returns, unless the key has changed meanwhile. In that case it begins again,
-   * so `change` should have no other effect. Metadata and expiry stay, unless it returns a `Value`.
+   * so `change` should have no other effect. Type, metadata and expiry stay, unless it returns a `Value`.
    */
   async update(
     bucket: string,
@@ -147,5 +149,10 @@ function replacement(bucket: string, key: string, old: Entry, changed: unknown):
   const last = old.values.at(-1);
   const put = (value: unknown): Line => lineOf({ op: "put", bucket, key, value, ifUnchanged: old });
   if (!last || changed instanceof Value) return put(changed);
-  return { ...put(new Value(changed, { meta: last.meta, expires: last.expires })), expires: last.expires ?? null };
+  const isBytes = changed instanceof ArrayBuffer || ArrayBuffer.isView(changed);
+  // Only bytes can still be compressed.
+  const attributes = { ...last, contentEncoding: isBytes ? last.contentEncoding : undefined };
+  const isJsonString = typeof changed === "string" && JSON_TYPE.test(last.contentType);
+  const value = isJsonString ? Value.json(changed, attributes) : new Value(changed, attributes);
+  return { ...put(value), expires: last.expires ?? null };
 }

@@ -4,17 +4,24 @@ import { randomName } from "./text.js";
 
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|[-\d][-+.\deE]*/g;
 const INTEGER = /^-?\d+$/;
+const JSON_KINDS = ["Object", "Array", "Null"];
+const MAY_BE_UNSAFE = /\d{16}|\d[eE]\+?\d+\s*([,\]}]|$)/;
 
-function isUnsafeInteger(literal: string): boolean {
-  return INTEGER.test(literal) && !Number.isSafeInteger(Number(literal));
+/** The digits of an integer that a `number` cannot hold, also if it is written as `1e16` or ends in `.0`. */
+function unsafeInteger(literal: string): string | undefined {
+  const spellings = [literal.replace(/\.0+$/, ""), String(Number(literal))];
+  return spellings.find((text) => INTEGER.test(text) && !Number.isSafeInteger(Number(text)));
 }
 
 /** Like `JSON.parse`, but an integer that a `number` cannot hold becomes a `bigint`. */
 export function parse(text: string): unknown {
-  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  if (!MAY_BE_UNSAFE.test(text)) return JSON.parse(text);
   // In Node 20, a reviver does not see the source text. So such integers pass as strings, with a mark that no data has.
   const mark = randomName();
-  const marked = text.replace(STRING_OR_NUMBER, (token) => (isUnsafeInteger(token) ? `"${mark}${token}"` : token));
+  const marked = text.replace(STRING_OR_NUMBER, (token) => {
+    const digits = unsafeInteger(token);
+    return digits ? `"${mark}${digits}"` : token;
+  });
   return JSON.parse(marked, (_, value) =>
     typeof value === "string" && value.startsWith(mark) ? BigInt(value.slice(mark.length)) : value,
   );
@@ -23,11 +30,11 @@ export function parse(text: string): unknown {
 /** Like `JSON.stringify`, but writes a `bigint` as an integer, and refuses values that would be stored as others. */
 export function stringify(value: unknown): string {
   let mark = "";
-  const text: string | undefined = JSON.stringify(value, (_, part) => {
+  const text: string | undefined = JSON.stringify(value, function (name, part) {
     if (typeof part === "number") return exactNumber(part);
-    if (part instanceof Map || part instanceof Set || part instanceof Promise || part instanceof Blob) {
-      throw new TypeError(`JSON cannot represent a ${part.constructor.name}`);
-    }
+    // The `toJSON` of a `Buffer` has already turned it into a plain object.
+    const kind = Object.prototype.toString.call(ArrayBuffer.isView(this[name]) ? this[name] : part).slice(8, -1);
+    if (typeof part === "object" && !JSON_KINDS.includes(kind)) throw new TypeError(`JSON cannot represent a ${kind}`);
     if (typeof part !== "bigint") return part;
     mark ||= randomName();
     return `${mark}${part}`;
@@ -38,7 +45,8 @@ export function stringify(value: unknown): string {
 
 function exactNumber(value: number): number {
   if (!Number.isFinite(value)) throw new TypeError(`JSON cannot represent ${value}`);
-  if (isUnsafeInteger(String(value))) throw new TypeError(`${value} may have been rounded; use a bigint`);
+  if (!Number.isSafeInteger(value) && INTEGER.test(String(value)))
+    throw new TypeError(`${value} may have been rounded; use a bigint`);
   return value;
 }
 

@@ -71,6 +71,14 @@ test("integers beyond 2^53 are exact", async () => {
   assert.equal(await db.add(exact, "big", -2), 2 ** 53 - 1);
 });
 
+test("a large number can be written back, however another client has spelled it", () => {
+  const texts = ["1e16", "[-1.5E+16]", '{"x":9007199254740993.0}', "[1e3,6e23]"];
+  assert.deepEqual(
+    texts.map((text) => new Value(new Value(text).json()).text()),
+    ["10000000000000000", "[-15000000000000000]", '{"x":9007199254740993}', "[1000,6e+23]"],
+  );
+});
+
 test("the largest value is parsed, even if it is all escapes", () => {
   const value = [2n ** 60n, "\n".repeat(2_000_000)];
   assert.deepEqual(new Value(value).json(), value);
@@ -86,6 +94,7 @@ test("what would not be exact is refused before it is sent", async () => {
     () => client.renew("b", "..", 60),
     () => client.put("b", "k", "\udc00"),
     ...[2 ** 53, Number.NaN, undefined, new Map()].map((value) => () => client.put("b", "k", value)),
+    ...[new Uint8Array(1), Buffer.of(1), new ArrayBuffer(1), new Error()].map((x) => () => client.put("b", "k", { x })),
     ...[2 ** 53, 0.5, "1"].map((amount) => () => client.add("b", "k", amount)),
     ...["ifAbsnt", "ifUnchanged", "ifFields", "idempotencyKey"].map(
       (name) => () => client.put("b", "k", 1, { [name]: undefined }),
@@ -114,6 +123,33 @@ test("concurrent updates all count, and keep metadata and expiry", async () => {
   const after = (await db.get(exact, "updated")).value;
   assert.ok(before.expires);
   assert.deepEqual([after.json(), after.meta, after.expires], [10, { owner: "ann" }, before.expires]);
+});
+
+test("an update keeps the type, and JSON stays JSON", async () => {
+  const html = (data, contentEncoding) => new Value(data, { contentType: "text/html", contentEncoding });
+  const json = (data) => Value.json(data, { contentType: "application/ld+json; charset=utf-8" });
+  for (const [before, change, after] of [
+    [html("<p>"), (value) => `${value.text()}!`, html("<p>!")],
+    [Value.json("12"), (value) => `${value.json()}3`, Value.json("123")],
+    [json({}), () => "done", json("done")],
+    [html(Uint8Array.of(1), "gzip"), (value) => value.bytes, html(Uint8Array.of(1), "gzip")],
+    [html(Uint8Array.of(1), "gzip"), () => "<p>", html("<p>")],
+    [html("<p>"), () => new Value(1), new Value(1)],
+  ]) {
+    await db.put(exact, "typed", before);
+    const updated = await db.update(exact, "typed", (entry) => change(entry.value));
+    assert.deepEqual([updated.value, (await db.get(exact, "typed")).value], [after, after]);
+  }
+});
+
+test("the requests of a batch pass a proxy that takes 1 MiB", async () => {
+  const { client, sent } = faulty(() => new Response('{"status":204}\n'.repeat(1000)));
+  const value = { text: "€".repeat(400) };
+  await client.batch(Array.from({ length: 1000 }, (_, key) => ({ op: "patch", bucket: "b", key: `${key}`, value })));
+  assert.deepEqual(
+    sent.map(({ body }) => Buffer.byteLength(body) <= 1 << 20),
+    [true, true],
+  );
 });
 
 test("a batch keeps the order on a key, and reports each failure", async () => {

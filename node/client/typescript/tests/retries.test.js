@@ -26,7 +26,7 @@ test("a series ends with a retry, and a write with the caller's key has none", a
   const { client, sent } = faulty((pass, number) => (number === 3 ? lose(pass) : pass()));
   for (const options of [{}, {}, {}, {}, { idempotencyKey: "own" }]) await client.put("series", "k", 1, options);
   const numbers = sent.map(header("idempotency-series")).map((series) => series?.split(":")[1]);
-  assert.deepEqual(numbers, [undefined, "1", "2", "2", undefined, undefined]);
+  assert.deepEqual(numbers, ["1", "2", "3", "3", "1", undefined]);
 });
 
 test("the age of a retry includes time that the machine has slept", async (t) => {
@@ -126,6 +126,24 @@ test("a signal ends a request, a pause, the wait for a token, and a watch", asyn
   await assert.rejects(events.next(), { name: "AbortError" });
 });
 
+test("a call does not begin at a node that had not answered when its caller gave up", async () => {
+  const asked = [];
+  let controller;
+  const frozen = (url, init) => {
+    asked.push(new URL(url).hostname);
+    setImmediate(() => controller.abort());
+    return hang(init);
+  };
+  const client = new Client("http://a,http://b,http://c", { fetch: frozen });
+  const get = (options) => client.get("b", "k", options);
+  const batch = (options) => client.batch([{ op: "delete", bucket: "b", key: "k" }], options);
+  for (const calls of [[get, get], [batch], [(options) => client.watch("b", options).next()], [get]]) {
+    controller = new AbortController();
+    await Promise.all(calls.map((call) => assert.rejects(call({ signal: controller.signal }), { name: "AbortError" })));
+  }
+  assert.deepEqual(asked, ["a", "a", "b", "c", "a"]);
+});
+
 test("a 401 is retried only if the token has changed", async () => {
   let token = "old";
   const revoke = () => {
@@ -135,6 +153,18 @@ test("a 401 is retried only if the token has changed", async () => {
   const { client, sent } = faulty(revoke, { token: async () => `${token}\n` });
   await assert.rejects(client.put("b", "k", 1), { name: "RondoError", maybeApplied: false });
   assert.deepEqual(sent.map(header("authorization")), ["Bearer old", "Bearer new"]);
+});
+
+test("a watch that has begun waits a few seconds for a token that is replaced late", async (t) => {
+  let now = 0;
+  t.mock.method(performance, "now", () => now);
+  const answer = (_, number) => {
+    now += 3000;
+    return [1, 4].includes(number) ? new Response("event: put\n\n") : new Response(null, { status: 401 });
+  };
+  const { client, sent } = faulty(answer, { token: () => "same" });
+  await assert.rejects(collect(client.watch("b")), { name: "RondoError", message: /401/ });
+  assert.equal(sent.length, 7);
 });
 
 test("a watch leaves a silent node, and resumes with the latest place", async () => {
