@@ -313,3 +313,17 @@ def test_the_example_of_the_manual(cluster, monkeypatch):
     monkeypatch.setenv("RONDO_TOKEN", ADMIN_TOKEN)
     monkeypatch.setenv("RONDO_CA_FILE", f"{cluster.folder}/certs/ca.pem")
     assert subprocess.check_output([sys.executable, "-c", code]) == b"ann ['tea', 'figs']\nholder number 1\n"
+
+
+def test_an_update_keeps_json_valid_and_a_json_string_a_string(db, name):
+    for before, changed, after in [
+        (b'"12"', "123", "123"),
+        (b"null", "done", "done"),
+        (b"null", "NaN", "NaN"),
+        # A function can also return the text of the JSON.
+        (b'"12"', '"123"', "123"),
+        (b"[1]", "[2]", [2]),
+    ]:
+        db.put("counters", name, Value(before, "application/json"))
+        assert db.update("counters", name, lambda _, changed=changed: changed).value.json() == after
+        assert db.get("counters", name).value.json() == after

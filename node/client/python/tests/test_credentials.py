@@ -6,12 +6,15 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
+import httpx
 import pytest
 from cluster import ADMIN_TOKEN, Answer, Cluster, eventually
 from relay import Forward, answer, relay
 
 from rondo import Client, RondoError, _credentials
 from rondo._credentials import Credentials
+from rondo._nodes import Nodes
+from rondo._watch import Watch
 
 Connect = Callable[..., Client]
 
@@ -59,6 +62,44 @@ def test_a_401_is_retried_only_while_the_token_is_new(
     with relay(cluster, refuse) as url, pytest.raises(RondoError, match="401") as raised:
         call(connect(url, token=None, token_file=str(file)))
     assert numbers == [0, 1, 2] and raised.value.problem["status"] == 401 and not raised.value.maybe_applied
+
+
+def test_a_watch_that_has_begun_waits_for_a_late_token(
+    cluster: Cluster, connect: Connect, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def decide(number: int, forward: Forward) -> Answer:
+        if number == 0 or forward.headers["Authorization"] == "Bearer new":
+            file.write_text("old")
+            return answer("event: put", 'data: {"key":"k"}', "", "")
+        if number == 3:
+            file.write_text("new")
+        return answer(status=401)
+
+    monkeypatch.setattr(_credentials, "SETTLING_SECONDS", 3600)
+    file = tmp_path / "token"
+    file.write_text("old")
+    with relay(cluster, decide) as url:
+        events = connect(url, token=None, token_file=str(file)).watch("b")
+        assert [next(events).kind for _ in range(3)] == ["watching", "put", "put"]
+        monkeypatch.setattr(_credentials, "SETTLING_SECONDS", 0)
+        with pytest.raises(RondoError, match="401"):
+            next(events)
+
+
+def test_a_watch_that_has_begun_waits_for_a_late_ca(cluster: Cluster) -> None:
+    nodes = Nodes(cluster.url(), {"ca_file": f"{cluster.folder}/certs/ca.pem"})
+    begun, new = (Watch(nodes, "b", "", {}) for _ in range(2))
+    refusal = httpx.ConnectError("CERTIFICATE_VERIFY_FAILED")
+    list(begun.read(b": watching\n\n"))
+    begun.attempts.fail(refusal)
+    with pytest.raises(RondoError, match="CERTIFICATE"):
+        new.attempts.fail(refusal)
+
+
+def test_an_empty_token_file_is_refused_at_the_start(tmp_path: Path) -> None:
+    (file := tmp_path / "token").write_text("\n")
+    with pytest.raises(ValueError, match="no access token"):
+        Client(token_file=str(file))
 
 
 def test_a_replaced_ca_file_decides_whom_the_client_trusts(

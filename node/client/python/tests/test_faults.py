@@ -1,5 +1,6 @@
 """Nodes that are killed or paused, and proxies that fail."""
 
+import asyncio
 import contextlib
 import select
 import signal
@@ -7,13 +8,14 @@ import socket
 import ssl
 import threading
 import time
+from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from cluster import Cluster, eventually
 from test_routing import first_owner, key_of
 
-from rondo import Client, RondoError
+from rondo import AsyncClient, Client, RondoError
 
 
 @contextlib.contextmanager
@@ -154,3 +156,28 @@ def test_a_watch_does_not_begin_at_a_frozen_node_and_outlasts_a_quiet_time(clust
         threading.Timer(2, cluster.put, [f"{name}/k", "v"]).start()
         assert next(events).key == "k"
         assert not select.select([frozen], [], [], 0)[0], "the watch has left a node that was only quiet"
+
+
+@pytest.mark.parametrize("call", [lambda db: db.put("b", "k", 1), lambda db: anext(db.watch("b"))])
+def test_a_call_does_not_begin_at_a_node_that_had_not_answered_when_its_caller_gave_up(call):
+    async def freeze(number, reader, writer):
+        with contextlib.closing(writer):
+            await reader.readline()
+            asked.put_nowait(number)
+            await reader.read()
+
+    async def run():
+        servers = [await asyncio.start_server(partial(freeze, number), "127.0.0.1", 0) for number in range(3)]
+        endpoints = [f"127.0.0.1:{server.sockets[0].getsockname()[1]}" for server in servers]
+        async with AsyncClient(endpoints, routing=False, hedging=False) as db:
+            for expected in (0, 1, 2, 0):
+                task = asyncio.ensure_future(call(db))
+                number = await asked.get()
+                task.cancel()
+                await asyncio.wait([task])
+                assert number == expected
+        for server in servers:
+            server.close()
+
+    asked = asyncio.Queue()
+    asyncio.run(run())

@@ -173,3 +173,11 @@ def test_whatever_a_node_accepts_is_delivered_beside_its_neighbours(cluster: Clu
     ):
         assert {key: {value.data for value in read} for key, read in found.items()} == stored
         assert all(value.meta == {"base64": meta} for read in found.values() for value in read)
+
+
+def test_the_requests_of_a_batch_pass_a_proxy_that_takes_one_mebibyte():
+    batch = Batch()
+    for key in range(1000):
+        batch.put("b", str(key), bytes(1100))
+    bodies = [b"\n".join(line.text() for line in request) for request in requests(batch._lines)]
+    assert [len(body) <= 1 << 20 for body in bodies] == [True, True]

@@ -29,3 +29,8 @@ def test_a_key_keeps_its_series_while_other_keys_are_written() -> None:
             idle.give_back(series)
     # Keys whose hashes collide share their series. With one pool, each key would meet dozens.
     assert len(seen) < 2 * len(keys)
+
+
+def test_the_first_write_of_a_series_names_it() -> None:
+    """Otherwise the key could never forget it, and it would push out the receipt of a write that is still open."""
+    assert IdleSeries().take(("b", "k")).header().endswith(":1")

@@ -182,7 +182,7 @@ class AsyncClient:
     ) -> AsyncGenerator[Event, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
         watch = Watch(self._nodes, bucket, prefix, options)
-        attempt = Attempt(self._nodes.timeout, watch.request)
+        attempt = watch.attempt()
         while True:
             result: Result = None
             pool = self._pools.of(Use.WATCHES)

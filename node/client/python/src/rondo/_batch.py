@@ -14,8 +14,8 @@ from ._nodes import Attempts, Nodes, Plan, check_names
 from ._values import Entry, Version
 
 REQUEST_LINES_MAX = 1000
-# A longer line goes alone.
-REQUEST_BYTES_MAX = 4 << 20
+# What nginx takes by default. A longer line goes alone.
+REQUEST_BYTES_MAX = 1 << 20
 
 
 class BatchFailed(RondoError):
@@ -86,10 +86,10 @@ def requests(lines: Sequence[Line]) -> Iterator[list[Line]]:
     for distinct in rounds.values():
         first, size = 0, 0
         for place, line in enumerate(distinct):
-            size += len(line.text())
+            size += len(line.text()) + 1
             if place - first == REQUEST_LINES_MAX or (size > REQUEST_BYTES_MAX and place > first):
                 yield distinct[first:place]
-                first, size = place, len(line.text())
+                first, size = place, len(line.text()) + 1
         yield distinct[first:]
 
 

@@ -34,7 +34,7 @@ from ._nodes import (
 )
 from ._paths import escaped, escaped_bucket, path_of, query_of, query_of_write
 from ._plain import FIELD_OF_HEADER, is_plain
-from ._values import Entry, Head, Value, Version
+from ._values import Entry, Head, Value, Version, successor
 
 Level = int | str | None
 Lifetime = int | str | timedelta | None
@@ -342,8 +342,7 @@ def update(
         new = Value.of(changed)
         line = put(bucket, key, new, {"if_unchanged": old})
         if old and not isinstance(changed, Value):
-            encoding = old.values[-1].content_encoding if isinstance(changed, bytes) else None
-            new = replace(old.values[-1], data=new.data, content_encoding=encoding)
+            new = successor(old.values[-1], changed, new.data)
             line = with_options(line_of(bucket, key, new), {"if_unchanged": old})
         try:
             if marks:

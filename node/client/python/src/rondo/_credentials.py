@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Generic, TypeVar
 
-# A new token or CA can reach the client before it reaches every node. For this long, its refusal is retried.
+# A new token or CA does not reach the client and every node at the same time. For this long, a refusal is retried.
 SETTLING_SECONDS = 5.0
 
 T = TypeVar("T")
@@ -34,8 +34,8 @@ class Reloaded(Generic[T]):
         """While a file is being replaced, it can be missing, empty or incomplete. Its last content then stays."""
         known, value = self.loaded
         with contextlib.suppress(OSError, ValueError):
-            if known and (stamp := self.stamp()) != known and (new := self.load(self.path)):
-                if new != value:
+            if known and (stamp := self.stamp()) != known:
+                if (new := self.load(self.path)) != value:
                     self.replaced_at = time.monotonic()
                 self.loaded, value = (stamp, new), new
         return value
@@ -53,8 +53,10 @@ def authorization_of(token: str) -> str | None:
     return f"Bearer {token}" if token else None
 
 
-def authorization_in(file: Path) -> str | None:
-    return authorization_of(file.read_text("utf-8-sig"))
+def authorization_in(file: Path) -> str:
+    if authorization := authorization_of(file.read_text("utf-8-sig")):
+        return authorization
+    raise ValueError(f"there is no access token in {file}")
 
 
 def trusting(ca_file: Path | None) -> ssl.SSLContext:
@@ -83,8 +85,11 @@ class Credentials:
     def tls(self) -> ssl.SSLContext:
         return self.ca.get() if isinstance(self.ca, Reloaded) else self.ca
 
-    def has_new_token(self, sent_at: float) -> bool:
-        return self.token_file is not None and self.token_file.is_new_for(sent_at)
+    def expects_token(self, sent_at: float, refused_at: float) -> bool:
+        """Whether the token is new, or may be about to arrive: one that has worked was first refused at `refused_at`."""
+        is_just_refused = 0 <= time.monotonic() - refused_at < SETTLING_SECONDS
+        return self.token_file is not None and (is_just_refused or self.token_file.is_new_for(sent_at))
 
-    def has_new_ca(self, sent_at: float) -> bool:
-        return isinstance(self.ca, Reloaded) and self.ca.is_new_for(sent_at)
+    def expects_ca(self, sent_at: float, *, has_worked: bool) -> bool:
+        """Whether the CA is new, or may still arrive. To a watch that has worked, a new certificate is an outage."""
+        return isinstance(self.ca, Reloaded) and (has_worked or self.ca.is_new_for(sent_at))

@@ -1,5 +1,6 @@
 """Failover and retries, without I/O. A plan yields requests and pauses, and each of the two clients carries them out."""
 
+import math
 import os
 import random
 import secrets
@@ -103,6 +104,8 @@ class Attempt:
 
     wait: float
     request: Callable[[], Request]
+    # Is told the node if the caller gives up on the request.
+    on_cancelled: Callable[[Address], None]
     race: Race | None = None
 
 
@@ -166,6 +169,11 @@ class Nodes:
             loser.avoid()
         if self.current.place == loser.place:
             self.current = min(self.endpoints, key=lambda node: self.hedging.standing(node.place).avoided_until)
+
+    def leave(self, node: Address) -> None:
+        """Lets later requests begin at the next endpoint, unless they do so already."""
+        if self.current.place == node.place:
+            self.current = self.endpoints[(self.endpoints.index(self.current) + 1) % len(self.endpoints)]
 
     def may_keep_receipts(self) -> bool:
         return time.monotonic() >= self.lacks_receipts_until
@@ -250,6 +258,8 @@ class Attempts:
         self.sent_at = 0.0
         # The last failure that a node has described, with its address. It says more than the silence of another node.
         self.described: tuple[Failure, str] | None = None
+        # Whether a node has accepted the request, which is then a watch, and since when its token has been refused.
+        self.has_worked, self.refused_at = False, math.inf
 
     def seconds_left(self) -> float:
         return self.deadline - time.monotonic()
@@ -296,7 +306,7 @@ class Attempts:
             delay = self.nodes.hedging.delay(kind)
             grace = self.nodes.attempt_timeout if self.needs_certainty else max(GRACE_SECONDS_MIN, delay)
             race = Race(delay, grace, hedge, partial(self.judge, path), lambda: self.nodes.avoid(self.node))
-        result: Result = yield Attempt(max(0.0, self.seconds_left()), first, race)
+        result: Result = yield Attempt(max(0.0, self.seconds_left()), first, self.nodes.leave, race)
         result = confirmed(self.node, result)
         if race:
             result = self.settle(race, kind, path, result)
@@ -306,9 +316,12 @@ class Attempts:
 
     def excused(self, result: Result) -> Result:
         """Turns the refusal of a token into a failure that passes, if the token is just being replaced."""
-        if isinstance(result, Response) and result.status == 401 and self.nodes.credentials.has_new_token(self.sent_at):
-            return httpx.ConnectError("401 while the access token was being replaced")
-        return result
+        if not isinstance(result, Response) or result.status != 401:
+            return result
+        if self.has_worked:
+            self.refused_at = min(self.refused_at, time.monotonic())
+        is_passing = self.nodes.credentials.expects_token(self.sent_at, self.refused_at)
+        return httpx.ConnectError("401 while the access token was being replaced") if is_passing else result
 
     def may_hedge(self, method: str, path: str, body: bytes) -> bool:
         is_safe = path.startswith(HEDGED_READS) if method in READS else self.may_overlap
@@ -411,7 +424,8 @@ class Attempts:
         if isinstance(self.node, Member):
             return False
         is_bad = isinstance(result, httpx.ConnectError) and "CERTIFICATE_VERIFY" in str(result)
-        self.distrusted[self.node.place] = is_bad and not self.nodes.credentials.has_new_ca(self.sent_at)
+        may_pass = self.nodes.credentials.expects_ca(self.sent_at, has_worked=self.has_worked)
+        self.distrusted[self.node.place] = is_bad and not may_pass
         return all(self.distrusted.get(endpoint.place) for endpoint in self.nodes.endpoints)
 
     def postpone(self, result: Result, failure: Failure) -> None:

@@ -103,7 +103,7 @@ class Pool(BasePool[Connection]):
         if not self.turns.acquire(timeout=min(attempt.wait, threading.TIMEOUT_MAX)):
             raise exhausted(self.use)
         try:
-            with avoiding(attempt.request()) as request:
+            with avoiding(attempt) as request:
                 yield request
         finally:
             self.turns.release()
@@ -144,7 +144,7 @@ class AsyncPool(BasePool[AsyncConnection]):
         except TimeoutError:
             raise exhausted(self.use) from None
         try:
-            with avoiding(attempt.request()) as request:
+            with avoiding(attempt) as request:
                 yield request
         finally:
             self.turns.release()
@@ -168,12 +168,15 @@ class AsyncPool(BasePool[AsyncConnection]):
 
 
 @contextmanager
-def avoiding(request: Request) -> Iterator[Request]:
-    """A caller with a short time limit of its own cancels each call before the client finds that an owner hangs."""
+def avoiding(attempt: Attempt) -> Iterator[Request]:
+    """A caller with a short time limit of its own cancels each call before the client finds that a node hangs."""
+    request = attempt.request()
     try:
         yield request
-    except BaseException:
+    except BaseException as error:
         request.address.avoid()
+        if not isinstance(error, httpx.TransportError):
+            attempt.on_cancelled(request.address)
         raise
 
 

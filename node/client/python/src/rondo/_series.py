@@ -17,9 +17,9 @@ class Series(NamedTuple):
     name: str
     number: int
 
-    def header(self) -> str | None:
-        """The value of `Idempotency-Series`. The first write has none, because it may be the only one."""
-        return f"{self.name}:{self.number}" if self.number else None
+    def header(self) -> str:
+        """The value of `Idempotency-Series`."""
+        return f"{self.name}:{self.number}"
 
 
 class IdleSeries:
@@ -38,7 +38,7 @@ class IdleSeries:
             try:
                 series = self.pools[pool].pop()
             except IndexError:
-                return Series(os.getpid(), pool, secrets.token_hex(8), 0)
+                return Series(os.getpid(), pool, secrets.token_hex(8), 1)
             # After a fork, the parent goes on with its series.
             if series.process == os.getpid():
                 return series

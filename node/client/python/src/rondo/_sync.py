@@ -173,7 +173,7 @@ class Client:
     def watch(self, bucket: str, prefix: str = "", **options: Unpack[WatchOptions]) -> Generator[Event, None, None]:
         """Reports writes. Goes on at another node if one fails, or sends nothing for `silence` seconds."""
         watch = Watch(self._nodes, bucket, prefix, options)
-        attempt = Attempt(self._nodes.timeout, watch.request)
+        attempt = watch.attempt()
         while True:
             result: Result = None
             process, pool = os.getpid(), self._pools.of(Use.WATCHES)

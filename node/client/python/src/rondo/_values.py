@@ -1,11 +1,14 @@
 """What reads and writes return."""
 
 import json
-from dataclasses import dataclass, field
+import re
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
 from ._errors import Conflict
+
+JSON_TYPE = re.compile(r"[^;]*[/+]json\s*(;|$)", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -36,6 +39,26 @@ class Value:
             return Value(value.encode(), "text/plain; charset=utf-8")
         text = json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         return Value(text.encode(), "application/json")
+
+
+def successor(old: Value, changed: object, data: bytes) -> Value:
+    """What an update stores if its function has returned `changed`, which `Value.of` turns into `data`.
+
+    For a JSON value, a `str` is the new JSON text, unless that would be invalid or turn a string into something else.
+    """
+    if isinstance(changed, str) and JSON_TYPE.match(old.content_type) and (before := json_kind(old.data)):
+        after = json_kind(data)
+        if after is None or (before is str and after is not str):
+            data = json.dumps(changed, ensure_ascii=False).encode()
+    return replace(old, data=data, content_encoding=old.content_encoding if isinstance(changed, bytes) else None)
+
+
+def json_kind(data: bytes) -> type | None:
+    """`None` if the data is no JSON. `int` refuses `NaN` and `Infinity`, which Python would take."""
+    try:
+        return type(json.loads(data, parse_constant=int, parse_int=float))
+    except ValueError:
+        return None
 
 
 @dataclass(frozen=True)

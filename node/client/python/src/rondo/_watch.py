@@ -1,6 +1,7 @@
 """The position of a watch, and its server-sent events."""
 
 import json
+import math
 import os
 import time
 from collections.abc import Iterator
@@ -8,9 +9,9 @@ from dataclasses import dataclass
 from typing import TypedDict
 
 from ._errors import RondoError
-from ._http import Request, Response
+from ._http import Address, Request, Response
 from ._lines import members, values_in
-from ._nodes import Attempts, Nodes, check_names, is_web_page
+from ._nodes import Attempt, Attempts, Nodes, check_names, is_web_page
 from ._paths import escaped, escaped_bucket, query_of
 from ._values import Value
 from ._watch_state import WatchState
@@ -60,10 +61,19 @@ class Watch:
         self.path, self.silence = f"/v1/watch/{escaped_bucket(bucket)}{query}", options.get("silence", SILENCE_SECONDS)
         self.attempts = Attempts(nodes, is_write=False, timeout=self.silence + nodes.timeout)
         self.has_begun, self.has_ended, self.rest = False, False, bytearray()
+        self.is_answered = False
+
+    def attempt(self) -> Attempt:
+        return Attempt(self.nodes.timeout, self.request, self.cancelled)
+
+    def cancelled(self, node: Address) -> None:
+        """Most watches end this way, so it counts only against a node that has not answered."""
+        if not self.is_answered:
+            self.nodes.leave(node)
 
     def request(self) -> Request:
         self.rest.clear()
-        self.attempts.sent_at = time.monotonic()
+        self.attempts.sent_at, self.is_answered = time.monotonic(), False
         headers = {"Last-Event-ID": self.id, "Prefer": "exact", "Accept-Encoding": "identity"}
         return self.nodes.request(self.attempts.node, "GET", self.path, headers, b"", self.nodes.attempt_timeout)
 
@@ -72,6 +82,7 @@ class Watch:
         if is_web_page(response):
             raise self.attempts.not_from_a_node()
         request.message.extensions["timeout"]["read"] = self.silence
+        self.is_answered = True
 
     def read(self, piece: bytes) -> Iterator[Event]:
         searched = max(0, len(self.rest) - 1)
@@ -86,9 +97,10 @@ class Watch:
             fields = dict(line.partition(": ")[::2] for line in block.decode().split("\n"))
             event_id, resume = fields.get("id", self.id), fields.get("resume")
             before, self.id = self.id, resume or event_id
+            self.attempts.has_worked, self.attempts.refused_at = True, math.inf
             if not self.is_once:
                 # Once it has begun, a watch outlasts any outage.
-                self.attempts.failures, self.attempts.deadline = 0, float("inf")
+                self.attempts.failures, self.attempts.deadline = 0, math.inf
             elif self.id != before:
                 self.attempts.failures, self.attempts.deadline = 0, time.monotonic() + self.silence + self.nodes.timeout
             self.has_ended = fields.get("event") == "end"
