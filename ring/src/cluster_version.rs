@@ -86,6 +86,8 @@ impl ClusterVersion {
     pub const DELETE_EVENTS: Self = Self(10);
     /// A transaction that writes validates its checks by reading, and any of its written keys can recognise a retry.
     pub const OPTIMISTIC_CHECKS: Self = Self(10);
+    /// A version can be marked as written by a conditional restore.
+    pub const RESTORED_VERSIONS: Self = Self(10);
     /// Members tell each other whether the last backup is consistent.
     pub const BACKUP_CONSISTENCY: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.

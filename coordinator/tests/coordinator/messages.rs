@@ -84,8 +84,13 @@ fn attempt() -> impl Strategy<Value = Attempt> {
 fn change() -> impl Strategy<Value = Change> {
     let version =
         one_version().prop_map(|it| Change { attempt: Attempt { place: None, is_extra: false, ..it.attempt }, ..it });
-    (one_version(), proptest::option::of(vec(version, 0..3)))
-        .prop_map(|(change, beside)| Change { beside: beside.map(Into::into), ..change })
+    (one_version(), proptest::option::of(vec(version, 0..3)), any::<bool>()).prop_map(
+        |(change, beside, is_restored)| Change {
+            beside: beside.map(Into::into),
+            metadata: Metadata { is_restored, ..change.metadata },
+            ..change
+        },
+    )
 }
 
 /// Boxed, because all strategies together would overflow the stack.

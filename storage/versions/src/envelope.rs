@@ -57,6 +57,8 @@ const REWRITTEN: u8 = 4;
 const SITE: u8 = 8;
 /// From cluster version 9 on.
 const INTENT: u8 = 16;
+/// From cluster version 10 on.
+const RESTORED: u8 = 32;
 /// The smallest past write: id, distance, age, sum.
 const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
@@ -290,6 +292,7 @@ fn flags_of(sibling: &Sibling) -> u8 {
 
 fn more_flags_of(metadata: &Metadata) -> u8 {
     (if metadata.is_overwrite { OVERWRITE } else { 0 })
+        | (if metadata.is_restored { RESTORED } else { 0 })
         | (if metadata.renewed_us != 0 { RENEWED } else { 0 })
         | metadata.site.map_or(0, |_| SITE)
         | metadata.intent.as_ref().map_or(0, |_| INTENT)
@@ -305,7 +308,7 @@ pub(crate) fn read_sibling(
     let flags = reader.u8()?;
     let has = |flag: u8| flags & flag != 0;
     let more = if has(MORE_FLAGS) { reader.u8()? } else { 0 };
-    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT) != 0) {
+    if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT | RESTORED) != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
     }
     if more & INTENT != 0 && (place == Place::Intent || dot.actor != ActorId::REGISTER) {
@@ -316,6 +319,7 @@ pub(crate) fn read_sibling(
         modified_us,
         expires_us: if has(EXPIRES) { non_zero(reader)? } else { 0 },
         is_overwrite: more & OVERWRITE != 0,
+        is_restored: more & RESTORED != 0,
         renewed_us: if more & RENEWED != 0 { non_zero(reader)? } else { 0 },
         first_counter: if more & REWRITTEN != 0 { non_zero(reader)? } else { 0 },
         site: if more & SITE != 0 { Some(read_site(reader)?) } else { None },

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::intent::Intent;
 use super::{ActorId, CausalContext, Dot, PastWrite};
 
-/// Overwrites that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
+/// Writes that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
 const RACE_US_MAX: u64 = 5_000_000;
 
 /// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
@@ -36,6 +36,9 @@ pub struct Metadata {
     pub past_writes: Vec<PastWrite>,
     /// True for a plain overwrite: a PUT without a context or a condition that a majority has to take (V8).
     pub is_overwrite: bool,
+    /// True if a conditional restore has written the version. It yields to the writes that race it (V17). Only from cluster
+    /// version 10 on.
+    pub is_restored: bool,
     /// The [mark](Self::mark_of) of a site, if the majority of an overwrite is only that of its site.
     pub site: Option<NonZeroU32>,
     /// Rises with each new lifetime of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
@@ -121,14 +124,18 @@ impl Sibling {
         self.dot == other.dot && state(self) > state(other) && !mutant("merges no lifetimes")
     }
 
-    /// Whether both are plain overwrites that have raced each other, and this one has won (V8).
+    /// Whether both have raced each other, and readers do not get the other one (V8, V17).
     pub fn hides(&self, other: &Self) -> bool {
         let (own, theirs) = (&self.metadata, &other.metadata);
+        let are_close = own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX;
+        if theirs.is_restored {
+            return are_close && (own.is_overwrite || self.is_tombstone());
+        }
         // A client that writes with a context, or without a majority, expects to get its value back as a sibling.
         let are_overwrites = own.is_overwrite && (theirs.is_overwrite || mutant("hides any write"));
         // The majorities of two sites share no owner, so neither write could learn of the other.
-        let have_raced = || own.site == theirs.site && own.modified_us.abs_diff(theirs.modified_us) <= RACE_US_MAX;
-        are_overwrites && self.rank() > other.rank() && have_raced()
+        let have_raced = are_close && own.site == theirs.site;
+        are_overwrites && have_raced && self.rank() > other.rank()
     }
 
     /// Removes the value, and the metadata that only its readers need.
@@ -158,9 +165,13 @@ impl Sibling {
     ///
     /// A second round keeps the timestamp of the first. It covers every earlier write, so it need not outrank any. With its later
     /// dot, it would win over the write of a client that has read the first round and replaced it.
+    ///
+    /// A restored version counts as older than every write that can have raced it (V17). It must still win against much older ones:
+    /// one replica may hold a tombstone that the others had reaped before the restore read the key.
     pub(crate) fn timestamp(&self) -> (u64, ActorId, u64) {
         let counter = if self.is_second_round() { self.metadata.first_counter } else { self.dot.counter };
-        (counter, self.dot.actor, self.dot.counter)
+        let handicap = if self.metadata.is_restored { RACE_US_MAX } else { 0 };
+        (counter.saturating_sub(handicap), self.dot.actor, self.dot.counter)
     }
 
     /// Whether this is an overwrite that was written again with a later dot.

@@ -80,6 +80,7 @@ pub(crate) fn sample_objects() -> [Object; 3] {
         write_id: 3,
         past_writes: Vec::new(),
         is_overwrite: true,
+        is_restored: true,
         site: None,
         renewed_us: 4,
         first_counter: 1,

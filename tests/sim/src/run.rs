@@ -9,6 +9,7 @@ pub mod groups;
 pub mod maintenance;
 pub mod many;
 pub mod quotas;
+pub mod restores;
 pub mod sickness;
 pub mod sizes;
 pub mod slowness;

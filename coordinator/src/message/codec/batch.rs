@@ -1,4 +1,5 @@
-//! Encoding of what only the line of a batch has: its place, further versions, and whether it is an extra one. From cluster version 9 on.
+//! Encoding of what only the line of a batch has: its place, further versions, and whether it is an extra one or part of a
+//! restore. From cluster version 9 on.
 
 use bytes::Bytes;
 use rondo_storage::store::Change;
@@ -11,6 +12,8 @@ use crate::wire::{WireError, put_len, take_len, take_u8, take_u16, take_u64};
 const HAS_PLACE: u8 = 1;
 const HAS_BESIDE: u8 = 2;
 const IS_EXTRA: u8 = 4;
+/// From cluster version 10 on.
+const IS_RESTORED: u8 = 8;
 const NO_RANK: u16 = u16::MAX;
 
 pub(super) fn has_parts(change: &Change) -> bool {
@@ -18,8 +21,13 @@ pub(super) fn has_parts(change: &Change) -> bool {
 }
 
 fn flags(change: &Change) -> u8 {
-    let extra = if change.attempt.is_extra { IS_EXTRA } else { 0 };
-    change.attempt.place.map_or(0, |_| HAS_PLACE) | change.beside.as_ref().map_or(0, |_| HAS_BESIDE) | extra
+    let flags = [
+        (HAS_PLACE, change.attempt.place.is_some()),
+        (HAS_BESIDE, change.beside.is_some()),
+        (IS_EXTRA, change.attempt.is_extra),
+        (IS_RESTORED, change.metadata.is_restored),
+    ];
+    flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag)
 }
 
 /// A change without such parts takes no byte, so earlier releases can read it.
@@ -38,10 +46,11 @@ pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
 
 pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change, WireError> {
     let flags = take_u8(input)?;
-    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE | IS_EXTRA) != 0 {
+    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE | IS_EXTRA | IS_RESTORED) != 0 {
         return Err(WireError::Value("parts of a line"));
     }
     change.attempt.is_extra = flags & IS_EXTRA != 0;
+    change.metadata.is_restored = flags & IS_RESTORED != 0;
     if flags & HAS_PLACE != 0 {
         let (batch, index, rank) = (take_u64(input)?, take_u16(input)?, take_u16(input)?);
         change.attempt.place = Some(Place { batch, index, rank: Some(rank).filter(|rank| *rank != NO_RANK) });

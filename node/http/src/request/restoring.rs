@@ -1,8 +1,10 @@
 //! The header `Rondo-Restoring`, with which an operator puts keys back.
 //!
 //! - A linearizable bucket that has lost most copies of some keys refuses other requests, but takes these.
+//! - A bucket that has reached its quota takes them too.
 //! - A read tells when its key was last written or deleted.
 //! - A condition also holds against concurrent writes that have none ([`Service::serialize_writes`](rondo_server::Service::serialize_writes)).
+//!   If it misses one during a failover, that write wins ([`Metadata::is_restored`](rondo_storage::versions::Metadata::is_restored)).
 
 use http::request::Parts;
 use http::{HeaderName, HeaderValue};

@@ -59,7 +59,8 @@ impl Service {
             // This node may have to repeat it.
             request.change.attempt.since_us = self.driver.local.store().clock().slowest_us();
         }
-        request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now());
+        request.locality.is_serial = self.shared.notices.serial.contains(request.key.bucket(), || self.now())
+            && !mutant("coordinates writes anywhere during a restore");
         let writing = self.view().map(|view| vital_call(|| self.driver.write(request, &view, trace)));
         vital(async {
             match writing {

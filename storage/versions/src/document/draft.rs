@@ -249,6 +249,8 @@ impl<'a> Draft<'a> {
     }
 
     fn add(&mut self, path: &[u8], kind: Kind, data: &[u8]) {
+        let yields = kind == Kind::Value && self.author.metadata.is_restored;
+        let kind = if yields { Kind::Doubtful } else { kind };
         self.trace.extent += u64::from(kind.is_value());
         self.added.push(Entry { path, kind, dot: self.author.dot, data });
     }

@@ -29,7 +29,7 @@ pub(super) enum Kind {
     Object,
     /// Any other JSON value.
     Value,
-    /// A value of a PUT whose client may not have changed it. A concurrent value wins against it.
+    /// A value of a PUT whose client may not have changed it, or of a conditional restore (V17). A concurrent value wins against it.
     Doubtful,
     /// The parts of a [counter](super::counter).
     Tally,

@@ -149,7 +149,7 @@ fn other_spellings_are_refused() {
     assert_eq!(with([vec![2], plain(1), plain(1)].concat()), content("siblings out of order"));
     assert_eq!(with([vec![1, 0, 0, 0x80, 0], vec![0; 8]].concat()), content("unknown flags"));
     assert_eq!(with([vec![1, 0, 0, 0x80, 16], vec![0; 8]].concat()), content("an intent where there can be none"));
-    assert_eq!(with([vec![1, 0, 0, 0x80, 32], vec![0; 8]].concat()), content("unknown flags"));
+    assert_eq!(with([vec![1, 0, 0, 0x80, 64], vec![0; 8]].concat()), content("unknown flags"));
     assert_eq!(with([vec![1, 0, 0, 0x80, 2], vec![0; 16]].concat()), content("a flag is set but its number is zero"));
     assert_eq!(with([vec![1, 0, 0, 0x40], vec![0; 9]].concat()), content("a wrong number of past writes"));
     assert_eq!(with([vec![1, 0, 0, 0x10], vec![0; 16]].concat()), content("a flag is set but its number is zero"));

@@ -43,6 +43,33 @@ fn only_overwrites_that_race_each_other_are_hidden() {
     assert_eq!(shown(&merged(&raced, &first(3, 6_000_000, true)), 0), [1, 3]);
 }
 
+/// V17
+#[test]
+fn a_restored_version_yields_only_to_the_writes_that_race_it() {
+    const RESTORED_US: u64 = 10_000_000;
+    let mut restored = first(9, RESTORED_US, false);
+    restored.siblings[0].metadata.is_restored = true;
+    let deleted = |at_us| {
+        let mut object = written(Object::default(), &CausalContext::default(), dot(1, at_us), None);
+        object.siblings[0].metadata.expires_us = 0;
+        object
+    };
+    let (before, after, long_before) = (RESTORED_US - 10, RESTORED_US + 10, 10);
+    for (rival, with_siblings, with_lww) in [
+        (first(1, before, true), &[1][..], &[1][..]),
+        (first(1, after, true), &[1], &[1]),
+        (first(1, before, false), &[1, 9], &[1]),
+        (deleted(before), &[], &[]),
+        (deleted(after), &[], &[]),
+        (deleted(long_before), &[9], &[9]),
+    ] {
+        for raced in [merged(&restored, &rival), merged(&rival, &restored).summary()] {
+            assert_eq!(shown(&raced, 0), with_siblings, "{rival:?}");
+            assert_eq!(Vec::from_iter(raced.shown(0, Conflict::Lww).map(|it| it.dot.actor.0)), with_lww, "{rival:?}");
+        }
+    }
+}
+
 #[test]
 fn a_local_overwrite_hides_only_those_of_its_site() {
     let local = |actor, site| {

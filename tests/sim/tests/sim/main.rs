@@ -11,6 +11,7 @@ mod growth;
 mod maintenance;
 mod mutants;
 mod quotas;
+mod restores;
 mod scenes;
 mod seeds;
 mod sick_nodes;
