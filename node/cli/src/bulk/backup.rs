@@ -68,7 +68,7 @@ pub(crate) async fn open(folder: &str) -> Result<(Arc<Target>, Catalogue), Failu
 
 /// Refuses the name of a backup that does not exist, or that never had a manifest.
 pub(crate) fn check_name(catalogue: &Catalogue, folder: &str, name: &BackupName) -> Result<(), Failure> {
-    let why = "this backup was interrupted, and is never restored; run the same `rondo backup` again to complete it";
+    let why = "this backup was interrupted, and is never restored; run the same `rondo backup` again";
     match catalogue.backups().get(name) {
         Some(State::Interrupted(_)) => Err(Failure::Failed(format!("{folder}/{name}: {why}"))),
         None => Err(Failure::NotFound(format!("{folder}: there is no backup {name}"))),

@@ -23,7 +23,6 @@ use rondo_backup::Damage;
 use rondo_client::Endpoint;
 
 use self::plan::{BucketPlan, Plan};
-use self::policy::Policy;
 use self::selection::Selection;
 use crate::bulk::backup::arguments::RestoreArgs;
 use crate::bulk::nodes::Nodes;
@@ -40,10 +39,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let selection = Selection::open(args).await?;
     // This fails before the backup is read if no node is reachable.
     let listed = Buckets::read(&args.target.endpoint).await?;
-    let is_conditional = Policy::chosen(args).is_some() || !args.disks.is_empty();
-    if is_conditional || listed.buckets.iter().any(|bucket| bucket.lost) {
-        nodes.client = nodes.client.restoring();
-    }
+    nodes.client = nodes.client.restoring();
     let mut plan = Plan::make(args, &selection, listed, &nodes).await?;
     report::warnings(&plan).for_each(|warning| say(&warning));
     plan.transactions = transactions::announce(args, &selection, &plan).await;

@@ -52,7 +52,7 @@ impl Progress {
         let rate = count as f64 / self.started.elapsed().as_secs_f64().max(1e-3);
         let total = self.total.map(|total| format!("/{total}")).unwrap_or_default();
         let size = size.map(|size| format!(", {}", bytes(size))).unwrap_or_default();
-        let left = self.total.map(|total| total.saturating_sub(count) as f64 / rate.max(1e-6));
+        let left = self.total.filter(|_| count > 0).map(|total| total.saturating_sub(count) as f64 / rate);
         let left = left.map(|seconds| format!(", ETA {seconds:.0} s")).unwrap_or_default();
         format!("{count}{total} {}{size}, {rate:.0}/s{left}", self.unit)
     }
@@ -70,6 +70,7 @@ mod tests {
             progress
         };
         assert_eq!(started(None).line(5_000, None), "5000 records, 500/s");
+        assert_eq!(started(Some(9_000)).line(0, None), "0/9000 records, 0/s");
         assert_eq!(started(Some(9_000)).line(5_000, Some(3 << 20)), "5000/9000 records, 3.00 MiB, 500/s, ETA 8 s");
     }
 }

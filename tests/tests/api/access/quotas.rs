@@ -95,6 +95,10 @@ fn every_kind_of_write_is_judged(stage: &Stage) {
             assert_eq!(refused.problem(403)["type"], OVER_QUOTA);
         }
         send("PATCH", &format!("{path}?ttl=1h"), "").expect(204);
+        let absent = format!("/v1/kv/{bucket}/absent");
+        send("DELETE", &absent, "").expect(204);
+        let trace = stage.send("GET", &absent, &[("Rondo-Restoring", "true")], "").expect(404);
+        assert_eq!(trace.header("Rondo-Written"), Some("unknown"), "a tombstone would grow the bucket");
     }
     let transaction = format!("{}\n{put_line}", line("delete", "k"));
     for refused in [

@@ -146,6 +146,25 @@ fn the_commands_of_the_guide_undo_the_incident() {
 }
 
 #[test]
+fn an_undo_passes_a_full_quota_and_changes_no_property() {
+    let (cluster, folder) = single();
+    ["b/1", "b/2", "b/3"].into_iter().for_each(|path| put(&cluster, path, "good"));
+    cluster[0].set_bucket("b", &json!({"quota": 1, "limits": {"requests_per_second": 2}})).expect(200);
+    backup(&cluster, &folder, &[]).expect(0);
+    delete(&cluster, "b/1");
+    let refusal = || cluster[0].object("PUT", "b", "2").body("good").send().status;
+    eventually(SOON, "a full bucket", || holds(refusal() == 403, String::new));
+
+    let events = || rondo(["events", "--endpoint", &cluster.endpoints()]).run().expect(0).text();
+    let before = events();
+    restore(&cluster, &folder, &["--bucket", "b", "--missing"]).expect(0);
+    assert_eq!(events(), before, "each change of a bucket is an event");
+    assert!(before.contains("quota"), "{before}");
+    cluster[0].set_bucket("b", &json!({"limits": null})).expect(200);
+    assert_eq!(value(&cluster, "b/1").unwrap(), "good");
+}
+
+#[test]
 fn a_backup_that_is_too_late_is_no_silent_success() {
     let (cluster, folder) = single();
     cluster[0].set_bucket("b", &json!({"max_siblings": 9})).expect(200);
@@ -163,6 +182,7 @@ fn a_backup_that_is_too_late_is_no_silent_success() {
     for (selection, code) in [("--bucket b", 0), ("--bucket c --prefix k", 0), ("--key c/k", 5)] {
         run(selection).expect(code).says(&[&advice]);
     }
+    run("--bucket b --missing").expect(5).says(&[&advice]);
     run("--bucket never").expect(5).says(&["has no bucket never", "no earlier backup has it"]);
     run("--key c/never").expect(5).says(&["no earlier backup has it"]);
     run("--bucket c --missing").expect(0).says(&["add --at"]);

@@ -67,7 +67,9 @@ impl Difference<'_> {
         let remarks = Vec::from_iter(remarks).join(", ");
         let remarks = if remarks.is_empty() { remarks } else { format!(" ({remarks})") };
         let name = format!("{} {}/{}{remarks}", self.action, self.bucket, printable(self.key));
-        format!("{name}\n  backup:  {}\n  cluster: {}", values(self.saved), values(&self.present.versions))
+        let (saved, present) = (values(self.saved), values(&self.present.versions));
+        let hint = if saved == present { "\n  --output json shows the metadata and the whole values" } else { "" };
+        format!("{name}\n  backup:  {saved}\n  cluster: {present}{hint}")
     }
 
     /// One line. The values are copied, because parsing them would round their numbers.

@@ -144,11 +144,15 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Says that the backup has none of the selected keys, and which one has. A bucket without keys still gets its properties.
+    /// Says that the backup has none of the selected keys, and which one has. A plain restore continues, because a bucket
+    /// without keys still gets its properties.
     async fn explain_emptiness(&self, args: &RestoreArgs) -> Result<(), Failure> {
         let (origin, advice) = (&self.origin, earlier::advice(args, self.backup.as_ref()).await);
         if let Some(key) = &args.key {
             return Err(Failure::NotFound(format!("{origin} has no value of {key:?}{advice}")));
+        }
+        if Policy::chosen(args).is_some() {
+            return Err(Failure::NotFound(format!("{origin} has no key of this selection{advice}")));
         }
         say(&format!("warning: {origin} has no key of this selection{advice}"));
         Ok(())
@@ -230,11 +234,9 @@ impl<'a> Planner<'a> {
         check_window(args, present::date(&answer, "Date").unwrap_or_else(Timestamp::now))?;
         let cluster: Cluster = answer.json()?;
         let is_upgrading =
-            cluster.upgrade.as_ref().is_none_or(|it| it.cluster_version < ClusterVersion::DELETE_EVENTS.0);
+            cluster.upgrade.as_ref().is_none_or(|it| it.cluster_version < ClusterVersion::RESTORED_VERSIONS.0);
         if is_upgrading && Policy::chosen(args).is_some() {
-            say(
-                "warning: the upgrade is not finished; a write through a node of release 0.4.0 can race with the restore",
-            );
+            say("warning: the upgrade is not finished, so a restored value can hide a write that races it");
         }
         let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
         Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
@@ -249,17 +251,18 @@ impl<'a> Planner<'a> {
         }
         let mut properties = Properties::choose(saved, before, &self.defaults);
         let needs_mode = !properties.before.stores_like(&properties.after);
+        // A change of the properties is a later write too, and the limits may be what holds a bad client back.
+        let has_clients = Policy::chosen(self.args).is_some() && (holds_keys || plan.is_original && !needs_mode);
         if holds_keys && self.args.key.is_some() {
             properties.keep();
-        } else if Policy::chosen(self.args).is_some() && (holds_keys || plan.is_original && !needs_mode) {
-            // Clients are using the bucket, and a change of its properties is a later write too.
+        } else if has_clients {
             properties.keep_own();
         }
         let limits = properties.after.limits;
         let needs = [(plan.content.keys, limits.requests_per_second), (plan.content.bytes, limits.bytes_per_second)];
         let would_crawl = needs.iter().any(|(amount, rate)| rate.is_some_and(|rate| *amount > rate.get()));
-        // A bucket can exceed its quota, and a restore stores other metadata than the first writes did.
-        if would_crawl || properties.after.quota.is_some() || !plan.content.fits(&properties.after) {
+        let is_hindered = would_crawl || !plan.content.fits(&properties.after);
+        if is_hindered && !has_clients {
             properties.lift_limits();
         }
         let after = &properties.after;

@@ -12,7 +12,6 @@ use crate::terminal::failure::Failure;
 
 /// A limit that is lifted. The odd number shows the next restore that one was interrupted.
 const LIFTED: Option<NonZeroU64> = NonZeroU64::new(4_000_000_001);
-const LIFTED_QUOTA: Option<NonZeroU64> = NonZeroU64::new(4_000_000_000_000_001);
 
 #[derive(Debug, Default)]
 pub(super) struct Properties {
@@ -76,7 +75,7 @@ impl Properties {
 fn lifted(bucket: &Bucket) -> Bucket {
     let limits = TrafficLimits { requests_per_second: LIFTED, bytes_per_second: LIFTED, value_bytes: LIFTED };
     let max_siblings = if bucket.is_linearizable() { bucket.max_siblings } else { Bucket::SIBLINGS_MAX };
-    Bucket { limits, quota: bucket.quota.and(LIFTED_QUOTA), max_siblings, ..bucket.clone() }
+    Bucket { limits, max_siblings, ..bucket.clone() }
 }
 
 /// Reads properties with the rules of the nodes. Other releases can have further fields, which are left out.

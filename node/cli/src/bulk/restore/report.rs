@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use rondo_coordinator::ConsistencyLevel;
 use rondo_text::counted;
 use serde_json::{Value, json};
 
@@ -36,12 +35,7 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
             && plan.backup.is_some();
         let registers =
             || format!("bucket {name} gets the locks and counters of the backup: raise its fencing numbers");
-        let is_local =
-            bucket.policy.is_conditional() && !after.is_linearizable() && after.w == ConsistencyLevel::LocalQuorum;
-        let local = || {
-            format!("warning: bucket {name} has w=local-quorum, so a write in another site can race with the restore")
-        };
-        (saved != after).then(kept).into_iter().chain(has_registers.then(registers)).chain(is_local.then(local))
+        (saved != after).then(kept).into_iter().chain(has_registers.then(registers))
     });
     let tokens = plan
         .tokens
@@ -115,7 +109,7 @@ fn require_live_key(args: &RestoreArgs, plan: &Plan, expired: u64) -> Result<(),
     )))
 }
 
-/// How many keys a restore writes, and how many it does not.
+/// How many keys a restore tries to write, and how many it does not.
 struct Left {
     written: u64,
     expired: u64,
@@ -208,7 +202,7 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
     let Written { keys, bytes: size, expired, refused, named, spared, named_spared, given_up } = written;
     let (name, origin, seconds) = (&plan.backup, &plan.origin, took.as_secs_f64());
     named_spared.iter().for_each(|line| say(line));
-    say_what_stays(args, plan, Left { written: keys, expired, spared });
+    say_what_stays(args, plan, Left { written: keys + refused, expired, spared });
     require_live_key(args, plan, expired)?;
     let lacks_keys = refused > 0 || !given_up.is_empty() || plan.buckets.values().any(|it| it.failure.is_some());
     let transactions = transactions::after(plan.transactions, lacks_keys);

@@ -1,7 +1,7 @@
 //! Refuses the writes that could grow a bucket which has reached its quota.
 
 use bytes::Bytes;
-use rondo_coordinator::Outcome;
+use rondo_coordinator::{Outcome, ReadAnswer};
 use rondo_storage::store::{Change, Condition};
 use rondo_storage::versions::Metadata;
 use rondo_storage::versions::document::Action;
@@ -14,11 +14,13 @@ use crate::routes::kv::operation::{Write, WriteKind};
 use crate::state::HttpState;
 use crate::telemetry::request_timing::RequestTiming;
 
-/// Refuses a write that could grow its bucket, if that has reached its quota.
+/// Refuses a write that could grow its bucket, if that has reached its quota. A restore is exempt: the client that has done the
+/// damage may have filled the bucket too, and raising the quota would let it continue.
 pub(crate) fn check(state: &HttpState, Write { asked, kind, change, .. }: &Write<'_>) -> Result<(), Problem> {
-    let Some(quota) = asked.bucket.quota.filter(|_| can_grow(*kind, change)) else { return Ok(()) };
-    let bytes = asked.bucket.footprint().bytes(&asked.key, change.value_bytes() + metadata_bytes(&change.metadata));
     let bucket = asked.key.bucket();
+    let is_limited = || can_grow(*kind, change) && !asked.client.restores(bucket);
+    let Some(quota) = asked.bucket.quota.filter(|_| is_limited()) else { return Ok(()) };
+    let bytes = asked.bucket.footprint().bytes(&asked.key, change.value_bytes() + metadata_bytes(&change.metadata));
     state.service().usage().quotas().admit(bucket, quota, bytes).map_err(|used| {
         let detail = format!(
             "the bucket {bucket} holds {used} bytes, and its quota is {quota}; delete keys, or raise the quota"
@@ -46,6 +48,28 @@ pub(super) async fn excuse(
     let size = |value: &Option<Bytes>, metadata| value.as_ref().map_or(0, Bytes::len) + metadata_bytes(metadata);
     let stored = read.object.live(state.service().wall_us()).map(|it| size(&it.value, &it.metadata)).max();
     if Some(size(&change.value, &change.metadata)) <= stored { Ok(()) } else { Err(refusal) }
+}
+
+/// Whether this is a plain delete in a bucket that has reached its quota. Its tombstone could be a new row.
+pub(super) fn may_add_tombstone(state: &HttpState, Write { asked, kind, change, .. }: &Write<'_>) -> bool {
+    let Some(quota) = asked.bucket.quota else { return false };
+    let is_plain_delete = *kind == WriteKind::Delete && change.context.is_none() && change.condition.is_none();
+    let bytes = asked.bucket.footprint().bytes(&asked.key, 0);
+    is_plain_delete && state.service().usage().quotas().admit(asked.key.bucket(), quota, bytes).is_err()
+}
+
+/// Returns the read that shows that there is nothing to delete. It reaches all the versions that the delete would replace.
+pub(super) async fn read_absence(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    timing: &mut RequestTiming,
+) -> Option<ReadAnswer> {
+    let (mut asked, now) = (asked.clone(), state.service().now());
+    asked.options.r = asked.options.w.at_least_quorum(asked.bucket.n, asked.options.w);
+    // If the read fails, the delete is written, and needs time for that.
+    asked.deadline = now + asked.deadline.saturating_sub(now) / 2;
+    let read = get::fetch(state, &asked, timing).await.ok()?;
+    (read.object.siblings.is_empty() || read.object.is_unwritten_register()).then_some(read)
 }
 
 fn can_grow(kind: WriteKind, change: &Change) -> bool {

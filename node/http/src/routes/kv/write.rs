@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rondo_coordinator::{Failure, Origin, Outcome, ReadAnswer, WriteAnswer, WriteRequest};
 use rondo_ring::ClusterVersion;
 use rondo_server::{Answered, aside};
+use rondo_simulation::mutant;
 use rondo_storage::store::{Attempt, Change, Condition};
 use rondo_storage::versions::document::{self, Action, Fields};
 use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt, Sibling};
@@ -50,6 +51,11 @@ impl Written {
 /// Carries out a write, and returns the result for its client.
 pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) -> Result<Reply, Problem> {
     let Write { asked, kind, preferred, .. } = write;
+    if quota::may_add_tombstone(state, &write)
+        && let Some(read) = Box::pin(quota::read_absence(state, asked, timing)).await
+    {
+        return Ok(deleted_nothing(asked, &read));
+    }
     // A client that replaces a document has seen the fields that it sends.
     let sent = match write.change.edit.as_ref().map(|edit| &edit.action) {
         Some(Action::Replace(fields)) => Some(fields.clone()),
@@ -92,7 +98,7 @@ fn citations(state: &HttpState, asked: &ObjectRequest) -> Bytes {
 /// Carries out a write.
 pub(crate) async fn carry_out(
     state: &HttpState,
-    write: Write<'_>,
+    mut write: Write<'_>,
     timing: &mut RequestTiming,
 ) -> Result<Written, Problem> {
     let asked = write.asked;
@@ -108,6 +114,9 @@ pub(crate) async fn carry_out(
     let is_conditional = write.change.condition.is_some();
     if is_conditional && asked.client.restores(asked.key.bucket()) && !asked.bucket.is_linearizable() {
         Box::pin(state.service().serialize_writes(asked.key.bucket())).await;
+        write.change.metadata.is_restored = write.kind == WriteKind::Put
+            && state.view()?.cluster_version() >= ClusterVersion::RESTORED_VERSIONS
+            && !mutant("restores like any other write");
     }
     attempt(state, write, timing).await?.map_err(|failure| {
         let problem = failed(state, failure, asked, RequestKind::Write);
@@ -349,6 +358,16 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8])
         written: None,
         warning: asked.warning.clone(),
         expires_us: if matches!(kind, WriteKind::Put | WriteKind::Delete) { 0 } else { expires_us },
+    }
+}
+
+/// The answer to a delete that has stored nothing, because its key does not exist.
+fn deleted_nothing(asked: &ObjectRequest, read: &ReadAnswer) -> Reply {
+    Reply {
+        context: Some(asked.tokens.seal_with_sight(&asked.key, &asked.seen(&read.object), &[])),
+        acks: Some(Acks { count: read.acks, n: read.n, hinted: 0, sloppy: read.sloppy }),
+        warning: asked.warning.clone(),
+        ..Reply::default()
     }
 }
 
