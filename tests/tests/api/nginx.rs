@@ -146,6 +146,9 @@ fn under_a_path_with_everything_compressed() {
         proxy.run(&["put", &format!("b/{key}"), "v"]).expect(1).says(&["a proxy has changed the path"]);
     }
     proxy.run(&["get", "b/a/b"]).expect(5);
+    let load = rondo(["load", "-", "--bucket", "b", "--endpoint", &proxy.url("")]);
+    load.stdin(r#"{"key":"a//b","value":1}"#).run().expect(0);
+    assert_eq!(proxy.cluster[0].object("GET", "b", "a//b").send().text(), "1");
     rondo(["get", "b/k", "--endpoint", &proxy.url("-wrong")]).run().expect(1).says(&["check its path"]);
 }
 

@@ -21,7 +21,7 @@ use crate::terminal::failure::Failure;
 
 const BATCH_ITEMS_MAX: usize = 500;
 /// A larger item goes alone. This leaves room for escapes within the 1 MiB that nginx accepts by default.
-const BATCH_BYTES_MAX: u64 = 256 << 10;
+pub(super) const BATCH_BYTES_MAX: u64 = 256 << 10;
 /// The factor by which a lane's limit grows after a batch without retries, and shrinks after one with retries.
 const GROWTH: usize = 16;
 /// Maximum size of the items that are queued or in flight, at any concurrency.

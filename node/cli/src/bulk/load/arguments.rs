@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 
 use super::key_parts::Pad;
 use super::numbers::Mark;
@@ -30,6 +30,7 @@ pub(crate) struct LoadArgs {
 
 /// How a file becomes records.
 #[derive(Clone, Debug, Default, Args)]
+#[command(group = ArgGroup::new("numbers").args(["types", "pad"]).multiple(true))]
 pub(super) struct ReadOptions {
     /// Bucket for the records [default: the bucket in the line of a dump, otherwise default]
     #[arg(long)]
@@ -59,7 +60,7 @@ pub(super) struct ReadOptions {
     #[arg(long, value_name = "NAME=TYPE,…", value_parser = Types::parse)]
     pub(super) types: Vec<Types>,
     /// Decimal mark in the columns of numbers. The other mark may then stand between thousands
-    #[arg(long, value_name = "MARK", value_enum, requires = "types")]
+    #[arg(long, value_name = "MARK", value_enum, requires = "numbers")]
     pub(super) decimal: Option<Mark>,
     /// Character between the cells of a table, or "tab" [default: the one in the header]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]

@@ -69,16 +69,24 @@ impl KeyParts {
         Ok(Self(parts))
     }
 
+    /// Whether each part is padded.
+    pub(super) fn are_padded(&self) -> impl Iterator<Item = bool> {
+        self.0.iter().map(|part| part.width.is_some())
+    }
+
     /// Makes the key of a record from the text of each part.
     pub(super) fn join(&mut self, texts: &[impl AsRef<str>]) -> Result<String, String> {
         let mut key = String::new();
         for (at, (part, text)) in self.0.iter_mut().zip(texts).enumerate() {
             let (text, is_last) = (text.as_ref(), at + 1 == texts.len());
             match part.width {
-                Some(width) => key.extend(std::iter::repeat_n('0', part.zeros(text, width, is_last)?)),
-                None => part.see(text),
+                Some(width) => key += &part.padded(text, width, is_last)?,
+                None => {
+                    part.see(text);
+                    key += text;
+                }
             }
-            key.extend([text, if is_last { "" } else { "/" }]);
+            key += if is_last { "" } else { "/" };
         }
         Ok(key)
     }
@@ -90,15 +98,20 @@ impl KeyParts {
 }
 
 impl Part {
-    /// The number of zeros that give the text this many digits before its decimal point.
-    fn zeros(&self, text: &str, width: usize, is_last: bool) -> Result<usize, String> {
+    /// The number with this many digits before its decimal point. Equal numbers get the same text, so `9.0` loses its fraction.
+    fn padded(&self, text: &str, width: usize, is_last: bool) -> Result<String, String> {
         let refused = |why: &str| format!("--pad: {:?} is {:?}, {why}", self.name, short(text));
         let digits = whole_digits(text).ok_or_else(|| refused("but only digits without a sign can be padded"))?;
+        let (whole, fraction) = text.split_at(digits);
+        let fraction = fraction.trim_end_matches(['0', '.']);
         // The point sorts before the slash, so 1.5/ would come before 1/.
-        if digits < text.len() && !is_last {
+        if !fraction.is_empty() && !is_last {
             return Err(refused("but only the last part of a key can have a fraction"));
         }
-        width.checked_sub(digits).ok_or_else(|| refused(&format!("which has more than {width} digits")))
+        if digits > width {
+            return Err(refused(&format!("which has more than {width} digits")));
+        }
+        Ok(format!("{whole:0>width$}{fraction}"))
     }
 
     fn see(&mut self, text: &str) {

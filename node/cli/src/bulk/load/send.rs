@@ -16,7 +16,7 @@ use super::record::{Reading, Record, RecordKind};
 use crate::arguments::BulkWrite;
 use crate::bulk::input::fields::quoted;
 use crate::bulk::nodes::Nodes;
-use crate::bulk::sender::{Lane, Queue, in_batches};
+use crate::bulk::sender::{BATCH_BYTES_MAX, Lane, Queue, in_batches};
 use crate::terminal::failure::Failure;
 use crate::terminal::progress::Progress;
 
@@ -130,7 +130,9 @@ async fn store(
     w: Option<&str>,
 ) -> Result<Vec<Result<Stored, Error>>, Error> {
     // A line is longer than its value, so the largest values that a node or a proxy accepts fit only into a PUT.
-    if let [Record { kind: RecordKind::Value, key, value, .. }] = records {
+    if let [Record { kind: RecordKind::Value, key, value, .. }] = records
+        && value.len() as u64 > BATCH_BYTES_MAX
+    {
         let request = Request::object(Method::PUT, bucket, key).optional("Rondo-W", w);
         let request = request.header("Content-Type", "application/json").body(value.clone());
         return Ok(vec![lane.client.send(&request).await?.successful().map(|_| Stored::Yes)]);
@@ -194,7 +196,9 @@ mod tests {
             for answer in answers {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 requests.push(head_of(&mut stream).await);
-                let text = format!("HTTP/1.1 {answer}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+                let body = if answer == "200 OK" { r#"{"status":204,"etag":"a-1","context":"AQ"}"# } else { "" };
+                let length = body.len();
+                let text = format!("HTTP/1.1 {answer}\r\ncontent-length: {length}\r\nconnection: close\r\n\r\n{body}");
                 stream.write_all(text.as_bytes()).await.unwrap();
             }
             requests
@@ -204,7 +208,7 @@ mod tests {
 
     async fn head_of(stream: &mut TcpStream) -> String {
         let mut text = Vec::new();
-        while !text.ends_with(b"1\n") && !text.ends_with(b"\r\n\r\n1") {
+        while !text.ends_with(br#""value":1}"#) {
             let mut byte = [0];
             if stream.read(&mut byte).await.unwrap() == 0 {
                 break;
@@ -226,13 +230,13 @@ mod tests {
 
     #[tokio::test]
     async fn what_may_pass_is_tried_again_under_the_same_name() {
-        let answers = vec!["503 Service Unavailable", "429 Too Many Requests", "504 Gateway Timeout", "204 No Content"];
+        let answers = vec!["503 Service Unavailable", "429 Too Many Requests", "504 Gateway Timeout", "200 OK"];
         let (endpoint, serving) = node(answers).await;
         let summary = load(vec![endpoint], Duration::from_secs(30)).await.unwrap();
         assert_eq!((summary.totals.records, summary.retries), (1, 3));
         let requests = serving.await.unwrap();
         assert_eq!(requests.len(), 4);
-        assert!(requests[0].starts_with("PUT /v1/kv/b/a HTTP/1.1\r\n") && requests[0].contains("rondo-w: 2"));
+        assert!(requests[0].starts_with("POST /v1/batch") && requests[0].contains(r#""w":"2""#));
         let name =
             |request: &String| request.lines().find(|line| line.starts_with("idempotency-key")).map(String::from);
         assert!(name(&requests[0]).is_some() && requests.iter().all(|r| name(r) == name(&requests[0])));
@@ -247,7 +251,7 @@ mod tests {
     async fn a_node_that_is_gone_is_left_for_another() {
         let (gone, serving) = node(vec![]).await;
         serving.await.unwrap();
-        let (alive, _serving) = node(vec!["204 No Content"]).await;
+        let (alive, _serving) = node(vec!["200 OK"]).await;
         let summary = load(vec![gone, alive], Duration::from_secs(30)).await.unwrap();
         assert_eq!((summary.totals.records, summary.retries), (1, 1));
     }

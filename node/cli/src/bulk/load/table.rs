@@ -10,7 +10,7 @@ use serde::de::IgnoredAny;
 use super::arguments::{Format, ReadOptions};
 use super::cassandra::Python;
 use super::key_parts::KeyParts;
-use super::numbers::Decimal;
+use super::numbers::{self, Decimal};
 use super::record::{EMPTY_KEY, Entry, Found, Reading};
 use super::rows::Rows;
 use super::types::{self, Column};
@@ -60,6 +60,11 @@ pub(super) fn likely_header(start: &[u8], options: &ReadOptions) -> (Option<u8>,
 
 fn is_row_number(cell: &str) -> bool {
     trim(cell).bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Reads a cell to be padded like any other number of its table, in which `1.234` may be a whole one.
+fn number_of_key(column: &str, cell: &str, decimal: Decimal) -> Result<String, String> {
+    numbers::json(trim(cell), decimal).map_err(|what| format!("--pad: {column:?} is {:?}, {what}", short(cell)))
 }
 
 impl Table {
@@ -114,12 +119,15 @@ impl Table {
             cells.trim();
         }
         let cell = |at: usize| cells.get(at).unwrap_or_default();
-        let key = self.key_parts.join(&Vec::from_iter(self.keys.iter().map(|at| cell(*at))))?;
+        let decimal = Decimal::of(options.decimal, self.header.delimiter);
+        let parts = self.keys.iter().zip(self.key_parts.are_padded()).map(|(&at, is_padded)| {
+            if is_padded { number_of_key(&self.header.names[at], cell(at), decimal) } else { Ok(cell(at).into()) }
+        });
+        let key = self.key_parts.join(&parts.collect::<Result<Vec<_>, _>>()?)?;
         if key.is_empty() {
             let column = listed(self.keys.iter().map(|at| &self.header.names[*at]));
             return Err(format!("{EMPTY_KEY}; fill in the cell of {column}, or remove the row"));
         }
-        let decimal = Decimal::of(options.decimal, self.header.delimiter);
         let mut fields = Vec::new();
         for column in &mut self.columns {
             let text = cell(column.at);

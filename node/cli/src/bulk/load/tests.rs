@@ -77,9 +77,13 @@ fn numbers_in_a_key_are_padded_or_refused() {
     assert_eq!(keys("c,id\nann,9\nann,010\nann,1.5\n", "--key c,id --pad ID=3"), ["ann/009", "ann/010", "ann/001.5"]);
     assert_eq!(keys(r#"{"a":{"n":7},"b":"8"}"#, "--key /a/n,b --pad /a/n=2,b=3"), ["07/008"]);
     assert_eq!(keys(r#"{"Item":{"c":{"S":"ann"},"n":{"N":"7"}}}"#, "--key c,n --pad n=2"), ["ann/07"]);
-    for (cell, part) in [("1000", "more than 3"), ("-1", "sign"), ("1e2", "only digits"), ("", "only digits")] {
+    for (cell, part) in [("1000", "more than 3"), ("-1", "sign"), ("1e2", "only digits"), ("", "not a number")] {
         refused(format!("c,id\nann,{cell}\n"), "--key c,id --pad id=3", part);
     }
+    assert_eq!(keys("c,id\nann,9.0\nbob,10.00\n", "--key id,c --pad id=3"), ["009/ann", "010/bob"]);
+    assert_eq!(keys(r#"{"n":100.50}"#, "--key n --pad n=4"), ["0100.5"]);
+    assert_eq!(keys("c;id\na;1.234\na;1,5\n", "--key c,id --pad id=4 --decimal comma"), ["a/1234", "a/0001.5"]);
+    refused("c;id\nann;1.234\n", "--key c,id --pad id=6", "--decimal");
     refused("c,id\nann,1.5\n", "--key id,c --pad id=3", "fraction");
     refused("c,id\nann,1\n", "--key c --pad id=3", "not among the parts");
     refused("c,id\nann,1\n", "--key c,id --pad id=3,id=4", "two widths");
