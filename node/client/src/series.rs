@@ -18,7 +18,7 @@ pub(crate) struct Series {
 }
 
 impl Series {
-    /// The value of `Idempotency-Series`. The first write has none, because it may be the only one.
+    /// The value of `Idempotency-Series`.
     pub(crate) fn header(&self) -> Option<String> {
         (self.number > 0).then(|| format!("{:x}:{}", self.name, self.number))
     }
@@ -33,8 +33,11 @@ impl IdleSeries {
     pub(crate) fn take(&self, key: Option<Token>) -> Series {
         // The lower bits differ also within a group.
         let pool = key.map_or(POOLS, |token| token.0 % POOLS);
-        let idle = self.0.lock().get_mut(&pool).and_then(Vec::pop);
-        idle.unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number: 0, pool })
+        let mut pools = self.0.lock();
+        // The first write of a pool may be the only one. It stays outside any series, which protects it better in a partition.
+        let number = u32::from(pools.contains_key(&pool));
+        let idle = pools.entry(pool).or_default().pop();
+        idle.unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number, pool })
     }
 
     /// Takes a series back after a write that will not be repeated.
@@ -60,5 +63,6 @@ mod tests {
         assert_eq!(round(), round());
         let [one, other] = [(); 2].map(|()| idle.take(Some(Token(0))));
         assert!(one.name != other.name && one.number == 2, "concurrent writes of a key need a series each");
+        assert!(other.header().is_some(), "the key could not forget this write after its answer");
     }
 }

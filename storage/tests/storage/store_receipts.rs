@@ -213,6 +213,18 @@ fn answered_requests_push_out_no_receipt_that_a_client_still_needs() {
     assert_eq!(heal(&[&a, &b]), ["its first attempt was lost"]);
 }
 
+/// A node freezes with the requests of all callers. The first ones to retry continue in new series.
+#[test]
+fn early_retries_do_not_make_a_key_forget_the_late_ones() {
+    let ([a, ..], clock) = owners();
+    for caller in 1..=Receipts::KEPT as u64 {
+        clock.set(NOW_US + caller * 1_000);
+        write(&a, &key("a"), marked(NOW_US, in_series(caller, 7, put("retried"))));
+        write(&a, &key("a"), in_series(1_000 + caller, 1, put("next")));
+    }
+    assert_eq!(values_of(&held(&a)), ["next"]);
+}
+
 #[test]
 fn a_series_keeps_the_receipt_of_a_request_that_a_node_has_repeated() {
     let ([absent, b, _], _) = owners();

@@ -244,8 +244,12 @@ impl Receipts {
     /// Forgets the receipts that are too old or too many (V12). `settled_us`: every owner has seen what was written before.
     pub(crate) fn forget(&mut self, now_us: u64, settled_us: u64) {
         let is_answered = self.answered();
+        // The receipts that await an owner stay anyway, and have their own limit. If they counted here too, the first clients to
+        // retry after a failover would push out the receipts of those that still wait.
+        let awaits_owner = |receipt: &Receipt| receipt.is_repeated && receipt.at_us > self.settled_us.max(settled_us);
+        let counts = |receipt: &Receipt| !is_answered(receipt) && !awaits_owner(receipt);
         for (chosen_by, horizon) in self.forgotten.iter_mut().enumerate() {
-            let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && !is_answered(receipt));
+            let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && counts(receipt));
             let is_due = |(receipt, later): &(&Receipt, usize)| receipt.may_go(*later, now_us, settled_us);
             let due = own().zip((0..own().count()).rev()).take_while(is_due);
             due.for_each(|(receipt, _)| horizon.raise(receipt.at_us, receipt.dot.counter));

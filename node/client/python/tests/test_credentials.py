@@ -96,12 +96,6 @@ def test_a_watch_that_has_begun_waits_for_a_late_ca(cluster: Cluster) -> None:
         new.attempts.fail(refusal)
 
 
-def test_an_empty_token_file_is_refused_at_the_start(tmp_path: Path) -> None:
-    (file := tmp_path / "token").write_text("\n")
-    with pytest.raises(ValueError, match="no access token"):
-        Client(token_file=str(file))
-
-
 def test_a_replaced_ca_file_decides_whom_the_client_trusts(
     cluster: Cluster, connect: Connect, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -31,6 +31,9 @@ def test_a_key_keeps_its_series_while_other_keys_are_written() -> None:
     assert len(seen) < 2 * len(keys)
 
 
-def test_the_first_write_of_a_series_names_it() -> None:
+def test_a_further_series_of_a_key_is_named_from_its_first_write() -> None:
     """Otherwise the key could never forget it, and it would push out the receipt of a write that is still open."""
-    assert IdleSeries().take(("b", "k")).header().endswith(":1")
+    idle = IdleSeries()
+    first, further = (idle.take(("b", "k")).header() for _ in range(2))
+    assert first is None
+    assert further.endswith(":1")

@@ -34,8 +34,8 @@ class Reloaded(Generic[T]):
         """While a file is being replaced, it can be missing, empty or incomplete. Its last content then stays."""
         known, value = self.loaded
         with contextlib.suppress(OSError, ValueError):
-            if known and (stamp := self.stamp()) != known:
-                if (new := self.load(self.path)) != value:
+            if known and (stamp := self.stamp()) != known and (new := self.load(self.path)):
+                if new != value:
                     self.replaced_at = time.monotonic()
                 self.loaded, value = (stamp, new), new
         return value
@@ -53,10 +53,8 @@ def authorization_of(token: str) -> str | None:
     return f"Bearer {token}" if token else None
 
 
-def authorization_in(file: Path) -> str:
-    if authorization := authorization_of(file.read_text("utf-8-sig")):
-        return authorization
-    raise ValueError(f"there is no access token in {file}")
+def authorization_in(file: Path) -> str | None:
+    return authorization_of(file.read_text("utf-8-sig"))
 
 
 def trusting(ca_file: Path | None) -> ssl.SSLContext:

@@ -17,9 +17,9 @@ class Series(NamedTuple):
     name: str
     number: int
 
-    def header(self) -> str:
+    def header(self) -> str | None:
         """The value of `Idempotency-Series`."""
-        return f"{self.name}:{self.number}"
+        return f"{self.name}:{self.number}" if self.number else None
 
 
 class IdleSeries:
@@ -34,11 +34,13 @@ class IdleSeries:
     def take(self, key: tuple[str, str] | None) -> Series:
         """`key` is `None` for a write of several keys. Such writes share a pool, or a row could meet them all."""
         pool = POOLS if key is None else hash(str(key)) % POOLS
+        # The first write of a pool may be the only one. It stays outside any series, which protects it better in a partition.
+        first_number = 1 if pool in self.pools else 0
         while True:
             try:
                 series = self.pools[pool].pop()
             except IndexError:
-                return Series(os.getpid(), pool, secrets.token_hex(8), 1)
+                return Series(os.getpid(), pool, secrets.token_hex(8), first_number)
             # After a fork, the parent goes on with its series.
             if series.process == os.getpid():
                 return series
