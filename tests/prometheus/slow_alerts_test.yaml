@@ -22,17 +22,21 @@ tests:
       - {series: 'rondo_check_failing{job="a", instance="n1", check="backup_age"}', values: "0x162 1x38"}
       - {series: 'rondo_check_failing{job="a", instance="n2", check="backup_age"}', values: "0x200"}
       - {series: 'rondo_check_failing{job="b", instance="n1", check="backup"}', values: "0x156 1x44"}
-      - {series: 'rondo_check_failing{job="a", instance="n2", check="backup_consistency"}', values: "0x6 1x194"}
     promql_expr_test:
-      - expr: count by (job) (ALERTS{alertname="RondoBackupInconsistent", alertstate="firing"})
-        eval_time: 2h
-        exp_samples: [{labels: '{job="a"}', value: 1}]
       - expr: count by (job) (ALERTS{alertname="RondoBackupFails"})
         eval_time: 28h
         exp_samples: [{labels: '{job="b"}', value: 1}]
       - {expr: 'count(ALERTS{alertname="RondoBackupOld"})', eval_time: 26h, exp_samples: []}
       - expr: count by (job) (ALERTS{alertname="RondoBackupOld"})
         eval_time: 28h
+        exp_samples: [{labels: '{job="a"}', value: 1}]
+  - name: a backup is not consistent
+    interval: 4m
+    input_series:
+      - {series: 'rondo_check_failing{job="a", instance="n2", check="backup_consistency"}', values: "0x2 1x10"}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="RondoBackupInconsistent", alertstate="firing"})
+        eval_time: 40m
         exp_samples: [{labels: '{job="a"}', value: 1}]
   - name: an upgrade was left half-way
     interval: 4m

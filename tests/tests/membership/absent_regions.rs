@@ -94,7 +94,7 @@ fn the_status_and_backups_tell_what_an_absent_region_takes_along() {
     run(&cluster[2], &["backup", folder, "--keep", "1"]).expect(7).says(&["lacks the bucket home"]);
     let listed = run(&cluster[2], &["backup", "ls", folder]).expect(0).text();
     assert!(
-        listed.lines().count() == 4 && listed.contains("whole") && listed.contains("lacks the bucket home"),
+        listed.lines().count() == 4 && listed.contains("intact") && listed.contains("lacks the bucket home"),
         "{listed}"
     );
     heal(&cluster);
