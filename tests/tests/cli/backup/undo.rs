@@ -146,22 +146,23 @@ fn the_commands_of_the_guide_undo_the_incident() {
 }
 
 #[test]
-fn an_undo_passes_a_full_quota_and_changes_no_property() {
+fn an_undo_passes_a_full_quota_and_lifts_no_limit() {
     let (cluster, folder) = single();
-    ["b/1", "b/2", "b/3"].into_iter().for_each(|path| put(&cluster, path, "good"));
-    cluster[0].set_bucket("b", &json!({"quota": 1, "limits": {"requests_per_second": 2}})).expect(200);
+    [("b/kept", "good"), ("b/small", "good"), ("b/large", "too large")]
+        .into_iter()
+        .for_each(|(path, text)| put(&cluster, path, text));
+    cluster[0].set_bucket("b", &json!({"quota": 1, "limits": {"value_bytes": 4}})).expect(200);
     backup(&cluster, &folder, &[]).expect(0);
-    delete(&cluster, "b/1");
-    let refusal = || cluster[0].object("PUT", "b", "2").body("good").send().status;
-    eventually(SOON, "a full bucket", || holds(refusal() == 403, String::new));
+    ["b/small", "b/large"].into_iter().for_each(|path| delete(&cluster, path));
+    let status_of_put = || cluster[0].object("PUT", "b", "kept").body("good").send().status;
+    eventually(SOON, "a full bucket", || holds(status_of_put() == 403, String::new));
 
-    let events = || rondo(["events", "--endpoint", &cluster.endpoints()]).run().expect(0).text();
-    let before = events();
-    restore(&cluster, &folder, &["--bucket", "b", "--missing"]).expect(0);
-    assert_eq!(events(), before, "each change of a bucket is an event");
-    assert!(before.contains("quota"), "{before}");
-    cluster[0].set_bucket("b", &json!({"limits": null})).expect(200);
-    assert_eq!(value(&cluster, "b/1").unwrap(), "good");
+    let undo =
+        || restore(&cluster, &folder, &["--bucket", "b", "--missing"]).expect(1).says(&["1 key is not restored"]);
+    undo();
+    assert_eq!((value(&cluster, "b/small"), value(&cluster, "b/large")), (Some("good".into()), None));
+    assert!(!undo().stderr.contains("is missing"), "the large key still is");
+    assert_eq!(status_of_put(), 403);
 }
 
 #[test]
