@@ -80,7 +80,7 @@ fn what_the_nodes_refuse_ends_a_load_with_its_line_and_what_is_allowed() {
     let ok = file(&directory, "ok.jsonl", line("a", "1"));
     load(&cluster, &ok, "bad bucket", 100).expect(1).says(&["bucket"]);
     let bad_w = ["load", ok.to_str().unwrap(), "--endpoint", &cluster.endpoints(), "--w", "9"];
-    rondo(bad_w).run().expect(1).says(&["Rondo-W", "\"9\"", "1 to 3"]);
+    rondo(bad_w).run().expect(1).says(&["w: \"9\"", "1 to 3"]);
 }
 
 #[test]

@@ -13,8 +13,8 @@ use super::{BUCKETS, Data};
 const FIRST_ITEM: i64 = 1_000;
 /// What each account gets at the beginning of a round.
 const FUNDS: i64 = 20;
-/// What the stock gets at the beginning of a round of jobs.
-pub(super) const STOCK: usize = 190;
+/// What the stock gets at the beginning of a round of jobs. The half of them that names no age must exceed what a key remembers.
+pub(super) const STOCK: usize = 340;
 /// A part of the key of each job.
 const JOB: &str = "-job-";
 

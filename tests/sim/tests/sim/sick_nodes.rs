@@ -17,7 +17,7 @@ pub(crate) fn hung_disk(seed: u64) -> Setup {
 
 #[test]
 fn no_request_fails_and_hardly_any_is_late() {
-    let summary = run_these([first(kinds::sick, 2 * CASES)]);
+    let summary = run_these([first(kinds::sick, 2 * CASES), first(|seed| stutter(seed + 2), 2)]);
     summary.check(&["timed requests", "stalled nodes passed over", "writes handed over"]);
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn delayed_lists(seed: u64) -> Setup {
 
 /// Each sale takes from one stock, which soon forgets it.
 pub(crate) fn busy_stock(seed: u64) -> Setup {
-    let mut setup = contended(seed, &[Data::Jobs], 21);
+    let mut setup = contended(seed, &[Data::Jobs], 36);
     for plan in setup.transactions.iter_mut() {
         (plan.mix.clients, plan.mix.think, plan.mix.timeout) = (3, ms(40), ms(5_000));
     }
