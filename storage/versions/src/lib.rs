@@ -17,8 +17,8 @@
 //! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write,
 //!   and none whose majority was that of another site.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
-//! - **V17** A conditional restore hides no value of a write that races it. This holds even if two owners have each accepted
-//!   one of them, so that the condition has missed the other.
+//! - **V17** A conditional restore ranks below a write that races it, in case two owners have each accepted one of them. In a
+//!   document this decides between the values of a field; an object still wins against any value.
 //!
 //! V10 to V16 are about repeated requests ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
 

@@ -85,6 +85,11 @@ impl Receipt {
         version.name().counter <= self.dot.counter
     }
 
+    /// Whether an absent owner may still hold another attempt of this request (V12).
+    fn awaits_owner(&self, settled_us: u64) -> bool {
+        self.is_repeated && self.at_us > settled_us
+    }
+
     /// Whether the row may forget this receipt. It has `later` ones of the same kind of id. `settled_us`: every owner has seen what
     /// was written before.
     fn may_go(&self, later: usize, now_us: u64, settled_us: u64) -> bool {
@@ -211,14 +216,14 @@ impl Receipts {
 
     /// Whether there is no room for a further repeated request.
     pub(crate) fn is_full(&self) -> bool {
-        self.iter().filter(|it| it.is_repeated && it.at_us > self.settled_us).count() >= Self::REPEATED_MAX
+        self.iter().filter(|it| it.awaits_owner(self.settled_us)).count() >= Self::REPEATED_MAX
     }
 
     /// Makes room for a repeated request in a register, by giving up the oldest one. No absent owner of a register can hold a twin,
     /// so that only makes the row refuse a first attempt which arrives even later.
     pub(crate) fn make_room(&mut self) {
         while self.is_full() {
-            let oldest = self.iter().find(|receipt| receipt.is_repeated && receipt.at_us > self.settled_us);
+            let oldest = self.iter().find(|receipt| receipt.awaits_owner(self.settled_us));
             self.settled_us = oldest.expect("invariant: a full row has repeated requests").at_us;
             self.drop_forgotten(self.answered());
         }
@@ -246,8 +251,7 @@ impl Receipts {
         let is_answered = self.answered();
         // The receipts that await an owner stay anyway, and have their own limit. If they counted here too, the first clients to
         // retry after a failover would push out the receipts of those that still wait.
-        let awaits_owner = |receipt: &Receipt| receipt.is_repeated && receipt.at_us > self.settled_us.max(settled_us);
-        let counts = |receipt: &Receipt| !is_answered(receipt) && !awaits_owner(receipt);
+        let counts = |it: &Receipt| !is_answered(it) && !it.awaits_owner(self.settled_us.max(settled_us));
         for (chosen_by, horizon) in self.forgotten.iter_mut().enumerate() {
             let own = || self.kept.iter().filter(|receipt| chooser(receipt.id) == chosen_by && counts(receipt));
             let is_due = |(receipt, later): &(&Receipt, usize)| receipt.may_go(*later, now_us, settled_us);
@@ -315,8 +319,7 @@ impl Receipts {
             let is_recent = receipt.at_us > horizon.at_us;
             // A request was carried out at owner A, which is away since, and again at B. However many writes follow at B, its
             // receipt must tell A that the value was replaced. Otherwise that comes back as a sibling (V12).
-            let awaits_owner = receipt.is_repeated && receipt.at_us > *settled_us;
-            let stays = is_recent || awaits_owner;
+            let stays = is_recent || receipt.awaits_owner(*settled_us);
             if !stays {
                 horizon.raise(0, receipt.dot.counter);
             }
