@@ -102,10 +102,11 @@ pub(super) fn difference(from: &Bucket, to: &Bucket) -> Map<String, Value> {
     fields
 }
 
-/// The [`difference`] as text.
+/// The [`difference`] as text. The JSON of a bucket leaves out some properties that are not set, so they show only in the other direction.
 pub(super) fn shown(from: &Bucket, to: &Bucket) -> String {
-    let new = json!(to);
-    Vec::from_iter(difference(from, to).keys().map(|name| format!("{name}={}", new[name]))).join(" ").replace('"', "")
+    let (new, mut changed) = (json!(to), difference(from, to));
+    changed.extend(difference(to, from));
+    Vec::from_iter(changed.keys().map(|name| format!("{name}={}", new[name]))).join(" ").replace('"', "")
 }
 
 pub(super) async fn change(nodes: &Nodes<'_>, name: &str, from: &Bucket, to: &Bucket) -> Result<(), Failure> {
@@ -118,6 +119,12 @@ pub(super) async fn change(nodes: &Nodes<'_>, name: &str, from: &Bucket, to: &Bu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_property_that_is_not_set_is_shown_too() {
+        let (plain, limited) = (Bucket::default(), Bucket { quota: NonZeroU64::new(9), ..Bucket::default() });
+        assert_eq!([shown(&plain, &limited), shown(&limited, &plain)], ["quota=9", "quota=null"]);
+    }
 
     #[test]
     fn the_next_restore_puts_back_the_limits_that_an_interrupted_one_has_lifted() {
