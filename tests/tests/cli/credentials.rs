@@ -83,6 +83,8 @@ fn commands_outlast_a_new_token_and_a_new_ca() {
     let _watch = secured.begin(1, "rondo watch settings --after 0 --values --output json");
     let mut load = secured.begin(3, "rondo load - --bucket settings");
     secured.shell.shows("output-2", "held");
+    // The id 0 is too old, so the watch begins with a gap. A write before that would get no event.
+    secured.shell.shows("output-1", "gap");
     secured.arrives(&load, "at first");
 
     secured.administer("rondo token create second --scope read,write >second && head -c 20 second >token");
@@ -101,6 +103,18 @@ fn commands_outlast_a_new_token_and_a_new_ca() {
     load.types("no record\n");
     load.ends_with(1);
     secured.shell.shows("errors-3", "stopped after 4 records");
+}
+
+#[test]
+fn a_lock_that_is_lost_with_its_token_names_the_cause() {
+    let secured = Secured::start();
+    secured.administer("rondo bucket set locks mode=linearizable");
+    let mut lock = secured.begin(0, "rondo lock leader --ttl 20 -- sh -c 'echo held; read line'");
+    secured.shell.shows("output-0", "held");
+    secured.administer("rondo token revoke first");
+    lock.ends_with(7);
+    let errors = secured.shell.file("errors-0");
+    assert!(errors.contains("was lost") && errors.contains("token"), "{errors}");
 }
 
 #[test]

@@ -70,6 +70,7 @@ pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
         Ok(job) => Ok(job.supervise(|| lock.until()).await),
         Err(error) => Err(not_started(&args.command[0], &error)),
     };
+    let cause = lock.renewal_error().map_or_else(|| "it was not renewed in time".into(), |error| error.to_string());
     match end {
         Ok(End::Unkillable | End::LockLost) => lock.abandon(),
         // A lock that cannot be released runs out.
@@ -82,7 +83,9 @@ pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
             signals::interrupt(reach);
             Err(Failure::OfProgram(130, String::new()))
         }
-        End::LockLost => Err(Failure::Unavailable(format!("the lock {name:?} was lost, so the command was ended"))),
+        End::LockLost => {
+            Err(Failure::Unavailable(format!("the lock {name:?} was lost, so the command was ended: {cause}")))
+        }
         End::Unkillable => {
             Err(Failure::Failed(format!("a process of the command cannot be ended, and outlives the lock {name:?}")))
         }

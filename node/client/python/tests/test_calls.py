@@ -300,10 +300,11 @@ def test_a_lock_has_one_holder_and_tells_when_it_is_lost(db, name):
         with pytest.raises(Locked), db.lock(name, wait=0.1):
             pass
         assert first.held
-    with pytest.raises(LockLost), db.lock(name, ttl=10) as second:
+    with pytest.raises(LockLost) as lost, db.lock(name, ttl=10) as second:
         assert second.fence > first.fence and not first.held
         db.put("locks", name, "another holder")
         eventually("the loss", lambda: not second.held)
+    assert isinstance(lost.value.__cause__, ConditionFailed)
     assert db.get("locks", name).value.text == "another holder"
 
 

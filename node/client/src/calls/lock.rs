@@ -39,6 +39,7 @@ pub struct Locking {
 pub struct Lock {
     fence: u64,
     until: watch::Receiver<Instant>,
+    renewal_error: watch::Receiver<Option<Error>>,
     /// Gets a message if the lock is to run out instead.
     stop: oneshot::Sender<()>,
     task: JoinHandle<Result<()>>,
@@ -81,17 +82,18 @@ impl Locking {
         if self.hold > HOLD_MAX {
             return Err(Error::invalid("the time to hold a lock is a day at most"));
         }
-        let until = watch::Sender::new(Instant::now());
-        let mut lease = Lease { of: self, fence: 0, version: Version::default(), taken: None, until };
+        let (until, renewal_error) = (watch::Sender::new(Instant::now()), watch::Sender::new(None));
+        let mut lease = Lease { of: self, fence: 0, version: Version::default(), taken: None, until, renewal_error };
         let mut place = Place::new(lease.client(), &lease.of.bucket, &lease.of.name)?;
         if let Err(error) = lease.wait(&mut place).await {
             place.leave().await;
             return Err(error);
         }
         let (fence, until, (stop, stopped)) = (lease.fence, lease.until.subscribe(), oneshot::channel());
+        let renewal_error = lease.renewal_error.subscribe();
         // A slow queue must not delay the renewals.
         let task = tokio::spawn(async move { join(lease.keep(stopped), place.leave()).await.0 });
-        Ok(Lock { fence, until, stop, task })
+        Ok(Lock { fence, until, renewal_error, stop, task })
     }
 }
 
@@ -118,6 +120,11 @@ impl Lock {
     /// False once another client can have the lock.
     pub fn is_held(&self) -> bool {
         Instant::now() < self.until()
+    }
+
+    /// Why the last renewal failed, if it did. A renewal that is still waiting for its answer does not count.
+    pub fn renewal_error(&self) -> Option<Error> {
+        self.renewal_error.borrow().clone()
     }
 
     /// Waits until the lock is not held any more.
@@ -151,6 +158,7 @@ struct Lease {
     /// When the lock got its fencing number.
     taken: Option<Instant>,
     until: watch::Sender<Instant>,
+    renewal_error: watch::Sender<Option<Error>>,
 }
 
 impl Lease {
@@ -213,6 +221,7 @@ impl Lease {
             }
             self.check()?;
             let renewed = self.write().await;
+            self.renewal_error.send_replace(renewed.as_ref().err().cloned());
             // A lock that its holder has seen lost stays lost.
             self.check()?;
             match renewed {
@@ -242,7 +251,8 @@ impl Lease {
     }
 
     fn lost(&self) -> Error {
-        Error::new(ErrorKind::LockLost, format!("the lock {:?} was lost", self.of.name))
+        let cause = self.renewal_error.borrow().as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        Error::new(ErrorKind::LockLost, format!("the lock {:?} was lost{cause}", self.of.name))
     }
 
     fn interval(&self) -> Duration {

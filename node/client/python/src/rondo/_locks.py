@@ -50,6 +50,7 @@ class Holder:
         self.hold, self.hold_until = hold, -math.inf
         # A write that may have been carried out without this client knowing its version: its attempts and its ttl.
         self.unanswered: tuple[Attempts, int] | None = None
+        self.renewal_error: RondoError | None = None
 
     def take(self, wait: float) -> Plan[None]:
         deadline = time.monotonic() + wait
@@ -103,12 +104,13 @@ class Holder:
         try:
             if self.lock.held:
                 yield from self.write(self.lock._until - time.monotonic(), self.left_to_hold())
-        except RondoError:
-            self.lock._until = 0.0
+        except RondoError as error:
+            self.lock._until, self.renewal_error = 0.0, error
 
     def check(self) -> None:
         if not self.lock.held:
-            raise LockLost(f"the lock {self.name!r} could not be renewed")
+            cause = f": {self.renewal_error}" if self.renewal_error else ""
+            raise LockLost(f"the lock {self.name!r} could not be renewed{cause}") from self.renewal_error
 
     def free(self) -> Plan[None]:
         """Frees the lock, wherever `take` or `renew` was interrupted."""
