@@ -25,6 +25,9 @@ pub(crate) struct Summary {
     /// The exclusive-or of the digests of all pages. `None` if a node has not told one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) digest: Option<u64>,
+    /// Whether a new row has a version that a conditional restore wrote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_restored: bool,
 }
 
 /// An index. Its ids are sorted.
@@ -74,7 +77,7 @@ mod tests {
     #[test]
     fn any_damaged_or_missing_byte_is_found() {
         let buckets = BTreeMap::from([("b".to_owned(), LiveCount { keys: 1, bytes: 2 })]);
-        let summary = Summary { rows: Some(FileInfo::of(b"rows")), buckets, digest: Some(7) };
+        let summary = Summary { rows: Some(FileInfo::of(b"rows")), buckets, digest: Some(7), has_restored: true };
         let index = Index { summary, ids: vec![(1, u64::MAX), (2, 0)] };
         let bytes = index.encode().to_vec();
         assert_eq!(Index::decode("f", &bytes).unwrap(), index);

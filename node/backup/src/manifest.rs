@@ -14,7 +14,9 @@ use crate::name::BackupName;
 use crate::plan::Part;
 
 /// The latest format that this release knows. Only a backup that earlier releases would misread has it.
-pub(crate) const FORMAT: u32 = 4;
+pub(crate) const FORMAT: u32 = 5;
+/// The first format with transactions and with grouped buckets.
+pub(crate) const TRANSACTIONS_FORMAT: u32 = 4;
 /// The first format in which a backup can leave out unchanged partitions.
 pub(crate) const SHARING_FORMAT: u32 = 3;
 /// The formats for a cluster that can still go back to an earlier release: with encryption, and without.
@@ -235,6 +237,6 @@ pub(crate) mod tests {
     #[test]
     fn a_later_format_is_not_called_damage() {
         let later = Manifest { format: FORMAT + 1, ..manifest("2026-12-22T17-05-00Z", None) };
-        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 5, known: 4, .. })));
+        assert!(matches!(Manifest::decode("f", &later.encode()), Err(Error::Newer { found: 6, known: 5, .. })));
     }
 }

@@ -184,7 +184,10 @@ impl BackupWriter {
         }
         // Earlier releases would call rows of groups damaged, and would not say that they may restore half of a transaction.
         let is_new = transactions.is_some() || buckets.keys().any(|name| KeyGroup::applies_to(name));
-        let format = if is_new { manifest::FORMAT } else { format };
+        let format = if is_new { manifest::TRANSACTIONS_FORMAT } else { format };
+        // They would call restored versions damaged too. An increment needs no mark, because it is read together with its base.
+        let has_restored = self.done.lock().values().any(|done| done.summary.has_restored);
+        let format = if has_restored { manifest::FORMAT } else { format };
         let (name, gaps) = (self.name.clone(), definitions.gaps.unwrap_or_default());
         // Otherwise a restore would create them, and they would look empty.
         buckets.retain(|name, _| !gaps.buckets.contains(name));
@@ -218,6 +221,10 @@ impl BackupWriter {
     }
 }
 
+fn has_restored(object: &Object) -> bool {
+    object.siblings.iter().any(|version| version.metadata.is_restored)
+}
+
 impl PartitionWriter {
     /// Adds the rows of the next page.
     pub async fn add(&mut self, page: Page) -> Result<(), Error> {
@@ -237,6 +244,7 @@ impl PartitionWriter {
                     let file = || self.target.writer(&self.path).encrypted(self.encrypted_to.as_ref());
                     let rows = self.rows.get_or_insert_with(|| RowsWriter::new(file()));
                     rows.put(&row, &envelope).await?;
+                    self.index.summary.has_restored |= Object::decode(&envelope).is_ok_and(|it| has_restored(&it));
                     (u64::from_be_bytes(*token), digest)
                 }
             };

@@ -166,6 +166,26 @@ fn an_undo_passes_a_full_quota_and_lifts_no_limit() {
 }
 
 #[test]
+fn only_a_backup_with_restored_versions_is_beyond_earlier_releases() {
+    let (cluster, folder) = single();
+    put(&cluster, "b/k", "good");
+    backup(&cluster, &folder, &[]).expect(0);
+    delete(&cluster, "b/k");
+    restore(&cluster, &folder, &["--bucket", "b", "--missing"]).expect(0);
+    backup(&cluster, &folder, &[]).expect(0);
+    restore(&cluster, &folder, &["--bucket", "b", "--as", "copy"]).expect(0);
+    assert_eq!(value(&cluster, "copy/k").unwrap(), "good");
+    put(&cluster, "b/k", "later");
+    backup(&cluster, &folder, &[]).expect(0);
+
+    let format = |backup: &Value| {
+        let file = fs::read(folder.join(backup["name"].as_str().unwrap()).join("manifest.json")).unwrap();
+        serde_json::from_slice::<Value>(&file).unwrap()["manifest"]["format"].clone()
+    };
+    assert_eq!(Vec::from_iter(listed(&folder).iter().map(format)), [3, 5, 3]);
+}
+
+#[test]
 fn a_backup_that_is_too_late_is_no_silent_success() {
     let (cluster, folder) = single();
     cluster[0].set_bucket("b", &json!({"max_siblings": 9})).expect(200);
