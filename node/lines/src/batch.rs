@@ -342,21 +342,31 @@ fn quoted(list: String) -> String {
     list.split(',').map(str::trim).map(quote).collect::<Vec<_>>().join(",")
 }
 
-/// Checks a line that stores a key, as far as that is possible without a node. Returns the sizes of its values in bytes.
-pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<u64>, LineError> {
+/// A value that [`check_put`] has accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CheckedValue {
+    /// Its size.
+    pub bytes: u64,
+    /// Whether it has expired, so that a node would not store it.
+    pub has_expired: bool,
+}
+
+/// Checks a line that stores a key, as far as that is possible without a node. Returns its values.
+pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<CheckedValue>, LineError> {
     let Some(line) = Line::parse(&Bytes::copy_from_slice(line))? else { return Ok(Vec::new()) };
     Key::new(&line.bucket, &line.key)?;
     line.options()?;
-    let size = |Content { value, expiry, .. }| {
-        if !expiry.has_passed(now_us) {
+    let check = |Content { value, expiry, .. }| {
+        let has_expired = expiry.has_passed(now_us);
+        if !has_expired {
             expiry.lifetime(None, now_us)?;
         }
-        Ok(value.len() as u64)
+        Ok(CheckedValue { bytes: value.len() as u64, has_expired })
     };
     match line.operation(usize::MAX)? {
-        Operation::Put(content) => Ok(vec![size(content)?]),
+        Operation::Put(content) => Ok(vec![check(content)?]),
         Operation::Replace(versions) => {
-            versions.iter().map(|version| version.content(usize::MAX).and_then(size)).collect()
+            versions.iter().map(|version| version.content(usize::MAX).and_then(check)).collect()
         }
         _ => Err(LineError::field("op", &line.op, "put")),
     }
@@ -422,7 +432,9 @@ mod tests {
     fn a_check_reads_every_version() {
         let check =
             |fields: &str| check_put(format!(r#"{{"op":"put","bucket":"b","key":"k",{fields}}}"#).as_bytes(), 5);
-        assert_eq!(check(r#""siblings":[{"text":"é"},{"base64":"/w=="}]"#), Ok(vec![2, 1]));
+        let values = [(2, false), (1, true)].map(|(bytes, has_expired)| CheckedValue { bytes, has_expired });
+        let siblings = r#""siblings":[{"text":"é"},{"base64":"/w==","expires":"1970-01-01T00:00:00.000001Z"}]"#;
+        assert_eq!(check(siblings), Ok(values.into()));
         assert_eq!(check(r#""siblings":[{"text":""},{}]"#), Err(LineError::NoValue));
         assert!(check(r#""text":"","expires":"2999-01-01T00:00:00Z""#).is_err());
         let twice = check(r#""text":"","meta":{},"metadata":{}"#);

@@ -90,6 +90,9 @@ fn a_load_and_a_restore_pass_over_it_and_keep_the_live_value() {
     let versions = ["one", "two"].map(|text| json!({"text": text, "expires": PAST}));
     let several = line("b", "several", json!({"siblings": versions}));
     std::fs::write(&dump, format!("{put}\n{several}\n{{\"end\":true,\"count\":2}}\n")).unwrap();
+    let checked = run(&["load", &dump, "--check"]).says(&["2 expired records would not be stored"]);
+    assert!(checked.text().contains(": 0 records"));
+    assert!(run(&["load", &dump, "--check", "--ttl", "none"]).text().contains(": 2 records"));
     run(&["load", &dump, "--bucket", "empty"]).says(&["2 expired records were not stored"]);
     run(&["load", &dump, "--ttl", "9d"]);
     let loaded = get(node, "b/k");

@@ -37,12 +37,14 @@ use crate::connection::client::{PATIENCE, call};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
 
+const TTL_ADVICE: &str = "--ttl stores them with another TTL, or with none";
+
 pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     let (mut lines, totals) = open(args)?;
     if args.check {
         let totals = check(&mut lines, args)?;
         complete(lines.incomplete(), "nothing was written")?;
-        return show_check(args, totals, &lines.reading());
+        return show_check(args, totals, lines.expired, &lines.reading());
     }
     // Fail before the progress bar appears if no node is reachable.
     call(&args.target.endpoint, Request::get("/livez"), PATIENCE).await?;
@@ -95,11 +97,21 @@ fn complete(why_not: Option<String>, done: &str) -> Result<(), Failure> {
     why_not.map_or(Ok(()), |why| Err(Failure::Failed(format!("{why}, so it is incomplete; {done}"))))
 }
 
-fn show_check(args: &LoadArgs, Totals { records, bytes: size }: Totals, reading: &Reading) -> Result<(), Failure> {
+fn show_check(args: &LoadArgs, all: Totals, expired: Totals, reading: &Reading) -> Result<(), Failure> {
+    let (records, size) = (all.records - expired.records, all.bytes - expired.bytes);
+    if expired.records > 0 {
+        let records = counted(expired.records, "expired record", "expired records");
+        say(&format!("warning: {records} would not be stored; {TTL_ADVICE}"));
+    }
     let file = args.file.display().to_string();
     let words =
         format!("{file}: {records} ({}) can be loaded", bytes(size), records = counted(records, "record", "records"));
-    report(args, reading, &words, json!({ "file": file, "records": records, "bytes": size }))
+    report(
+        args,
+        reading,
+        &words,
+        json!({ "file": file, "records": records, "bytes": size, "expired": expired.records }),
+    )
 }
 
 fn show(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
@@ -114,7 +126,7 @@ fn show(args: &LoadArgs, summary: &Summary) -> Result<(), Failure> {
     });
     if summary.expired.records > 0 {
         let records = counted(summary.expired.records, "expired record was", "expired records were");
-        say(&format!("warning: {records} not stored; --ttl stores them with another TTL, or with none"));
+        say(&format!("warning: {records} not stored; {TTL_ADVICE}"));
     }
     report(args, &summary.reading, &in_words(summary, &args.file, args.read.bucket.as_deref()), fields)
 }

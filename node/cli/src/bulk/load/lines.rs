@@ -29,6 +29,13 @@ pub(crate) struct Totals {
     pub(crate) bytes: u64,
 }
 
+impl Totals {
+    pub(super) fn add(&mut self, record: &Record) {
+        self.records += 1;
+        self.bytes += record.bytes;
+    }
+}
+
 /// An invalid line: what is wrong with it, and what is allowed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{file}:{line}: {what}{}", .record.map(|number| format!(" (record {number})")).unwrap_or_default())]
@@ -57,6 +64,8 @@ pub(crate) struct Lines {
     count: u64,
     line: u64,
     key_hashes: HashSet<u64>,
+    /// The part of the checked records that has expired.
+    pub(super) expired: Totals,
 }
 
 impl Lines {
@@ -68,7 +77,8 @@ impl Lines {
         let recording = Recording::default();
         let reader = Reader::open(recording.of(text), &options);
         let reader = reader.unwrap_or_else(|why| Reader::Stopped(Some(why), Format::Json));
-        Self { name: name.into(), options, reader, recording, count: 0, line: 0, key_hashes: HashSet::new() }
+        let (key_hashes, expired) = Default::default();
+        Self { name: name.into(), options, reader, recording, count: 0, line: 0, key_hashes, expired }
     }
 
     /// Reads lines that Rondo has written. `bucket` replaces the buckets in them.
@@ -108,11 +118,13 @@ impl Lines {
     /// Reads to the end and checks every record. The error names the first line for each cause.
     pub(crate) fn check(&mut self) -> Result<Totals, Failure> {
         let (mut totals, mut bad, mut named) = (Totals::default(), 0usize, Vec::<BadLine>::new());
-        for line in self {
+        while let Some(line) = self.next() {
             match line {
                 Ok(record) => {
-                    totals.records += 1;
-                    totals.bytes += record.bytes;
+                    totals.add(&record);
+                    if record.has_expired {
+                        self.expired.add(&record);
+                    }
                 }
                 Err(error) => {
                     bad += 1;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use jiff::Timestamp;
 use rondo_api::{ValueForm, rfc3339};
-use rondo_lines::batch::check_put;
+use rondo_lines::batch::{CheckedValue, check_put};
 use rondo_storage::Key;
 
 use super::arguments::{Format, ReadOptions};
@@ -50,6 +50,8 @@ pub(crate) struct Record {
     /// Size of the value, or of all versions, in bytes.
     pub(crate) bytes: u64,
     pub(crate) kind: RecordKind,
+    /// Whether all its values have expired, by the clock of this machine.
+    pub(crate) has_expired: bool,
 }
 
 /// How a record is stored.
@@ -80,22 +82,27 @@ impl Entry {
         if let Some(ttl) = options.ttl {
             replace_expiry(&mut content, ttl)?;
         }
-        let (kind, bucket, sizes, value) = match (&mut content[..], &named) {
-            ([("value", json)], None) => (RecordKind::Value, None, vec![json.len() as u64], std::mem::take(json)),
+        let (kind, bucket, values, value) = match (&mut content[..], &named) {
+            ([("value", json)], None) => {
+                let value = CheckedValue { bytes: json.len() as u64, has_expired: false };
+                (RecordKind::Value, None, vec![value], std::mem::take(json))
+            }
             _ => {
                 let names = [("op", "put"), ("bucket", bucket), ("key", &key)].map(|(name, text)| (name, quoted(text)));
                 // In valid JSON, a line end is white space. In a batch, it would end the operation.
                 let operation = object(names.into_iter().chain(content)).replace('\n', " ");
                 let now_us = Timestamp::now().as_microsecond().try_into().unwrap_or_default();
-                let sizes = check_put(operation.as_bytes(), now_us).map_err(|error| error.to_string())?;
-                (RecordKind::Operation, Some(bucket.into()), sizes, operation)
+                let values = check_put(operation.as_bytes(), now_us).map_err(|error| error.to_string())?;
+                (RecordKind::Operation, Some(bucket.into()), values, operation)
             }
         };
         let max = options.value_bytes_max;
-        if let Some(size) = sizes.iter().find(|size| **size > max) {
+        let sizes = values.iter().map(|value| value.bytes);
+        if let Some(size) = sizes.clone().find(|size| *size > max) {
             return Err(format!("the value has {size} bytes: at most {max} are allowed (--value-bytes-max)"));
         }
-        Ok(Record { line, bucket, key, value: value.into(), bytes: sizes.iter().sum(), kind })
+        let has_expired = !values.is_empty() && values.iter().all(|value| value.has_expired);
+        Ok(Record { line, bucket, key, value: value.into(), bytes: sizes.sum(), kind, has_expired })
     }
 }
 

@@ -86,13 +86,6 @@ enum Stored {
     Expired,
 }
 
-impl Totals {
-    fn add(&mut self, record: &Record) {
-        self.records += 1;
-        self.bytes += record.bytes;
-    }
-}
-
 impl Summary {
     /// All records that were sent.
     pub(crate) fn sent(&self) -> Totals {
