@@ -52,7 +52,7 @@ pub(crate) async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     // Only now are the limits lifted that would slow down the reads.
     compare::announce_overwrites(&selection, &mut plan, &nodes).await;
     let written = write::all(&selection, &plan, &nodes).await;
-    let mut problems = finish_buckets(&plan, &nodes).await;
+    let mut problems = finish_buckets(&plan, &nodes, &args.target.endpoint).await;
     let written = written.map_err(|failure| {
         problems.iter().for_each(|problem| say(problem));
         Failure::Failed(format!("{}\nthe restore is incomplete; run it again", failure.message()))
@@ -87,11 +87,16 @@ async fn prepare_buckets(plan: &mut Plan, nodes: &Nodes<'_>) {
 }
 
 /// Puts back the limits that were lifted. Returns what has failed.
-async fn finish_buckets(plan: &Plan, nodes: &Nodes<'_>) -> Vec<String> {
+async fn finish_buckets(plan: &Plan, nodes: &Nodes<'_>, endpoints: &[Endpoint]) -> Vec<String> {
     let mut problems = Vec::new();
-    for bucket in plan.buckets.values().filter(|bucket| bucket.obstacle().is_none()) {
+    let is_lifted =
+        |bucket: &&BucketPlan| bucket.obstacle().is_none() && bucket.properties.during != bucket.properties.after;
+    for bucket in plan.buckets.values().filter(is_lifted) {
         let (name, properties) = (&bucket.name, &bucket.properties);
-        if let Err(failure) = properties::change(nodes, name, &properties.during, &properties.after).await {
+        // If the current limits cannot be read, the saved ones are better than none.
+        let current = properties::current(endpoints, name).await;
+        let after = current.map_or_else(|_| properties.after.clone(), |current| properties.at_the_end(&current));
+        if let Err(failure) = properties::change(nodes, name, &properties.during, &after).await {
             problems
                 .push(format!("bucket {name} lacks its limits until the restore is run again: {}", failure.message()));
         }

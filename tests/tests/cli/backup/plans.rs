@@ -139,6 +139,17 @@ fn a_bucket_above_its_quota_is_restored_whole_and_keeps_the_quota() {
 }
 
 #[test]
+fn a_w_above_the_number_of_replicas_is_lowered_with_a_warning() {
+    let (cluster, folder) = single();
+    put(&cluster, "b/k", "v");
+    backup(&cluster, &folder, &[]).expect(0);
+    let run = |w| restore(&cluster, &folder, &["--bucket", "b", "--as", "copy", "--w", w]).expect(0);
+    run("7").says(&["bucket copy has fewer than 7 replicas, so --w all is used"]);
+    assert_eq!(value(&cluster, "copy/k").unwrap(), "v");
+    assert!(!run("1").stderr.contains("--w"));
+}
+
+#[test]
 fn lines_above_the_rate_of_a_bucket_are_repeated_and_written_once() {
     let (cluster, folder) = single();
     fill(&cluster[0], "b", 30, 1);

@@ -279,6 +279,11 @@ impl<'a> Planner<'a> {
         plan.is_lost = self.listed.buckets.iter().any(|bucket| bucket.name == plan.name && bucket.lost);
         plan.policy = Policy::of_bucket(self.args, plan.is_lost, after.is_linearizable());
         (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after, &plan.policy), holds_keys, properties);
+        if let (Some(asked), Writing::Eventual(w)) = (self.w, plan.writing)
+            && asked != w
+        {
+            say(&format!("warning: bucket {} has fewer than {asked} replicas, so --w {w} is used", plan.name));
+        }
         if Policy::chosen(self.args).is_some() && plan.content.keys > 0 {
             self.check_policy(plan).await
         } else {

@@ -3,11 +3,12 @@
 use std::num::NonZeroU64;
 
 use http::Method;
-use rondo_client::encoded;
+use rondo_client::{Endpoint, encoded};
 use rondo_coordinator::{Bucket, ConsistencyLevel, TrafficLimits};
 use serde_json::{Map, Value, json};
 
 use crate::bulk::nodes::Nodes;
+use crate::catalogue::buckets::Buckets;
 use crate::terminal::failure::Failure;
 
 /// A limit that is lifted. The odd number shows the next restore that one was interrupted.
@@ -70,6 +71,22 @@ impl Properties {
             self.during = lifted(&self.saved);
         }
     }
+
+    /// The properties with which the restore ends. A limit that an operator has set meanwhile stays as it is in `current`.
+    pub(super) fn at_the_end(&self, current: &Bucket) -> Bucket {
+        let limits = TrafficLimits {
+            requests_per_second: self.final_limit(current, |bucket| bucket.limits.requests_per_second),
+            bytes_per_second: self.final_limit(current, |bucket| bucket.limits.bytes_per_second),
+            value_bytes: self.final_limit(current, |bucket| bucket.limits.value_bytes),
+        };
+        Bucket { limits, max_siblings: self.final_limit(current, |bucket| bucket.max_siblings), ..self.after.clone() }
+    }
+
+    fn final_limit<T: PartialEq>(&self, current: &Bucket, limit: impl Fn(&Bucket) -> T) -> T {
+        // A node that lags behind still shows the limit from before the restore.
+        let is_untouched = [&self.before, &self.during].into_iter().any(|known| limit(known) == limit(current));
+        limit(if is_untouched { &self.after } else { current })
+    }
 }
 
 fn lifted(bucket: &Bucket) -> Bucket {
@@ -109,6 +126,12 @@ pub(super) fn shown(from: &Bucket, to: &Bucket) -> String {
     Vec::from_iter(changed.keys().map(|name| format!("{name}={}", new[name]))).join(" ").replace('"', "")
 }
 
+/// Reads the properties that a bucket has now.
+pub(super) async fn current(endpoints: &[Endpoint], name: &str) -> Result<Bucket, Failure> {
+    let listed = Buckets::read(endpoints).await?;
+    parse(listed.properties(name), &parse(&listed.defaults, &Bucket::default())?)
+}
+
 pub(super) async fn change(nodes: &Nodes<'_>, name: &str, from: &Bucket, to: &Bucket) -> Result<(), Failure> {
     if from == to {
         return Ok(());
@@ -124,6 +147,21 @@ mod tests {
     fn a_property_that_is_not_set_is_shown_too() {
         let (plain, limited) = (Bucket::default(), Bucket { quota: NonZeroU64::new(9), ..Bucket::default() });
         assert_eq!([shown(&plain, &limited), shown(&limited, &plain)], ["quota=9", "quota=null"]);
+    }
+
+    #[test]
+    fn a_limit_that_is_set_during_a_restore_stays() {
+        let changed = |bucket: &Bucket, fields: Value| parse(fields.as_object().unwrap(), bucket).unwrap();
+        let defaults = Bucket::default();
+        let saved = changed(&defaults, json!({"max_siblings": 2, "limits": {"value_bytes": 9, "bytes_per_second": 5}}));
+        let mut properties = Properties::choose(saved.clone(), defaults.clone(), &defaults);
+        properties.lift_limits();
+        assert_eq!(properties.at_the_end(&properties.during), saved);
+        assert_eq!(properties.at_the_end(&defaults), saved, "as seen by a node that lags behind");
+        for fields in [json!({"max_siblings": 3}), json!({"limits": {"bytes_per_second": 7}})] {
+            let current = changed(&properties.during, fields.clone());
+            assert_eq!(properties.at_the_end(&current), changed(&saved, fields));
+        }
     }
 
     #[test]
