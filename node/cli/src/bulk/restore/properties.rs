@@ -26,20 +26,22 @@ pub(super) struct Properties {
 impl Properties {
     /// A bucket gets the saved properties unless it has its own. Registers stay registers in any case.
     pub(super) fn choose(saved: Bucket, before: Bucket, defaults: &Bucket) -> Self {
-        let after = if before == *defaults || before == lifted(&saved) {
+        let own = without_lifted(&before, &saved);
+        let after = if own == *defaults {
             saved.clone()
-        } else if saved.is_linearizable() && !before.is_linearizable() {
-            let n = if before.n == defaults.n { saved.n } else { before.n };
-            let limits = if before.limits.are_set() { before.limits } else { saved.limits };
-            let indexes = if before.indexes.is_empty() { &saved.indexes } else { &before.indexes }.clone();
-            let keep_changes = before.keep_changes.or(saved.keep_changes);
-            let strict = if before.strict == defaults.strict { saved.strict } else { before.strict };
-            let (ttl, quota) = (before.ttl.or(saved.ttl), before.quota.or(saved.quota));
+        } else if saved.is_linearizable() && !own.is_linearizable() {
+            let n = if own.n == defaults.n { saved.n } else { own.n };
+            let limits = if own.limits.are_set() { own.limits } else { saved.limits };
+            let indexes = if own.indexes.is_empty() { &saved.indexes } else { &own.indexes }.clone();
+            let keep_changes = own.keep_changes.or(saved.keep_changes);
+            let strict = if own.strict == defaults.strict { saved.strict } else { own.strict };
+            let (ttl, quota) = (own.ttl.or(saved.ttl), own.quota.or(saved.quota));
             Bucket { n, limits, quota, strict, indexes, ttl, keep_changes, ..saved.clone() }
         } else {
-            before.clone()
+            own.clone()
         };
-        let during = if before == lifted(&saved) { before.clone() } else { after.clone() };
+        // Limits that are still lifted stay so until the end.
+        let during = if after == own { before.clone() } else { after.clone() };
         Self { saved, before, during, after }
     }
 
@@ -50,9 +52,7 @@ impl Properties {
 
     /// Leaves the bucket as it is, except for the limits that an interrupted restore has lifted.
     pub(super) fn keep_own(&mut self) {
-        if self.before != lifted(&self.saved) {
-            self.keep();
-        }
+        (self.during, self.after) = (self.before.clone(), without_lifted(&self.before, &self.saved));
     }
 
     /// The R with which keys are compared in the plan. `None` in a linearizable bucket.
@@ -72,8 +72,12 @@ impl Properties {
         }
     }
 
-    /// The properties with which the restore ends. A limit that an operator has set meanwhile stays as it is in `current`.
+    /// The properties with which the restore ends. A limit that an operator has changed meanwhile stays as it is in `current`.
     pub(super) fn at_the_end(&self, current: &Bucket) -> Bucket {
+        // A node that lags behind still shows the properties from before the restore.
+        if *current == self.before {
+            return self.after.clone();
+        }
         let limits = TrafficLimits {
             requests_per_second: self.final_limit(current, |bucket| bucket.limits.requests_per_second),
             bytes_per_second: self.final_limit(current, |bucket| bucket.limits.bytes_per_second),
@@ -83,15 +87,30 @@ impl Properties {
     }
 
     fn final_limit<T: PartialEq>(&self, current: &Bucket, limit: impl Fn(&Bucket) -> T) -> T {
-        // A node that lags behind still shows the limit from before the restore.
-        let is_untouched = [&self.before, &self.during].into_iter().any(|known| limit(known) == limit(current));
-        limit(if is_untouched { &self.after } else { current })
+        limit(if limit(current) == limit(&self.during) { &self.after } else { current })
     }
 }
 
 fn lifted(bucket: &Bucket) -> Bucket {
     let limits = TrafficLimits { requests_per_second: LIFTED, bytes_per_second: LIFTED, value_bytes: LIFTED };
     let max_siblings = if bucket.is_linearizable() { bucket.max_siblings } else { Bucket::SIBLINGS_MAX };
+    Bucket { limits, max_siblings, ..bucket.clone() }
+}
+
+/// Replaces each limit that an interrupted restore has left lifted with the saved one.
+fn without_lifted(bucket: &Bucket, saved: &Bucket) -> Bucket {
+    let own = |limit: fn(TrafficLimits) -> Option<NonZeroU64>| match limit(bucket.limits) {
+        LIFTED => limit(saved.limits),
+        other => other,
+    };
+    let limits = TrafficLimits {
+        requests_per_second: own(|limits| limits.requests_per_second),
+        bytes_per_second: own(|limits| limits.bytes_per_second),
+        value_bytes: own(|limits| limits.value_bytes),
+    };
+    // An operator can choose the highest `max_siblings` too, so it counts as lifted only together with another limit.
+    let are_siblings_lifted = limits != bucket.limits && bucket.max_siblings == Bucket::SIBLINGS_MAX;
+    let max_siblings = if are_siblings_lifted { saved.max_siblings } else { bucket.max_siblings };
     Bucket { limits, max_siblings, ..bucket.clone() }
 }
 
@@ -158,7 +177,8 @@ mod tests {
         properties.lift_limits();
         assert_eq!(properties.at_the_end(&properties.during), saved);
         assert_eq!(properties.at_the_end(&defaults), saved, "as seen by a node that lags behind");
-        for fields in [json!({"max_siblings": 3}), json!({"limits": {"bytes_per_second": 7}})] {
+        for fields in [json!({"max_siblings": 3}), json!({"limits": {"bytes_per_second": 7}}), json!({"limits": null})]
+        {
             let current = changed(&properties.during, fields.clone());
             assert_eq!(properties.at_the_end(&current), changed(&saved, fields));
         }
@@ -176,8 +196,13 @@ mod tests {
             first.lift_limits();
             let left = defaults.changed(&difference(&first.before, &first.during)).unwrap();
             assert_ne!(left, saved);
-            let next = Properties::choose(saved.clone(), left.clone(), &defaults);
-            assert_eq!(left.changed(&difference(&next.during, &next.after)).unwrap(), saved);
+            for meanwhile in [json!({}), json!({"quota": 5}), json!({"limits": {"requests_per_second": 7}})] {
+                let [left, expected] = [&left, &saved].map(|it| it.changed(meanwhile.as_object().unwrap()).unwrap());
+                let mut next = Properties::choose(saved.clone(), left.clone(), &defaults);
+                assert_eq!((&next.during, next.at_the_end(&left)), (&left, expected.clone()));
+                next.keep_own();
+                assert_eq!(left.changed(&difference(&next.during, &next.after)).unwrap(), expected);
+            }
         }
     }
 }
