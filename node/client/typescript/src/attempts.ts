@@ -220,6 +220,8 @@ export class Attempts {
       return await unlessLate(this.#nodes.authorization(), this.#nodes.timeoutMs, this.#options.signal);
     } catch (cause) {
       this.#throwIfAborted();
+      // A token file can be missing for a moment while it is rotated. A new call fails, because the user may have logged out.
+      if (this.#authorization) return this.#authorization;
       throw new RondoError(`cannot get the access token: ${cause}`, { maybeApplied: this.maybeApplied, cause });
     }
   }

@@ -1,8 +1,8 @@
 // What is particular to this client. The scenarios that all clients share are in tests/tests/client/table.
 
 import assert from "node:assert/strict";
-import { getEventListeners } from "node:events";
-import { createServer } from "node:http";
+import { getEventListeners, once } from "node:events";
+import { connect, createServer } from "node:net";
 import { test } from "node:test";
 import { Client } from "rondo-client";
 import { bucket, collect, db, faulty, hang, lose } from "./support.js";
@@ -81,11 +81,14 @@ test("only the open lines of a batch are retried, each in its place", async () =
   assert.deepEqual(sent[1].body.split("\n"), ['{"end":true}', sent[0].body.split("\n")[1]]);
 });
 
-test("an error says whether the write may have been applied", async () => {
+test("an error says whether the write may have been applied", async (t) => {
   const server = createServer();
   await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
-  const closed = `http://127.0.0.1:${server.address().port}`;
-  await new Promise((resolve) => server.close(resolve));
+  // The local port of an open connection refuses others, and no test can listen on it meanwhile.
+  const connection = connect(server.address().port, "127.0.0.1");
+  await once(connection, "connect");
+  t.after(() => connection.end(() => server.close()));
+  const closed = `http://127.0.0.1:${connection.localPort}`;
   const refused = new Client(closed, { timeoutMs: 3000, fetch: (url, init) => fetch(url, { ...init, signal: null }) });
   const silent = faulty((_, __, init) => hang(init), { timeoutMs: 100 }).client;
   const page = (status) => faulty(() => new Response("", { status, headers: { "content-type": "text/html" } })).client;
@@ -165,6 +168,19 @@ test("a watch that has begun waits a few seconds for a token that is replaced la
   const { client, sent } = faulty(answer, { token: () => "same" });
   await assert.rejects(collect(client.watch("b")), { name: "RondoError", message: /401/ });
   assert.equal(sent.length, 7);
+});
+
+test("a running watch outlasts a missing token file, but a new call fails", async () => {
+  const tokens = ["old", undefined, "new"];
+  const token = () => tokens.shift() ?? Promise.reject(new Error("no such file"));
+  const answer = (_, number) => {
+    if (number === 2) return new Response(null, { status: 401 });
+    return new Response(number === 1 ? "event: put\n\n" : 'id: 6\nevent: put\ndata: {"key":"k"}\n\n');
+  };
+  const { client, sent } = faulty(answer, { token });
+  for await (const event of client.watch("b")) if (event.key === "k") break;
+  assert.deepEqual(sent.map(header("authorization")), ["Bearer old", "Bearer old", "Bearer new"]);
+  await assert.rejects(client.get("b", "k"), { name: "RondoError", message: /no such file/ });
 });
 
 test("a watch leaves a silent node, and resumes with the latest place", async () => {
