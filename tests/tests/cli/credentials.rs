@@ -97,7 +97,12 @@ fn commands_outlast_a_new_token_and_a_new_ca() {
     secured.administer("rondo lock leader -- true");
 
     secured.restart_with_new_ca();
-    assert!(secured.shell.shows("errors-0", "no changes arrive").contains("certificate"));
+    // The first report can be from the time when the node was down. The next one comes 30 s later.
+    eventually(2 * SOON, "a report of the certificate", || {
+        let errors = secured.shell.file("errors-0");
+        let is_report = |line: &str| line.contains("no changes arrive") && line.contains("certificate");
+        holds(errors.lines().any(is_report), || errors.clone())
+    });
     secured.administer("cp $NODE/ca.pem ca.pem");
     secured.arrives(&load, "with the new CA");
     load.types("no record\n");
@@ -106,15 +111,19 @@ fn commands_outlast_a_new_token_and_a_new_ca() {
 }
 
 #[test]
-fn a_lock_that_is_lost_with_its_token_names_the_cause() {
+fn a_lock_that_is_lost_names_the_cause() {
     let secured = Secured::start();
     secured.administer("rondo bucket set locks mode=linearizable");
-    let mut lock = secured.begin(0, "rondo lock leader --ttl 20 -- sh -c 'echo held; read line'");
-    secured.shell.shows("output-0", "held");
-    secured.administer("rondo token revoke first");
-    lock.ends_with(7);
-    let errors = secured.shell.file("errors-0");
-    assert!(errors.contains("was lost") && errors.contains("token"), "{errors}");
+    for (name, mishap, cause) in
+        [("one", "del locks/one", "changed or deleted"), ("other", "token revoke first", "token")]
+    {
+        let mut lock = secured.begin(0, &format!("rondo lock {name} --ttl 30 -- sh -c 'echo held; read line'"));
+        secured.shell.shows("output-0", "held");
+        secured.administer(&format!("rondo {mishap}"));
+        lock.ends_with(7);
+        let errors = secured.shell.file("errors-0");
+        assert!(errors.contains("was lost") && errors.contains(cause), "{errors}");
+    }
 }
 
 #[test]

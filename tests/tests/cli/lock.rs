@@ -72,7 +72,6 @@ fn the_job_ends_when_its_lock_is_taken_away() {
     let mut holder = stubborn(&shell, "taken");
     shell.run("rondo put locks/taken another");
     holder.ends_with(7);
-    shell.shows("errors-0", "another process has the lock");
     has_ended(&shell).unwrap();
     assert_eq!((&*shell.file("output-0"), &*shell.run("rondo get locks/taken")), ("begun\nasked\n", "another"));
 }

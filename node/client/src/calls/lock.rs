@@ -220,7 +220,10 @@ impl Lease {
                 break stop;
             }
             self.check()?;
-            let renewed = self.write().await;
+            let renewed = self.write().await.map_err(|error| match error.kind() {
+                ErrorKind::Locked => Error::new(ErrorKind::LockLost, "its key was changed or deleted"),
+                _ => error,
+            });
             self.renewal_error.send_replace(renewed.as_ref().err().cloned());
             // A lock that its holder has seen lost stays lost.
             self.check()?;
