@@ -13,7 +13,7 @@ mod locks;
 mod numbers;
 mod odd_items;
 mod options;
-mod proxy;
+pub(crate) mod proxy;
 mod queries;
 mod routing;
 mod series;

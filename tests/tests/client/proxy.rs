@@ -8,32 +8,32 @@ use rondo_tests::Node;
 
 /// A request, with its head in the letter case in which it came.
 #[derive(Clone, Debug)]
-pub(super) struct Sent {
-    pub(super) head: String,
-    pub(super) body: Vec<u8>,
+pub(crate) struct Sent {
+    pub(crate) head: String,
+    pub(crate) body: Vec<u8>,
 }
 
 impl Sent {
-    pub(super) fn is_read(&self) -> bool {
+    pub(crate) fn is_read(&self) -> bool {
         self.head.starts_with("GET ")
     }
 
     /// The path, without the query.
-    pub(super) fn path(&self) -> &str {
+    pub(crate) fn path(&self) -> &str {
         self.head.split([' ', '?']).nth(1).unwrap()
     }
 
-    pub(super) fn with_path(&self, path: &str) -> Self {
+    pub(crate) fn with_path(&self, path: &str) -> Self {
         Self { head: self.head.replacen(self.path(), path, 1), body: self.body.clone() }
     }
 
-    pub(super) fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
         fields.find(|(found, _)| found.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 
     /// Returns the node's response.
-    pub(super) fn forward(&self, node: &Node) -> Vec<u8> {
+    pub(crate) fn forward(&self, node: &Node) -> Vec<u8> {
         let (mut stream, mut response) = (TcpStream::connect(node.client_addr()).unwrap(), Vec::new());
         let head = self.head.replace("connection: keep-alive\r\n", "").replace("Connection: keep-alive\r\n", "");
         stream.write_all(&[head.as_bytes(), b"connection: close\r\n\r\n", &self.body].concat()).unwrap();
@@ -55,16 +55,16 @@ impl Sent {
 }
 
 /// An error page. `head` is a status, and perhaps headers.
-pub(super) fn page(head: &str) -> Vec<u8> {
+pub(crate) fn page(head: &str) -> Vec<u8> {
     format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: 6\r\n\r\n<html>").into()
 }
 
 /// A proxy that runs while `test` does. That gets its URL, and returns with the requests so far.
-pub(super) fn with_proxy<T>(answer: impl Fn(&Sent) -> Vec<u8> + Sync, test: impl FnOnce(&str) -> T) -> (T, Vec<Sent>) {
+pub(crate) fn with_proxy<T>(answer: impl Fn(&Sent) -> Vec<u8> + Sync, test: impl FnOnce(&str) -> T) -> (T, Vec<Sent>) {
     with_proxy_at(SocketAddr::from(([127, 0, 0, 1], 0)), answer, test)
 }
 
-pub(super) fn with_proxy_at<T>(
+pub(crate) fn with_proxy_at<T>(
     address: SocketAddr,
     answer: impl Fn(&Sent) -> Vec<u8> + Sync,
     test: impl FnOnce(&str) -> T,

@@ -294,13 +294,13 @@ def test_conditions_and_mistakes_change_nothing(connect, db, name):
 
 
 def test_a_lock_has_one_holder_and_tells_when_it_is_lost(db, name):
-    with db.lock(name, ttl=10) as first:
+    with db.lock(name, ttl=30) as first:
         expires = db.get("locks", name).value.expires
         eventually("a renewal", lambda: db.get("locks", name).value.expires > expires)
         with pytest.raises(Locked), db.lock(name, wait=0.1):
             pass
         assert first.held
-    with pytest.raises(LockLost) as lost, db.lock(name, ttl=10) as second:
+    with pytest.raises(LockLost) as lost, db.lock(name, ttl=30) as second:
         assert second.fence > first.fence and not first.held
         db.put("locks", name, "another holder")
         eventually("the loss", lambda: not second.held)

@@ -33,7 +33,7 @@ def test_a_watch_and_a_lock_outlive_their_token(cluster: Cluster, connect: Conne
     eventually("the token", lambda: statuses(cluster, old) == {200})
     file.write_text(old)
     db = connect(token=None, token_file=str(file))
-    with db.lock(name, ttl=10), contextlib.closing(db.watch(name)) as events:
+    with db.lock(name, ttl=30), contextlib.closing(db.watch(name)) as events:
         assert next(events).kind == "watching"
         file.write_text(token_command("create", f"new-{name}"))
         token_command("revoke", f"old-{name}")

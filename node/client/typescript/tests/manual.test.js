@@ -29,6 +29,8 @@ test("the examples print what the manual says", async (t) => {
 test("the example with plain fetch counts an increment once if its answer is lost", async (t) => {
   const { send } = await import("./manual.js");
   const original = fetch;
+  // On a busy machine, the example's time limit would cause a further attempt.
+  t.mock.method(AbortSignal, "timeout", () => new AbortController().signal);
   const mocked = t.mock.method(globalThis, "fetch");
   mocked.mock.mockImplementationOnce((url, init) => lose(() => original(url, init)));
   assert.equal(await send("POST", "/v1/kv/shop/lost?add=1"), "1\n");

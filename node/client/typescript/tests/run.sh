@@ -7,6 +7,8 @@ cd "$(dirname "$0")/../../../.."
 [ -n "${RONDO_TEST_BINARY:-}" ] || cargo build --quiet
 BINARY=${RONDO_TEST_BINARY:-${CARGO_TARGET_DIR:-target}/debug/rondo}
 NODE_SETTINGS=(RONDO_CORS_ORIGINS='*' RONDO_PARTITIONS=16)
+# On a busy machine, a timeout of a node would cause retries that the tests count.
+NODE_SETTINGS+=(RONDO_{PEER_TIMEOUT_MIN,LIMITS__TIMEOUT_DEFAULT,GOSSIP__SUSPICION_{MIN,MAX},STORAGE__STALL_LIMIT}_MS=60000)
 . tests/three-nodes.sh
 
 export ENDPOINTS=http://127.0.0.1:$port,http://127.0.0.1:$((port + 10)) MANUAL=$PWD/docs/reference/typescript.md

@@ -1,12 +1,12 @@
 //! A backup is consistent by default (B9), and no restore brings back half of a transaction without saying so (B8).
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 
-use rustix::process::Signal;
-
 use super::*;
 use crate::api::transactions::{line, results, transaction, transfer};
+use crate::client::proxy::{Sent, with_proxy};
 
 const WHOLE: &str = "is consistent";
 const HALF: &str = "half of a transaction";
@@ -76,7 +76,9 @@ fn beside_transfers(nodes: &[Node], work: impl FnOnce()) {
         for node in nodes {
             scope.spawn(move || {
                 for turn in (0..).take_while(|_| !stopped.load(Ordering::Relaxed)) {
-                    results(transaction(node, &transfer(&account(turn), &account(turn + 5), 1 + turn as i64)));
+                    // Accounts may be overdrawn, because the number of transfers depends on how long the work takes.
+                    let add = |number, amount: i64| line("add", &account(number), json!({"add": amount}));
+                    results(transaction(node, &[add(turn, -1 - turn as i64), add(turn + 5, 1 + turn as i64)]));
                 }
             });
         }
@@ -91,7 +93,8 @@ fn total(cluster: &Cluster, bucket: &str) -> i64 {
 
 #[test]
 fn under_load_and_without_a_member_each_backup_is_consistent() {
-    let mut cluster = small_for_faults(3).start();
+    // Each request needs both remaining nodes, even if one waits for the CPU.
+    let mut cluster = small_for_faults(3).env("RONDO_LIMITS__TIMEOUT_DEFAULT_MS", 60_000).start();
     let folder = cluster.directory().join("backups");
     open_accounts(&cluster);
     cluster.nodes_mut()[2].kill();
@@ -113,20 +116,19 @@ fn a_backup_that_loses_its_snapshot_is_stored_and_shown_as_not_consistent() {
     let mut cluster = small(2).env("RONDO_N", 2).start();
     let (folder, endpoints) = (cluster.directory().join("backups"), cluster.endpoints());
     open_accounts(&cluster);
-    // At 1 MiB/s, these keep the backup busy.
-    (0..12).for_each(|number| put(&cluster, &format!("filler/{number}"), &"x".repeat(500_000)));
-    let mut command = command(binary());
-    command.args(args(&["backup", folder.to_str().unwrap(), "--rate", "1"], &endpoints));
-    let mut running = Child::spawn(command, &cluster.directory().join("backup.log"));
-    let files = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().map(|file| file.unwrap().path());
-    // The first file of a backup only has its plan.
-    eventually(SOON, "copied rows", || holds(files(folder.clone()).flat_map(files).count() > 1, String::new));
-    running.signal(Signal::STOP);
-    cluster.nodes_mut().iter_mut().for_each(Node::restart);
-    cluster.settled(&[0, 1], "healthy");
-    results(transaction(&cluster[0], &transfer("bank/1", "bank/2", 1)));
-    running.signal(Signal::CONT);
-    assert!(running.wait(SOON).success());
+    let (shared, has_restarted) = (Mutex::new(&mut cluster), AtomicBool::new(false));
+    // The nodes restart after the snapshot was taken, and before the first page is copied.
+    let answer = |sent: &Sent| {
+        let mut cluster = shared.lock().unwrap();
+        let is_page = sent.path().strip_prefix("/v1/admin/backup/").is_some_and(|rest| rest.parse::<u16>().is_ok());
+        if is_page && !has_restarted.swap(true, Ordering::Relaxed) {
+            cluster.nodes_mut().iter_mut().for_each(Node::restart);
+            cluster.settled(&[0, 1], "healthy");
+            results(transaction(&cluster[0], &transfer("bank/1", "bank/2", 1)));
+        }
+        sent.forward(&cluster[0])
+    };
+    with_proxy(answer, |proxy| rondo(args(&["backup", folder.to_str().unwrap()], proxy)).run().expect(0));
 
     assert_eq!(kind_of_last(&folder), "maybe-split");
     let shown = |command| rondo(["backup", command, folder.to_str().unwrap()]).run().expect(0).text();

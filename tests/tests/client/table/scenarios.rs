@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rondo_client::Authorities;
-use rondo_tests::{Cluster, Node};
+use rondo_tests::{Cluster, Node, eventually, holds};
 use serde_json::{Value, json};
 
 use super::report::{FAILED, applies};
@@ -166,13 +166,21 @@ fn a_retry_has_the_key_and_an_age(play: &Play<'_>) -> Option<String> {
 }
 
 fn a_retry_undoes_no_later_write(play: &Play<'_>) -> Option<String> {
+    let is_overtaken = AtomicBool::new(false);
     let overtake = |sent: &Sent| {
         sent.forward(play.node());
         play.directly(play.line("put", json!({"value": 2})));
+        is_overtaken.store(true, Ordering::Relaxed);
         page("502 Bad Gateway")
     };
+    // A hedged request would otherwise reach the second node before the later write, or even before the first attempt.
+    let afterwards = |sent: &Sent| {
+        let may_pass = || holds(sent.is_read() || is_overtaken.load(Ordering::Relaxed), String::new);
+        eventually(Duration::from_secs(60), "the later write", may_pass);
+        sent.forward(&play.cluster[1])
+    };
     let create = play.line("put", json!({"value": 1, "if_none_match": "*"}));
-    let (result, _) = play.with_fault(overtake, &play.second_endpoint(), create);
+    let ((result, _), _) = with_proxy(afterwards, |second| play.with_fault(overtake, &format!(",{second}"), create));
     assert_eq!((&result["error"], play.stored()), (&Value::Null, json!(2)));
     None
 }
@@ -269,7 +277,7 @@ fn normalised(path: &str) -> String {
 
 /// The first response breaks off in its third event. The watch must go on from the last complete one, at another node.
 fn resumes(play: &Play<'_>, file: &TokenFile, rotates: bool) -> Option<String> {
-    let place = OnceLock::new();
+    let first_response = OnceLock::new();
     let break_off = |sent: &Sent| {
         // In HTTP/1.0, the break looks like the end of the response.
         let sent = Sent { head: sent.head.replacen("HTTP/1.1", "HTTP/1.0", 1), body: Vec::new() };
@@ -277,17 +285,16 @@ fn resumes(play: &Play<'_>, file: &TokenFile, rotates: bool) -> Option<String> {
         let passed = &text[..text.match_indices("\ndata: ").nth(2).unwrap().0 + 12];
         let complete = passed.rsplit_once("\n\n").unwrap().0;
         let last = complete.lines().rev().find_map(|it| it.strip_prefix("resume: ").or(it.strip_prefix("id: ")));
-        place.set(last.unwrap().to_owned()).unwrap();
         if rotates {
             file.rotate();
         }
-        Vec::from(passed)
+        (Vec::from(passed), last.unwrap().to_owned())
     };
-    let answer = |sent: &Sent| match (file.refusal(sent), place.get()) {
+    let answer = |sent: &Sent| match (file.refusal(sent), first_response.get()) {
         (Some(refusal), _) => refusal,
         (None, _) if !sent.path().starts_with("/v1/watch/") => sent.forward(play.node()),
-        (None, None) => break_off(sent),
-        (None, Some(place)) if sent.header("last-event-id") == Some(place) => sent.forward(&play.cluster[1]),
+        (None, None) => first_response.get_or_init(|| break_off(sent)).0.clone(),
+        (None, Some((_, place))) if sent.header("last-event-id") == Some(place) => sent.forward(&play.cluster[1]),
         (None, Some(_)) => page("400 Another Place"),
     };
     let line = json!({"op": "watch", "bucket": "resumed", "key": "", "after": play.watch_id, "token_file": file.path});
