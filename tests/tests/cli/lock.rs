@@ -72,6 +72,7 @@ fn the_job_ends_when_its_lock_is_taken_away() {
     let mut holder = stubborn(&shell, "taken");
     shell.run("rondo put locks/taken another");
     holder.ends_with(7);
+    shell.shows("errors-0", "its key was changed or deleted");
     has_ended(&shell).unwrap();
     assert_eq!((&*shell.file("output-0"), &*shell.run("rondo get locks/taken")), ("begun\nasked\n", "another"));
 }
