@@ -89,7 +89,7 @@ pub struct Attempts {
     idempotency_key: Option<String>,
     /// The access token of the present attempt, if the client has a token file.
     token: Option<String>,
-    /// A retry ends it: an owner that is cut off must not learn that the request is over, and forget its attempt.
+    /// A retry or a hedge [ends](Series::end) it.
     series: Mutex<Option<Series>>,
     /// The failure of the first attempt that may have been carried out.
     in_doubt: Option<Error>,
@@ -193,7 +193,7 @@ impl Attempts {
     /// Turns to the next node after a failed attempt, and waits until that may be asked. Returns the error of the whole
     /// request if there is no next attempt.
     pub async fn failed(&mut self, mut error: Error) -> Result<()> {
-        *self.series.get_mut() = None;
+        self.series.get_mut().iter_mut().for_each(Series::end);
         if error.maybe_applied() {
             self.in_doubt.get_or_insert_with(|| error.clone());
         }

@@ -15,12 +15,19 @@ pub(crate) struct Series {
     name: u64,
     number: u32,
     pool: u64,
+    has_ended: bool,
 }
 
 impl Series {
     /// The value of `Idempotency-Series`.
     pub(crate) fn header(&self) -> Option<String> {
         (self.number > 0).then(|| format!("{:x}:{}", self.name, self.number))
+    }
+
+    /// Makes the present write the last one, because it has several attempts. An owner that is cut off must not learn that it is
+    /// over, and forget its attempt. The attempts still name the series, so that the key can forget the previous write.
+    pub(crate) fn end(&mut self) {
+        self.has_ended = true;
     }
 }
 
@@ -37,11 +44,14 @@ impl IdleSeries {
         // The first write of a pool may be the only one. It stays outside any series, which protects it better in a partition.
         let number = u32::from(pools.contains_key(&pool));
         let idle = pools.entry(pool).or_default().pop();
-        idle.unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number, pool })
+        idle.unwrap_or_else(|| Series { name: RandomState::new().hash_one(0), number, pool, has_ended: false })
     }
 
     /// Takes a series back after a write that will not be repeated.
     pub(crate) fn give_back(&self, series: Series) {
+        if series.has_ended {
+            return;
+        }
         let next = series.number.checked_add(1).map(|number| Series { number, ..series });
         self.0.lock().entry(series.pool).or_default().extend(next);
     }

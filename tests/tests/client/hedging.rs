@@ -8,7 +8,7 @@ use rondo_client::{Builder, Client, ErrorKind, Request};
 use super::proxy::{Sent, page, with_proxy};
 use super::{SOON, names, ok, shared, wait};
 
-fn hedged(first: &str, second: &str) -> Client {
+pub(super) fn hedged(first: &str, second: &str) -> Client {
     let client = Builder::parse(&format!("{first},{second}")).unwrap().without_routing().build().unwrap();
     client.with_timeout(60 * SOON).with_attempt_timeout(60 * SOON)
 }

@@ -78,6 +78,28 @@ def test_a_first_attempt_that_wakes_up_late_changes_nothing(
     assert db.get(bucket, name).value.json() == 1
 
 
+def test_a_hedge_names_its_series_and_ends_it(cluster: Cluster, hedged: Connect, name: str) -> None:
+    """The first attempt may never reach the key. Only the hedge can then tell it to forget the previous write."""
+    series: dict[bytes, list[str | None]] = {}
+    done = threading.Event()
+
+    def hold_one(_: int, forward: Forward) -> Answer | None:
+        series.setdefault(forward.body, []).append(forward.headers["Idempotency-Series"])
+        if forward.body == b"held" and "Idempotency-Age" not in forward.headers:
+            done.wait()
+            return None
+        return forward()
+
+    with relay(cluster, hold_one) as first, relay(cluster, hold_one) as second:
+        db = hedged([first, second])
+        for value in ["earlier", "held", "later"]:
+            db.put(name, "k", value)
+        done.set()
+    assert series[b"held"][0]
+    assert len(set(series[b"held"])) == 1
+    assert series[b"held"][0].split(":")[0] != series[b"later"][0].split(":")[0]
+
+
 @pytest.mark.parametrize("status", [412, 503])
 def test_a_hedge_without_success_leaves_the_result_to_the_first_attempt(
     cluster: Cluster, hedged: Connect, name: str, status: int, monkeypatch: pytest.MonkeyPatch

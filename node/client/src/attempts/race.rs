@@ -12,6 +12,7 @@ use super::{Attempts, Policy, Sending, Way};
 use crate::error::Reach;
 use crate::hedging::{GRACE_MIN, Kind, Late, Verdict};
 use crate::http::transport::Reading;
+use crate::series::Series;
 use crate::{Answer, Error, Lines, Request, Result};
 
 type Response = Result<(Answer, Lines)>;
@@ -59,8 +60,7 @@ impl Attempts {
             Either::Left((finish, _)) => return (finish, None),
             Either::Right((spare, _)) => spare,
         };
-        // As after any retry, an owner that is cut off must not learn that the request is over.
-        self.series.lock().take();
+        self.series.lock().iter_mut().for_each(Series::end);
         let second = Sending { is_hedge: true, ..Sending::new(spare, first.silence, first.reading) };
         match select(attempt, Box::pin(self.finish(request, &second))).await {
             Either::Left((finish, hedge)) => {

@@ -295,8 +295,6 @@ class Attempts:
         def hedge() -> Request | None:
             if not (spare := self.admit_hedge(delay)):
                 return None
-            # As after any retry, an owner that is cut off must not learn that the request is over.
-            self.series = None
             return request_to(spare, is_repeated=self.is_write)
 
         race = None
@@ -392,7 +390,8 @@ class Attempts:
         After several, an owner that is cut off must not learn that the request is over, and forget its attempt.
         """
         series, self.series = self.series, None
-        if series and not self.failures and not self.maybe_applied:
+        is_settled = not (self.failures or self.has_resent or self.maybe_applied)
+        if series and is_settled:
             self.nodes.series.give_back(series)
 
     def not_from_a_node(self) -> RondoError:
