@@ -145,8 +145,13 @@ fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
         let left: u64 = cluster.nodes().iter().map(kept).sum();
         holds(left == 0, || format!("{left} are left"))
     });
+    // After a failure, a request waits only briefly for a new connection. On a busy machine, the handshake can take longer.
+    let get = eventually(SOON, "connections to the owners", || {
+        let get = cluster[0].object("GET", "h", "k").r(3).send();
+        holds(get.status != 503, || get.text()).map(|()| get)
+    });
     // The fallback had kept the previous write for two of the owners, so this write has replaced it.
-    let get = cluster[0].object("GET", "h", "k").r(3).send().expect(200);
+    let get = get.expect(200);
     assert_eq!((get.text().as_str(), get.header("Rondo-Quorum")), ("without any owner", Some("strict")));
 }
 
