@@ -9,7 +9,7 @@ unset "${!RONDO_@}" "${!OTEL_@}" LLVM_PROFILE_FILE
 export RONDO_ENDPOINT=127.0.0.1:$port,127.0.0.1:$((port + 10)),127.0.0.1:$((port + 20)),127.0.0.1:$((port + 30))
 
 # With four nodes, some requests are forwarded. Small memtables make flushes and merges part of the load.
-RONDO_STORAGE__MEMTABLE_BYTES=2097152 "$rondo" dev --nodes 4 --base-port "$port" --data-dir "$data" &
+RONDO_STORAGE__MEMTABLE_BYTES=2097152 "$rondo" dev --direct --nodes 4 --base-port "$port" --data-dir "$data" &
 cluster=$!
 # The nodes write their counts when they end. `jobs` names no process that has ended, whose id may be another's by now.
 trap 'for job in $(jobs -pr); do kill "$job"; done; wait' EXIT

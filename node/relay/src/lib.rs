@@ -1,7 +1,8 @@
 //! Puts a distance between nodes on one machine, without root: for `rondo dev`, benchmarks and tests.
 //!
-//! Each node advertises a port of the [`Relay`] in place of its own. The relay delays, counts and cuts what crosses from one
-//! region to another. A new connection costs a round trip, as in TCP. There is no slow start and no loss, so a real link is worse.
+//! Each node advertises a port of the [`Relay`] in place of its own. The relay delays and counts what crosses from one
+//! region to another, and can cut off any set of regions and nodes. A new connection costs a round trip, as in TCP. There is no slow
+//! start and no loss, so a real link is worse.
 //!
 //! The handshake tells which node has opened a connection. TLS hides it, so such a connection always counts as one between regions.
 
@@ -22,14 +23,14 @@ use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::sync::watch;
 
-use site::{Server, Site};
+use site::{Server, Side, Site};
 
 /// The file descriptors that the process asks for. Each connection takes two.
 const DESCRIPTORS: u64 = 10_240;
 /// Pause after a failed attempt to accept a connection.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The links between regions. They end when this is dropped.
+/// The links between nodes. They end when this is dropped.
 #[derive(Debug)]
 pub struct Relay {
     links: Arc<Links>,
@@ -41,7 +42,7 @@ pub struct Relay {
 struct Links {
     round_trip: Duration,
     sites: Mutex<Vec<Site>>,
-    cut_off: watch::Sender<BTreeSet<String>>,
+    cuts: watch::Sender<BTreeSet<Side>>,
     bytes: AtomicU64,
 }
 
@@ -49,8 +50,8 @@ impl Relay {
     /// Creates a relay with this round trip between any two regions.
     pub fn new(round_trip: Duration) -> Self {
         provide_descriptors();
-        let cut_off = watch::Sender::new(BTreeSet::new());
-        let links = Links { round_trip, sites: Mutex::default(), cut_off, bytes: AtomicU64::new(0) };
+        let cuts = watch::Sender::new(BTreeSet::new());
+        let links = Links { round_trip, sites: Mutex::default(), cuts, bytes: AtomicU64::new(0) };
         Self { links: Arc::new(links), stop: watch::Sender::new(()) }
     }
 
@@ -81,12 +82,22 @@ impl Relay {
 
     /// Cuts a region off from all others. As with lost packets, bytes wait, and neither side gets an error.
     pub fn cut(&self, region: &str) {
-        self.links.cut_off.send_if_modified(|regions| regions.insert(region.into()));
+        self.cut_together(&[region.into()]);
+    }
+
+    /// Cuts these regions and nodes off from all others, but not from each other. A node has the name of its data directory.
+    pub fn cut_together(&self, names: &[String]) {
+        self.links.cuts.send_if_modified(|cuts| cuts.insert(names.iter().cloned().collect()));
+    }
+
+    /// Whether a cut names this region or node.
+    pub fn is_cut_off(&self, name: &str) -> bool {
+        self.links.cuts.borrow().iter().any(|side| side.contains(name))
     }
 
     /// Ends all cuts.
     pub fn heal(&self) {
-        self.links.cut_off.send_modify(BTreeSet::clear);
+        self.links.cuts.send_modify(BTreeSet::clear);
     }
 
     /// The bytes that have crossed between regions so far, in both directions.

@@ -1,10 +1,14 @@
 //! What the relay knows of a node. It reads the data directory for each connection, so nodes can restart or begin anew.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde_json::Value;
+
+/// The names of the regions and nodes on one side of a cut. All others are on the other side.
+pub(crate) type Side = BTreeSet<String>;
 
 /// The place of one server.
 #[derive(Clone, Debug)]
@@ -22,6 +26,15 @@ pub(crate) enum Server {
 }
 
 impl Site {
+    /// Whether `side` names this server's region, or its data directory.
+    pub(crate) fn is_on(&self, side: &Side) -> bool {
+        let name = match &self.server {
+            Server::Node(directory) => directory.file_name().and_then(|name| name.to_str()),
+            Server::Other { .. } => None,
+        };
+        side.contains(&self.region) || name.is_some_and(|name| side.contains(name))
+    }
+
     /// Whether this server has opened the connection that begins with `hello`.
     pub(crate) fn has_sent(&self, hello: &[u8]) -> bool {
         match &self.server {

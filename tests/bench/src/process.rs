@@ -105,6 +105,9 @@ impl Cluster {
         let mut command = Command::new(program("rondo")?);
         command.args(["dev", "--nodes", &nodes.to_string(), "--base-port", &sizes.port.to_string(), "--data-dir"]);
         command.arg(directory.path());
+        // The relay would take CPU time from the nodes. Releases up to 0.4.0 have neither the relay nor this flag.
+        let help = Command::new(program("rondo")?).args(["dev", "--help"]).output()?.stdout;
+        command.args(String::from_utf8_lossy(&help).contains("--direct").then_some("--direct"));
         let mut dev = Running::start(command, &directory.path().join("dev.log"))?;
         let clients: Vec<_> = (0..nodes).map(|node| local(sizes.port + 10 * node)).collect();
         clients.iter().try_for_each(|client| dev.until_ready(*client))?;

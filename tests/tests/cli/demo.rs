@@ -109,7 +109,7 @@ fn nodes_come_and_go_while_it_runs() {
     start("n9").expect(1).says(&["no node", "n9"]);
     let shown = std::fs::read_to_string(&log).unwrap();
     let n3 = shown.lines().find_map(|line| line.strip_prefix("n3 ")?.split_whitespace().next()).unwrap();
-    start("n3").expect(1).says(&["n3 still runs", n3]);
+    start("n3").expect(1).says(&["n3 is still running", n3]);
     kill_process(Pid::from_raw(n3.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
     assert_eq!(start("n3").expect(0).text(), "n3 is ready\n");
     request("GET", &format!("http://127.0.0.1:{}/readyz", base + 20)).send().expect(200);

@@ -27,7 +27,7 @@ fn the_demo_ends_with_one_cart_and_the_user_cuts_the_link_again() {
     assert!(shown.contains("/v1/admin/spread"), "{shown}");
 
     let object = |method, node: u16| request(method, &format!("http://127.0.0.1:{}/v1/kv/carts/c2", base + 10 * node));
-    rondo(["dev", "cut", "asia", "--base-port", &port]).run().expect(1).says(&["asia", "eu,us"]);
+    rondo(["dev", "cut", "asia", "--base-port", &port]).run().expect(1).says(&["asia", "eu, us"]);
     rondo(["dev", "cut", "us", "--base-port", &port]).run().expect(0);
     object("PUT", 0).header("Content-Type", "application/json").body(r#"{"a":1}"#).send().expect(204);
     object("GET", 2).send().expect(200);
@@ -49,7 +49,7 @@ fn bad_arguments_start_nothing() {
     for (line, why) in [
         ("--regions eu", "2 to 5 different names"),
         ("--regions eu,eu", "2 to 5 different names"),
-        ("--regions eu,u/s", "is no name"),
+        ("--regions eu,u/s", "is not a valid name"),
         ("--regions eu,us --delay 1s", "0ms to 300ms"),
         ("--regions eu,us --nodes 1", "needs a node"),
         ("--delay 150ms", "needs --regions"),

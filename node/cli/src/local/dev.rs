@@ -5,6 +5,7 @@ mod change;
 mod control;
 mod demo;
 mod local;
+mod network;
 mod ports;
 mod process;
 mod regions;
@@ -12,6 +13,7 @@ mod transcript;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use rondo_text::counted;
 use tempfile::TempDir;
@@ -20,6 +22,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use self::arguments::{DevArgs, DevCommand};
 use self::control::{Asked, ControlSocket, Question, Reply, socket_path};
 use self::local::{LocalCluster, existing_nodes};
+use self::network::Network;
 use self::ports::{Ports, node_name};
 use self::process::LocalNode;
 use self::regions::Regions;
@@ -35,14 +38,15 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
         Some(DevCommand::Add(base)) => change::add(base.port).await,
         Some(DevCommand::Remove { name, base }) => change::remove(base.port, name).await,
         Some(DevCommand::Start { name, base }) => change::start(base.port, name).await,
-        Some(DevCommand::Cut { region, base }) => change::cut(base.port, region).await,
+        Some(DevCommand::Kill { name, base }) => change::kill(base.port, name).await,
+        Some(DevCommand::Cut { names, base }) => change::cut(base.port, names).await,
         Some(DevCommand::Heal(base)) => change::heal(base.port).await,
     }
 }
 
 async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
     let base_port = args.base.port;
-    let regions = Regions::start(args)?;
+    let regions = Regions::of_cluster(args)?;
     let numbers = node_numbers(args, regions.as_ref().map_or(1, Regions::count))?;
     let ports = numbers.into_iter().map(|number| Ports::of_node(base_port, number));
     let ports = ports.collect::<Result<Vec<_>, _>>()?;
@@ -52,7 +56,12 @@ async fn run_cluster(args: &DevArgs) -> Result<(), Failure> {
     let control = ControlSocket::open(socket_path(base_port))?;
     let directory = Directory::new(args.data_dir.as_deref())?;
     let secret = secret_file(&directory.path())?;
-    let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port, &ports, regions)?;
+    regions.iter().try_for_each(|regions| regions.save(&directory.path()))?;
+    let mut cluster = LocalCluster::new(&directory.path(), &secret, base_port);
+    let round_trip = regions.as_ref().map_or(Duration::ZERO, |regions| regions.round_trip);
+    cluster.network = (!args.direct).then(|| Network::new(round_trip));
+    cluster.regions = regions;
+    cluster.extend(&ports)?;
     let result = tokio::select! {
         biased;
         () = stop.asked() => Err(Failure::Failed("interrupted".into())),
@@ -89,7 +98,7 @@ fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
     let change = if is_more { "`rondo dev add`" } else { "`rondo dev remove` (N nodes must remain)" };
     Failure::Usage(format!(
         "--nodes {wanted}: the cluster in {} has {} ({}). Start it without --nodes, then use {change}; or \
-         take another --data-dir for a new cluster",
+         use another --data-dir for a new cluster",
         directory.display(),
         counted(names.len(), "node", "nodes"),
         names.join(", "),
@@ -97,7 +106,7 @@ fn other_number(wanted: u8, directory: &Path, existing: &[u8]) -> Failure {
 }
 
 async fn work(args: &DevArgs, cluster: &mut LocalCluster, directory: &Directory) -> Result<(), Failure> {
-    print(&format!("The console: {}/ui/", cluster.nodes[0].endpoint))?;
+    print(&format!("Console: {}/ui/", cluster.nodes[0].endpoint))?;
     print(&format!(
         "starting {}, data and logs in {}",
         counted(cluster.nodes.len(), "node", "nodes"),
@@ -135,18 +144,22 @@ async fn keep_running(cluster: &mut LocalCluster, control: &ControlSocket) -> Re
 
 async fn answer(cluster: &mut LocalCluster, question: &Question) -> Result<Reply, Failure> {
     let address = |node: &LocalNode| (node.name.clone(), node.endpoint.to_string());
-    let regions = cluster.regions.as_ref().ok_or("this cluster was started without --regions".to_string());
+    let done = |result: Result<(), Failure>| result.map(|()| Vec::new()).map_err(|failure| failure.message().into());
     Ok(match question {
         Question::Nodes => Ok(cluster.nodes.iter().map(address).collect()),
-        Question::Cut(region) => regions.and_then(|regions| regions.cut(region)).map(|()| Vec::new()),
-        Question::Heal => regions.inspect(|regions| regions.relay.heal()).map(|_| Vec::new()),
-        Question::Start(name) => match cluster.start_again(name).await {
-            Ok(()) => {
-                print(&format!("{name} runs again\n{}", cluster.table()))?;
-                Ok(Vec::new())
+        Question::Cut(names) => done(cluster.cut(names)),
+        Question::Heal => {
+            cluster.heal();
+            Ok(Vec::new())
+        }
+        Question::Kill(name) => done(cluster.kill(name).await),
+        Question::Start(name) => {
+            let started = cluster.start_again(name).await;
+            if started.is_ok() {
+                print(&format!("{name} is running again\n{}", cluster.table()))?;
             }
-            Err(failure) => Err(failure.message().into()),
-        },
+            done(started)
+        }
         Question::Add => match cluster.add().await {
             Ok(node) => {
                 print(&format!("{} has joined the cluster: {}", node.name, node.endpoint))?;
@@ -242,7 +255,17 @@ mod tests {
             let base = arguments::BasePort { port: 7700 };
             let data_dir = Some(directory.path().into());
             node_numbers(
-                &DevArgs { command: None, nodes, regions: None, delay: None, data_dir, base, demo: false, exit: false },
+                &DevArgs {
+                    command: None,
+                    nodes,
+                    regions: None,
+                    delay: None,
+                    direct: false,
+                    data_dir,
+                    base,
+                    demo: false,
+                    exit: false,
+                },
                 1,
             )
         };

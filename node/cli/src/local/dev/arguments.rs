@@ -17,18 +17,21 @@ pub(crate) struct DevArgs {
     /// Number of nodes [default: those in --data-dir, otherwise 3, or 3 for each region]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: Option<u8>,
-    /// Deal the nodes to these regions in turn, such as eu,us [default: those in --data-dir, otherwise none]
+    /// Distribute the nodes over these regions, such as eu,us [default: those in --data-dir, otherwise none]
     #[arg(long, value_name = "NAMES")]
     pub(crate) regions: Option<Names>,
-    /// Round trip between two regions, up to 300ms [default: 150ms]
+    /// Round-trip time between two regions, up to 300ms [default: 150ms]
     #[arg(long, value_name = "DURATION", value_parser = delay)]
     pub(crate) delay: Option<Duration>,
-    /// Directory for data and logs [default: a temporary directory, removed at the end]
+    /// Connect the nodes directly instead of through a relay. This is faster, for benchmarks, but `rondo dev cut` does not work
+    #[arg(long)]
+    pub(crate) direct: bool,
+    /// Directory for data and logs [default: a temporary directory, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) base: BasePort,
-    /// Run a demo with real requests: kill a node, keep reading and writing, and restart it. With regions: cut their link
+    /// Run a demo with real requests: kill a node, keep reading and writing, and restart it. With --regions, it cuts the link between them instead
     #[arg(long)]
     pub(crate) demo: bool,
     /// Exit after the demo
@@ -39,7 +42,7 @@ pub(crate) struct DevArgs {
 /// The ports of a local cluster. They also tell several local clusters apart.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct BasePort {
-    /// Client port of the first node. Its peer port is one higher, and the ports of each further node are ten higher
+    /// Client port of the first node. Its peer port is one higher, and the ports of each additional node are ten higher
     #[arg(long = "base-port", value_name = "BASE_PORT", default_value_t = 7700)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: u16,
@@ -50,27 +53,35 @@ pub(crate) struct BasePort {
 pub(crate) enum DevCommand {
     /// Add a node to the running cluster
     Add(BasePort),
-    /// Let a node hand over its data and leave the running cluster
+    /// Remove a node from the running cluster, after it has handed over its data
     Remove {
         /// Name of the node, such as n2
         name: String,
         #[command(flatten)]
         base: BasePort,
     },
-    /// Start a node again that has exited, for example because you have killed it
+    /// Kill a node with SIGKILL, as in a crash. Its data stays
+    Kill {
+        /// Name of the node, such as n2
+        name: String,
+        #[command(flatten)]
+        base: BasePort,
+    },
+    /// Restart a node that was killed or has exited
     Start {
         /// Name of the node, such as n2
         name: String,
         #[command(flatten)]
         base: BasePort,
     },
-    /// Cut a region of the running cluster off from the others
+    /// Create a network partition: cut nodes or regions off from the rest of the cluster. Clients can still reach them
     Cut {
-        /// Name of the region
-        region: String,
+        /// Nodes or regions, such as n2 or eu. Those that are named together can still reach each other
+        #[arg(required = true, value_name = "NAME", value_delimiter = ',')]
+        names: Vec<String>,
         #[command(flatten)]
         base: BasePort,
     },
-    /// End all cuts
+    /// Restore all links that were cut
     Heal(BasePort),
 }

@@ -1,4 +1,4 @@
-//! `rondo dev add`, `remove`, `start`, `cut` and `heal`: changes of a local cluster that another `rondo dev` runs.
+//! `rondo dev add`, `remove`, `kill`, `start`, `cut` and `heal`: changes of a local cluster that another `rondo dev` runs.
 
 use rondo_api::Member;
 use rondo_client::Endpoint;
@@ -13,7 +13,7 @@ use crate::terminal::output::{Output, print, say};
 
 /// Adds a node, and waits until it has its share of the data.
 pub(super) async fn add(base_port: u16) -> Result<(), Failure> {
-    say("starting one more node");
+    say("starting another node");
     for (name, endpoint) in ask(&socket_path(base_port), Question::Add).await? {
         print(&format!("{name} has joined: {endpoint}"))?;
         let is_as_requested = |member: Option<&Member>| member.is_some();
@@ -41,14 +41,19 @@ pub(super) async fn start(base_port: u16, name: &str) -> Result<(), Failure> {
     print(&format!("{name} is ready"))
 }
 
-pub(super) async fn cut(base_port: u16, region: &str) -> Result<(), Failure> {
-    ask(&socket_path(base_port), Question::Cut(region.into())).await?;
-    print(&format!("{region} is cut off"))
+pub(super) async fn kill(base_port: u16, name: &str) -> Result<(), Failure> {
+    ask(&socket_path(base_port), Question::Kill(name.into())).await?;
+    print(&format!("{name} is down"))
+}
+
+pub(super) async fn cut(base_port: u16, names: &[String]) -> Result<(), Failure> {
+    ask(&socket_path(base_port), Question::Cut(names.to_vec())).await?;
+    print(&format!("{} {} cut off", names.join(", "), if names.len() == 1 { "is" } else { "are" }))
 }
 
 pub(super) async fn heal(base_port: u16) -> Result<(), Failure> {
     ask(&socket_path(base_port), Question::Heal).await?;
-    print("all regions are connected")
+    print("all links are restored")
 }
 
 fn parse(endpoint: &str) -> Result<Endpoint, Failure> {

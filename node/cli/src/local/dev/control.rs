@@ -28,8 +28,10 @@ pub(super) enum Question {
     Start(String),
     /// Which nodes are there?
     Nodes,
-    /// Cut this region off. The reply is empty.
-    Cut(String),
+    /// Kill this node. The reply is empty.
+    Kill(String),
+    /// Cut these nodes and regions off from the others. The reply is empty.
+    Cut(Vec<String>),
     /// End all cuts. The reply is empty.
     Heal,
 }
@@ -55,7 +57,7 @@ impl ControlSocket {
     /// Opens the socket. Fails if another `rondo dev` has it. Its nodes may use other ports by now.
     pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
         if std::os::unix::net::UnixStream::connect(&path).is_ok() {
-            return Err(Failure::Failed("another `rondo dev` runs with this --base-port".into()));
+            return Err(Failure::Failed("another `rondo dev` is running with this --base-port".into()));
         }
         // A process that was killed leaves its file.
         let _ = std::fs::remove_file(&path);
@@ -63,7 +65,7 @@ impl ControlSocket {
         let listener =
             bound.and_then(|socket| fs::set_permissions(&path, Permissions::from_mode(0o600)).map(|()| socket));
         if let Err(error) = &listener {
-            say(&format!("`rondo dev add` and `remove` will not work: {}: {error}", path.display()));
+            say(&format!("subcommands such as `rondo dev add` will not work: {}: {error}", path.display()));
         }
         Ok(Self { listener: listener.ok(), path })
     }
@@ -104,14 +106,14 @@ impl Asked {
 /// Asks the `rondo dev` that has this socket.
 pub(super) async fn ask(path: &Path, question: Question) -> Result<Vec<(String, String)>, Failure> {
     let missing = |e| {
-        let why = format!("no `rondo dev` runs with this --base-port: {}: {e}", path.display());
+        let why = format!("no `rondo dev` is running with this --base-port: {}: {e}", path.display());
         Failure::Unreachable(why)
     };
     let mut stream = BufReader::new(UnixStream::connect(path).await.map_err(missing)?);
     stream.write_all(line(&question).as_bytes()).await.map_err(missing)?;
     let mut reply = String::new();
     stream.read_line(&mut reply).await.map_err(missing)?;
-    let ended = |_| Failure::Failed("`rondo dev` has ended without a reply".into());
+    let ended = |_| Failure::Failed("`rondo dev` exited without replying".into());
     serde_json::from_str::<Reply>(&reply).map_err(ended)?.map_err(Failure::Failed)
 }
 

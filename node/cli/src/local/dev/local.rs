@@ -1,7 +1,6 @@
 //! The nodes of a local cluster: those that it began with, those that were added, and those that have left.
 
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::thread::available_parallelism;
@@ -12,6 +11,7 @@ use rondo_client::Endpoint;
 use rondo_text::counted;
 use tokio::time::{Instant, sleep};
 
+use super::network::Network;
 use super::ports::{NODES_MAX, Ports, node_name};
 use super::process::{LocalNode, Shared};
 use super::regions::Regions;
@@ -35,36 +35,27 @@ pub(super) struct LocalCluster {
     pub(super) nodes: Vec<LocalNode>,
     pub(super) base_port: u16,
     pub(super) regions: Option<Regions>,
+    /// `None` if the nodes connect to each other directly.
+    pub(super) network: Option<Network>,
     directory: PathBuf,
     secret: PathBuf,
 }
 
 impl LocalCluster {
-    pub(super) fn new(
-        directory: &Path,
-        secret: &Path,
-        base_port: u16,
-        ports: &[Ports],
-        regions: Option<Regions>,
-    ) -> Result<Self, Failure> {
-        let mut cluster =
-            Self { nodes: Vec::new(), base_port, regions, directory: directory.into(), secret: secret.into() };
-        cluster.regions.iter().try_for_each(|regions| regions.save(directory))?;
-        cluster.extend(ports).map(|()| cluster)
+    /// Creates a cluster without nodes.
+    pub(super) fn new(directory: &Path, secret: &Path, base_port: u16) -> Self {
+        let (directory, secret) = (directory.into(), secret.into());
+        Self { nodes: Vec::new(), base_port, regions: None, network: None, directory, secret }
     }
 
     /// Adds nodes without starting them.
-    fn extend(&mut self, ports: &[Ports]) -> Result<(), Failure> {
-        let front = |ports: &Ports| self.regions.as_mut().map_or(Ok(ports.peer), |it| it.front(ports, &self.directory));
-        let fronts: Vec<SocketAddr> = ports.iter().map(front).collect::<Result<_, _>>()?;
-        let peers = self.nodes.iter().map(|node| &node.peer).chain(&fronts);
-        let shared = self.shared(peers.map(ToString::to_string).collect());
-        for (ports, front) in ports.iter().zip(fronts) {
-            let node = LocalNode::new(ports, &shared);
-            self.nodes.push(match &self.regions {
-                Some(regions) => node.in_region(regions.of(ports.number), front),
-                None => node,
-            });
+    pub(super) fn extend(&mut self, ports: &[Ports]) -> Result<(), Failure> {
+        let peers = self.nodes.iter().map(|node| node.peer).chain(ports.iter().map(|ports| ports.peer));
+        let shared = self.shared(peers.map(|peer| peer.to_string()).collect());
+        for ports in ports {
+            let region = self.regions.as_ref().map(|regions| regions.of(ports.number));
+            self.network.iter_mut().try_for_each(|network| network.attach(ports, region, &self.directory))?;
+            self.nodes.push(LocalNode::new(ports, region, &shared));
         }
         Ok(())
     }
@@ -75,6 +66,7 @@ impl LocalCluster {
             directory: self.directory.clone(),
             secret: self.secret.clone(),
             seeds: peers.join(","),
+            is_relayed: self.network.is_some(),
             nodes: peers.len(),
             n: peers.len().min(N),
             worker_threads: available_parallelism().map_or(1, |cores| cores.get().div_ceil(peers.len())),
@@ -98,12 +90,52 @@ impl LocalCluster {
         self.nodes[index].ready().await
     }
 
+    fn index_of(&self, name: &str) -> Result<usize, Failure> {
+        let index = self.nodes.iter().position(|node| node.name == name);
+        index.ok_or_else(|| Failure::Failed(format!("this cluster has no node {name:?}")))
+    }
+
+    /// Cuts these nodes and regions off from the rest of the cluster.
+    pub(super) fn cut(&self, names: &[String]) -> Result<(), Failure> {
+        let direct = || Failure::Failed("links cannot be cut, because this cluster was started with --direct".into());
+        let network = self.network.as_ref().ok_or_else(direct)?;
+        let regions = self.regions.iter().flat_map(Regions::names);
+        let known: Vec<&str> = self.nodes.iter().map(|node| &node.name).chain(regions).map(String::as_str).collect();
+        if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
+            let known = known.join(", ");
+            return Err(Failure::Failed(format!("this cluster has no node or region {name:?}; it has {known}")));
+        }
+        let is_named = |node: &LocalNode| [&node.name].into_iter().chain(&node.region).any(|name| names.contains(name));
+        if self.nodes.iter().all(is_named) {
+            return Err(Failure::Failed("that is the whole cluster: name only one side of the partition".into()));
+        }
+        network.relay.cut_together(names);
+        Ok(())
+    }
+
+    /// Restores all links.
+    pub(super) fn heal(&self) {
+        self.network.iter().for_each(|network| network.relay.heal());
+    }
+
+    /// Kills the node with this name, and waits until its process has ended.
+    pub(super) async fn kill(&mut self, name: &str) -> Result<(), Failure> {
+        let index = self.index_of(name)?;
+        if self.nodes[index].pid().is_none() {
+            return Err(Failure::Failed(format!("{name} is not running")));
+        }
+        self.nodes[index].kill().await.map(drop)
+    }
+
     /// Restarts the node with this name, if its process has ended.
     pub(super) async fn start_again(&mut self, name: &str) -> Result<(), Failure> {
-        let index = self.nodes.iter().position(|node| node.name == name);
-        let index = index.ok_or_else(|| Failure::Failed(format!("this cluster has no node {name:?}")))?;
+        let index = self.index_of(name)?;
+        // It would not become ready, and `rondo dev heal` would have to wait for it.
+        if self.network.as_ref().is_some_and(|network| network.relay.is_cut_off(name)) {
+            return Err(Failure::Failed(format!("{name} is cut off; run `rondo dev heal` first")));
+        }
         if self.is_out(index, Duration::ZERO).await {
-            return Err(Failure::Failed(format!("{name} is no member any more; `rondo dev add` starts a new node")));
+            return Err(Failure::Failed(format!("{name} is no longer a member; `rondo dev add` starts a new node")));
         }
         // A script may ask right after its `kill`, when the process still ends.
         let deadline = Instant::now() + ENDED_WITHIN;
@@ -111,7 +143,7 @@ impl LocalCluster {
             let Some(pid) = self.nodes[index].pid() else { break };
             if Instant::now() > deadline {
                 return Err(Failure::Failed(format!(
-                    "{name} still runs, as process {pid}; if it is stopped, `kill -CONT` wakes it"
+                    "{name} is still running as process {pid}; if it is suspended, `kill -CONT` resumes it"
                 )));
             }
             sleep(CHECK_INTERVAL).await;
@@ -123,9 +155,10 @@ impl LocalCluster {
     pub(super) async fn add(&mut self) -> Result<&LocalNode, Failure> {
         let taken = existing_nodes(&self.directory);
         let number = (1..=NODES_MAX).find(|number| !taken.contains(number));
-        let full = || Failure::Failed(format!("a local cluster has at most {NODES_MAX} nodes"));
+        let full = || Failure::Failed(format!("a local cluster is limited to {NODES_MAX} nodes"));
         let ports = Ports::of_node(self.base_port, number.ok_or_else(full)?)?;
-        ports.check_free()?;
+        // The relay may still have the peer port, from a node that has left.
+        if self.network.is_some() { ports.check_client_port() } else { ports.check_free() }?;
         self.extend(&[ports])?;
         let index = self.nodes.len() - 1;
         if let Err(failure) = self.nodes[index].begin().await {
@@ -164,7 +197,7 @@ impl LocalCluster {
         let (name, end) = (node.name.clone(), format!("{} has exited: {status}\n{}", node.name, node.last_lines()));
         // A node that was stopped by a signal also exits with 0, and its data is still needed.
         if !status.success() || !self.is_out(index, KNOWN_WITHIN).await {
-            return Ok(format!("{end}\n`rondo dev start {name} --base-port {}` starts it again.", self.base_port));
+            return Ok(format!("{end}\nTo restart it, run `rondo dev start {name} --base-port {}`.", self.base_port));
         }
         self.remove(index)?;
         Ok(format!("{name} has left the cluster, which now has {}", counted(self.nodes.len(), "node", "nodes")))
@@ -219,10 +252,12 @@ mod tests {
     #[test]
     fn every_node_has_its_own_ports_and_directory_and_the_same_seeds() {
         let ports = [1, 2, 4].map(|number| Ports::of_node(7700, number).unwrap());
-        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports, None).unwrap();
+        let mut cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700);
+        cluster.extend(&ports).unwrap();
         let line = cluster.nodes[1].arguments.join(" ");
         let expected = "server --exit-with-parent --name n2 --data-dir /d/n2 --client-addr 127.0.0.1:7710 --peer-addr \
-                        127.0.0.1:7711 --seeds 127.0.0.1:7701,127.0.0.1:7711,127.0.0.1:7731 --bootstrap-expect 3 \
+                        127.0.0.1:7711 --advertise 127.0.0.1:7711 \
+                        --seeds 127.0.0.1:7701,127.0.0.1:7711,127.0.0.1:7731 --bootstrap-expect 3 \
                         --cluster-secret-file /d/cluster-secret";
         assert_eq!(line, expected);
         assert!(cluster.table().lines().nth(3).unwrap().starts_with("n4"));

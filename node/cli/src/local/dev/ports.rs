@@ -24,7 +24,7 @@ impl Ports {
         let addr = |port: u32| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(port).ok()?)));
         let (Some(client), Some(peer)) = (addr(client), addr(client + 1)) else {
             let why =
-                format!("--base-port {base}: node {number} would need port {}: 65,535 is the highest", client + 1);
+                format!("--base-port {base}: node {number} would need port {}, but ports end at 65535", client + 1);
             return Err(Failure::Usage(why));
         };
         Ok(Self { number, client, peer })
@@ -32,16 +32,18 @@ impl Ports {
 
     /// Binds both ports for a moment. One clear error now is better than a node that exits later.
     pub(super) fn check_free(&self) -> Result<(), Failure> {
-        for (addr, what) in [(self.client, "client"), (self.peer, "peer")] {
-            TcpListener::bind(addr).map_err(|e| self.taken(addr.port(), what, &e))?;
-        }
-        Ok(())
+        self.check_client_port()?;
+        TcpListener::bind(self.peer).map(drop).map_err(|e| self.taken(self.peer.port(), "peer", &e))
+    }
+
+    pub(super) fn check_client_port(&self) -> Result<(), Failure> {
+        TcpListener::bind(self.client).map(drop).map_err(|e| self.taken(self.client.port(), "client", &e))
     }
 
     pub(super) fn taken(&self, port: u16, what: &str, error: &std::io::Error) -> Failure {
         let name = node_name(self.number);
         Failure::Failed(format!(
-            "cannot listen on port {port}, the {what} port of {name}: {error}; --base-port changes all ports"
+            "cannot listen on port {port}, the {what} port of {name}: {error}; use --base-port to choose other ports"
         ))
     }
 }

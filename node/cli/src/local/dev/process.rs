@@ -40,6 +40,8 @@ pub(super) struct Shared {
     pub(super) secret: PathBuf,
     /// Peer addresses, separated by commas.
     pub(super) seeds: String,
+    /// Whether the nodes reach each other through the relay.
+    pub(super) is_relayed: bool,
     /// Number of nodes. If there is no cluster yet, they found it together.
     pub(super) nodes: usize,
     /// Owners of each key: 3, as far as there are nodes.
@@ -66,19 +68,23 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
-    pub(super) fn new(ports: &Ports, shared: &Shared) -> Self {
+    pub(super) fn new(ports: &Ports, region: Option<&str>, shared: &Shared) -> Self {
         let name = node_name(ports.number);
         let data = shared.directory.join(&name);
+        // The relay has the peer port. It finds the port that the system gives the node in its data directory.
+        let listens_at = if shared.is_relayed { SocketAddr::new(ports.peer.ip(), 0) } else { ports.peer };
         let arguments = [
             ("--name", name.clone()),
             ("--data-dir", data.display().to_string()),
             ("--client-addr", ports.client.to_string()),
-            ("--peer-addr", ports.peer.to_string()),
+            ("--peer-addr", listens_at.to_string()),
+            ("--advertise", ports.peer.to_string()),
             ("--seeds", shared.seeds.clone()),
             ("--bootstrap-expect", shared.nodes.to_string()),
             ("--cluster-secret-file", shared.secret.display().to_string()),
         ];
         let flags = arguments.into_iter().flat_map(|(flag, value)| [flag.to_string(), value]);
+        let flags = flags.chain(region.map(|region| format!("--region={region}")));
         let arguments = ["server", "--exit-with-parent"].map(String::from).into_iter().chain(flags).collect();
         let endpoint = ports.client.to_string().parse().expect("invariant: an address with a port is an endpoint");
         let log = shared.directory.join(format!("{name}.log"));
@@ -86,7 +92,7 @@ impl LocalNode {
         Self {
             name,
             endpoint,
-            region: None,
+            region: region.map(String::from),
             peer: ports.peer,
             directory: data,
             log,
@@ -95,12 +101,6 @@ impl LocalNode {
             worker_threads,
             child: None,
         }
-    }
-
-    /// Puts the node into a region. The others reach it at `front`.
-    pub(super) fn in_region(mut self, region: &str, front: SocketAddr) -> Self {
-        self.arguments.extend([format!("--region={region}"), format!("--advertise={front}")]);
-        Self { region: Some(region.into()), peer: front, ..self }
     }
 
     /// Creates the data directory. `rondo dev` takes the directories that exist for the nodes of the cluster.
@@ -145,7 +145,7 @@ impl LocalNode {
         // Ctrl-C signals the terminal's whole process group. The nodes get groups of their own, so that only `rondo
         // dev` stops them.
         command.stdin(Stdio::piped()).stdout(log).stderr(errors).process_group(0).kill_on_drop(true);
-        self.child = Some(command.spawn().map_err(|e| failed("no new process", e))?);
+        self.child = Some(command.spawn().map_err(|e| failed("cannot create a process", e))?);
         Ok(())
     }
 

@@ -1,17 +1,13 @@
-//! The regions of a local cluster, and the relay that puts a distance between them.
+//! The regions of a local cluster.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 use std::{fmt, fs};
 
-use rondo_relay::Relay;
-
 use super::arguments::DevArgs;
 use super::local::existing_nodes;
-use super::ports::{Ports, node_name};
 use crate::terminal::failure::Failure;
 
 /// Each region begins with three nodes.
@@ -31,10 +27,10 @@ impl FromStr for Names {
     fn from_str(text: &str) -> Result<Self, String> {
         let names: Vec<String> = text.split(',').map(|name| name.trim().into()).collect();
         if let Some(name) = names.iter().find(|name| !rondo_config::is_name(name)) {
-            return Err(format!("{name:?} is no name: 1 to 64 of A-Z a-z 0-9 . _ - are allowed"));
+            return Err(format!("{name:?} is not a valid name: use 1 to 64 of the characters A-Z a-z 0-9 . _ -"));
         }
         let is_valid = (2..=REGIONS_MAX).contains(&names.len()) && BTreeSet::from_iter(&names).len() == names.len();
-        is_valid.then_some(Self(names)).ok_or(format!("2 to {REGIONS_MAX} different names are allowed, such as eu,us"))
+        is_valid.then_some(Self(names)).ok_or(format!("expected 2 to {REGIONS_MAX} different names, such as eu,us"))
     }
 }
 
@@ -45,7 +41,7 @@ impl fmt::Display for Names {
 }
 
 pub(super) fn delay(text: &str) -> Result<Duration, String> {
-    rondo_text::duration(text).filter(|delay| *delay <= DELAY_MAX).ok_or_else(|| "0ms to 300ms is allowed".into())
+    rondo_text::duration(text).filter(|delay| *delay <= DELAY_MAX).ok_or_else(|| "expected 0ms to 300ms".into())
 }
 
 /// The regions of a running cluster.
@@ -53,22 +49,21 @@ pub(super) fn delay(text: &str) -> Result<Duration, String> {
 pub(super) struct Regions {
     names: Names,
     pub(super) round_trip: Duration,
-    pub(super) relay: Relay,
-    /// The ports of the relay. They stay open when their nodes leave.
-    fronts: BTreeSet<SocketAddr>,
 }
 
 impl Regions {
-    /// Starts the relay, if the cluster has regions.
-    pub(super) fn start(args: &DevArgs) -> Result<Option<Self>, Failure> {
+    /// Returns `None` if the cluster has no regions.
+    pub(super) fn of_cluster(args: &DevArgs) -> Result<Option<Self>, Failure> {
         let Some(names) = names(args)? else {
             return args.delay.map_or(Ok(None), |_| Err(Failure::Usage("--delay needs --regions".into())));
         };
+        if args.direct {
+            return Err(Failure::Usage(format!("--direct cannot simulate the distance between the regions {names}")));
+        }
         if let Some(nodes) = args.nodes.filter(|nodes| usize::from(*nodes) < names.0.len()) {
             return Err(Failure::Usage(format!("--nodes {nodes}: each of the regions {names} needs a node")));
         }
-        let round_trip = args.delay.unwrap_or(DELAY);
-        Ok(Some(Self { names, round_trip, relay: Relay::new(round_trip), fronts: BTreeSet::new() }))
+        Ok(Some(Self { names, round_trip: args.delay.unwrap_or(DELAY) }))
     }
 
     pub(super) fn count(&self) -> u8 {
@@ -85,21 +80,8 @@ impl Regions {
         fs::write(&path, format!("{}\n", self.names)).map_err(|e| Failure::Failed(format!("{}: {e}", path.display())))
     }
 
-    /// Returns the address at which the others reach a node through the relay: one above its peer port.
-    pub(super) fn front(&mut self, ports: &Ports, directory: &Path) -> Result<SocketAddr, Failure> {
-        let (name, port) = (node_name(ports.number), ports.peer.port().checked_add(1));
-        let port = port.ok_or_else(|| Failure::Usage(format!("--base-port: {name} would need a port above 65,535")))?;
-        let address = SocketAddr::new(ports.peer.ip(), port);
-        if !self.fronts.contains(&address) {
-            let opened = self.relay.front(self.of(ports.number), &directory.join(&name), port);
-            self.fronts.insert(opened.map_err(|e| ports.taken(port, "relay", &e))?);
-        }
-        Ok(address)
-    }
-
-    pub(super) fn cut(&self, region: &str) -> Result<(), String> {
-        let known = self.names.0.iter().find(|name| *name == region);
-        known.map(|region| self.relay.cut(region)).ok_or(format!("there is no region {region:?}, only {}", self.names))
+    pub(super) fn names(&self) -> &[String] {
+        &self.names.0
     }
 }
 
@@ -112,7 +94,7 @@ fn names(args: &DevArgs) -> Result<Option<Names>, Failure> {
     let stored = stored.map_err(|why| Failure::Failed(format!("{}: {why}", path.display())))?;
     match &args.regions {
         Some(wanted) if Some(wanted) != stored.as_ref() => Err(Failure::Usage(format!(
-            "--regions {wanted}: the cluster in {} has {}. Take another --data-dir for a new cluster",
+            "--regions {wanted}: the cluster in {} has {}. Use another --data-dir for a new cluster",
             directory.display(),
             stored.map_or("no regions".into(), |names| format!("the regions {names}")),
         ))),

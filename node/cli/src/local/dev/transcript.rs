@@ -145,9 +145,12 @@ pub(super) fn to_try(cluster: &LocalCluster) -> String {
         format!("rondo status --endpoint {first}"),
         format!("rondo dev add --base-port {}", cluster.base_port),
     ];
-    if let Some(regions) = &cluster.regions {
+    if cluster.regions.is_some() {
         lines.push(format!("rondo spread --wait --endpoint {first}"));
-        lines.push(format!("rondo dev cut {} --base-port {}", regions.of(2), cluster.base_port));
+    }
+    if let Some(second) = cluster.nodes.get(1).filter(|_| cluster.network.is_some()) {
+        let name = second.region.as_ref().unwrap_or(&second.name);
+        lines.push(format!("rondo dev cut {name} --base-port {}", cluster.base_port));
         lines.push(format!("rondo dev heal --base-port {}", cluster.base_port));
     }
     format!("\nTry these in another terminal (Ctrl-C here stops the nodes):\n  {}", lines.join("\n  "))
@@ -176,7 +179,8 @@ mod tests {
     #[test]
     fn what_to_try_works_with_a_single_node() {
         let ports = [Ports::of_node(7700, 1).unwrap()];
-        let cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700, &ports, None).unwrap();
+        let mut cluster = LocalCluster::new(Path::new("/d"), Path::new("/d/cluster-secret"), 7700);
+        cluster.extend(&ports).unwrap();
         let text = to_try(&cluster);
         assert!(text.contains("'Rondo-W: quorum'") && text.contains("'Rondo-R: quorum'"), "{text}");
         assert!(!text.contains("Rondo-W: 2") && !text.contains("Rondo-R: 2"), "{text}");

@@ -18,7 +18,7 @@ const CARTS: &str = "carts";
 
 impl Demo<'_> {
     pub(super) async fn cart(&mut self) -> Result<(), Failure> {
-        step("In a bucket of documents, JSON merges by itself")?;
+        step("With conflict=merge, concurrent changes to a JSON document are merged")?;
         let bucket = Request::new(Method::PUT, "/v1/buckets/carts");
         self.curl.show(0, &json(bucket, r#"{"conflict":"merge"}"#), 200).await?;
         self.curl
@@ -28,7 +28,7 @@ impl Demo<'_> {
         let owners = self.owners_of_cart().await?;
         for (&node, patch) in owners.iter().zip([r#"{"items":{"tea":null}}"#, r#"{"items":{"egg":6}}"#]) {
             step(&format!(
-                "{} reaches no other node (they get SIGSTOP), and changes the cart",
+                "Change the cart on {} while all other nodes are frozen (SIGSTOP)",
                 self.cluster.nodes[node].name
             ))?;
             self.isolate(node).await?;
@@ -36,7 +36,7 @@ impl Demo<'_> {
             self.curl.show(node, &cart(Method::GET).header("Rondo-R", "1"), 200).await?;
         }
 
-        step("All nodes run again. There is one cart, with both changes")?;
+        step("Resume all nodes. The cart has both changes")?;
         self.cluster.nodes.iter().for_each(|node| node.signal(Signal::CONT));
         self.settled("healthy").await?;
         let merged = self.curl.show(0, &cart(Method::GET).header("Rondo-R", "all"), 200).await?;
@@ -55,7 +55,7 @@ impl Demo<'_> {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        Err(Failure::Failed(format!("{} does not find the other nodes down", self.cluster.nodes[node].name)))
+        Err(Failure::Failed(format!("{} did not detect that the other nodes are down", self.cluster.nodes[node].name)))
     }
 
     async fn owners_of_cart(&mut self) -> Result<Vec<usize>, Failure> {

@@ -31,16 +31,16 @@ impl Demo<'_> {
 
         step(&format!("Cut the link to {}", names[1]))?;
         print(&format!("  $ rondo dev cut {} --base-port {port}", names[1]))?;
-        self.cluster.regions.iter().for_each(|regions| regions.relay.cut(&names[1]));
+        self.cluster.cut(&names[1..])?;
         for ((node, name), (patch, changed)) in sides.into_iter().zip(&names).zip(CHANGES) {
-            step(&format!("{name} changes the cart, and waits for no other region"))?;
+            step(&format!("{name} changes the cart without waiting for the other region"))?;
             self.curl.show(node, &json(cart(Method::PATCH), patch), 204).await?;
             same(&self.curl.show(node, &cart(Method::GET), 200).await?, changed.as_bytes(), "c1")?;
         }
 
-        step("The link is back. Both regions have one cart, with both changes")?;
+        step("Restore the link. Both regions converge on one cart with both changes")?;
         print(&format!("  $ rondo dev heal --base-port {port}"))?;
-        self.cluster.regions.iter().for_each(|regions| regions.relay.heal());
+        self.cluster.heal();
         for node in sides {
             self.show_merged_cart(node).await?;
         }
@@ -48,11 +48,11 @@ impl Demo<'_> {
     }
 
     async fn fill_cart(&mut self) -> Result<(), Failure> {
-        step("Every region gets copies of all buckets, and requests stay in their region. This is `rondo spread`")?;
+        step("Replicate all buckets to every region and keep requests local, as `rondo spread` does")?;
         self.settled("healthy").await?;
         self.curl.show(0, &Request::new(Method::POST, "/v1/admin/spread"), 202).await?;
         self.settled("healthy").await?;
-        step("A bucket of documents")?;
+        step("Create a bucket of documents")?;
         let properties = r#"{"conflict":"merge"}"#;
         self.curl.show(0, &json(Request::new(Method::PUT, "/v1/buckets/carts"), properties), 200).await?;
         step("A write can still wait for every region")?;

@@ -25,10 +25,10 @@ impl Demo<'_> {
         self.settled("healthy").await?;
         print(&format!("  {name} is ready."))?;
 
-        step("The other nodes kept the writes it missed as hints, and deliver them without a read")?;
+        step("Hinted handoff: the other nodes deliver the writes that it missed")?;
         let (key, value) = self.missed[0].clone();
         self.held(node, &key, &value).await?;
-        print("  What its own disk holds, without asking the other nodes:")?;
+        print("  Read its local replica, without contacting the other nodes:")?;
         self.curl.show(node, &local(&key), 200).await?;
         for (key, value) in self.missed.clone() {
             self.held(node, &key, &value).await?;

@@ -61,7 +61,7 @@ impl Demo<'_> {
     }
 
     async fn read(&mut self) -> Result<(), Failure> {
-        step("Read from any node; two replicas must answer")?;
+        step("Read from any node; two replicas must respond")?;
         for node in 0..3 {
             let record = self.records[node * 7].clone();
             let answer = self.curl.show(node, &at_r2(BUCKET, &record.key), 200).await?;
@@ -79,7 +79,7 @@ impl Demo<'_> {
 
     /// Reads and writes at once, before the other nodes have detected the failure.
     async fn use_while_down(&mut self, lost: usize) -> Result<(), Failure> {
-        step("Two of three are a quorum: reads and writes continue at once")?;
+        step("Two of three replicas are a quorum, so reads and writes continue")?;
         let mut slowest = Duration::ZERO;
         for i in 0..REQUESTS_WHILE_DOWN {
             let (key, value) = (format!("meanwhile-{i}"), format!("written while a node was down, {i}"));
@@ -110,14 +110,14 @@ impl Demo<'_> {
         let answer = self.curl.show(0, &text(key, value).header("Rondo-W", "3"), 503).await?;
         let body: serde_json::Value = answer.json()?;
         if body["outcome"].as_str().is_none() {
-            return Err(Failure::Failed("the response does not say what became of the write".into()));
+            return Err(Failure::Failed("the response does not state the outcome of the write".into()));
         }
         Ok(())
     }
 
     /// Two clients change the same version through two nodes.
     async fn conflict(&mut self, lost: usize) -> Result<(), Failure> {
-        step("Two clients change the same value without knowing of each other")?;
+        step("Two clients change the same value concurrently")?;
         let key = "basket";
         let first = self.curl.show(0, &text(key, "apples").header("Rondo-W", "2"), 204).await?;
         let seen = context(&first)?;
@@ -125,12 +125,12 @@ impl Demo<'_> {
             let put = text(key, value).header("Rondo-W", "2").header("Rondo-Context", &seen);
             self.curl.show(node, &put, 204).await?;
         }
-        print("  Both values are kept. A read returns both with status 409, which no script can overlook.")?;
+        print("  Both values are kept as siblings. A read returns them with status 409.")?;
         let both = self.curl.show(0, &at_r2(DEMO, key), 409).await?;
         if both.header("Rondo-Siblings") != Some("2") {
             return Err(Failure::Failed("two siblings were expected".into()));
         }
-        print("  A write with the context of that response replaces both.")?;
+        print("  A write that sends the context from that response replaces both.")?;
         let value = "apples, pears, plums";
         let put = text(key, value).header("Rondo-W", "2").header("Rondo-Context", context(&both)?);
         self.curl.show(0, &put, 204).await?;
