@@ -163,18 +163,30 @@ impl Bootstrap {
             return obstacle;
         }
         match (&self.state, self.foreign_cluster, self.options) {
-            (FoundingState::Formed(_), ..) => "nothing: the cluster is formed".into(),
+            (FoundingState::Formed(_), ..) => "nothing: the cluster is bootstrapped".into(),
             (FoundingState::Accepted(founding), ..) => {
-                format!("the outcome of the founding that node {} proposed", founding.proposer)
+                format!("the outcome of the bootstrap that node {} proposed", founding.proposer)
             }
             (FoundingState::Free, Some(cluster), _) => {
-                format!("an answer of the formed cluster {cluster:032x}, which other nodes have heard of")
+                format!("a response from the existing cluster {cluster:032x}, which other nodes know about")
             }
-            (FoundingState::Free, None, None) => {
-                "a cluster: this node does not found one (--bootstrap-expect), and no seed knows of one".into()
-            }
+            (FoundingState::Free, None, None) => self.missing_cluster(),
             (FoundingState::Free, None, Some(options)) => self.missing_founders(usize::from(options.expect)),
         }
+    }
+
+    /// What the operator can do about a node that has no cluster and does not bootstrap one, as text for `waiting_for`.
+    fn missing_cluster(&self) -> String {
+        if self.seeds.is_empty() {
+            return "a cluster to join, but no seeds are set. To run a single node, add --bootstrap-expect 1. To join a \
+                    cluster, set --seeds to a member's peer address. To try a local cluster, run `rondo dev`"
+                .into();
+        }
+        format!(
+            "a cluster to join: none was found at the seeds ({}). To bootstrap a new cluster, start its first K nodes with \
+             --bootstrap-expect K",
+            self.seeds.join(", ")
+        )
     }
 
     /// How many founders are missing, as text for `waiting_for`. A node that only waits for a cluster is no founder.
@@ -182,7 +194,7 @@ impl Bootstrap {
         let here = 1 + self.candidates.values().filter(|candidate| candidate.options.is_some()).count();
         let nodes = |missing: usize| if missing == 1 { "1 more node".into() } else { format!("{missing} more nodes") };
         match expect.saturating_sub(here) {
-            0 => "the founding of the cluster: every node is here".into(),
+            0 => "the cluster to bootstrap: every node is here".into(),
             missing if here == 1 => format!("{}: 1 of {expect} is here", nodes(missing)),
             missing => format!("{}: {here} of {expect} are here", nodes(missing)),
         }
@@ -202,7 +214,7 @@ impl Bootstrap {
                 Message::Ok
             }
             Message::AskOutcome(cluster) => Message::Outcome(self.outcome(cluster)),
-            _ => Message::Declined("not a request about founding".into()),
+            _ => Message::Declined("not a bootstrap request".into()),
         }
     }
 

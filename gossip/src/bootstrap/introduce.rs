@@ -67,7 +67,7 @@ impl Bootstrap {
         self.candidates.values().find_map(|Candidate { info, options, .. }| {
             let theirs = options.filter(|theirs| *theirs != ours)?;
             Some(format!(
-                "equal settings: {:?} has bootstrap-expect {}, {} partitions and N {}; this node has {}, {} and {}",
+                "matching settings: {:?} has bootstrap-expect {}, {} partitions and N {}; this node has {}, {} and {}",
                 info.name,
                 theirs.expect,
                 theirs.partitions.get(),

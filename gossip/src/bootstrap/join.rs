@@ -64,7 +64,7 @@ impl Bootstrap {
     /// The state of the request, as text for `waiting_for`.
     pub(super) fn waiting_for_admission(&self) -> Option<String> {
         let join_request = self.join_request.as_ref().filter(|_| self.state == FoundingState::Free)?;
-        let why = join_request.obstacle.as_deref().unwrap_or("its members are being asked");
-        Some(format!("admission to the formed cluster {:032x}: {why}", join_request.cluster))
+        let why = join_request.obstacle.as_deref().unwrap_or("contacting its members");
+        Some(format!("admission to the existing cluster {:032x}: {why}", join_request.cluster))
     }
 }

@@ -35,7 +35,7 @@ impl Bootstrap {
         let members: Vec<_> = std::iter::once(self.this.clone()).chain(chosen.map(|c| c.info.clone())).collect();
         match found(cluster, self.this.id, members, options, version) {
             Ok(founding) => self.propose(founding, now),
-            Err(why) => self.failure = Some(format!("a valid founding: {why}")),
+            Err(why) => self.failure = Some(format!("a valid bootstrap configuration: {why}")),
         }
     }
 
@@ -67,13 +67,13 @@ impl Bootstrap {
                 Message::Declined(format!("it has already accepted the proposal of node {}", other.proposer))
             }
             FoundingState::Free if self.foreign_cluster.is_some() => {
-                Message::Declined("it knows of a formed cluster".into())
+                Message::Declined("it knows of an existing cluster".into())
             }
             FoundingState::Free if !member || founding.proposer != from || self.options.is_none() => {
-                Message::Declined("it is not part of this founding".into())
+                Message::Declined("it is not part of this bootstrap".into())
             }
             FoundingState::Free if founding.version > self.highest || founding.topology().is_err() => {
-                Message::Declined("the founding is invalid".into())
+                Message::Declined("the bootstrap proposal is invalid".into())
             }
             FoundingState::Free => {
                 self.state = FoundingState::Accepted(Box::new(founding));
@@ -95,7 +95,7 @@ impl Bootstrap {
 
     pub(super) fn on_declined(&mut self, from: NodeId, cluster: u128, why: &str, now: Duration) {
         if self.own_proposal().is_some_and(|founding| founding.cluster == cluster) {
-            self.failure = Some(format!("node {from}, which declined the founding: {why}"));
+            self.failure = Some(format!("node {from}, which declined the bootstrap proposal: {why}"));
             self.next_proposal = now + PAUSE_AFTER_DECLINE;
             self.withdraw();
         }

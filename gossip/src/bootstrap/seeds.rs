@@ -43,11 +43,11 @@ impl Bootstrap {
             match self.node_at(seed) {
                 // No second founder would confirm that there is no cluster, so a single one waits for good.
                 None if now < PATIENCE || is_alone && first.is_none() => {
-                    return Err(format!("an answer of the seed {seed}, which may have a cluster"));
+                    return Err(format!("a response from the seed {seed}, which may already belong to a cluster"));
                 }
                 Some(node) if first.is_none() && self.is_founder(node) => {
                     if is_alone && node != self.this.id {
-                        return Err(format!("the cluster that the seed {seed} founds"));
+                        return Err(format!("the seed {seed} to bootstrap the cluster"));
                     }
                     first = Some(node);
                 }

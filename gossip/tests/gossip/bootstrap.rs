@@ -176,7 +176,7 @@ fn two_nodes_too_many_are_told_and_found_nothing() {
         assert_eq!(cluster.formed(), clusters * usize::from(expect), "seed {seed}");
         assert!(clusters >= 1, "seed {seed}");
         for spare in cluster.nodes.iter().filter(|node| node.formed().is_none()) {
-            assert!(spare.waiting_for().contains("formed cluster"), "seed {seed}: {}", spare.waiting_for());
+            assert!(spare.waiting_for().contains("existing cluster"), "seed {seed}: {}", spare.waiting_for());
         }
     }
 }
@@ -189,13 +189,22 @@ fn a_founder_says_how_many_nodes_are_missing() {
         (1, options_of(4), "2 more nodes: 2 of 4 are here"),
         (2, None, "2 more nodes: 2 of 4 are here"),
         (3, options_of(4), "1 more node: 3 of 4 are here"),
-        (4, options_of(4), "the founding of the cluster: every node is here"),
+        (4, options_of(4), "the cluster to bootstrap: every node is here"),
     ] {
         let introduction =
             Candidates { this: info(other), options, known: Vec::new(), formed: None, version: ClusterVersion::FIRST };
         node.handle(info(other).id, Message::Introduce(introduction), Duration::ZERO);
         assert_eq!(node.waiting_for(), expected);
     }
+}
+
+#[test]
+fn a_node_without_a_cluster_says_how_to_get_one() {
+    let waiting_for = |seeds| Bootstrap::new(info(0), None, seeds, FoundingState::Free).waiting_for();
+    let alone = waiting_for(Vec::new());
+    assert!(["--bootstrap-expect 1", "--seeds", "rondo dev"].iter().all(|remedy| alone.contains(remedy)), "{alone}");
+    let seeded = waiting_for(vec!["a:1".into(), "b:2".into()]);
+    assert!(seeded.contains("(a:1, b:2)") && seeded.contains("--bootstrap-expect K"), "{seeded}");
 }
 
 #[test]

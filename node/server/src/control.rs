@@ -110,6 +110,8 @@ pub(crate) enum Acceptance {
     /// No node has answered yet.
     #[default]
     Unknown,
+    /// No node has answered yet, but another HTTP server has, at this address. It is most likely a client port.
+    WrongPort(String),
     /// Every node that has answered refused this one.
     Refused(JoinRefusal),
     /// At least one node accepted this one. If another node refuses it later, that node is the stranger.
@@ -123,6 +125,10 @@ impl Acceptance {
             Ok((from, _)) if *from != this => *self = Self::Accepted,
             Err(Some(cause @ (Cause::Secret | Cause::OtherCluster | Cause::Tls))) if *self != Self::Accepted => {
                 *self = Self::Refused(JoinRefusal { address: address.into(), cause });
+            }
+            // A peer port answers a handshake with a challenge or a refusal, and never with a bare status.
+            _ if matches!(answered, Err(PeerError::Status(_))) && *self == Self::Unknown => {
+                *self = Self::WrongPort(address.into());
             }
             _ => {}
         }

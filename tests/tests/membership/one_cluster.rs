@@ -28,7 +28,7 @@ fn a_single_founder_founds_once_and_keeps_its_only_copies() {
     keys().for_each(|key| _ = cluster[0].object("PUT", "b", &key).body("v").send().expect(204));
     cluster[0].kill();
     for _ in 0..2 {
-        waits_for(cluster.add(&["--bootstrap-expect", "1"]), "an answer of the seed");
+        waits_for(cluster.add(&["--bootstrap-expect", "1"]), "a response from the seed");
     }
     cluster.start_missing();
     cluster.still();

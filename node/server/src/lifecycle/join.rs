@@ -54,7 +54,7 @@ impl Joining {
         let founding = self.formed(&ready).await?;
         self.network.identity().set_cluster(founding.cluster);
         self.shared.tokens.store(self.credentials.context_tokens(founding.cluster));
-        waiting(&ready, "the other members' records of its disk");
+        waiting(&ready, "the other members to confirm that its disk is up to date");
         self.begin(&founding).await?;
         self.served().await;
         self.reached(&ready).await;
@@ -106,7 +106,9 @@ impl Joining {
         let is_restored = directory.starts().has_served() && self.restores.is_due(directory)?;
         let verdict = match judge_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
             _ if is_restored => {
-                tracing::warn!("the settings say that this disk was restored: it does not vote until it is refilled");
+                tracing::warn!(
+                    "the settings say that this disk was restored, so it does not count towards read quorums until it is refilled"
+                );
                 let seen = records.values().filter_map(|peer| peer.reported).map(|seen| seen.start.counter);
                 StartVerdict::Stale { highest_seen: seen.max().unwrap_or(0) }
             }
@@ -183,7 +185,7 @@ impl Joining {
             waiting(
                 ready,
                 &format!(
-                    "the other owners to refill {partitions} that may have lost writes",
+                    "the other replicas to refill {partitions} that may have lost writes",
                     partitions = counted(partitions, "partition", "partitions")
                 ),
             );
@@ -216,7 +218,7 @@ impl Joining {
                 ));
             }
             Err(error) => {
-                tracing::error!(%error, "could not record that partitions were refilled, so they are refilled again");
+                tracing::error!(%error, "could not record that partitions were refilled, so they will be refilled again");
             }
         }
     }
@@ -229,6 +231,16 @@ impl Joining {
         }
     }
 
+    /// Says what to change if a seed is not a peer port. The node keeps trying, because a proxy may answer for a seed that
+    /// has not started yet.
+    fn wrong_port(&self) -> Option<String> {
+        let Acceptance::WrongPort(address) = self.peers.acceptance.lock().clone() else { return None };
+        Some(format!(
+            "a reachable seed: {address} responds to HTTP, but is not a peer port. Set --seeds to a node's peer address \
+             (port 7701 by default), not to its client address (port 7700)"
+        ))
+    }
+
     async fn formed(&self, ready: &watch::Sender<Readiness>) -> Result<Arc<Founding>, ServerError> {
         let mut changes = self.shared.membership.changes();
         loop {
@@ -238,7 +250,7 @@ impl Joining {
                 return Ok(founding.clone());
             }
             self.check_refused(self.clock.now() > REFUSED_AFTER)?;
-            waiting(ready, &published.waiting_for);
+            waiting(ready, &self.wrong_port().unwrap_or_else(|| published.waiting_for.clone()));
             drop(published);
             // The membership task lives as long as the process.
             let _ = changes.changed().await;

@@ -172,7 +172,7 @@ async fn a_set_founds_one_cluster_even_if_no_member_runs() {
         cluster[0].start();
         eventually(CHANGED, "the empty pod to wait", || {
             let reason = request("GET", &cluster[0].url("/readyz")).try_send()?.text();
-            holds(reason.contains("does not found one"), || reason)
+            holds(reason.contains("a cluster to join"), || reason)
         });
     });
 }
