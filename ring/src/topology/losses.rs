@@ -32,6 +32,11 @@ impl Topology {
         2 * lost >= owners
     }
 
+    /// Whether one of the partition's first `n` owners is lost, and has yet to be replaced.
+    pub fn has_lost_owner(&self, partition: PartitionId, n: ReplicationFactor) -> bool {
+        self.count_lost(partition, n).0 > 0
+    }
+
     /// The number of the partition's owners that are lost, and that of all its owners.
     fn count_lost(&self, partition: PartitionId, n: ReplicationFactor) -> (usize, usize) {
         let owners = self.placement(partition, n).read_set();

@@ -18,10 +18,10 @@ pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
             begin = begin.header("Content-Type", "application/json").body("{\"scrub\":true}");
         }
         call(&args.target.endpoint, begin, PATIENCE).await?.successful()?;
-        say("rondo: the node now compares its data with all other nodes");
+        say("rondo: the node is comparing its data with all other nodes");
     }
     if args.scrub {
-        say("rondo: the node now reads and checks everything on its disk");
+        say("rondo: the node is scrubbing its disk: it reads and verifies all data");
     }
     report(&args.target, "/v1/repair", shown).await
 }

@@ -350,8 +350,13 @@ impl AntiEntropy {
         let merged = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await?;
         let changed = merged.changed + merged.undecided.len() as u64;
         self.settle(merged.undecided).await?;
-        self.totals.keys_repaired.fetch_add(changed, Ordering::Relaxed);
+        self.count_repaired(changed);
         Some(changed)
+    }
+
+    /// Counts keys whose replica on this node was missing or out of date.
+    pub(crate) fn count_repaired(&self, keys: u64) {
+        self.totals.keys_repaired.fetch_add(keys, Ordering::Relaxed);
     }
 
     /// Returns the answer, and how long the other node wants this one to pause before the next page.

@@ -32,7 +32,7 @@ pub(crate) async fn run(
     if partitions == 0 || mutant("never refills") {
         return Ok(0);
     }
-    tracing::warn!(partitions, "this disk may lack writes it acknowledged: refilling from the other owners");
+    tracing::warn!(partitions, "this disk may have lost acknowledged writes; refilling it from the other replicas");
     loop {
         pass(store, anti_entropy, clock).await?;
         if store.recovery().untrusted().is_empty() {

@@ -194,9 +194,18 @@ impl TransferDriver {
         let Some(view) = self.anti_entropy.view() else { return false };
         let origins = origins::of(&rows, source, &view, &self.buckets, &self.anti_entropy.peers).await;
         self.table.until(|it| it.has_turn(partition) || !it.receives(partition, since)).await;
-        let is_due = self.table.machine.lock().receives(partition, since);
+        if !self.table.machine.lock().receives(partition, since) {
+            return false;
+        }
         let sender = Sender::Predecessor(Arc::new(origins));
-        is_due && merge::merge_rows(&self.table.store, rows, sender, Durability::Interval).await.is_some()
+        let Some(merged) = merge::merge_rows(&self.table.store, rows, sender, Durability::Interval).await else {
+            return false;
+        };
+        // A wiped disk returns as a new member, so its keys arrive here. An ordinary join repairs nothing.
+        if view.topology().has_lost_owner(partition, self.buckets.n_max()) {
+            self.anti_entropy.count_repaired(merged.changed);
+        }
+        true
     }
 
     async fn sync(&self) -> bool {

@@ -13,7 +13,9 @@ impl AntiEntropy {
         type Read = fn(&ExchangeTotals) -> &AtomicU64;
         let totals: [(&str, &str, Read); 4] = [
             ("repair_exchanges", "Exchanges of anti-entropy, begun by either side", |t| &t.exchanges),
-            ("repair_keys", "Keys for which anti-entropy brought something new", |t| &t.keys_repaired),
+            ("repair_keys", "Keys that anti-entropy repaired, or that were copied to replace a lost replica", |t| {
+                &t.keys_repaired
+            }),
             ("repair_sent_bytes", "Bytes of anti-entropy messages sent", |t| &t.bytes_sent),
             ("repair_received_bytes", "Bytes of anti-entropy messages received", |t| &t.bytes_received),
         ];
