@@ -42,6 +42,9 @@ pub enum Question {
     Machine,
     /// Asks for its busiest keys and tokens. The answer is a [`Hot`]. Releases up to 0.4.0 send an empty answer.
     Hot,
+    /// Asks which nodes wrote under these storage instances. The answer is a `BTreeMap<u64, String>` with the names that the
+    /// member knows. Releases up to 0.4.0 send an empty answer.
+    Writers(Vec<u64>),
 }
 
 /// Estimated numbers of operations within the window of a [`NodeReport`].

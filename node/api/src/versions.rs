@@ -69,8 +69,43 @@ pub struct Content {
 /// What the disk of each member holds of a key.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Replicas<V = LocalVersion> {
-    /// The owners in their order, then other members that hold something.
+    /// The replicas in ring order, then any other members that store something for the key.
     pub replicas: Vec<Replica<V>>,
+    /// How the versions on these members are related.
+    #[serde(default)]
+    pub lineage: Lineage,
+}
+
+/// The causal order of a key's versions, as far as their vector clocks show it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Lineage {
+    /// A label for each dot in the vector clocks and versions.
+    pub labels: Vec<Label>,
+    /// Which versions descend from which writes.
+    pub descent: Vec<Descent>,
+    /// The labels of the versions that no member has replaced, if there are several. None descends from another.
+    pub concurrent: Vec<String>,
+}
+
+/// The name of a write, for display.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Label {
+    /// The write.
+    pub dot: Dot,
+    /// The node that coordinated the write, and its counter as a time of day in UTC, such as `n1@14:03:30.865382`.
+    pub label: String,
+}
+
+/// Versions that a member stores together, and the writes that they have replaced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Descent {
+    /// The labels of the versions. Siblings share one vector clock, so it is not known which of them replaced which write.
+    pub versions: Vec<String>,
+    /// The labels of the replaced writes: the last one of each other node, and any that another member still stores.
+    pub ancestors: Vec<String>,
 }
 
 /// What one member holds of a key.

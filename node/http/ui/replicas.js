@@ -4,33 +4,51 @@ import { badge, card, el, empty } from "./dom.js";
 import { bytes } from "./format.js";
 import { nameTag } from "./members.js";
 
+const TITLE = "Replicas";
 const PREVIEW_CHARS_MAX = 120;
-const ACTOR_DIGITS = 6;
+const CLOCKS = "A vector clock lists the latest write that the replica has seen from each node.";
 
 /** Takes the answer of `/v1/replicas`, or the `error` instead of it. */
-export function replicasCard({ replicas, error }) {
-  if (error) return card("The copy of each replica", empty(error.message));
-  const dots = ({ copy }) => copy.versions.map(({ etag }) => etag).join();
-  const owners = replicas.filter(({ owner, copy }) => owner && copy);
-  const agreed = ["No owner answers.", "Only one owner answers."][owners.length];
-  const verdict = owners.every((owner) => dots(owner) === dots(owners[0]))
-    ? (agreed ?? `The ${owners.length} owners that answer agree.`)
-    : "The owners differ. Reads and anti-entropy repair that.";
-  const clocks = " A clock has the last write that a copy has seen of each disk.";
+export function replicasCard({ replicas, lineage, error }) {
+  if (error) return card(TITLE, empty(error.message));
+  const labels = new Map(lineage?.labels.map(({ dot, label }) => [dotKey(dot), label]));
+  const label = (dot) => labels.get(dotKey(dot)) ?? dotKey(dot);
   return card(
-    "The copy of each replica",
-    el("p", { class: "note" }, verdict, clocks),
+    TITLE,
+    el("p", { class: "note" }, `${verdict(replicas)} ${CLOCKS}`),
     el(
       "div",
       { class: "side-by-side" },
-      replicas.map((replica) => column(replica, replicas)),
+      replicas.map((replica) => column(replica, replicas, label)),
     ),
+    relations(lineage).map((sentence) => el("p", { class: "note lineage" }, sentence)),
   );
 }
 
-function column({ node, owner, copy }, replicas) {
+const dotKey = ({ actor, counter }) => `${actor}:${counter}`;
+
+function verdict(replicas) {
+  const etags = ({ copy }) => copy.versions.map(({ etag }) => etag).join();
+  const owners = replicas.filter(({ owner, copy }) => owner && copy);
+  if (owners.length === 0) return "No replica responded.";
+  if (owners.length === 1) return "Only one replica responded.";
+  return owners.every((owner) => etags(owner) === etags(owners[0]))
+    ? `The ${owners.length} replicas that responded agree.`
+    : "The replicas differ. Read repair or anti-entropy will fix that.";
+}
+
+/** Says which version descends from which. A node of an earlier release sends no lineage. */
+function relations({ descent = [], concurrent = [] } = {}) {
+  const sentences = descent.map(({ versions, ancestors }) => {
+    const verb = versions.length === 1 ? "descends" : "together descend";
+    return `${versions.join(" and ")} ${verb} from ${ancestors.join(" and ")}.`;
+  });
+  return concurrent.length ? [...sentences, `${concurrent.join(" and ")} are concurrent.`] : sentences;
+}
+
+function column({ node, owner, copy }, replicas, label) {
   const roles = [
-    badge(owner ? "owner" : "no owner"),
+    badge(owner ? "replica" : "not a replica"),
     copy?.hint_for && badge(`hint for ${copy.hint_for}`, "info"),
     copy?.damaged && badge("damaged", "bad"),
     owner && copy && isBehind(copy, replicas) && badge("behind", "warn"),
@@ -39,12 +57,12 @@ function column({ node, owner, copy }, replicas) {
     ? el(
         "dl",
         {},
-        el("dt", {}, "Clock"),
-        el("dd", {}, copy.clock.map(dot)),
+        el("dt", {}, "Vector clock"),
+        el("dd", {}, copy.clock.map(label).sort().map(dot)),
         el("dt", {}, "Versions"),
-        copy.versions.map(version),
+        copy.versions.map((held) => version(held, label)),
       )
-    : empty(copy ? "Holds nothing." : "Does not answer.");
+    : empty(copy ? "Nothing stored." : "No response.");
   return el("section", { class: "replica" }, el("h3", { class: "facts" }, nameTag(node), roles), content);
 }
 
@@ -54,13 +72,12 @@ function isBehind({ clock }, replicas) {
   return replicas.some(({ copy }) => copy && !copy.versions.every(isSeen));
 }
 
-const dot = ({ actor, counter }) =>
-  el("code", { class: "dot", title: actor }, `${actor.slice(0, ACTOR_DIGITS)}:${counter}`);
+const dot = (label) => el("code", { class: "dot" }, label);
 
-function version(held) {
+function version(held, label) {
   const text = held.text ?? JSON.stringify(held.value) ?? `${held.content_type}, ${bytes(held.bytes)}`;
   const preview = held.deleted
     ? badge("tombstone")
     : el("span", { class: "preview" }, text.slice(0, PREVIEW_CHARS_MAX));
-  return el("dd", {}, dot(held.dot), preview);
+  return el("dd", {}, dot(label(held.dot)), preview);
 }

@@ -104,8 +104,34 @@ fn the_copies_of_a_key_stand_side_by_side() {
     cluster[0].object("PUT", "fruit", "apple").w(2).body("green").send().expect(204);
     let shown = rondo(["inspect", "fruit/apple", "--endpoint", &endpoint]).run().expect(0).text();
     assert_eq!(shown.matches("green").count(), 2, "{shown}");
-    assert!(shown.contains("owner, does not answer") && !shown.contains("red"), "{shown}");
+    assert!(shown.contains("replica, no response") && !shown.contains("red"), "{shown}");
     rondo(["inspect", "fruit", "--endpoint", &endpoint]).run().expect(2).says(&["BUCKET/KEY"]);
+}
+
+#[test]
+fn a_vector_clock_names_a_node_that_has_crashed_and_is_down() {
+    let mut cluster = Cluster::for_faults(3).start();
+    let entries = |node: &rondo_tests::Node| {
+        let lineage = &node.get("/v1/replicas/fruit/apple").expect(200).json()["lineage"];
+        let labels = lineage["labels"].as_array().unwrap().iter();
+        labels.map(|entry| entry["label"].as_str().unwrap().split('@').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let write = |node: &rondo_tests::Node| {
+        node.object("PUT", "fruit", "apple").w(3).header("Rondo-Timeout", "30s").body("red").send().expect(204);
+    };
+    write(&cluster[2]);
+    // After a crash, a node writes under a new storage instance.
+    cluster[2].kill();
+    cluster[2].start();
+    cluster.settled(&[0, 1, 2], "healthy");
+    write(&cluster[2]);
+    // This node forgets what the others have reported, and has to ask them.
+    cluster[0].kill();
+    cluster[0].start();
+    cluster.settled(&[0, 1, 2], "healthy");
+    assert_eq!(entries(&cluster[0]), ["n3", "n3"]);
+    cluster[2].kill();
+    assert_eq!(entries(&cluster[0]), ["n3", "n3"]);
 }
 
 #[test]

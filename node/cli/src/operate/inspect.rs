@@ -1,7 +1,7 @@
 //! `rondo inspect`: what each node holds of a key, side by side.
 
 use clap::Args;
-use rondo_api::versions::{self, Dot, Local, Replicas};
+use rondo_api::versions::{self, Descent, Dot, Lineage, Local, Replicas};
 use rondo_client::encoded;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -67,27 +67,39 @@ pub(crate) async fn run(args: &InspectArgs) -> Result<(), Failure> {
     let path = format!("/v1/replicas/{}/{}", encoded(&args.name.0), encoded(&args.name.1));
     let answer = fetch(&args.target.endpoint, &path).await?;
     match args.target.output {
-        Output::Table => print(&side_by_side(&answer.json::<Replicas<Version>>()?.replicas)),
+        Output::Table => print(&side_by_side(&answer.json::<Replicas<Version>>()?)),
         Output::Json => print_exact(&answer.json::<Unread>()?.replicas),
     }
 }
 
 /// A column for each node. A version has one row, so a node that lacks it shows as a gap.
-fn side_by_side(replicas: &[Replica]) -> String {
+fn side_by_side(Replicas { replicas, lineage }: &Replicas<Version>) -> String {
     let row = |title: &str, cell: &dyn Fn(&Replica) -> Option<String>| -> Vec<String> {
         let cells = replicas.iter().map(|replica| cell(replica).unwrap_or_else(|| "-".into()));
         [title.to_owned()].into_iter().chain(cells).collect()
     };
     let clock = |copy: &Local<Version>| {
-        copy.clock.iter().map(|entry| dot_text(&entry.0)).reduce(|all, dot| format!("{all}\n{dot}"))
+        let mut entries: Vec<String> = copy.clock.iter().map(|entry| label(&entry.0, lineage)).collect();
+        entries.sort();
+        entries.into_iter().reduce(|all, entry| format!("{all}\n{entry}"))
     };
-    let mut rows = vec![row("role", &|one| Some(role(one))), row("clock", &|one| clock(one.copy.as_ref()?))];
+    let mut rows = vec![row("role", &|one| Some(role(one))), row("vector clock", &|one| clock(one.copy.as_ref()?))];
     for dot in dots(replicas) {
         let held = |replica: &Replica| versions(replica).find(|version| version.dot.as_ref() == Some(dot)).map(text);
-        rows.push(row(&format!("version\n{}", dot_text(dot)), &held));
+        rows.push(row(&format!("version\n{}", label(dot, lineage)), &held));
     }
     let header = row("node", &|replica| Some(replica.node.clone()));
-    format!("{}\n\n{}", table_as_named(header, &rows), verdict(replicas))
+    format!("{}\n\n{}{}", table_as_named(header, &rows), relations(lineage), verdict(replicas))
+}
+
+/// Says which version descends from which, with a line for each relation.
+fn relations(lineage: &Lineage) -> String {
+    let descent = lineage.descent.iter().map(|Descent { versions, ancestors }| {
+        let verb = if versions.len() == 1 { "descends" } else { "together descend" };
+        format!("{} {verb} from {}\n", versions.join(" and "), ancestors.join(" and "))
+    });
+    let concurrent = Some(&lineage.concurrent).filter(|versions| !versions.is_empty());
+    descent.chain(concurrent.map(|versions| format!("{} are concurrent\n", versions.join(" and ")))).collect()
 }
 
 /// The dots of all versions, each of them once.
@@ -104,17 +116,19 @@ fn verdict(replicas: &[Replica]) -> &'static str {
     let held: Vec<Vec<&Dot>> =
         answered.map(|owner| versions(owner).flat_map(|version| &version.dot).collect()).collect();
     match held.len() {
-        0 => "no owner answers",
-        _ if held.iter().any(|dots| *dots != held[0]) => "the owners differ: a read or anti-entropy repairs that",
-        answers if answers < owners().count() => "the owners that answer agree",
-        _ => "all owners agree",
+        0 => "no replica responded",
+        _ if held.iter().any(|dots| *dots != held[0]) => {
+            "the replicas differ; read repair or anti-entropy will fix that"
+        }
+        answers if answers < owners().count() => "the replicas that responded agree",
+        _ => "all replicas agree",
     }
 }
 
 fn role(replica: &Replica) -> String {
-    let role = if replica.owner { "owner" } else { "no owner" };
+    let role = if replica.owner { "replica" } else { "not a replica" };
     match &replica.copy {
-        None => format!("{role}, does not answer"),
+        None => format!("{role}, no response"),
         Some(Local { damaged: true, .. }) => format!("{role}, damaged"),
         Some(Local { hint_for: Some(target), .. }) => format!("{role}, hint for {target}"),
         Some(_) => role.into(),
@@ -125,8 +139,10 @@ fn versions(replica: &Replica) -> impl Iterator<Item = &Version> {
     replica.copy.iter().flat_map(|copy| &copy.versions)
 }
 
-fn dot_text(dot: &Dot) -> String {
-    format!("{}:{}", dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor), dot.counter)
+/// Releases up to 0.4.0 send no labels.
+fn label(dot: &Dot, lineage: &Lineage) -> String {
+    let bare = || format!("{}:{}", dot.actor.get(..ACTOR_DIGITS).unwrap_or(&dot.actor), dot.counter);
+    lineage.labels.iter().find(|known| known.dot == *dot).map_or_else(bare, |known| known.label.clone())
 }
 
 fn text(version: &Version) -> String {
@@ -169,21 +185,30 @@ mod tests {
     fn each_node_is_a_column_and_each_version_a_row() {
         let silent = Replica { copy: None, ..holding("n3", &[]) };
         let replicas = [holding("n1", &[(7, "a\nb"), (9, "c")]), holding("n2", &[(7, "a\nb")]), silent];
+        let lineage = json!({
+            "labels": [{"dot": {"actor": "0011223344556677", "counter": 9}, "label": "n1@9"}],
+            "descent": [{"versions": ["n1@7", "n1@9"], "ancestors": ["n2@5"]}],
+            "concurrent": ["n1@7", "n1@9"],
+        });
+        let found = Replicas { replicas: replicas.into(), lineage: serde_json::from_value(lineage).unwrap() };
         let expected = [
-            "node        n1          n2          n3",
-            "role        owner       owner       owner, does not answer",
-            "clock       00112233:9  00112233:7  -",
-            "version     a\\nb        a\\nb        -",
-            "00112233:7  noon        noon",
-            "version     c           -           -",
-            "00112233:9  noon",
+            "node          n1       n2          n3",
+            "role          replica  replica     replica, no response",
+            "vector clock  n1@9     00112233:7  -",
+            "version       a\\nb     a\\nb        -",
+            "00112233:7    noon     noon",
+            "version       c        -           -",
+            "n1@9          noon",
             "",
-            "the owners differ: a read or anti-entropy repairs that",
+            "n1@7 and n1@9 together descend from n2@5",
+            "n1@7 and n1@9 are concurrent",
+            "the replicas differ; read repair or anti-entropy will fix that",
         ];
-        assert_eq!(side_by_side(&replicas), expected.join("\n"));
+        assert_eq!(side_by_side(&found), expected.join("\n"));
+        let replicas = found.replicas;
         assert_eq!(
             (verdict(&replicas[1..]), verdict(&replicas[..1])),
-            ("the owners that answer agree", "all owners agree")
+            ("the replicas that responded agree", "all replicas agree")
         );
     }
 

@@ -10,6 +10,7 @@ mod stalls;
 mod summary;
 mod tally;
 mod vitals;
+mod writers;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -114,6 +115,7 @@ pub(crate) struct Reporter {
     inspections: Semaphore,
     checks: checks::Checks,
     machines: machines::Machines,
+    writers: writers::Writers,
 }
 
 /// The reports of the members that have answered.
@@ -134,6 +136,7 @@ impl Reporter {
             inspections: Semaphore::new(INSPECTIONS_MAX),
             checks: checks::Checks::default(),
             machines: machines::Machines::default(),
+            writers: writers::Writers::default(),
         })
     }
 
@@ -182,6 +185,7 @@ impl Reporter {
 
     fn sample(&self) -> Sample {
         self.findings();
+        self.view().inspect(|view| self.writers.observe(&self.parts.store, view));
         let (store, repair) = (self.parts.store.status(), self.parts.anti_entropy.status());
         Sample {
             requests: (self.parts.requests)(),
@@ -256,6 +260,7 @@ impl Reporter {
             Some(Question::Checks) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings()),
             Some(Question::Machine) => encode(&self.machines.own()),
+            Some(Question::Writers(instances)) => encode(&self.known_writers(&instances)),
             Some(Question::Lags) => encode(&self.lags()),
             Some(Question::Holdings) => encode(&self.parts.regions.holdings(self.parts.node)),
             Some(Question::Reach) => encode(&self.reach()),

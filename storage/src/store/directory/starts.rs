@@ -86,6 +86,11 @@ impl StartHistory {
         self.last().map(|start| start.instance)
     }
 
+    /// Returns true if one of the remembered starts used this instance.
+    pub fn has_instance(&self, instance: ActorId) -> bool {
+        self.lived.iter().any(|lived| lived.start.instance == instance)
+    }
+
     /// Returns true if any start served, or if the history does not go back to the first start.
     pub fn has_served(&self) -> bool {
         self.lived.len() >= Self::KEPT || self.lived.iter().any(|lived| lived.served)

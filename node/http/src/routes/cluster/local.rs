@@ -20,7 +20,7 @@ use crate::routes::{Call, HandlerResult};
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let (key, service) = (path::key(rest)?, state.service());
-    let slow = || Problem::new(Kind::Refused(Reason::Queues), "this node's disk did not answer in time");
+    let slow = || Problem::new(Kind::Refused(Reason::Queues), "this node's disk did not respond in time");
     let copy = service.overview().own_copy(key.clone()).await.ok_or_else(slow)?;
     let held = LocalCopy::new(service, &key, service.node_id(), &copy);
     Ok(with_type("application/json", held.json(service.wall_us())))
@@ -52,6 +52,10 @@ impl LocalCopy {
         object.iter_mut().for_each(Object::render);
         let context = object.as_ref().and_then(|object| Some(service.tokens()?.seal(key, &object.seen())));
         Self { owner, hint_for, damaged: copy.is_damaged, conflict: bucket.conflict, object, context }
+    }
+
+    pub(crate) fn object(&self) -> Option<&Object> {
+        self.object.as_ref()
     }
 
     pub(crate) fn json(&self, now_us: u64) -> Bytes {

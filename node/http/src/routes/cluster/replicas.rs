@@ -1,5 +1,6 @@
 //! `/v1/replicas`: what the disk of each member holds of a key. Repairs nothing.
 
+use rondo_api::reports::KeyCopy;
 use rondo_ring::{NodeId, View};
 
 use crate::admission::Reason;
@@ -8,6 +9,7 @@ use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::admin::name_of;
+use crate::routes::cluster::lineage;
 use crate::routes::cluster::local::LocalCopy;
 use crate::routes::kv::siblings::push;
 use crate::routes::{Call, HandlerResult};
@@ -18,17 +20,24 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     let key = path::key(rest)?;
     path::check_upgraded(state, key.bucket())?;
     let (view, service) = (state.view()?, state.service());
-    let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node collects the copies of too many keys");
+    let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node is already inspecting too many keys");
     let mut copies = service.overview().copies(&view, &key).await.ok_or_else(busy)?;
     let owners = view.owners(key.token(), service.replication(&view, key.bucket())).to_vec();
     let mut shown: Vec<_> = owners.iter().map(|owner| (*owner, copies.remove(owner))).collect();
     shown.extend(copies.into_iter().filter(|(_, copy)| copy.envelope.is_some()).map(|(node, copy)| (node, Some(copy))));
-    let replicas = shown.into_iter().map(|(node, copy)| {
-        let copy = copy.map(|copy| LocalCopy::new(service, &key, node, &copy).json(service.wall_us()));
-        replica(&view, node, &owners, copy.as_deref())
-    });
+    let decode =
+        |(node, copy): (NodeId, Option<KeyCopy>)| (node, copy.map(|copy| LocalCopy::new(service, &key, node, &copy)));
+    let shown: Vec<_> = shown.into_iter().map(decode).collect();
+    let objects: Vec<_> = shown.iter().filter_map(|(_, copy)| copy.as_ref()?.object()).collect();
+    let writers = service.overview().writers(&view, lineage::instances(&objects)).await;
+
+    let mut body = vec![b'{'];
+    push(&mut body, "lineage", &lineage::of(&objects, &writers));
+    let replicas = shown
+        .into_iter()
+        .map(|(node, copy)| replica(&view, node, &owners, copy.map(|copy| copy.json(service.wall_us())).as_deref()));
     let list = replicas.collect::<Vec<_>>().join(&b',');
-    Ok(with_type("application/json", [b"{\"replicas\":[", &list[..], b"]}\n"].concat()))
+    Ok(with_type("application/json", [&body, b",\"replicas\":[".as_slice(), &list, b"]}\n"].concat()))
 }
 
 /// One element of `replicas`. `copy` is JSON, or `None` if the node did not answer.
