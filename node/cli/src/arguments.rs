@@ -55,102 +55,103 @@ pub(super) struct Arguments {
 /// A command of `rondo`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run one node
+    /// Run a node
     Server(ServerArgs),
-    /// Run a local cluster with one process per node
+    /// Run a local cluster, and kill, partition or add its nodes
     Dev(DevArgs),
-    /// Show the health of the cluster; exit code 4 unless it is healthy
+    /// Show the cluster's health; exits with 4 unless it is healthy
     Status(StatusArgs),
-    /// Show live what all nodes do: rates, latency, load and the busiest buckets
+    /// Show live request rates, latency, load and the busiest buckets
     Top(TopArgs),
     /// List the nodes of the cluster
     Members(Target),
-    /// Show how many partition replicas each node owns, or the owners of one key
+    /// Show each node's share of the ring, or the replicas of a key
     Ring(RingArgs),
     #[command(flatten)]
     Change(ChangeCommand<ChangeOptions>),
-    /// Keep the buckets in every region, and let requests wait only for their own. Shows what that copies, and asks
+    /// Replicate buckets to every region and use local quorums; asks first
     Spread(DefaultsOptions),
-    /// Show what a change of the members would move. Nothing changes
+    /// Preview the data that a membership change would move
     #[command(subcommand)]
     Plan(PlanCommand),
-    /// Let a member send its clients elsewhere, before you stop it. It keeps its data
+    /// Move clients off a node before you stop it; its data stays
     Drain(DrainArgs),
-    /// Hold the way back to the previous release open, or finish an upgrade
+    /// Keep rollback to the previous release possible, or finish an upgrade
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
-    /// Continue without members that are lost for good, after the cluster has lost most of its voters
+    /// Recover a cluster that has permanently lost a majority of its voters
     Recover(RecoverArgs),
-    /// Make copies of data directories a cluster of their own, such as one for staging
+    /// Turn copies of data directories into a separate cluster, such as for staging
     Fork(ForkArgs),
-    /// Show the partitions that move between members
+    /// Show the partitions that are moving between nodes
     Transfers(TransfersArgs),
-    /// Show what happened to the members, as one node noted it
+    /// Show the cluster events that a node has recorded
     Events(EventsArgs),
-    /// Show the hints that a node keeps: writes for nodes that were unavailable
+    /// Show a node's hints: the writes it keeps for unavailable replicas
     Hints(Target),
-    /// Show whether a node is in sync with the other nodes, and what anti-entropy has repaired
+    /// Show whether a node is in sync, and what anti-entropy has repaired
     Repair(RepairArgs),
-    /// Write a value to stdout, byte for byte
+    /// Print a value, byte for byte
     Get(GetArgs),
     /// Store a value from an argument, a file or stdin
     #[command(alias = "set")]
     Put(PutArgs),
-    /// Change fields of a JSON document, by a JSON Merge Patch or a JSON Patch
+    /// Change fields of a JSON document with a JSON Merge Patch or a JSON Patch
     Patch(PatchArgs),
     /// Delete a key
     Del(DelArgs),
-    /// Add to a number, and print the sum
+    /// Increment a number and print the result
     Add(AddArgs),
-    /// Give a value a new lifetime, counted from now
+    /// Set a new TTL on a value, counted from now
     Renew(RenewArgs),
-    /// Carry out many reads and writes, each a line of JSON, and print a line for each
+    /// Run many reads and writes, given as JSON lines
     Batch(BatchArgs),
-    /// Change several keys together or not at all, or read them at one instant. Each is a line of JSON
+    /// Change or read several keys atomically, given as JSON lines
     Transaction(TransactionArgs),
-    /// Replace a value by what a program makes of it. Type, metadata and lifetime stay
+    /// Pipe a value through a program and store the result, keeping metadata and TTL
     Update(UpdateArgs),
-    /// Keep the value of a key in a file
+    /// Keep a file in sync with a key's value
     Follow(FollowArgs),
-    /// Run a command while this process has a lock
+    /// Run a command while holding a distributed lock
     Lock(LockArgs),
     /// The second process of `rondo lock`
     #[command(hide = true)]
     Guard { grace_ms: u64 },
-    /// List the keys of a bucket: a table on a terminal, otherwise one key per line
+    /// List the keys in a bucket
     Ls(LsArgs),
-    /// Show the writes of a bucket as they happen, on any node
+    /// Stream the writes to a bucket as they happen
     Watch(WatchArgs),
-    /// Store the records of a file: JSON, CSV, TSV, a dump, or an export of etcd, Consul or DynamoDB
+    /// Import JSON, CSV, TSV, a dump, or an etcd, Consul or DynamoDB export
     Load(LoadArgs),
-    /// Write the keys of a bucket with their values, as lines that `rondo load` takes back
+    /// Export a bucket as JSON lines that `rondo load` can import
     Dump(DumpArgs),
-    /// Copy the whole cluster to a folder or an S3 bucket
+    /// Back up the cluster to a directory or an S3 bucket
     Backup(BackupArgs),
-    /// Write the values of a backup into a cluster. They replace what is under the same keys. With --disks, bring back
-    /// what only lost members had
+    /// Restore a backup, overwriting the current values of its keys
+    ///
+    /// With --disks, it restores from the data directories of lost members instead.
     Restore(RestoreArgs),
-    /// Measure throughput, latency, and the CPU time that a request costs every node
+    /// Measure throughput, latency and CPU time per request
     Bench(BenchArgs),
-    /// Check what clients saw of keys and transactions: does one copy of the data explain it?
+    /// Check a recorded client history for linearizability
     Check(CheckArgs),
     /// List buckets, and show or change their properties
     #[command(subcommand)]
     Bucket(BucketCommand),
-    /// List, add and drop the indexes of a bucket
+    /// List, add and drop secondary indexes
     #[command(subcommand)]
     Index(IndexCommand),
-    /// Give buckets and access tokens the properties that a file declares
+    /// Configure buckets and access tokens from a file
     Apply(ApplyArgs),
-    /// Show or check the settings of a node, or create a cluster secret
+    /// Show or check a node's settings, or create a cluster secret
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Create, list and revoke access tokens
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Make a private authority, and certificates with which the nodes speak TLS
+    /// Create a private CA and TLS certificates for the nodes
     Cert(CertArgs),
-    /// Change the cluster's secret while the nodes run
+    /// Rotate the cluster secret without a restart
     #[command(subcommand)]
     Secret(SecretCommand),
     /// In a pod: prepare the objects with this name for a change by Helm
@@ -164,15 +165,15 @@ pub(super) enum Command {
         #[arg(long, env = "CHART_VOLUME_SIZE")]
         volume_size: Option<rondo_kubernetes::VolumeSize>,
     },
-    /// Show what each node holds of a key, side by side
+    /// Compare a key's versions and vector clocks on all replicas
     Inspect(InspectArgs),
-    /// Show the last lines of a node's log, or let it log more
+    /// Show a node's recent log lines, or change its log level
     Log(LogArgs),
-    /// Collect what helps to find out what is wrong, from every node: no secrets, no keys, no values
+    /// Collect diagnostics from every node, without secrets, keys or values
     Diag(DiagArgs),
-    /// Write the manual pages
+    /// Generate the man pages
     Man(ManArgs),
-    /// Print a script that completes `rondo` commands in a shell
+    /// Print a shell completion script
     Completions {
         /// The shell to print the script for
         shell: Shell,
@@ -183,14 +184,14 @@ pub(super) enum Command {
 #[derive(Clone, Debug, Args)]
 pub(super) struct Target {
     /// Client addresses of nodes, separated by commas. `load`, `dump`, `backup`, `restore` and `bench` use all of
-    /// them, other commands the first reachable one
+    /// them; other commands use the first reachable one
     #[arg(long, value_name = "URL", env = "RONDO_ENDPOINT", default_value = "http://127.0.0.1:7700")]
     #[arg(value_delimiter = ',')]
     pub(super) endpoint: Vec<Endpoint>,
-    /// Certificates of the authorities to trust, for https:// endpoints [default: those of the system]
+    /// CA certificates to trust for https:// endpoints [default: the system's]
     #[arg(long, value_name = "FILE", env = "RONDO_CA_FILE", value_parser = tls::trust)]
     pub(super) ca_file: Option<PathBuf>,
-    /// File with an access token, for clusters that need one. RONDO_TOKEN can have the token itself
+    /// File with an access token, if the cluster requires one. You can set RONDO_TOKEN instead
     #[arg(long, value_name = "FILE", env = "RONDO_TOKEN_FILE", value_parser = credentials::token_file)]
     pub(super) token_file: Option<PathBuf>,
     /// Output format
@@ -203,10 +204,10 @@ pub(super) struct Target {
 pub(super) struct StatusArgs {
     #[command(flatten)]
     pub(super) target: Target,
-    /// Show how stale reads are instead: how likely R=1 or R=2 returns a write, by its age
+    /// Show staleness instead: the probability that a read with R=1 or R=2 sees a write of a given age
     #[arg(long, conflicts_with = "ready")]
     pub(super) staleness: bool,
-    /// Show only whether the node accepts requests; exit code 4 if it does not
+    /// Show only whether the node accepts requests; exits with 4 if it does not
     #[arg(long)]
     pub(super) ready: bool,
 }
@@ -219,7 +220,7 @@ pub(super) struct RepairArgs {
     /// Start comparing the node with all other nodes now, instead of within the next seconds
     #[arg(long)]
     pub(super) now: bool,
-    /// The same as --now, and start reading and checking everything on the node's disk
+    /// Like --now, and also read and verify all data on the node's disk
     #[arg(long)]
     pub(super) scrub: bool,
 }
@@ -248,13 +249,13 @@ pub(super) struct ServerArgs {
     /// Address at which clients reach this node [default: the client address]
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) advertise_client: Option<String>,
-    /// Peer addresses of nodes, used to find the cluster
+    /// Peer addresses (not client addresses) of nodes through which to find the cluster
     #[arg(long, value_name = "HOST:PORT,…")]
     pub(super) seeds: Option<String>,
-    /// Number of nodes that form a new cluster together, this one included
+    /// Number of nodes that bootstrap a new cluster, including this one. Use 1 for a single node
     #[arg(long, value_name = "K")]
     pub(super) bootstrap_expect: Option<String>,
-    /// Data centre of the node, in a cluster that spans distant ones
+    /// The node's data centre, in a cluster that spans several
     #[arg(long)]
     pub(super) region: Option<String>,
     /// Failure domain of the node [default: default]
@@ -266,13 +267,13 @@ pub(super) struct ServerArgs {
     /// File with the secret that all nodes of the cluster share
     #[arg(long, value_name = "FILE")]
     pub(super) cluster_secret_file: Option<String>,
-    /// Certificate for clients, in PEM format. With it, the client port speaks TLS
+    /// Certificate for clients, in PEM format. Enables TLS on the client port
     #[arg(long, value_name = "FILE")]
     pub(super) tls_cert_file: Option<String>,
     /// Private key of the certificate, in PEM format
     #[arg(long, value_name = "FILE")]
     pub(super) tls_key_file: Option<String>,
-    /// Authorities that sign the nodes' certificates, in PEM format. With it, the nodes speak TLS with each other
+    /// CA certificates that sign the nodes' certificates, in PEM format. Enables TLS between nodes
     #[arg(long, value_name = "FILE")]
     pub(super) tls_ca_file: Option<String>,
     /// Allow listening beyond loopback without TLS and access tokens
@@ -289,7 +290,7 @@ pub(super) struct ServerArgs {
 /// `rondo ring`.
 #[derive(Clone, Debug, Args)]
 pub(super) struct RingArgs {
-    /// Show the owners of this key
+    /// Show the replicas of this key
     pub(super) key: Option<String>,
     /// The key's bucket [default: default]
     #[arg(long)]
@@ -307,7 +308,7 @@ pub(super) struct BulkWrite {
     /// Maximum number of requests in flight
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(super) concurrency: u16,
-    /// How long to retry a record before the command fails, in seconds or as in 5m
+    /// How long to retry a record before the command fails, in seconds or as a duration such as 5m
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = typed::seconds)]
     pub(super) retry_for: Duration,
 }
@@ -320,16 +321,16 @@ pub(super) struct DumpArgs {
     /// Dump only keys that begin with this text
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(super) prefix: String,
-    /// Write to this file instead of stdout. The same command continues an interrupted dump
+    /// Write to this file instead of stdout. Run the same command again to resume an interrupted dump
     #[arg(long)]
     pub(super) file: Option<PathBuf>,
-    /// Replace the file, once the new dump is complete
+    /// Replace an existing file once the new dump is complete
     #[arg(long, requires = "file")]
     pub(super) force: bool,
-    /// Owners that must answer for each key [default: the bucket's]
+    /// Replicas that must respond for each key [default: the bucket's]
     #[arg(long)]
     pub(super) r: Option<String>,
-    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
+    /// strict: only replicas count; sloppy: within a group, fallback nodes stand in for unreachable replicas
     #[arg(long, value_name = "KIND")]
     pub(super) quorum: Option<String>,
     #[command(flatten)]
@@ -339,7 +340,7 @@ pub(super) struct DumpArgs {
 /// `rondo bucket`.
 #[derive(Debug, Subcommand)]
 pub(super) enum BucketCommand {
-    /// List the buckets with their numbers of keys and sizes: a table on a terminal, otherwise a line each
+    /// List the buckets with their key counts and sizes
     Ls(Target),
     /// Show the properties of a bucket
     Get {
@@ -352,7 +353,7 @@ pub(super) enum BucketCommand {
     Set {
         /// The bucket's name
         bucket: String,
-        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling. The value of `indexes` is a JSON object, which replaces all
+        /// PROPERTY=VALUE, such as n=3 or blind_put=sibling. `indexes` takes a JSON object, which replaces all existing indexes
         #[arg(required = true, value_name = "PROPERTY=VALUE")]
         properties: Vec<String>,
         #[command(flatten)]
@@ -365,7 +366,7 @@ pub(super) enum BucketCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Show or change the N, R, W and strictness of all buckets that have none of their own
+    /// Show or change the default replication factor (N), R, W and quorum type
     Defaults {
         /// Any of n=…, r=…, w=… and strict=…
         #[arg(value_name = "PROPERTY=VALUE")]
@@ -373,9 +374,9 @@ pub(super) enum BucketCommand {
         #[command(flatten)]
         options: DefaultsOptions,
     },
-    /// Delete the keys of a bucket. Its properties stay; `rondo bucket reset` resets them
+    /// Delete all keys in a bucket. Its properties stay; `rondo bucket reset` resets them
     Drop(DropArgs),
-    /// Let a linearizable bucket take requests again, without the keys that `rondo recover` has given up
+    /// Reopen a linearizable bucket after `rondo recover`, accepting that some of its keys are lost
     AcceptLoss(AcceptLossArgs),
 }
 
@@ -386,29 +387,29 @@ pub(super) enum ConfigCommand {
     Show {
         #[command(flatten)]
         server: Box<ServerArgs>,
-        /// Show the settings that apply to the whole cluster and were fixed when it was formed
+        /// Show the cluster-wide settings that were fixed at bootstrap
         #[arg(long)]
         cluster: bool,
         /// Client addresses of nodes for --cluster, separated by commas. The first reachable one is used
         #[arg(long, value_name = "URL", env = "RONDO_ENDPOINT", default_value = "http://127.0.0.1:7700")]
         #[arg(value_delimiter = ',')]
         endpoint: Vec<Endpoint>,
-        /// Certificates of the authorities to trust, for https:// endpoints [default: those of the system]
+        /// CA certificates to trust for https:// endpoints [default: the system's]
         #[arg(long, value_name = "FILE", env = "RONDO_CA_FILE", value_parser = tls::trust)]
         ca_file: Option<PathBuf>,
-        /// File with an access token, for clusters that need one. RONDO_TOKEN can have the token itself
+        /// File with an access token, if the cluster requires one. You can set RONDO_TOKEN instead
         #[arg(long, value_name = "FILE", env = "RONDO_TOKEN_FILE", value_parser = credentials::token_file)]
         token_file: Option<PathBuf>,
         /// Output format
         #[arg(long, value_enum, default_value_t)]
         output: Output,
     },
-    /// Check the settings; exit code 1 if a node would not start with them
+    /// Check the settings; exits with 1 if a node would not start with them
     Check {
         #[command(flatten)]
         server: Box<ServerArgs>,
     },
-    /// Create a file with a new cluster secret, unless it exists
+    /// Create a file with a new cluster secret, unless the file exists
     Secret {
         /// The file, readable by its owner only. An existing file is checked and kept
         file: PathBuf,

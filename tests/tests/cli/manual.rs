@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use rondo_tests::manual::pages;
+use rondo_tests::manual::{listed_commands, pages};
 use rondo_tests::{Child, Cluster, binary, command, eventually, holds, rondo, workspace};
 use rustix::process::Signal;
 
@@ -87,11 +87,12 @@ fn commands_and_flags_are_those_of_the_binary() {
     assert!(unknown.is_empty() && checked > 100, "{checked} flags; unknown:\n{}", unknown.join("\n"));
 
     let (reference, help) = (page("docs/reference/cli.md"), rondo(["--help"]).run().expect(0).text());
-    let commands = help.split_once("Commands:\n").unwrap().1.lines().take_while(|line| !line.is_empty());
-    for command in commands.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()) {
+    let commands = listed_commands(&help);
+    assert!(commands.len() > 50, "{help}");
+    for command in commands {
         let is_named =
             [format!("`rondo {command}"), format!("`{command}`")].iter().any(|name| reference.contains(name));
-        assert!(is_named || ["", "help"].contains(&command), "docs/reference/cli.md lacks rondo {command}");
+        assert!(is_named, "docs/reference/cli.md lacks rondo {command}");
     }
 }
 

@@ -11,7 +11,7 @@ use crate::terminal::output::say;
 /// `rondo man`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ManArgs {
-    /// The folder to write to, such as /usr/local/share/man/man1
+    /// The directory to write to, such as /usr/local/share/man/man1
     folder: PathBuf,
 }
 

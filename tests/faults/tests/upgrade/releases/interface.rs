@@ -94,8 +94,7 @@ fn commands(binary: &Path, path: &str, facts: &mut Facts) {
         facts.extend(flags.map(|flag| format!("flag rondo{path} {}", flag.split([',', '[', '=']).next().unwrap())));
     }
     facts.extend(help.split("[env: ").skip(1).filter_map(|rest| Some(format!("variable {}", rest.split_once('=')?.0))));
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).map_while(|line| line.strip_prefix("  "));
-    for name in listed.filter_map(|line| line.split(' ').next()).filter(|name| !["", "help"].contains(name)) {
+    for name in rondo_tests::manual::listed_commands(&help) {
         commands(binary, &format!("{path} {name}"), facts);
     }
 }
