@@ -31,13 +31,13 @@ def indexes(tab: Tab, cluster: Cluster) -> None:
     cluster.put("tasks/undated", {"status": "OPEN"})
     tab.visit("admin?bucket=tasks")
     set_properties(cluster, "tasks", indexes={"unseen": ["/owner"]})
-    tab.field("Lifetime").fill("3d")
+    tab.field("TTL").fill("3d")
     create_index(tab, "status", "status", "/due")
-    tab.field("Ignore the case of letters").check()
+    tab.field("Ignore case").check()
     tab.check_access("a new index")
     tab.confirm("Create")
     expect(names).to_have_text(["status", "unseen"])
-    expect(tab.field("Lifetime")).to_have_value("3d")
+    expect(tab.field("TTL")).to_have_value("3d")
     status = {"fields": ["/status", "/due"], "keep_missing": True, "ignore_case": True, "through_arrays": True}
     assert stored() == {"status": status, "unseen": ["/owner"]}, stored()
 
@@ -67,7 +67,7 @@ def quota(tab: Tab, cluster: Cluster) -> None:
     tab.visit("admin?bucket=logs")
     tab.field("Quota").fill("1kB")
     tab.click("Save")
-    tab.shows("are saved")
+    tab.shows("Saved the properties")
     assert cluster.get("/v1/buckets/logs")["quota"] == 1000
     cluster.put("logs/%3Cb%3Ehot", "x" * 1000)
     tab.visit("home")
@@ -88,35 +88,37 @@ def defaults(tab: Tab, cluster: Cluster) -> None:
     stored = lambda: cluster.get("/v1/buckets/events")
     before = stored()
     tab.visit("admin?bucket=events")
-    tab.field("Keep changes").fill("7d")
+    tab.field("Change feed retention").fill("7d")
     tab.click("Save")
-    tab.shows("are saved")
+    tab.shows("Saved the properties")
     assert stored()["keep_changes"] == 7 * 86400
-    tab.field("Keep changes").fill("3d")
+    tab.field("Change feed retention").fill("3d")
     tab.click("Save")
-    tab.shows("Those older than 3d will be dropped")
+    tab.shows("Changes older than 3d will be dropped")
     tab.confirm("Save")
     assert stored()["keep_changes"] == 3 * 86400
 
     # Another client changes the bucket after the page was drawn, and again while the dialog is open.
     set_properties(cluster, "events", indexes={"day": ["/day"]}, conflict="lww", limits={"value_bytes": 9000})
-    tab.click("Restore the defaults")
+    tab.click("Restore defaults")
     rows = tab.page.get_by_role("group", name="Changes").locator("tbody tr")
     expect(rows).to_have_count(4)
-    for row in ["Index day/daydropped", "Keep changes3 ddropped", "Conflictslwwsiblings", "Largest value9000none"]:
+    for row in [
+        "Index day/daydropped", "Change feed retention3 ddropped", "Conflictslwwsiblings", "Max value size9000none",
+    ]:
         expect(rows.filter(has_text=row)).to_have_count(1)
     tab.check_access("what a reset changes")
     tab.picture("defaults")
     set_properties(cluster, "events", ttl=60)
     tab.click("Restore")
-    tab.shows("changed meanwhile")
+    tab.shows("changed while this dialog was open")
     expect(rows).to_have_count(5)
     assert "indexes" in stored()
     tab.confirm("Restore")
     assert stored() == before
-    tab.shows("This bucket has none")
-    tab.click("Restore the defaults")
-    tab.shows("No value changes")
+    tab.shows("This bucket has no indexes")
+    tab.click("Restore defaults")
+    tab.shows("Nothing will change")
 
 
 def kinds(tab: Tab, cluster: Cluster) -> None:
@@ -127,7 +129,7 @@ def kinds(tab: Tab, cluster: Cluster) -> None:
     for number, properties in enumerate(chosen.values()):
         set_properties(cluster, f"kind-{number}", **properties)
     tab.visit("data")
-    tab.field("Buckets whose name has").fill("kind-")
+    tab.field("Filter by name").fill("kind-")
     expect(tab.page.locator("td:nth-child(2)")).to_have_text(list(chosen))
     for number in range(len(chosen)):
         cluster.send("DELETE", f"/v1/buckets/kind-{number}")
@@ -150,10 +152,10 @@ def groups(tab: Tab, cluster: Cluster) -> None:
     expect(tab.page.locator("td .badge")).to_have_text(["group"] * 2)
     keys.first.click()
     expect(keys).to_have_text(["1", "2", "3"])
-    tab.click("From the end")
+    tab.click("Sort descending")
     expect(keys).to_have_text(["3", "2", "1"])
     expect(tab.field("Group")).to_have_value("hall")
-    expect(tab.field("Highest first")).to_be_checked()
+    expect(tab.field("Descending order")).to_be_checked()
     tab.field("/by is").fill("ann")
     tab.click("Find")
     expect(keys).to_have_text(["hall/3", "hall/1"])
@@ -168,7 +170,7 @@ def groups(tab: Tab, cluster: Cluster) -> None:
     with tab.refused(503):
         tab.visit(f"data?bucket={bucket}")
         tab.shows("too few owners")
-    tab.field("Keys that begin with").fill("yard/")
+    tab.field("Key prefix").fill("yard/")
     tab.click("Show")
     expect(keys).to_have_text(["4"])
     cluster.send("DELETE", f"/v1/kv/{bucket}?prefix=")

@@ -34,17 +34,17 @@ def browsing(tab, cluster):
     cells = tab.page.get_by_role("row", name="fruit").get_by_role("cell")
     expect(cells).to_contain_text(["fruit", "32", " B", "1", "1", "N 3"])
     tab.check_access("buckets")
-    tab.field("Buckets whose name has").fill("fru")
+    tab.field("Filter by name").fill("fru")
     expect(tab.page.locator("tbody tr")).to_have_count(1)
     tab.page.get_by_role("link", name="fruit").click()
     keys = tab.page.get_by_role("group", name="Keys").get_by_role("link")
     expect(keys).to_have_count(25)
-    tab.click("Next keys")
+    tab.click("Next page")
     expect(keys).to_have_text([f"apple-{number}" for number in range(25, 30)] + ["exact", "plum"])
     tab.check_access("keys")
-    tab.click("First keys")
+    tab.click("First page")
     expect(keys.first).to_have_text("apple-00")
-    tab.field("Keys that begin with").fill("apple-1")
+    tab.field("Key prefix").fill("apple-1")
     tab.click("Show")
     expect(keys).to_have_count(10)
     keys.first.click()
@@ -79,7 +79,7 @@ def writing(tab, cluster):
     before = stored("fruit/exact")
     tab.click("Edit")
     tab.check_access("the editor")
-    tab.confirm("Store")
+    tab.confirm("Save")
     after = stored("fruit/exact")
     assert after.headers["ETag"] != before.headers["ETag"] and after.body == EXACT.encode(), after.body
     assert after.headers["Rondo-Meta-Owner"] == "ada" and after.headers["Rondo-Expires"], after.headers
@@ -88,15 +88,15 @@ def writing(tab, cluster):
     tab.click("New key")
     tab.field("Key").fill("raw")
     with tab.refused(412):
-        tab.click("Store")
-        tab.shows("This key exists already")
+        tab.click("Save")
+        tab.shows("This key already exists")
     tab.field("Key").fill("a/ü ?#")
     tab.field("Value").fill("first")
-    tab.confirm("Store")
+    tab.confirm("Save")
     name = "files/a/%C3%BC%20%3F%23"
     assert stored(name).body == b"first" and not stored(name).headers["Rondo-Expires"]
-    tab.click("Set a lifetime")
-    tab.field("Lifetime from now").fill("3d")
+    tab.click("Set TTL")
+    tab.field("TTL").fill("3d")
     tab.confirm("Set")
     tab.shows("expires in 3 d")
     cluster.put(name, "second")
@@ -113,7 +113,7 @@ def writing(tab, cluster):
         tab.visit("data?bucket=files&key=upload")
         tab.click("Write a value")
     tab.field("Or upload a file").set_input_files({"name": "dot.png", "mimeType": "image/png", "buffer": PNG})
-    tab.confirm("Store")
+    tab.confirm("Save")
     assert (stored("files/upload").body, stored("files/upload").headers["Content-Type"]) == (PNG, "image/png")
 
 
@@ -127,7 +127,7 @@ def editing(tab, cluster):
     tab.visit("data?bucket=files&key=table")
     tab.click("Edit")
     tab.field("Value").fill("a,b\n1,3\n")
-    tab.confirm("Store")
+    tab.confirm("Save")
     assert (stored().body, stored().headers["Rondo-Meta-From"]) == (b"a,b\r\n1,3\r\n", "Orl\xe9ans"), stored().body
     assert abs((expiry() - before).total_seconds()) < 30, (before, expiry())
 
@@ -153,7 +153,7 @@ def siblings(tab, cluster):
     cluster.send("PUT", "/v1/buckets/brief", b'{"ttl":"3h"}')
     tab.visit("data?bucket=brief&key=note")
     tab.page.get_by_role("button", name="Keep this one").first.click()
-    tab.shows("will let it expire in 3 h")
+    tab.shows("the bucket's TTL and expire in 3 h")
     tab.confirm("Keep")
     assert cluster.send("GET", "/v1/kv/brief/note").headers["Rondo-Expires"]
 
@@ -161,10 +161,10 @@ def siblings(tab, cluster):
     conflict(cluster, "fruit/list", cluster.put("fruit/list", "figs"), "figs\npears", "figs\nlimes")
     tab.visit("data?bucket=fruit&key=list")
     tab.click("Merge")
-    tab.click("Store the merge")
-    tab.shows("Decide each conflict first")
+    tab.click("Save merged value")
+    tab.shows("Resolve every conflict")
     tab.field("Value").fill("figs\npears\nlimes")
-    tab.confirm("Store the merge")
+    tab.confirm("Save merged value")
     assert cluster.send("GET", "/v1/kv/fruit/list").body == b"figs\npears\nlimes"
 
     context = cluster.put("carts/ada", CART)
@@ -172,14 +172,14 @@ def siblings(tab, cluster):
     one = CART | {"items": {"apples": 2, "bread": 1, "coffee": 1}}
     conflict(cluster, "carts/ada", context, one, CART | {"items": {"apples": 6}, "delivery": "Saturday"})
     tab.click("Reload")
-    tab.shows("2 clients wrote this key")
+    tab.shows("This key has 2 siblings")
     tab.check_access("a conflict")
     tab.picture("conflict")
     tab.click("Merge")
-    tab.click("Take it for the ancestor")
+    tab.click("Use as common ancestor")
     tab.check_access("a merge")
     tab.picture("merge")
-    tab.confirm("Store the merge")
+    tab.confirm("Save merged value")
     assert cluster.get("/v1/kv/carts/ada") == CART | {"items": {"apples": 6, "coffee": 1}, "delivery": "Saturday"}
 
     # This tab has missed the ancestor. Beside what it has seen, the revocation looks like no change.
@@ -235,7 +235,7 @@ def folders(tab, cluster):
     tab.page.locator(".conflicts").get_by_role("link", name="archive").click()
     expect(names).to_have_text(["2026/01/b"])
     names.click()
-    tab.shows("A conflict")
+    tab.shows("Write conflict")
     tab.page.get_by_role("heading", level=1).get_by_role("link", name="01", exact=True).click()
     expect(names).to_have_text(["a", "b"])
     cluster.send("DELETE", "/v1/kv/archive?prefix=")
@@ -245,17 +245,17 @@ def documents(tab, cluster):
     tab.visit("admin?bucket=baskets")
     tab.choose("Conflicts", "merge")
     tab.click("Save")
-    tab.shows("are saved")
+    tab.shows("Saved the properties")
     seen = cluster.put("baskets/c1", {"tea": 1, "jam": 1, "colour": "white"})
     conflict(cluster, "baskets/c1", seen, *({"tea": 1, "jam": 1, "colour": colour} for colour in ["red", "blue"]))
     tab.visit("data?bucket=baskets&key=c1")
-    tab.shows("Values of concurrent writes")
+    tab.shows("Conflicting values")
     expect(tab.page.locator(".value-view").last).to_contain_text("/colour")
     tab.check_access("a document")
     tab.click("Edit")
     assert cluster.send("PATCH", "/v1/kv/baskets/c1", b'{"jam":null,"egg":6}').status == 204
     tab.field("Value").fill('{"tea": 2, "jam": 1, "colour": "green"}')
-    tab.confirm("Store")
+    tab.confirm("Save")
     assert cluster.get("/v1/kv/baskets/c1") == {"tea": 2, "egg": 6, "colour": "green"}
     expect(tab.page.locator(".value-view")).to_have_count(1)
 

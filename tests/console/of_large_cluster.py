@@ -57,5 +57,5 @@ def speed(tab, cluster):
         print(f"{MEMBERS} nodes, {address}: drawn in {first:.0f} ms, then busy {share:.0%} of the time")
         assert first < FIRST_DRAWING_MS_MAX and share < BUSY_SHARE_MAX
     tab.page.locator("canvas").hover(position={"x": 1, "y": 599})
-    tab.shows("Under the pointer: node-99 → node-00")
+    tab.shows("Selected: node-99 → node-00")
     tab.page.unroute_all(behavior="ignoreErrors")

@@ -68,7 +68,7 @@ def drain(tab, cluster):
     change(tab, "Drain n2", "You can stop n2 afterwards")
     expect(row(tab, "n2")).to_contain_text("drained")
     assert not cluster.is_ready("n2")
-    change(tab, "Resume n2", "No data moves")
+    change(tab, "Resume n2", "No data will move")
     expect(row(tab, "n2")).not_to_contain_text("drained")
     assert cluster.is_ready("n2")
 
@@ -77,7 +77,7 @@ def weight(tab, cluster):
     tab.visit("nodes")
     tab.click("Weight n1")
     tab.field("New weight").fill("2")
-    tab.shows("copies of partitions would move")
+    tab.shows("partition replicas would move")
     tab.check_access("a plan")
     tab.picture("plan")
     assert cluster.member("n1")["weight"] == 1
@@ -90,11 +90,11 @@ def failure(tab, cluster):
     kill_and_watch(tab, cluster, "n2")
     for number in range(20):
         cluster.send("PUT", f"/v1/kv/fruit/late-{number}", b"late")
-    tab.shows(re.compile(r"\d+ writes kept for members that were absent"))
+    tab.shows(re.compile(r"\d+ hints waiting for handoff"))
 
     # The partitions of n5 go to n2, which is in its zone. As long as n2 is down, they stay on their way.
     tab.visit("nodes")
-    expect(row(tab, "n2")).to_contain_text("down for n1, n3, n4 and 1 more")
+    expect(row(tab, "n2")).to_contain_text("seen down by n1, n3, n4 and 1 more")
     change(tab, "Leave n5", "would move")
     expect(row(tab, "n5")).to_contain_text("leaving")
     tab.visit("home")
@@ -111,7 +111,7 @@ def failure(tab, cluster):
     expect(row(tab, "n5")).not_to_contain_text("leaving")
 
     tab.click("Replace n2")
-    tab.shows("lost for good")
+    tab.shows("lost permanently")
     expect(tab.page.get_by_role("button", name="Confirm")).to_be_disabled()
     tab.choose("New member", "n5")
     tab.confirm("Confirm")
@@ -134,7 +134,7 @@ def failure(tab, cluster):
 
     with tab.expecting("net::ERR_"):
         cluster.kill("n1")
-        expect(tab.page.get_by_role("alert")).to_contain_text("This node does not answer")
+        expect(tab.page.get_by_role("alert")).to_contain_text("This node is not responding")
         tab.page.goto("about:blank")
 
 

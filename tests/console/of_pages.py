@@ -4,7 +4,7 @@ import re
 
 from playwright.sync_api import expect
 
-from browser import NARROW, Tab
+from browser import NARROW, WIDE, Tab
 from cluster import Cluster, eventually
 
 # What the first load of the console may transfer, without the answers of the API.
@@ -51,16 +51,35 @@ def ring(tab, cluster):
     expect(tab.page.locator(".arcs:not(.dim)")).to_have_attribute("data-member", "n3")
 
 
+def ring_legend(tab: Tab, cluster: Cluster) -> None:
+    """A long name or zone is shortened. A share and a state never are, however narrow the window is."""
+    state = cluster.get("/v1/cluster")
+    long = {"name": "rondo-0.rondo.production.svc.cluster.local", "region": "europe-west", "zone": "europe-west4-a"}
+    state["members"][0] |= long | {"share": 1, "state": "suspect"}
+    state["members"][1] |= {"share": 0.258, "state": "leaving"}
+    tab.page.route("**/v1/cluster", lambda route: route.fulfill(json=state))
+    for width in [WIDE["width"], 901, NARROW["width"], 320]:
+        tab.page.goto("about:blank")
+        tab.page.set_viewport_size(WIDE | {"width": width})
+        tab.visit("ring")
+        expect(tab.page.locator(".legend .share")).to_contain_text(["100.0 %", "25.8 %"])
+        clipped = tab.page.locator(".legend, .legend :is(button, .share, .badge)").evaluate_all(
+            "(all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.textContent)"
+        )
+        assert not clipped, (width, clipped)
+    tab.page.unroute_all(behavior="ignoreErrors")
+
+
 def tradeoffs(tab, cluster):
     tab.visit("tradeoffs")
     slide = lambda name, value: tab.page.get_by_role("slider", name=re.compile(f"^{name} ")).fill(str(value))
     overlap = tab.page.get_by_role("listitem").filter(has_text="A read sees every acknowledged write")
     expect(overlap).to_contain_text("yes")
-    tab.shows("is fresh always")
+    tab.shows("is always fresh")
     slide("R", 1)
     slide("W", 1)
-    expect(overlap).to_contain_text("can miss each other")
-    tab.shows("writes that it needs")
+    expect(overlap).to_contain_text("a read can miss the latest write")
+    tab.shows("writes needed for an estimate")
     tab.click("Send test traffic")
     expect(tab.page.get_by_role("button", name="Send test traffic")).to_be_enabled(timeout=120_000)
     tab.shows(re.compile(r"A read at R=1, 10 ms after a write at W=1, is fresh (more than )?[\d.]+ % of the time"))
@@ -73,9 +92,9 @@ def tradeoffs(tab, cluster):
     slide("N", 2)
     expect(tab.page.locator(".waits li")).to_have_count(4)
     cluster.send("PUT", "/v1/buckets/tuned", b'{"quorum":"sloppy"}')
-    tab.click("Use for a bucket")
+    tab.click("Apply to a bucket")
     tab.field("Bucket").fill("tuned")
-    tab.shows("Its quorums are sloppy")
+    tab.shows("This bucket uses sloppy quorums")
     tab.confirm("Apply")
     assert {"n": 2, "r": 1, "w": 2}.items() <= cluster.get("/v1/buckets/tuned").items()
     cluster.send("DELETE", "/v1/buckets/tuned")
@@ -92,11 +111,11 @@ def properties(tab, cluster):
         tab.click("Save")
         expect(tab.page.locator("#message.bad")).to_contain_text("9")
     tab.field("W").fill("all")
-    tab.field("Lifetime").fill("1h")
+    tab.field("TTL").fill("1h")
     tab.field("Requests per second").fill("500")
     tab.choose("Quorum", "sloppy")
     tab.click("Save")
-    tab.shows("are saved")
+    tab.shows("Saved the properties")
     changed = {"w": "all", "ttl": 3600, "quorum": "sloppy", "limits": {"requests_per_second": 500}}
     assert cluster.get("/v1/buckets/ledger") == defaults | changed
     tab.check_access("properties")
@@ -104,12 +123,12 @@ def properties(tab, cluster):
     tab.field("Bytes per second").fill("9000")
     tab.click("Save")
     eventually("other limits", lambda: cluster.get("/v1/buckets/ledger")["limits"] == {"bytes_per_second": 9000})
-    tab.click("Restore the defaults")
-    tab.shows("Afterwards")
+    tab.click("Restore defaults")
+    tab.shows("After reset")
     tab.confirm("Restore")
     assert cluster.get("/v1/buckets/ledger") == defaults
     tab.choose("Mode", "linearizable")
-    tab.choose("Reads with leases", "true")
+    tab.choose("Lease reads", "true")
     tab.click("Save")
     eventually("the other mode", lambda: cluster.get("/v1/buckets/ledger").get("lease_reads"))
     tab.visit("data?bucket=ledger")
@@ -118,7 +137,7 @@ def properties(tab, cluster):
         if opening == "New key":
             tab.field("Key").fill("balance")
         tab.field("Value").fill(value)
-        tab.confirm("Store")
+        tab.confirm("Save")
         assert cluster.send("GET", "/v1/kv/ledger/balance").body == value.encode()
 
 
@@ -126,7 +145,7 @@ def backups(tab, cluster):
     tab.visit("admin?part=backups")
     tab.click("Back up now")
     expect(tab.page.get_by_role("cell", name="complete", exact=True)).to_be_visible(timeout=120_000)
-    tab.shows("The last one is from")
+    tab.shows(re.compile(r"Last backup \d+ \w+ ago"))
     tab.check_access("backups")
     cluster.run("backup", "verify", "backups")
 
@@ -150,7 +169,7 @@ def live_numbers(tab, cluster):
         assert float(first_x[1:]) < 99, first_x
         expect(tile("Requests").locator(".x-axis")).to_contain_text(re.compile(r"−\d+ min.*now"))
         tab.visit("nodes")
-        for part in ["up for all 4 others", "west", "% CPU", "MiB memory", "p99", cluster.member("n2")["version"]]:
+        for part in ["seen up by all 4 peers", "west", "% CPU", "MiB memory", "p99", cluster.member("n2")["version"]]:
             expect(tab.page.get_by_role("row", name="Drain n2")).to_contain_text(part)
         expect(tab.page.locator(".heat td.measured")).to_have_count(5 * 4)
         tab.check_access("nodes")
@@ -174,7 +193,7 @@ def regions(tab: Tab, cluster: Cluster) -> None:
     tab.page.route("**/v1/cluster", lambda route: route.fulfill(json=state))
     tab.visit("home")
     rows = tab.page.get_by_role("group", name="Regions").locator("tbody tr")
-    expect(rows).to_have_text([re.compile("eu.*5 of 5 up.*none"), re.compile("us.*out of reach.*42 s")])
+    expect(rows).to_have_text([re.compile("eu.*5 of 5 up.*none"), re.compile("us.*unreachable.*42 s")])
     tab.check_access("regions")
     for address in ["nodes", "ring"]:
         tab.visit(address)

@@ -86,13 +86,13 @@ def under_a_path(tab, cluster):
         cluster.put("files/a/b", "theirs")
         tab.click("Write a value")
         tab.field("Value").fill("mine")
-        tab.confirm("Store")
+        tab.confirm("Save")
         expect(tab.page.locator(".value-view")).to_have_text(["theirs", "mine"])
         tab.visit("data?bucket=files")
         tab.click("New key")
         tab.field("Key").fill("c//d")
         with tab.refused(400):
-            tab.click("Store")
+            tab.click("Save")
             tab.shows("a proxy has changed the path")
         tab.page.goto("about:blank")
 

@@ -7,7 +7,7 @@ from of_members import kill_and_watch
 
 
 def sign_in(tab, token):
-    expect(tab.page.get_by_role("dialog", name="This cluster needs an access token")).to_be_visible()
+    expect(tab.page.get_by_role("dialog", name="This cluster requires an access token")).to_be_visible()
     tab.field("Token").fill(token)
     tab.click("Sign in")
 
@@ -19,7 +19,7 @@ def tokens(tab, cluster):
         tab.shows("the access token is not valid")
         tab.check_access("signing in")
         sign_in(tab, ADMIN_TOKEN)
-        tab.shows("There is no token yet")
+        tab.shows("No tokens yet")
     made = {}
     for name in ["reader", "spare"]:
         tab.click("New token")
@@ -27,11 +27,11 @@ def tokens(tab, cluster):
         tab.field("Buckets").fill("fruit, shop-*")
         if name == "spare":
             tab.field("Bytes per second").fill("1048576")
-            tab.field("Largest value in bytes").fill("2048")
+            tab.field("Max value size (bytes)").fill("2048")
         tab.click("Create")
         made[name] = tab.field("Token").input_value()
         tab.confirm("Done")
-    tab.shows("1 MiB / s, values of 2 KiB")
+    tab.shows("1 MiB / s, values up to 2 KiB")
     tab.check_access("tokens")
     status = lambda name: cluster.send("GET", "/v1/kv/fruit/exact", token=made[name]).status
     assert status("spare") == 200

@@ -22,6 +22,6 @@ export async function admin(page) {
     await page.follow();
     return el("div", { class: "card" }, empty(error.message));
   };
-  const parts = el("nav", { class: "tabs", "aria-label": "Parts" }, [...PARTS].map(link));
+  const parts = el("nav", { class: "tabs", "aria-label": "Sections" }, [...PARTS].map(link));
   page.place.append(el("h1", {}, "Admin"), parts, await content(page).catch(refused));
 }

@@ -31,7 +31,7 @@ export async function ask(path, { method = "GET", headers = {}, body } = {}) {
     // Without "omit", the browser would ask for a password itself.
     const options = { method, headers: sent, body, signal, credentials: "omit", cache: "no-store" };
     const response = await fetch(location.origin + PREFIX + path, options).catch(() => {
-      throw new Problem(0, { detail: "This node does not answer" });
+      throw new Problem(0, { detail: "This node is not responding" });
     });
     noteTime(response.headers.get("Date"));
     if (response.ok) return response;
@@ -53,7 +53,7 @@ export async function send(method, path, body) {
 
 /** The path of a key under a route such as `kv`. */
 export function keyPath(route, bucket, key) {
-  if (key === "." || key === "..") throw new Error(`A browser cannot name the key “${key}”. The command line can.`);
+  if (key === "." || key === "..") throw new Error(`Browsers cannot open the key “${key}”. Use the command line.`);
   return `/v1/${route}/${encodeURIComponent(bucket)}/${encodeURIComponent(key)}`;
 }
 
@@ -74,11 +74,11 @@ function signIn(why) {
     const token = el("input", { type: "password", autocomplete: "off", required: true, pattern: "\\s*[!-~]+\\s*" });
     const how = el("code", {}, "rondo token create ada --scope read,write,admin");
     const dialog = openDialog({
-      title: "This cluster needs an access token",
+      title: "This cluster requires an access token",
       content: [
         why && el("p", { class: "bad" }, why),
         field("Token", token),
-        el("p", { class: "note" }, "It stays in this tab. This command makes one: ", how),
+        el("p", { class: "note" }, "The token is stored only in this tab. To create one, run ", how),
       ],
       action: "Sign in",
       isRequired: true,

@@ -25,7 +25,7 @@ async function show() {
   try {
     await PAGES.get(name)(page);
   } catch (error) {
-    page.place.replaceChildren(el("h1", {}, "This page cannot be shown"), el("p", { class: "bad" }, error.message));
+    page.place.replaceChildren(el("h1", {}, "Cannot load this page"), el("p", { class: "bad" }, error.message));
   }
   if (page !== shown) return;
   // The page appears in one piece, so that nothing jumps while its parts arrive.

@@ -46,16 +46,16 @@ export async function backupsPart(page) {
 function where(target, node) {
   const code = (text) => el("code", {}, text);
   const text = target
-    ? [`${node} writes backups to `, code(target), ". ", code("rondo restore"), " reads them."]
+    ? [`${node} writes backups to `, code(target), ". Restore them with ", code("rondo restore"), "."]
     : [`${node} has no `, code("backup_target"), ". Set one, or run ", code("rondo backup DIR"), " on any machine."];
   return el("p", { class: "note" }, text);
 }
 
 const shown = (state, transactions) =>
-  transactions === "maybe-split" ? badge("not consistent", "warn") : badge(state, TONES[state]);
+  transactions === "maybe-split" ? badge("inconsistent", "warn") : badge(state, TONES[state]);
 
 function list({ target, backups, running }) {
-  if (!backups.length) return target && empty("There is no backup in this place yet.");
+  if (!backups.length) return target && empty("No backups in this location yet.");
   const row = ({ name, started, state, keys, stored_bytes: size, transactions }, place) => [
     el("code", {}, name),
     ago(started),
@@ -63,5 +63,5 @@ function list({ target, backups, running }) {
     number(keys),
     bytes(size),
   ];
-  return table("Backups", { Name: 14, Begun: 7, State: 8, Keys: 6, Size: 6 }, backups.map(row));
+  return table("Backups", { Name: 14, Started: 7, State: 8, Keys: 6, Size: 6 }, backups.map(row));
 }

@@ -7,7 +7,7 @@ import { bytes, count, duration, some } from "./format.js";
 import { nameTag } from "./members.js";
 
 const LOSS =
-  "What only this member has is lost for good: its keys in buckets with N=1, and writes that no other owner has got.";
+  "Data stored only on this member is lost permanently: keys in buckets with N=1, and writes not yet replicated.";
 
 /**
  * Each change has its `route`, a `text` about it, perhaps a `warning`, and an `input` with its label. `body` makes the
@@ -16,31 +16,31 @@ const LOSS =
 const CHANGES = {
   Drain: {
     route: "drain",
-    text: "The member tells load balancers and clients to go elsewhere. It keeps its data, and goes on serving.",
+    text: "The member tells load balancers and clients to use other nodes. It keeps its data and continues to serve.",
     plan: drainPlan,
   },
   Resume: {
     route: "drain",
-    text: "The member takes clients again.",
+    text: "Load balancers and clients can use the member again.",
     body: (node) => ({ node, undo: true }),
-    plan: () => el("p", {}, "No data moves."),
+    plan: () => el("p", {}, "No data will move."),
   },
   Weight: {
     route: "weight",
-    text: "A member of weight 2 gets twice the data of a member of weight 1.",
+    text: "A member with weight 2 stores twice as much data as a member with weight 1.",
     input: ({ weight }) => [
       "New weight",
       el("input", { type: "number", min: 1, max: 1000, required: true, value: weight }),
     ],
     body: (node, weight) => ({ node, weight: Number(weight) }),
   },
-  Leave: { route: "leave", text: "The member hands over its partitions. Then its process ends.", tone: "danger" },
-  Stay: { route: "stay", text: "The member stays after all, and gets its share back." },
+  Leave: { route: "leave", text: "The member hands off its partitions and then shuts down.", tone: "danger" },
+  Stay: { route: "stay", text: "The member stops leaving and gets its share of the ring back." },
   Replace: {
     route: "replace",
     text:
-      "The member is given up with its data, because a new one has joined in its place. " +
-      "An empty node that you start with the same name replaces it without this step.",
+      "Removes this member and abandons its data. A member that has already joined takes its place. " +
+      "You can skip this step by starting an empty node with the same name.",
     input: (old, members) => {
       const others = members.filter(({ name, state }) => name !== old.name && state !== "down");
       return ["New member", Object.assign(select(["", ...others.map(({ name }) => name)]), { required: true })];
@@ -51,7 +51,7 @@ const CHANGES = {
   },
   Remove: {
     route: "remove",
-    text: "The member is given up with its data. The others restore its share from their copies.",
+    text: "Removes this member and abandons its data. Its partitions are rebuilt from the remaining replicas.",
     warning: LOSS,
     tone: "danger",
   },
@@ -72,11 +72,11 @@ function propose(label, member, page) {
   const planned = el("div", { class: "plan", tabindex: 0, role: "group", "aria-label": "Plan", "aria-live": "polite" });
   const run = async () => {
     await request("");
-    tell(`${label} ${member.name}: accepted.${route === "drain" ? "" : " It begins within seconds."}`);
+    tell(`${label} ${member.name}: accepted.${route === "drain" ? "" : " The change starts in a few seconds."}`);
     page.reload("nodes");
   };
   const about = [el("p", {}, text), warning && el("p", { class: "bad" }, warning)];
-  const content = [about, control && field(inputLabel, control), el("h3", {}, "The plan"), planned];
+  const content = [about, control && field(inputLabel, control), el("h3", {}, "Plan"), planned];
   const dialog = openDialog({ title: `${label} ${member.name}`, content, action: "Confirm", tone, run });
   const confirm = dialog.querySelector(".buttons button");
 
@@ -97,14 +97,14 @@ function propose(label, member, page) {
 }
 
 function movePlan({ partitions, bytes: size, eta_seconds: seconds, members }) {
-  if (!partitions) return el("p", {}, "No data moves.");
+  if (!partitions) return el("p", {}, "No data will move.");
   const moved =
-    `${count(partitions, "copy", "copies")} of partitions would move: about ${bytes(size)}, ` +
-    `in ${duration(Math.max(seconds, 1))} or more.`;
+    `${count(partitions, "partition replica")} would move (about ${bytes(size)}), ` +
+    `taking at least ${duration(Math.max(seconds, 1))}.`;
   const changed = members.filter(({ receives, gives }) => receives || gives);
   changed.sort((one, other) => one.name.localeCompare(other.name));
   const rows = changed.map(({ name, receives, gives, owns }) => [nameTag(name), receives, gives, owns]);
-  return [el("p", {}, moved), table("Partitions", { Member: 7, Gets: 4, Gives: 4, "Has then": 5 }, rows)];
+  return [el("p", {}, moved), table("Partitions", { Member: 7, Gains: 4, Loses: 4, "New total": 5 }, rows)];
 }
 
 function drainPlan({ node, others_ready: others, if_stopped: { below_quorum: lost } }) {
@@ -112,8 +112,8 @@ function drainPlan({ node, others_ready: others, if_stopped: { below_quorum: los
     ? el(
         "p",
         { class: "bad" },
-        `Do not stop ${node} afterwards: ${count(lost, "partition")} of some bucket would lack a quorum.`,
+        `Do not stop ${node} afterwards: ${count(lost, "partition")} would lose quorum for some buckets.`,
       )
     : el("p", { class: "good" }, `You can stop ${node} afterwards: every partition keeps its quorum.`);
-  return [el("p", {}, `No data moves. Clients go to ${some(others)}.`), stopping];
+  return [el("p", {}, `No data will move. Clients will use ${some(others)}.`), stopping];
 }

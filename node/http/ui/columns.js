@@ -23,5 +23,5 @@ export function columnsForm(bucket, redraw) {
     else localStorage.removeItem(entryOf(bucket));
     redraw();
   };
-  return form({ class: "row" }, choose, field("Fields as columns", typed), el("button", {}, "Set columns"));
+  return form({ class: "row" }, choose, field("Show fields as columns", typed), el("button", {}, "Set columns"));
 }

@@ -29,10 +29,10 @@ async function bucketsPage(page) {
   const draw = ({ buckets: { buckets, incomplete } }) => {
     const found = buckets.filter(({ name }) => name.includes(filter.value));
     const notes = [
-      incomplete ? "Some counts are estimates, because a member did not answer." : "The counts are approximate.",
-      found.length > BUCKETS_MAX && ` These are the first ${BUCKETS_MAX} of ${number(found.length)} buckets.`,
+      incomplete ? "Some counts are estimates because a member did not respond." : "Counts are approximate.",
+      found.length > BUCKETS_MAX && ` Showing the first ${BUCKETS_MAX} of ${number(found.length)} buckets.`,
     ];
-    const shown = found.length ? bucketsTable(found.slice(0, BUCKETS_MAX)) : empty("There is no such bucket yet.");
+    const shown = found.length ? bucketsTable(found.slice(0, BUCKETS_MAX)) : empty("No buckets found.");
     patch(list, el("p", { class: "note" }, notes), shown);
   };
   page.place.append(
@@ -42,7 +42,7 @@ async function bucketsPage(page) {
       el("h1", {}, "Data"),
       button("New key", () => createKey(""), { class: "primary" }),
     ),
-    el("div", { class: "card" }, el("div", { class: "row" }, field("Buckets whose name has", filter)), list),
+    el("div", { class: "card" }, el("div", { class: "row" }, field("Filter by name", filter)), list),
   );
   await page.follow({ buckets: { path: "/v1/buckets", ms: 10_000 } }, draw);
 }
@@ -54,7 +54,7 @@ function bucketsTable(buckets) {
   const row = ({ name, lost, regions = [], keys, bytes: size, quota_used: used, tombstones, siblings, properties }) => [
     [
       el("a", { href: address("data", { bucket: name }) }, name),
-      lost && [" ", badge("lost", "bad", "It refuses requests until it is restored, or its loss is accepted.")],
+      lost && [" ", badge("lost", "bad", "Requests are rejected until you restore the bucket or accept its loss.")],
       used >= 0 && [" ", quotaBadge(used, properties.quota)],
     ],
     ...(hasRegions ? [regions.join(", ")] : []),
@@ -101,7 +101,7 @@ async function keysPage(page, bucket) {
   const [{ entries, next, skipped, error }, { indexes }] = await Promise.all([listing, properties, page.follow()]);
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   const turn = (to) => (location.hash = address("data", [["bucket", bucket], ...asked, ["cursor", to]]));
-  const none = empty(next ? "There are no such keys so far." : "There are no such keys.");
+  const none = empty(next ? "No keys found yet. Try the next page." : "No keys found.");
   const list = el("div");
   const draw = () => list.replaceChildren(entries.length ? keysTable(bucket, folder, entries) : none);
   draw();
@@ -114,8 +114,8 @@ async function keysPage(page, bucket) {
     el(
       "div",
       { class: "buttons" },
-      button("First keys", () => turn(""), { disabled: !cursor }),
-      button("Next keys", () => turn(next), { disabled: !next }),
+      button("First page", () => turn(""), { disabled: !cursor }),
+      button("Next page", () => turn(next), { disabled: !next }),
       error && button("Try again", () => location.reload()),
     ),
   );
@@ -143,25 +143,25 @@ function namesForm(bucket, names) {
   return form(
     { class: "row" },
     () => go({ prefix: typed.value }),
-    field("Keys that begin with", typed),
+    field("Key prefix", typed),
     el("button", {}, "Show"),
-    button(reverse ? "From the start" : "From the end", () => go({ reverse: !reverse })),
+    button(reverse ? "Sort ascending" : "Sort descending", () => go({ reverse: !reverse })),
     button(siblings ? "All keys" : "Only keys with siblings", () => go({ siblings: !siblings })),
   );
 }
 
 function queryNote(bucket, query, skipped) {
-  if (query.has("skipped")) return el("p", {}, "These keys exceed a limit of the index, so a query can miss them.");
+  if (query.has("skipped")) return el("p", {}, "These keys exceed an index limit, so queries may miss them.");
   const href = address("data", { bucket, index: query.get("index"), group: query.get("group"), skipped: true });
   const link = el("a", { href }, count(skipped, "key"));
-  return skipped > 0 && el("p", { class: "warn" }, "This query can miss ", link, " over a limit of the index.");
+  return skipped > 0 && el("p", { class: "warn" }, "This query may miss ", link, " because of an index limit.");
 }
 
 function keysTable(bucket, folder, entries) {
   const pointers = columnsOf(bucket);
   const cells = previews(bucket, entries.filter(({ key }) => key), pointers);
   const values = pointers.length ? Object.fromEntries(pointers.map((pointer) => [pointer, 9])) : { Value: 26 };
-  const columns = { Key: 14, ...values, Size: 5, Versions: 7, Changed: 7, Expires: 6 };
+  const columns = { Key: 14, ...values, Size: 5, Versions: 7, Modified: 7, Expires: 6 };
   const kind = isGrouped(bucket) && !folder ? "group" : "folder";
   const link = (name, parameters) =>
     el("a", { href: address("data", { bucket, ...parameters }), title: name }, name.slice(folder.length) || name);

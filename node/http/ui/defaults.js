@@ -20,13 +20,13 @@ export async function restoreDefaults(bucket, labels, show) {
     const present = await changesOf(bucket);
     if (JSON.stringify(present) !== JSON.stringify(shown)) {
       draw((shown = present));
-      throw new Error("The properties have changed meanwhile. Read the list again.");
+      throw new Error("The properties changed while this dialog was open. Review the updated list.");
     }
     show(await (await ask(bucketPath(bucket), { method: "DELETE" })).json());
   };
   draw(shown);
-  const content = [el("p", {}, "The bucket follows the defaults of the cluster from then on. Its keys stay."), plan];
-  const title = `Restore the defaults of ${bucket}?`;
+  const content = [el("p", {}, "The bucket will use the cluster defaults. No keys are deleted."), plan];
+  const title = `Restore defaults for ${bucket}?`;
   openDialog({ title, content, action: "Restore", tone: "danger", isWide: true, run });
 }
 
@@ -46,13 +46,13 @@ function changesTable({ changed, indexes }, labels) {
     labels[name]?.[0] ?? name,
     inWords(name, now),
     name === "keep_changes"
-      ? loss("dropped: followers get a gap")
-      : name === "n" && then < now ? loss(`${then}: the other copies are dropped`) : inWords(name, then),
+      ? loss("dropped: consumers get a gap")
+      : name === "n" && then < now ? loss(`${then}: extra replicas are dropped`) : inWords(name, then),
   ];
   const ofIndex = ([name, definition]) => [`Index ${name}`, fieldsInWords(definition), loss("dropped: queries fail")];
   const rows = [...Object.entries(indexes).map(ofIndex), ...changed.map(row)];
-  if (!rows.length) return el("p", {}, "No value changes.");
-  return table("Changes", { Property: 14, Now: 14, Afterwards: 16 }, rows);
+  if (!rows.length) return el("p", {}, "Nothing will change.");
+  return table("Changes", { Property: 14, Current: 14, "After reset": 16 }, rows);
 }
 
 function inWords(name, value) {

@@ -23,14 +23,14 @@ function valueControls(version, text = version.text) {
   const initial = value.value;
   const lineEnd = lineEndOf(version.text ?? "");
   const type = el("input", { value: version.content_type, required: true });
-  const lifetime = el("input", { placeholder: version.expires ? "as before" : "as the bucket says" });
+  const lifetime = el("input", { placeholder: version.expires ? "unchanged" : "bucket default" });
   const file = el("input", { type: "file", onchange: () => (type.value = file.files[0]?.type || type.value) });
   const read = () => {
     // A text area changes line ends, so a text that was not edited is not taken from there.
     const typed = value.value === initial ? (text ?? version.content) : value.value.replaceAll("\n", lineEnd);
     const body = file.files[0] ?? typed;
     if (typeof body === "string" && isJsonType(type.value) && parse(body) === undefined) {
-      throw new Error("This is not valid JSON. Correct it, or change the type.");
+      throw new Error("The value is not valid JSON. Fix it or change the content type.");
     }
     const kept = { ...version, content_type: type.value };
     if (file.files[0]) delete kept.content_encoding;
@@ -38,7 +38,7 @@ function valueControls(version, text = version.text) {
     const headers = headersOf(kept);
     return [body, lifetime.value ? { ...headers, "Rondo-Ttl": lifetime.value.trim() } : headers];
   };
-  const details = [field("Type", type), field("Lifetime", lifetime), field("Or upload a file", file)];
+  const details = [field("Content type", type), field("TTL", lifetime), field("Or upload a file", file)];
   return { value, read, controls: [field("Value", value), el("div", { class: "grid" }, details)] };
 }
 
@@ -48,12 +48,12 @@ export function createKey(bucketName, folder = "") {
   const { controls, read } = valueControls(NEW_VERSION);
   const run = async () => {
     await write(bucket.value, key.value, ...read()).catch((error) => {
-      throw error.status === 412 ? new Error("This key exists already. Open it to change its value.") : error;
+      throw error.status === 412 ? new Error("This key already exists. Open it to change its value.") : error;
     });
     location.hash = address("data", { bucket: bucket.value, key: key.value });
   };
   const content = [el("div", { class: "pair" }, field("Bucket", bucket), field("Key", key)), controls];
-  openDialog({ title: "New key", content, action: "Store", run, isWide: true });
+  openDialog({ title: "New key", content, action: "Save", run, isWide: true });
 }
 
 export function editValue({ bucket, key, context, versions: [version = NEW_VERSION], reload }) {
@@ -62,7 +62,7 @@ export function editValue({ bucket, key, context, versions: [version = NEW_VERSI
     await write(bucket, key, ...read(), context);
     await reload();
   };
-  openDialog({ title: `Edit ${key}`, content: controls, action: "Store", run, isWide: true });
+  openDialog({ title: `Edit ${key}`, content: controls, action: "Save", run, isWide: true });
 }
 
 /**
@@ -74,9 +74,9 @@ export function mergeSiblings({ bucket, key, context, versions, reload }, earlie
   const merged = (base) => merge(texts, base, isJsonType(latest.content_type));
   const { controls, value, read } = valueControls(latest, merged());
   const run = async () => {
-    if (hasConflict(value.value)) throw new Error("Decide each conflict first, and remove the marks around it.");
+    if (hasConflict(value.value)) throw new Error("Resolve every conflict and remove its markers before saving.");
     await write(bucket, key, ...read(), context);
-    tell("The conflict is resolved.");
+    tell("Conflict resolved.");
     await reload();
   };
   const source = (title, version, others) => el("section", {}, el("h3", {}, title), valueView(version, others));
@@ -87,12 +87,12 @@ export function mergeSiblings({ bucket, key, context, versions, reload }, earlie
     el(
       "p",
       { class: "note" },
-      `The earlier version is one that ${earlier.source}. Take it for the ancestor only if every sibling was made ` +
-        "from it: after another write between them, that can undo a change.",
+      `The earlier version ${earlier.source}. Use it as the common ancestor only if every sibling is based ` +
+        "directly on it. If another write came in between, the merge could undo a change.",
     ),
-    el("div", {}, button("Take it for the ancestor", () => (value.value = merged(earlier.text)))),
+    el("div", {}, button("Use as common ancestor", () => (value.value = merged(earlier.text)))),
   ];
   const sources = el("div", { class: "side-by-side" }, old, versions.map(sibling));
-  const content = [el("p", {}, "Decide each difference that is marked below."), sources, offer, controls];
-  openDialog({ title: `Merge ${key}`, content, action: "Store the merge", run, isWide: true });
+  const content = [el("p", {}, "Resolve each difference marked below."), sources, offer, controls];
+  openDialog({ title: `Merge ${key}`, content, action: "Save merged value", run, isWide: true });
 }

@@ -29,7 +29,7 @@ export class HeatMap {
   element = el(
     "section",
     { class: "card" },
-    el("h2", {}, "Latency between each pair"),
+    el("h2", {}, "Latency between nodes"),
     el(
       "div",
       { class: "heat" },
@@ -37,10 +37,10 @@ export class HeatMap {
       el(
         "div",
         {},
-        el("p", { class: "note" }, "The round trip of gossip from the member of a row to the member of a column."),
+        el("p", { class: "note" }, "Gossip round-trip time from each member (row) to every other (column)."),
         scale(),
         this.#between,
-        el("h3", {}, "The slowest pairs"),
+        el("h3", {}, "Slowest pairs"),
         this.#slowest,
         this.#pointed,
       ),
@@ -86,7 +86,7 @@ export class HeatMap {
     }
     const usual = [...this.#usual].map(([link, ms]) => `${link}: ${latency(ms)}`).join(", ");
     this.#between.textContent =
-      usual && `Between regions, the usual round trip is green (${usual}), and ${SLOW_FACTOR} times that is red.`;
+      usual && `Between regions, green is the usual latency (${usual}) and red is ${SLOW_FACTOR} times that.`;
   }
 
   /** How slow a pair is, from 0 to 1. The distance between two regions is no fault. */
@@ -135,7 +135,7 @@ export class HeatMap {
   #point({ offsetX, offsetY }) {
     const index = (offset) => Math.floor((offset / this.#canvas.clientWidth) * this.#nodes.length);
     const [from, to] = [index(offsetY), index(offsetX)];
-    if (this.#nodes[from] && this.#nodes[to]) this.#pointed.textContent = `Under the pointer: ${this.#text(from, to)}`;
+    if (this.#nodes[from] && this.#nodes[to]) this.#pointed.textContent = `Selected: ${this.#text(from, to)}`;
   }
 }
 

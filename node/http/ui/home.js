@@ -55,7 +55,7 @@ export async function home(page) {
       conflicts(state.buckets),
       el("div", { class: "tiles" }, trafficTiles(traffic, points), diskTile(state.cluster.members)),
       ...(state.cluster.regions ? [regions(state.cluster.regions)] : []),
-      el("div", { class: "columns" }, card("In the background", workList(state)), hotBuckets(state.nodes.hot_buckets)),
+      el("div", { class: "columns" }, card("Background work", workList(state)), hotBuckets(state.nodes.hot_buckets)),
       hotKeysAndTokens(state.nodes),
       events(state.events, limit < EVENTS_MAX && showOlder),
     );
@@ -69,7 +69,7 @@ function verdict({ verdict, advice, health, members, partitions }) {
   const facts =
     `${up} of ${count(members.length, "member")} up. ` +
     `${number(partitions.all_owners)} of ${count(partitions.total, "partition")} ` +
-    (partitions.all_owners === 1 ? "has all its owners." : "have all their owners.");
+    (partitions.all_owners === 1 ? "is fully replicated." : "are fully replicated.");
   const lines = advice.map(({ problem, remedy }) =>
     el("p", { "data-key": problem }, el("b", {}, `${problem}. `), `${remedy}.`),
   );
@@ -91,14 +91,14 @@ function conflicts(counts) {
   const line = (key, ...content) => el("p", { class: `conflicts line ${key}`, "data-key": key }, content);
   if (!counts) return line("counting", "Looking for conflicts…");
   const buckets = counts.buckets.filter(({ siblings }) => siblings).sort((one, other) => other.siblings - one.siblings);
-  if (!buckets.length) return line("none", "No conflicts were counted.");
+  if (!buckets.length) return line("none", "No conflicts found.");
   const link = ({ name }, at) =>
     [at > 0 && ", ", el("a", { href: address("data", { bucket: name, siblings: true }) }, name)];
   const more = buckets.length - CONFLICT_BUCKETS_MAX;
   const total = count(sum(buckets, ({ siblings }) => siblings), "key has", "keys have");
   const links = buckets.slice(0, CONFLICT_BUCKETS_MAX).map(link);
   const others = more > 0 && [" and ", el("a", { href: "#data" }, `${more} more`)];
-  return line("warn", el("span", { "data-key": total + buckets[0].name }, `${total} siblings, in `, links, others));
+  return line("warn", el("span", { "data-key": total + buckets[0].name }, `${total} siblings in `, links, others));
 }
 
 /** Adds the present traffic to the `recent` points, and returns all points with their ages. */
@@ -115,7 +115,7 @@ function pointsOf(history, recent, { all, errors_per_second: errors }) {
 function trafficTiles({ all, reads, writes, errors_per_second: errors }, points) {
   const rates = `${count(reads.per_second, "read")}, ${count(writes.per_second, "write")}`;
   const hasFailed = points.some((at) => at.errors_per_second);
-  const failed = errors ? `${percent(errors / all.per_second)} of the requests` : "no request fails";
+  const failed = errors ? `${percent(errors / all.per_second)} of requests` : "no failed requests";
   return [
     tile("Requests per second", number(all.per_second), rates, chart(points, { first: (at) => at.per_second }, number)),
     tile(
@@ -139,7 +139,7 @@ function diskTile(members) {
   const free = `${bytes(sum(members, ({ disk }) => disk.available_bytes))} free`;
   const text = el("small", {}, `fullest: ${fullest.name}, ${percent(fullness(fullest))}`);
   const used = bytes(sum(members, ({ disk }) => disk.used_bytes));
-  return tile("On disk", used, free, el("div", { class: "gauge" }, text, bar(fullness(fullest))));
+  return tile("Disk usage", used, free, el("div", { class: "gauge" }, text, bar(fullness(fullest))));
 }
 
 const tile = (title, value, detail, picture) =>
@@ -159,12 +159,12 @@ function regions(all) {
     regionBadge({ up, members }),
     lag ? duration(lag) : "none",
   ];
-  return card("Regions", table("Regions", { Region: 6, Places: 4, Members: 8, Lag: 5 }, all.map(row)));
+  return card("Regions", table("Regions", { Region: 6, Replicas: 5, Members: 8, Lag: 5 }, all.map(row)));
 }
 
 function hotBuckets(buckets) {
   const link = ({ name }) => el("a", { href: address("data", { bucket: name }) }, name);
-  return hotCard("Busiest buckets", buckets, link, "No bucket is in use.");
+  return hotCard("Busiest buckets", buckets, link, "No active buckets.");
 }
 
 /** The node leaves out the names that this access token may not know. */
@@ -173,8 +173,8 @@ function hotKeysAndTokens({ hot_keys: keys = [], hot_tokens: tokens = [] }) {
   return el(
     "div",
     { class: "columns" },
-    hotCard("Busiest keys", keys, link, "No key that you may list stands out."),
-    hotCard("Busiest tokens", tokens, ({ name }) => el("span", {}, name), "No token that you may list is in use."),
+    hotCard("Busiest keys", keys, link, "No hot keys visible to you."),
+    hotCard("Busiest tokens", tokens, ({ name }) => el("span", {}, name), "No active tokens visible to you."),
   );
 }
 
@@ -195,12 +195,12 @@ function events({ events, next }, showOlder) {
     el("span", { title: detail }, detail || "–"),
     el("span", { title: by }, by ?? "–"),
   ];
-  const columns = { When: 7, Event: 8, Member: 8, Detail: 24, "Asked by": 12 };
+  const columns = { When: 7, Event: 8, Member: 8, Detail: 24, "Requested by": 12 };
   const older = button("Show older events", showOlder || null, { disabled: !(next && showOlder), class: "quiet" });
   return el(
     "section",
     { class: "card" },
-    el("div", { class: "title" }, el("h2", {}, "What has happened"), older),
+    el("div", { class: "title" }, el("h2", {}, "Recent events"), older),
     table("Events", columns, events.map(row)),
   );
 }

@@ -9,13 +9,13 @@ import { address } from "./page.js";
 
 /** The label of each option, its short name, and whether a new index has it. */
 const OPTIONS = {
-  keep_missing: ["Keep keys that lack a later field", "keeps missing", true],
-  through_arrays: ["Lead through all items of arrays", "through arrays", true],
-  ignore_case: ["Ignore the case of letters", "ignores case", false],
+  keep_missing: ["Include keys that are missing the second or third field", "keeps missing", true],
+  through_arrays: ["Follow pointers into every array element", "through arrays", true],
+  ignore_case: ["Ignore case", "ignores case", false],
 };
 const FIELDS = {
-  "First field": 'A name, or a JSON Pointer such as /address/city. "" is the whole value.',
-  "Second field": "Optional. It sorts the keys that agree in the first one.",
+  "First field": 'A field name, or a JSON Pointer such as /address/city. Use "" for the whole value.',
+  "Second field": "Optional. Sorts keys that have the same first field.",
   "Third field": "Optional.",
 };
 
@@ -43,7 +43,7 @@ export function indexesCard(bucket, indexes) {
       el("h2", {}, "Indexes"),
       rows.length
         ? table("Indexes", { Name: 10, Fields: 20, Options: 20, Action: 5 }, rows)
-        : empty("An index finds keys by the fields of their JSON values. This bucket has none."),
+        : empty("This bucket has no indexes. An index lets you find keys by the fields in their JSON values."),
       el("div", { class: "buttons" }, button("New index", () => create(bucket, reload)), find),
     );
   };
@@ -65,22 +65,22 @@ function create(bucket, reload) {
     definition.fields = group.checked ? ["group", ...pointers] : pointers;
     await send("PUT", indexPath(bucket, name.value.trim()), definition);
     await reload();
-    tell(`The index ${name.value} answers queries as soon as it is built.`);
+    tell(`Created index ${name.value}. You can query it as soon as it is built.`);
   };
   const content = [
     field("Name", name),
     Object.entries(FIELDS).map(([label, hint], at) => field(label, inputs[at], hint)),
-    isGrouped(bucket) && choice(group, "Search one group at a time, and ask only its owners"),
+    isGrouped(bucket) && choice(group, "Index each group separately, so a query contacts only that group's replicas"),
     options.map(([, control, label]) => choice(control, label)),
   ];
-  openDialog({ title: `New index of ${bucket}`, content, action: "Create", run });
+  openDialog({ title: `New index on ${bucket}`, content, action: "Create", run });
 }
 
 function drop(bucket, name, reload) {
   const run = async () => {
     await ask(indexPath(bucket, name), { method: "DELETE" }).finally(reload);
-    tell(`The index ${name} is dropped.`);
+    tell(`Dropped index ${name}.`);
   };
-  const content = el("p", {}, "Its queries fail from then on. The keys stay, and a new index must read them all.");
-  openDialog({ title: `Drop the index ${name} of ${bucket}?`, content, action: "Drop", tone: "danger", run });
+  const content = el("p", {}, "Queries on this index will fail. No keys are deleted. Rebuilding it reads every key.");
+  openDialog({ title: `Drop index ${name} from ${bucket}?`, content, action: "Drop", tone: "danger", run });
 }

@@ -45,7 +45,7 @@ function title(object) {
 function versionsCard(object, earlier) {
   const { versions, conflicts, error } = object;
   if (error) {
-    const warning = "The copies below are what the members that answer hold. They may lack later writes.";
+    const warning = "The data below comes from the replicas that responded. It may be missing recent writes.";
     return card("The value cannot be read", el("p", { class: "bad" }, error.message), el("p", {}, warning));
   }
   const edit = (label) => button(label, () => editValue(object), { class: "primary" });
@@ -56,15 +56,15 @@ function versionsCard(object, earlier) {
     facts(versions[0]),
     valueView(versions[0]),
     conflicts && [
-      el("h3", {}, "Values of concurrent writes"),
-      el("p", { class: "note" }, "The document does not show these. The next write of their field removes them."),
+      el("h3", {}, "Conflicting values"),
+      el("p", { class: "note" }, "Concurrent writes left these hidden values. Writing a field again discards them."),
       valueView({ content_type: "application/json", text: conflicts }),
     ],
     el(
       "div",
       { class: "buttons" },
       edit("Edit"),
-      button("Set a lifetime", () => setLifetime(object)),
+      button("Set TTL", () => setLifetime(object)),
     ),
   );
 }
@@ -85,13 +85,13 @@ function siblingsCard(object, earlier) {
     );
   const isText = versions.every(({ text }) => text !== undefined);
   const why =
-    `${versions.length} clients wrote this key without knowing of each other. Nothing is lost: ` +
-    `keep one version${isText ? ", or merge them" : ""}.`;
+    `This key has ${versions.length} siblings from concurrent writes. No data was lost. ` +
+    `Choose one to keep${isText ? ", or merge them" : ""}.`;
   const merge = button("Merge", () => mergeSiblings(object, earlier), { class: "primary" });
   return el(
     "section",
     { class: "card conflict" },
-    el("div", { class: "title" }, el("div", {}, el("h2", {}, "A conflict"), el("p", {}, why)), isText && merge),
+    el("div", { class: "title" }, el("div", {}, el("h2", {}, "Write conflict"), el("p", {}, why)), isText && merge),
     el("div", { class: "side-by-side" }, versions.map(sibling)),
   );
 }
@@ -100,12 +100,12 @@ function siblingsCard(object, earlier) {
 async function keep({ bucket, key, context, reload }, version) {
   const run = async () => {
     await write(bucket, key, version.content, headersOf(version), context);
-    tell("The conflict is resolved.");
+    tell("Conflict resolved.");
     await reload();
   };
   const { ttl } = version.expires ? {} : await get(bucketPath(bucket));
   if (!ttl) return run();
-  const content = el("p", {}, `It has no lifetime now. Its bucket will let it expire in ${duration(ttl)}.`);
+  const content = el("p", {}, `This sibling has no TTL. It will use the bucket's TTL and expire in ${duration(ttl)}.`);
   openDialog({ title: "Keep this sibling?", content, action: "Keep", run });
 }
 
@@ -129,16 +129,16 @@ function setLifetime({ bucket, key, versions: [{ etag }], reload }) {
     await ask(keyPath("kv", bucket, key), { method: "PATCH", headers });
     await reload();
   };
-  const content = field("Lifetime from now", lifetime, "Such as 90s, 15m, 1h or 7d. After that, the value is gone.");
-  openDialog({ title: `Lifetime of ${key}`, content, action: "Set", run });
+  const content = field("TTL", lifetime, "Time from now until the value expires, such as 90s, 15m, 1h or 7d.");
+  openDialog({ title: `Set the TTL of ${key}`, content, action: "Set", run });
 }
 
 function remove({ bucket, key, context }) {
   const run = async () => {
     await ask(keyPath("kv", bucket, key), { method: "DELETE", headers: { "Rondo-Context": context } });
-    tell(`${key} is deleted.`);
+    tell(`Deleted ${key}.`);
     location.hash = address("data", { bucket });
   };
-  const content = el("p", {}, "This deletes the versions that you see. It cannot be undone.");
+  const content = el("p", {}, "This deletes the versions shown on this page. It cannot be undone.");
   openDialog({ title: `Delete ${key}?`, content, action: "Delete", tone: "danger", run });
 }

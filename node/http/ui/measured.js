@@ -13,8 +13,8 @@ const [PROBE_KEYS, CANDIDATES_MAX, ROUND_WRITES, ROUNDS_MAX] = [4, 400, 1100, 8]
 function tooFew(staleness) {
   if (!staleness) return empty("…");
   const { samples, samples_needed: needed } = staleness;
-  const measured = `This node has measured ${number(samples)} of the ${number(needed)} writes that it needs. `;
-  return empty(`${measured}Wait for clients, or send test traffic.`);
+  const measured = `This node has measured ${number(samples)} of the ${number(needed)} writes needed for an estimate. `;
+  return empty(`${measured}Wait for client traffic, or send test traffic.`);
 }
 
 /** The waits for each R and W, with the chosen ones marked, and the latency of the real requests. */
@@ -25,7 +25,7 @@ export function waits({ r, w }, staleness, { reads, writes }) {
   const row =
     (letter, chosen, kind) =>
     ({ replicas, [kind]: wait }) => {
-      const text = wait?.p99_ms === 0 ? "its own copy, no network" : both(wait ?? {});
+      const text = wait?.p99_ms === 0 ? "local replica, no network" : both(wait ?? {});
       return el(
         "li",
         { "aria-current": replicas === chosen && "true", class: kind },
@@ -36,14 +36,14 @@ export function waits({ r, w }, staleness, { reads, writes }) {
     };
   const list = el("ul", { class: "waits" }, all.map(row("R", r, "read")), all.map(row("W", w, "write")));
   return [
-    el("p", { class: "note" }, "How long a request waits for its copies, from the times in which each one answers."),
+    el("p", { class: "note" }, "How long a request waits for its quorum, based on measured replica response times."),
     el(
       "div",
       { class: "waits-frame", tabindex: 0, role: "group", "aria-label": "Waits" },
       all.length ? list : tooFew(staleness),
     ),
-    el("p", { class: "note line" }, `Reads of clients now: ${both(reads)}`),
-    el("p", { class: "note line" }, `Writes of clients now: ${both(writes)}`),
+    el("p", { class: "note line" }, `Current read latency: ${both(reads)}`),
+    el("p", { class: "note line" }, `Current write latency: ${both(writes)}`),
   ];
 }
 
@@ -55,8 +55,8 @@ export function freshness({ n, r, w }, staleness, age) {
   if (!shares) return el("div", { class: "fresh" }, tooFew(staleness));
   const estimated = shares[age] > 0.9999 ? "more than 99.99" : Number((100 * shares[age]).toFixed(2));
   const sentence = [
-    `A read at R=${r}, ${AGES_MS[age]} ms after a write at W=${w}, is fresh `,
-    isCertain ? el("b", {}, "always") : [el("b", {}, `${estimated} %`), " of the time"],
+    `A read at R=${r}, ${AGES_MS[age]} ms after a write at W=${w}, is `,
+    isCertain ? [el("b", {}, "always"), " fresh"] : ["fresh ", el("b", {}, `${estimated} %`), " of the time"],
     ".",
   ];
   return el(
@@ -110,6 +110,6 @@ async function ownedKeys(node) {
     const { owners } = await get(ringPath(PROBE_BUCKET, `probe-${number}`));
     if (owners.some(({ name }) => name === node)) keys.push(`probe-${number}`);
   }
-  if (!keys.length) throw new Error("This node owns too few keys. Open the console of another one.");
+  if (!keys.length) throw new Error("This node owns too few keys. Open the console on another node.");
   return keys;
 }

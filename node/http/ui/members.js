@@ -24,6 +24,6 @@ export function nameTag(name) {
 export const stateBadge = (state) => badge(state, TONES[state]);
 
 export const regionBadge = ({ up, members }) =>
-  up ? badge(`${up} of ${members} up`, up === members ? "good" : "warn") : badge("out of reach", "bad");
+  up ? badge(`${up} of ${members} up`, up === members ? "good" : "warn") : badge("unreachable", "bad");
 
 export const fullZone = ({ region, zone }) => (region ? `${region}/${zone}` : zone);

@@ -7,7 +7,7 @@ import { HeatMap } from "./heat-map.js";
 import { colour, fullZone, nameTag, regionBadge, stateBadge } from "./members.js";
 import { nodeCharts } from "./node-charts.js";
 
-const COLUMNS = { Member: 8, State: 10, Zone: 6, Weight: 6, Disk: 7.5, Requests: 7.5, Load: 7, Changes: 16 };
+const COLUMNS = { Member: 8, State: 10, Zone: 6, Weight: 6, Disk: 7.5, Requests: 7.5, Load: 7, Actions: 16 };
 /** The failing checks that are shown in place of a member's state, the most serious one first. */
 const CAUSES = { hung_disk: "hung disk", slow_disk: "slow disk", stalls: "stalling", disk: "disk problem" };
 
@@ -15,7 +15,7 @@ export async function nodes(page) {
   const list = el("div", { class: "card members" });
   const charts = el("div", { class: "tiles by-member" }, nodeCharts([]));
   const heatMap = new HeatMap();
-  const joining = "A new node joins by itself: start it with --seeds and the address of any member.";
+  const joining = "To add a node, start it with --seeds set to the peer address of any member.";
   page.place.append(
     el("div", { class: "title" }, el("h1", {}, "Nodes"), el("p", { class: "note" }, joining)),
     charts,
@@ -63,7 +63,7 @@ const heading = (region) =>
     { class: "region" },
     el("h2", {}, `Region ${region.name}`),
     regionBadge(region),
-    el("span", { class: "note" }, count(region.places, "place")),
+    el("span", { class: "note" }, count(region.places, "replica slot")),
   );
 
 const twoLines = (first, second) => [el("div", {}, first), el("small", { title: second }, second)];
@@ -95,9 +95,9 @@ function stateOrCause(state, { failing_checks: failing = [] }) {
 /** The state of a member as the others see it. */
 function seen({ seen_up_by: up, suspected_by: suspecting, seen_down_by: down }) {
   const parts = [
-    down.length && `down for ${some(down, 3)}`,
-    suspecting.length && `suspect for ${some(suspecting, 3)}`,
+    down.length && `seen down by ${some(down, 3)}`,
+    suspecting.length && `suspected by ${some(suspecting, 3)}`,
   ].filter(Boolean);
-  if (parts.length) return [...parts, ...(up ? [`up for ${up}`] : [])].join("; ");
-  return up ? `up for ${up === 1 ? "the other one" : `all ${up} others`}` : "no other member says";
+  if (parts.length) return [...parts, ...(up ? [`seen up by ${up}`] : [])].join("; ");
+  return up ? `seen up by ${up === 1 ? "its peer" : `all ${up} peers`}` : "no peer reports";
 }

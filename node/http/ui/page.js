@@ -88,7 +88,7 @@ export class Page {
   }
 
   #noteTrouble(name, error) {
-    if (error) this.#troubles.set(name, `${error.message} The page tries again.`);
+    if (error) this.#troubles.set(name, `${error.message} Retrying…`);
     else this.#troubles.delete(name);
     const [first = ""] = this.#troubles.values();
     patch(document.querySelector("#trouble"), first);
@@ -103,7 +103,7 @@ function showStanding({ health, insecure, members }) {
   patch(
     document.querySelector("#standing"),
     el("a", { href: "#home", class: "health", "data-key": health }, badge(health, TONES[health])),
-    insecure.length > 0 && badge("insecure", "warn", `Other machines reach this node without ${insecure.join(", ")}`),
+    insecure.length > 0 && badge("insecure", "warn", `This node is open to the network without ${insecure.join(", ")}`),
     hasToken() && button("Sign out", signOut, { class: "quiet" }),
   );
 }

@@ -76,11 +76,11 @@ function start(element, text) {
 
 async function readHead(bucket, key) {
   const { headers } = await ask(keyPath("kv", bucket, key), { method: "HEAD" });
-  const type = badge(headers.get("Content-Type"), "", "The value is too large for this list.");
+  const type = badge(headers.get("Content-Type"), "", "The value is too large to preview.");
   return [{ values: [type], expiry: lifetime(headers.get("Rondo-Expires")) }];
 }
 
-const unread = (why) => ({ values: [badge("not read", "warn", why)] });
+const unread = (why) => ({ values: [badge("read failed", "warn", why)] });
 
 const lifetime = (time) =>
   time ? el("time", { datetime: time, title: time }, `in ${duration(secondsUntil(time))}`) : "never";

@@ -11,27 +11,28 @@ import { address } from "./page.js";
 
 /** The label, the hint, and perhaps the allowed values of each property. */
 const PROPERTIES = {
-  mode: ["Mode", "It can change only while the bucket is empty.", ["eventual", "linearizable"]],
-  n: ["N", "Copies of each key, 1 to 9."],
+  mode: ["Mode", "Can be changed only while the bucket is empty.", ["eventual", "linearizable"]],
+  n: ["N", "Replication factor, from 1 to 9."],
   r: ["R", "A number, one, quorum, all or local-quorum."],
-  w: ["W", "As R, or each-quorum."],
-  quorum: ["Quorum", "Sloppy: fallbacks count for absent owners.", ["strict", "sloppy"]],
-  conflict: ["Conflicts", "With lww, concurrent writes are lost. An empty bucket can merge JSON.",
+  w: ["W", "Same values as R, or each-quorum."],
+  quorum: ["Quorum", "With sloppy, fallback nodes stand in for unreachable replicas.", ["strict", "sloppy"]],
+  conflict: ["Conflicts", "lww discards concurrent writes. Switching to merge (JSON) requires an empty bucket.",
     ["siblings", "lww", "merge"]],
-  blind_put: ["A write without a context", "What it does with earlier versions.", ["overwrite", "sibling"]],
-  conditions: ["Conditions", "Regional: with local-quorum, each region judges its own.", ["global", "regional"]],
-  max_siblings: ["Most siblings", "1 to 1,000 versions of a key."],
-  durability: ["Durability", "With fsync, an acknowledged write is on disk.", ["fsync", "interval"]],
-  ttl: ["Lifetime", "Seconds, or such as 7d. Empty: for ever."],
-  keep_changes: ["Keep changes", "How long a watch can go back: seconds, or such as 7d. Empty: not kept."],
-  quota: ["Quota", "Bytes, or such as 10GB. Beyond it, writes are refused. Empty: none."],
-  strict: ["Strict", "Refuse likely mistakes, such as an empty prefix.", ["false", "true"]],
-  lease_reads: ["Reads with leases", "The leader of a key answers by itself.", ["false", "true"]],
+  blind_put: ["Writes without a context", "Overwrite existing versions, or add a sibling.", ["overwrite", "sibling"]],
+  conditions: ["Conditions", "With regional and local-quorum, each region evaluates conditions on its own.",
+    ["global", "regional"]],
+  max_siblings: ["Max siblings", "Versions per key, from 1 to 1,000."],
+  durability: ["Durability", "With fsync, writes reach the disk before they are acknowledged.", ["fsync", "interval"]],
+  ttl: ["TTL", "Seconds, or a duration such as 7d. Leave empty for no expiry."],
+  keep_changes: ["Change feed retention", "Seconds, or a duration such as 7d. Leave empty for no change feed."],
+  quota: ["Quota", "Bytes, or a size such as 10GB. Writes over the quota are rejected. Leave empty for no quota."],
+  strict: ["Strict", "Reject likely mistakes, such as an empty prefix.", ["false", "true"]],
+  lease_reads: ["Lease reads", "A key's leader serves reads without contacting other replicas.", ["false", "true"]],
 };
 const LIMITS = {
-  requests_per_second: ["Requests per second", "On each node. Empty: no limit."],
-  bytes_per_second: ["Bytes per second", "On each node. Empty: no limit."],
-  value_bytes: ["Largest value", "In bytes. Empty: the limit of the node."],
+  requests_per_second: ["Requests per second", "Per node. Leave empty for no limit."],
+  bytes_per_second: ["Bytes per second", "Per node. Leave empty for no limit."],
+  value_bytes: ["Max value size", "In bytes. Leave empty to use the node's limit."],
 };
 const ONLY_EVENTUAL = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
 
@@ -72,7 +73,7 @@ function editor(bucket, properties, show) {
     if ([...limits.values()].some(isChanged)) changed.limits = valuesOf(limits, isChanged);
     const run = async () => {
       show(await send("PUT", bucketPath(bucket), changed));
-      tell(`The properties of ${bucket} are saved.`);
+      tell(`Saved the properties of ${bucket}.`);
     };
     if (properties.keep_changes && "keep_changes" in changed) confirmKeeping(properties, changed, run);
     else await run();
@@ -90,16 +91,16 @@ function editor(bucket, properties, show) {
       "div",
       { class: "buttons" },
       el("button", { class: "primary" }, "Save"),
-      button("Restore the defaults", attempt(() => restoreDefaults(bucket, { ...PROPERTIES, ...LIMITS }, show))),
+      button("Restore defaults", attempt(() => restoreDefaults(bucket, { ...PROPERTIES, ...LIMITS }, show))),
     ),
   );
 }
 
 function confirmKeeping({ keep_changes: before }, { keep_changes: after }, run) {
-  const dropped = after ? `Those older than ${after}${typeof after === "number" ? " s" : ""}` : "All of them";
-  const text = `Changes are kept for ${duration(before)} now. ${dropped} will be dropped.`;
-  const content = el("p", {}, `${text} A follower that needs one gets a gap.`);
-  openDialog({ title: "Keep changes for another time?", content, action: "Save", tone: "danger", run });
+  const dropped = after ? `Changes older than ${after}${typeof after === "number" ? " s" : ""}` : "All changes";
+  const text = `The current retention is ${duration(before)}. ${dropped} will be dropped.`;
+  const content = el("p", {}, `${text} Consumers that have not read them yet will get a gap.`);
+  openDialog({ title: "Update the change feed retention?", content, action: "Save", tone: "danger", run });
 }
 
 function controlsOf(specs, values) {

@@ -5,8 +5,8 @@ import { el, field, form, select } from "./dom.js";
 import { address } from "./page.js";
 
 /** The conditions on the first field that is left open. */
-const RANGES = { gte: "At least", lt: "Less than", prefix: "Begins with" };
-const FLAGS = { reverse: "Highest first", typed: 'Values are JSON: 42 is a number, "42" a text' };
+const RANGES = { gte: "At least", lt: "Less than", prefix: "Starts with" };
+const FLAGS = { reverse: "Descending order", typed: 'Values are JSON: 42 is a number, "42" is a string' };
 const NAMES = ["index", "group", "eq", "skipped", ...Object.keys({ ...RANGES, ...FLAGS })];
 
 /** The parameters of the query in an address, as pairs. They have the names of the API. */
@@ -47,7 +47,7 @@ export function queryForm(bucket, indexes, shown, folder) {
     el("h2", {}, "Find by field"),
     el("div", { class: "row" }, field("Index", index)),
     place,
-    el("small", {}, "The last three apply to the first field that you leave empty."),
+    el("small", {}, "The range and prefix conditions apply to the first field you leave empty."),
     el(
       "fieldset",
       { class: "row" },

@@ -65,7 +65,7 @@ export class RingDrawing {
     patch(this.#layers.arcs, arcsByOwner(partitions).map(arcs));
     patch(this.#layers.moves, this.#moves());
     this.element.ariaLabel =
-      `A ring of ${count(partitions.owners.length, "partition")} on ${count(members.length, "member")}`;
+      `A ring of ${count(partitions.owners.length, "partition")} across ${count(members.length, "member")}`;
   }
 
   /** Lights up the member under the pointer. Without one, lights up the owners and fallbacks of a key. */
@@ -139,9 +139,9 @@ export class RingDrawing {
     const lines = (attributes, large, small) =>
       svg("g", attributes, svg("text", { y: -10, class: "large" }, large), svg("text", { y: 20 }, small));
     const corner = { class: "caption corner", transform: "translate(-312 -286)" };
-    const has = member && `${member.name} has ${count(member.owned_partitions, "partition")}`;
+    const has = member && `${member.name} owns ${count(member.owned_partitions, "partition")}`;
     return [
-      moves ? lines(corner, moves, "partitions move") : lines(corner, owners.length, "partitions"),
+      moves ? lines(corner, moves, "partitions moving") : lines(corner, owners.length, "partitions"),
       member && lines({ class: "caption centre" }, percent(member.share), has),
     ];
   }

@@ -44,7 +44,7 @@ export async function ring(page) {
   const finder = el(
     "section",
     { class: "card" },
-    el("h2", {}, "Where is a key?"),
+    el("h2", {}, "Locate a key"),
     el("div", { class: "pair" }, field("Bucket", bucket), field("Key", key)),
     steps,
   );
@@ -68,12 +68,12 @@ function placeOf({ token, partition, owners, fallbacks }, key) {
 
 function explanation(placed, partitions) {
   const step = (text, result) => el("li", {}, el("span", {}, text), el("span", { class: "result" }, result ?? "–"));
-  const fallbacks = placed?.fallbacks.length ? placed.fallbacks.map(nameTag) : "none: every member is an owner";
+  const fallbacks = placed?.fallbacks.length ? placed.fallbacks.map(nameTag) : "none: every member is a replica";
   return [
-    step("Its hash is a point on the ring.", placed && el("code", {}, placed.token)),
-    step(`The point is in one of ${partitions} equal parts.`, placed && `partition ${placed.partition}`),
-    step("Its owners keep a copy each: one in each band.", placed?.owners.map(nameTag)),
-    step("If an owner is down, a fallback stands in.", placed && fallbacks),
+    step("The key hashes to a point on the ring.", placed && el("code", {}, placed.token)),
+    step(`That point falls in one of ${partitions} equal partitions.`, placed && `partition ${placed.partition}`),
+    step("These replicas store the partition, one per band.", placed?.owners.map(nameTag)),
+    step("With a sloppy quorum, these fallback nodes stand in for replicas that are down.", placed && fallbacks),
   ];
 }
 
@@ -89,18 +89,18 @@ function membersList(members, hover) {
       el(
         "button",
         { type: "button", ...listeners },
-        el("span", { class: "name-tag" }, zoneSwatch(name), name),
-        el("span", { class: "note" }, fullZone({ region, zone })),
+        el("span", { class: "name-tag", title: name }, zoneSwatch(name), el("span", {}, name)),
+        el("span", { class: "note", title: fullZone({ region, zone }) }, fullZone({ region, zone })),
         bar(share / largest, colour(name)),
-        el("span", {}, percent(share)),
+        el("span", { class: "share" }, percent(share)),
         stateBadge(state),
       ),
     );
   };
   const hatching = zones.length > 1 ? ` The hatching shows ${count(zones.length, "zone")}: ${some(zones)}.` : "";
   return [
-    el("h2", {}, "Who has how much?"),
-    el("p", { class: "note" }, "A new member takes some parts from the others. All other keys stay.", hatching),
+    el("h2", {}, "Share of the ring"),
+    el("p", { class: "note" }, "A new member takes over some partitions. No other data moves.", hatching),
     el("ul", { class: "legend" }, members.map(row)),
   ];
 }

@@ -6,18 +6,18 @@ import { badge, button, el, empty, field, table } from "./dom.js";
 import { ago, bytes, duration, number, secondsUntil } from "./format.js";
 
 const SCOPES = ["read", "write", "admin", "backup"];
-const COLUMNS = { Name: 9, Scopes: 12, Buckets: 9, Created: 7, Expires: 7, Limits: 9, Change: 6 };
+const COLUMNS = { Name: 9, Scopes: 12, Buckets: 9, Created: 7, Expires: 7, Limits: 9, Action: 6 };
 
 export async function tokensPart(page) {
   const list = el("div");
   const reload = async () => {
     const { tokens } = await get("/v1/tokens");
     const rows = tokens.map((token) => cells(token, reload));
-    list.replaceChildren(rows.length ? table("Tokens", COLUMNS, rows) : empty("There is no token yet."));
+    list.replaceChildren(rows.length ? table("Tokens", COLUMNS, rows) : empty("No tokens yet."));
   };
   await reload();
   await page.follow();
-  const about = el("p", { class: "note" }, "A node that other machines reach accepts a request only with a token.");
+  const about = el("p", { class: "note" }, "Nodes that other machines can reach require a token with each request.");
   const add = button("New token", () => create(reload), { class: "primary" });
   return el("div", { class: "card" }, el("div", { class: "title" }, about, add), list);
 }
@@ -27,7 +27,7 @@ function limitsText({ requests_per_second: requests, bytes_per_second: rate, val
     single_keys && "single keys",
     requests && `${number(requests)} requests / s`,
     rate && `${bytes(rate)} / s`,
-    size && `values of ${bytes(size)}`,
+    size && `values up to ${bytes(size)}`,
   ];
   return all.filter(Boolean).join(", ") || "none";
 }
@@ -78,18 +78,18 @@ function create(reload) {
       scopes.map((scope) => el("label", {}, scope, scope.value)),
       el("label", {}, singleKeys, "single keys only"),
     ),
-    field("Buckets", buckets, "Separated by commas. A * at the end stands for any text."),
+    field("Buckets", buckets, "Comma-separated. A trailing * is a wildcard."),
     el(
       "div",
       { class: "pair" },
-      field("Expires after", expires, "Empty: never."),
-      field("Requests per second", requests, "Empty: no limit."),
+      field("Expires after", expires, "Leave empty for no expiry."),
+      field("Requests per second", requests, "Leave empty for no limit."),
     ),
     el(
       "div",
       { class: "pair" },
-      field("Bytes per second", rate, "Empty: no limit."),
-      field("Largest value in bytes", size, "Empty: no limit."),
+      field("Bytes per second", rate, "Leave empty for no limit."),
+      field("Max value size (bytes)", size, "Leave empty for no limit."),
     ),
   ];
   openDialog({ title: "New token", content, action: "Create", run });
@@ -97,16 +97,16 @@ function create(reload) {
 
 function showOnce(name, token) {
   const text = el("input", { readonly: true, value: token, class: "secret", onfocus: () => text.select() });
-  const content = field("Token", text, "Copy it now. No node can show it again.");
-  openDialog({ title: `The token ${name}`, content, action: "Done", run: () => {}, isRequired: true });
+  const content = field("Token", text, "Copy the token now. It cannot be shown again.");
+  openDialog({ title: `Token ${name} created`, content, action: "Done", run: () => {}, isRequired: true });
 }
 
 function revoke(name, reload) {
   const run = async () => {
     await ask(`/v1/tokens/${encodeURIComponent(name)}`, { method: "DELETE" });
-    tell(`${name} is revoked.`);
+    tell(`Revoked ${name}.`);
     await reload();
   };
-  const content = el("p", {}, "Within a second, every node refuses requests with this token. This cannot be undone.");
+  const content = el("p", {}, "All nodes will reject this token within a second. This cannot be undone.");
   openDialog({ title: `Revoke ${name}?`, content, action: "Revoke", tone: "danger", run });
 }

@@ -12,12 +12,12 @@ export async function tradeoffs(page) {
   const defaultN = (await get("/v1/cluster")).n;
   const majority = Math.floor(defaultN / 2) + 1;
   const redraw = () => draw(page.state);
-  const n = slider("N", "copies of each key", defaultN, () => {
+  const n = slider("N", "replicas per key (replication factor)", defaultN, () => {
     redraw();
     page.reload("staleness");
   });
-  const r = slider("R", "copies that a read waits for", majority, redraw);
-  const w = slider("W", "copies that a write waits for", majority, redraw);
+  const r = slider("R", "replicas a read waits for", majority, redraw);
+  const w = slider("W", "replicas a write waits for", majority, redraw);
   const age = slider("Age", "time between the write and the read", AGES_MS.indexOf(10), redraw);
   const [picture, promised, latencies, fresh] = [el("div"), el("div"), el("div"), el("div")];
   const quorum = () => ({ n: n.value(), r: r.value(), w: w.value() });
@@ -38,7 +38,7 @@ export async function tradeoffs(page) {
     staleness: { path: () => `/v1/staleness?n=${n.value()}`, ms: 2000, late: true },
   };
   await page.follow(sources, draw);
-  const apply = button("Use for a bucket", () => applyToBucket(quorum()));
+  const apply = button("Apply to a bucket", () => applyToBucket(quorum()));
   page.place.append(
     el(
       "div",
@@ -49,10 +49,10 @@ export async function tradeoffs(page) {
     el(
       "div",
       { class: "halves" },
-      card("Choose", n.element, r.element, w.element, picture),
-      card("What that promises", promised),
-      card("What it costs here", latencies),
-      card("How fresh reads are here", fresh, age.element),
+      card("Settings", n.element, r.element, w.element, picture),
+      card("Guarantees", promised),
+      card("Latency in this cluster", latencies),
+      card("Read freshness in this cluster", fresh, age.element),
     ),
   );
 }
@@ -82,7 +82,7 @@ function overlap({ n, r, w }) {
     );
   const copy = (_, place) =>
     svg("circle", { cx: left + (place + 0.5) * step, cy: 62, r: 17, class: place < w ? "written" : "" });
-  const label = `At worst, a read and a write share ${count(Math.max(r + w - n, 0), "copy", "copies")}`;
+  const label = `In the worst case, a read and a write overlap in ${count(Math.max(r + w - n, 0), "replica")}`;
   return [
     svg(
       "svg",
@@ -98,7 +98,7 @@ function overlap({ n, r, w }) {
 function promises({ n, r, w }) {
   const promise = (holds, title, text) =>
     el("li", {}, badge(holds ? "yes" : "no", holds ? "good" : "warn"), el("b", {}, title), el("span", {}, text));
-  const down = (spare) => (spare ? `${spare} of the ${n} owners may be down.` : "Every owner has to answer.");
+  const down = (spare) => (spare ? `${spare} of ${n} replicas can be down.` : "Every replica must respond.");
   const overlaps = r + w > n;
   return el(
     "ul",
@@ -107,19 +107,19 @@ function promises({ n, r, w }) {
       overlaps,
       "A read sees every acknowledged write",
       overlaps
-        ? "R + W is more than N, so strict quorums always share a copy."
-        : "R + W is at most N, so they can miss each other.",
+        ? "R + W > N, so strict read and write quorums always overlap."
+        : "R + W ≤ N, so a read can miss the latest write.",
     ),
-    promise(w > 1, "A write survives the loss of a disk", `With fsync, it is on ${count(w, "disk")} at its response.`),
-    promise(w < n, "Writes go on when an owner is down", down(n - w)),
-    promise(r < n, "Reads go on when an owner is down", down(n - r)),
+    promise(w > 1, "A write survives the loss of a disk", `With fsync, each write is stored on ${count(w, "disk")}.`),
+    promise(w < n, "Writes stay available when a replica is down", down(n - w)),
+    promise(r < n, "Reads stay available when a replica is down", down(n - r)),
   );
 }
 
 function measureButton(page, n) {
   const run = attempt(async () => {
     start.disabled = true;
-    tell("Test traffic is on its way to the bucket rondo-probe. Its keys expire after a minute.");
+    tell("Sending test traffic to the rondo-probe bucket. The test keys expire after a minute.");
     await measure(page.state.nodes.answered_by, n.value()).finally(() => (start.disabled = false));
     await page.reload("staleness");
   });
@@ -131,19 +131,19 @@ function measureButton(page, n) {
 function effectOn(bucket) {
   if (!bucket) return [];
   const warnings = [
-    bucket.quorum === "sloppy" && "Its quorums are sloppy: while an owner is down, a read can miss a write.",
-    bucket.durability === "interval" && "It acknowledges writes before they are on disk.",
+    bucket.quorum === "sloppy" && "This bucket uses sloppy quorums: reads can miss writes while a replica is down.",
+    bucket.durability === "interval" && "This bucket acknowledges writes before they reach the disk.",
   ];
-  const now = `It has N ${bucket.n}, R ${bucket.r ?? "quorum"} and W ${bucket.w ?? "quorum"} now.`;
+  const now = `Current settings: N=${bucket.n}, R=${bucket.r ?? "quorum"}, W=${bucket.w ?? "quorum"}.`;
   const shown = warnings.filter(Boolean).map((text) => el("p", { class: "bad" }, text));
-  return [el("p", {}, `${now} Another N copies or removes its data.`), ...shown];
+  return [el("p", {}, `${now} Changing N adds or removes replicas of the data.`), ...shown];
 }
 
 function applyToBucket({ n, r, w }) {
   const bucket = el("input", { required: true });
   const run = async () => {
     await send("PUT", `/v1/buckets/${encodeURIComponent(bucket.value)}`, { n, r, w });
-    tell(`${bucket.value} now has N ${n}, R ${r} and W ${w}.`);
+    tell(`${bucket.value} now uses N=${n}, R=${r}, W=${w}.`);
   };
   const effect = el("div", { class: "plan", "aria-live": "polite" });
   bucket.addEventListener("input", async () => {
@@ -152,6 +152,6 @@ function applyToBucket({ n, r, w }) {
     const shown = await read.then(effectOn, (error) => [el("p", { class: "bad" }, error.message)]);
     if (name === bucket.value) effect.replaceChildren(...shown);
   });
-  const content = [field("Bucket", bucket, "A request can still choose its own R and W."), effect];
-  openDialog({ title: `Use N ${n}, R ${r} and W ${w}`, content, action: "Apply", run });
+  const content = [field("Bucket", bucket, "Individual requests can still override R and W."), effect];
+  openDialog({ title: `Apply N=${n}, R=${r}, W=${w}`, content, action: "Apply", run });
 }

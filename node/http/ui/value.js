@@ -35,12 +35,12 @@ export function valueView({ content_type: type, content, text }, others = []) {
 function image(content, type) {
   const src = URL.createObjectURL(new Blob([content], { type }));
   const release = () => URL.revokeObjectURL(src);
-  return el("img", { src, alt: `The value, of the type ${type}`, onload: release, onerror: release });
+  return el("img", { src, alt: `Stored image (${type})`, onload: release, onerror: release });
 }
 
 function lines(text, others) {
   const shown = text.slice(0, TEXT_CHARS_MAX);
-  const rest = text.length > shown.length && `\n… and ${count(text.length - shown.length, "character")} more`;
+  const rest = text.length > shown.length && `\n… and ${count(text.length - shown.length, "more character")}`;
   if (!others.length) return [shown, rest];
   const elsewhere = others.map((other) => new Set(other.text?.split("\n")));
   const marked = (line) => (elsewhere.every((known) => known.has(line)) ? line : el("mark", {}, line));

@@ -24,7 +24,7 @@ export async function readVersions(bucket, key) {
     } catch (error) {
       // A client has replaced a version since it was listed.
       if (error.status !== 404) throw error;
-      if (attempt === ATTEMPTS_MAX) throw new Error("This key changes faster than the console can read it.");
+      if (attempt === ATTEMPTS_MAX) throw new Error("This key is changing faster than the console can read it.");
     }
   }
 }
@@ -100,18 +100,18 @@ function remember(path, { etag, text }) {
 export function earlierVersion(bucket, key, versions, replicas) {
   const isReplaced = (old) => versions.every(({ etag }) => etag !== old.etag);
   const seen = lastAlone.get(keyPath("kv", bucket, key));
-  if (seen && isReplaced(seen)) return { text: seen.text, source: "this tab has seen before the conflict" };
+  if (seen && isReplaced(seen)) return { text: seen.text, source: "was loaded in this tab before the conflict" };
   for (const { node, copy } of replicas) {
     const [old, ...others] = copy?.versions ?? [];
     const isEarlier = old && !others.length && isReplaced(old) && old.modified <= versions[0].modified;
-    if (isEarlier && old.text !== undefined) return { text: old.text, source: `${node} still has` };
+    if (isEarlier && old.text !== undefined) return { text: old.text, source: `is still stored on ${node}` };
   }
 }
 
 /** The headers that store a version again as it is. */
 export function headersOf({ content_type: type, content_encoding: encoding, metaHeaders = [], expires }) {
   const seconds = expires && Math.round(secondsUntil(expires));
-  if (expires && seconds < 1) throw new Error("This value has expired meanwhile. Edit it, and give it a new lifetime.");
+  if (expires && seconds < 1) throw new Error("This value has expired. Edit it and set a new TTL.");
   return {
     "Content-Type": type,
     ...(encoding && { "Content-Encoding": encoding }),
