@@ -289,7 +289,7 @@ impl Bucket {
             }
             for field in Self::EVENTUAL_FIELDS.iter().filter(|field| fields.contains_key(**field)) {
                 let allowed = format!(
-                    "{field} in eventual buckets; a linearizable one has n, mode, durability, ttl, \
+                    "{field} only in eventual buckets; a linearizable bucket has n, mode, durability, ttl, \
                      lease_reads, limits, quota, keep_changes, indexes and strict"
                 );
                 errors.push(FieldError::new(field, &fields[*field], allowed));
@@ -444,7 +444,7 @@ fn quota(value: &Value) -> Result<Option<NonZeroU64>, String> {
         return Ok(None);
     }
     let bytes = value.as_str().map_or_else(|| integer(value), rondo_text::size).and_then(NonZeroU64::new);
-    bytes.map(Some).ok_or_else(|| "a number of bytes from 1, or a size such as 500MB or 10GiB; null for none".into())
+    bytes.map(Some).ok_or_else(|| "a positive number of bytes, or a size such as 500MB or 10GiB; null for none".into())
 }
 
 fn keyword<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {

@@ -37,7 +37,7 @@ impl Default for CoordinatorOptions {
 
 /// A setting that is out of range.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{setting} = {value}: {min} to {max} is allowed")]
+#[error("{setting} = {value}: must be from {min} to {max}")]
 pub struct OptionError {
     /// The name of the setting.
     pub setting: &'static str,

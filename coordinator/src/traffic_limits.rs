@@ -23,7 +23,7 @@ pub struct TrafficLimits {
 impl TrafficLimits {
     /// Describes what [`changed`](Self::changed) accepts.
     const ALLOWED: &str = "null, or an object with any of requests_per_second, bytes_per_second and value_bytes: \
-                           whole numbers from 1, or null for no limit";
+         positive integers, or null for no limit";
 
     /// Returns these limits with the fields of a JSON object changed, or no limits for null. An error says what is allowed.
     pub fn changed(self, value: &Value) -> Result<Self, &'static str> {

@@ -10,10 +10,10 @@ use rondo_storage::versions::EnvelopeError;
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum WireError {
     /// The message has the format of another release.
-    #[error("peer message of format {0}; this release reads {VERSION}")]
+    #[error("peer message has format {0}; this release reads {VERSION}")]
     Version(u8),
     /// The message ends too early.
-    #[error("peer message ends too early")]
+    #[error("peer message is truncated")]
     Short,
     /// A length is above its limit.
     #[error("peer message with a {what} of length {len}; the maximum is {max}")]

@@ -29,10 +29,10 @@ pub(super) fn parse(value: &Value) -> Result<Indexes, String> {
 
 fn index(name: &str, fields: &Value) -> Result<IndexFields, String> {
     if check_bucket(name).is_err() || KeyGroup::applies_to(name) {
-        return Err("names of indexes with 1 to 255 bytes of A-Z a-z 0-9 . _ -".into());
+        return Err("index names of 1 to 255 bytes from A-Z a-z 0-9 . _ -".into());
     }
     if fields.is_null() {
-        return Err(format!("the indexes that are to stay: to drop {name}, leave it out"));
+        return Err(format!("only the indexes to keep: to drop {name}, leave it out"));
     }
     IndexFields::try_from(fields.clone()).map_err(|allowed| format!("for {name}, {allowed}"))
 }

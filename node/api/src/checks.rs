@@ -19,7 +19,7 @@ macro_rules! checks {
 }
 
 checks! {
-    /// Some keys have too few owners for the R or W of their bucket.
+    /// Some keys have too few replicas for the R or W of their bucket.
     Quorum = "quorum", "critical";
     /// A member is down, or does not answer.
     Member = "member", "warning";

@@ -35,7 +35,7 @@ pub enum JsonError {
     #[error("not JSON: {0}")]
     Syntax(String),
     /// The value has another type.
-    #[error("{0} is needed")]
+    #[error("expected {0}")]
     Type(&'static str),
     /// The value exceeds a limit, given as a number and what it counts.
     #[error("more than {0} {1}, which is the limit")]
@@ -104,7 +104,7 @@ impl Json {
         }
         let parts = self.parts(Container::Object, 2 * count_max, &JsonError::Limit(count_max, "fields"))?;
         let field = |[name, value]: &[Self; 2]| match name.text(name_bytes_max) {
-            Err(JsonError::Limit(..)) => Err(JsonError::Limit(name_bytes_max, "bytes in the name of a field")),
+            Err(JsonError::Limit(..)) => Err(JsonError::Limit(name_bytes_max, "bytes in a field name")),
             name => Ok((name?, value.clone())),
         };
         parts.as_chunks().0.iter().map(field).collect()

@@ -110,7 +110,7 @@ pub struct Work {
     pub repair: Job,
     /// Keys that anti-entropy has repaired since the members started.
     pub keys_repaired: u64,
-    /// Seconds of the present round, in which the owners agree on the deleted objects that can go.
+    /// Progress, in seconds, of the current round in which the replicas agree on which tombstones to reap.
     pub reaping: Job,
     /// Rows of deleted and expired objects that the members have removed since they started.
     pub rows_reaped: u64,

@@ -16,24 +16,24 @@ pub struct Problem {
     #[serde(rename = "type")]
     #[schemars(with = "schema::ProblemType")]
     pub kind: String,
-    /// The same in words.
+    /// A short summary of the problem type.
     pub title: Cow<'static, str>,
-    /// The HTTP status that it has, or would have.
+    /// The HTTP status of the response, or of the batch line.
     #[schemars(range(min = 400, max = 599))]
     pub status: u16,
     /// What went wrong in this request.
     pub detail: String,
     /// The value of `X-Request-Id`.
     pub request_id: String,
-    /// Number of owners that had to answer.
+    /// The number of replicas that had to respond.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u8", range(min = 1, max = 9))]
     pub required: Option<u8>,
-    /// Number of owners that had answered.
+    /// The number of replicas that responded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u8", range(max = 9))]
     pub acked: Option<u8>,
-    /// Number of owners of the key.
+    /// The replication factor (N) of the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u8", range(min = 1, max = 9))]
     pub n: Option<u8>,

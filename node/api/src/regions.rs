@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Region {
     /// The name.
     pub name: String,
-    /// How many owners of a key it has, in a bucket whose N includes all places. With 0 it stores nothing.
+    /// The number of replicas per key in this region, if the bucket's N covers all slots. With 0 it stores nothing.
     #[schemars(range(max = 9))]
     pub places: u8,
     /// The number of its members.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The owners of every partition.
+/// The replicas of every partition.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(extend("additionalProperties" = true))]
 pub struct Ring {
@@ -22,15 +22,15 @@ pub struct Ring {
     /// The client address of each member, host:port. `null` unless the node that answers sees it up, and is in its region.
     #[serde(default)]
     pub addresses: Vec<Option<String>>,
-    /// The owners of each partition, the first one first.
+    /// The replicas of each partition, in order of preference.
     pub owners: Vec<Vec<usize>>,
-    /// The owners of each partition in the region of the node that answers, for the greatest N. Absent without regions.
+    /// The replicas of each partition in the responding node's region, for the largest N. Absent without regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub local_owners: Vec<Vec<usize>>,
-    /// The later owners of the partitions that move.
+    /// The future replicas of the partitions that are moving.
     #[schemars(with = "BTreeMap<String, Vec<usize>>")]
     pub moving: BTreeMap<u16, Vec<usize>>,
-    /// The number of partitions that still have an owner which was given up, for the greatest N. Absent before release 0.4.0.
+    /// The number of partitions that still have a replica on a lost member, for the largest N. Absent before release 0.4.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with_lost_owners: Option<usize>,
 }

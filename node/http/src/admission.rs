@@ -84,12 +84,12 @@ impl HttpState {
         let (limits, now) = (&self.shared.in_flight, || self.service().now());
         let take = |what, amount| limits.take(what, amount, client);
         let request = || match memory::is_scarce() {
-            true => Err(refused(Reason::Memory, "this node's memory is nearly used up")),
+            true => Err(refused(Reason::Memory, "this node is low on memory")),
             false => take(Limited::Requests, 1),
         };
         let turn = |backlog: &Arc<Backlog>, bytes, now| {
             let turn = backlog.admit_of(client, bytes, now).map(Permit::Turn);
-            turn.ok_or_else(|| refused(Reason::Backlog, "too many requests wait for the disks or the other nodes"))
+            turn.ok_or_else(|| refused(Reason::Backlog, "too many requests are waiting for disks or other nodes"))
         };
         match class {
             Class::Free => Ok(Permit::Free),
@@ -186,5 +186,5 @@ pub(crate) fn over_limit(reason: Reason, whose: &str, wait: Duration) -> Problem
 }
 
 fn refused(reason: Reason, why: &str) -> Problem {
-    Problem::new(Kind::Refused(reason), format!("{why}; nothing was begun"))
+    Problem::new(Kind::Refused(reason), format!("{why}; the request was not started"))
 }

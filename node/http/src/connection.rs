@@ -99,9 +99,9 @@ async fn accept_tls(
     let mut first = [0];
     let socket = stream.here()?;
     if socket.peek(&mut first).await? == 1 && !is_handshake(first[0]) {
-        let problem = Problem::new(Kind::BadRequest, "this port speaks TLS: use https://");
+        let problem = Problem::new(Kind::BadRequest, "this port requires TLS: use https://");
         socket.try_write(&problem.raw(&http.state().ids().request_id()))?;
-        return Err(io::Error::other("the client speaks no TLS"));
+        return Err(io::Error::other("the client is not using TLS"));
     }
     TlsAcceptor::from(identity.current().server.clone()).accept(stream).await
 }

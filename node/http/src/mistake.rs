@@ -82,7 +82,9 @@ impl Mistake {
                     .into()
             }
             Self::EmptyCondition(name) => {
-                format!("{name} is null or empty, so it protects nothing; send the value from a read, or omit it")
+                format!(
+                    "{name} is null or empty, so the write is unconditional; send the value from a read, or omit it"
+                )
             }
             Self::IgnoredHeader { name, advice } => format!("{name} has no effect; {advice}"),
         }

@@ -38,7 +38,7 @@ macro_rules! kinds {
                 match self {
                     $(Self::$kind => ($status, $name, $title),)+
                     Self::Refused(Reason::TokenRate | Reason::BucketRate) => {
-                        (429, "rate-limited", "The bucket or access token has reached its limit")
+                        (429, "rate-limited", "The bucket or access token has reached its rate limit")
                     }
                     Self::Refused(_) => (429, "busy", "The node is too busy"),
                 }
@@ -55,10 +55,10 @@ kinds! {
     Unauthorized = 401, "unauthorized", "The request needs a valid access token";
     Forbidden = 403, "forbidden", "The access token does not allow the request";
     OverQuota = 403, "over-quota", "The bucket has reached its quota";
-    UnknownHost = 403, "unknown-host", "The node does not answer under this name";
-    BackupRefused = 409, "backup-refused", "The node cannot begin a backup";
-    NoSuchKey = 404, "no-such-key", "There is no value under this key";
-    Deleted = 404, "deleted", "The value under this key was deleted";
+    UnknownHost = 403, "unknown-host", "The host name is not allowed";
+    BackupRefused = 409, "backup-refused", "The node cannot start a backup";
+    NoSuchKey = 404, "no-such-key", "The key was not found";
+    Deleted = 404, "deleted", "The key was deleted";
     NoSuchVersion = 404, "no-such-version", "The key has no such version";
     NoSuchField = 404, "no-such-field", "The value has no such field";
     NoSuchMember = 404, "no-such-member", "The cluster has no such member";
@@ -67,41 +67,41 @@ kinds! {
     NoSuchRoute = 404, "no-such-route", "There is no such path";
     MethodNotAllowed = 405, "method-not-allowed", "The path does not support this method";
     BodyStalled = 408, "body-stalled", "The body stopped arriving";
-    Siblings = 409, "siblings", "The key has several versions";
+    Siblings = 409, "siblings", "The key has multiple versions";
     TooManySiblings = 409, "too-many-siblings", "The key would have too many versions";
     TooManyBuckets = 409, "too-many-buckets", "There are too many buckets or tokens";
-    BucketHoldsData = 409, "bucket-holds-data", "The bucket holds data";
-    IndexExists = 409, "index-exists", "There is another index of this name";
-    TokenExists = 409, "token-exists", "There is an access token of this name";
+    BucketHoldsData = 409, "bucket-holds-data", "The bucket contains data";
+    IndexExists = 409, "index-exists", "An index with this name already exists";
+    TokenExists = 409, "token-exists", "The access token already exists";
     ContextTooOld = 409, "context-too-old", "The write cannot be merged exactly";
-    NotANumber = 409, "not-a-number", "The value cannot be added to";
+    NotANumber = 409, "not-a-number", "The value cannot be incremented";
     OutOfBounds = 409, "out-of-bounds", "The sum would be out of bounds";
-    PatchFailed = 409, "patch-failed", "The JSON Patch does not fit the value";
-    Overtaken = 409, "overtaken", "A later line of the batch has taken effect";
+    PatchFailed = 409, "patch-failed", "The JSON Patch cannot be applied to the value";
+    Overtaken = 409, "overtaken", "A later line of the batch has already been applied";
     NotJson = 409, "not-json", "The stored value is not JSON";
-    ChangeRefused = 409, "change-refused", "The members cannot change like this now";
-    ConditionFailed = 412, "condition-failed", "The condition of the request does not hold";
+    ChangeRefused = 409, "change-refused", "The cluster change was rejected";
+    ConditionFailed = 412, "condition-failed", "The request's condition was not met";
     ValueTooLarge = 413, "too-large", "The body is too large";
-    DocumentTooLarge = 413, "document-too-large", "The document is too deep, or has too many fields";
+    DocumentTooLarge = 413, "document-too-large", "The document is nested too deeply or has too many fields";
     UriTooLong = 414, "key-too-long", "The key or path is too long";
     MediaType = 415, "media-type", "The body has an unsupported media type";
-    NoSuchRange = 416, "no-such-range", "The range is outside of the value";
+    NoSuchRange = 416, "no-such-range", "The range is outside the value";
     ExpectationFailed = 417, "expectation-failed", "The expectation cannot be met";
-    OtherCluster = 421, "other-cluster", "The node is no member of this cluster";
-    IdempotencyKeyReused = 422, "idempotency-key-reused", "The Idempotency-Key names another write";
-    Locked = 423, "locked", "The client does not have the lock of the state";
-    HeadTooLarge = 431, "head-too-large", "The head of the request is too large";
+    OtherCluster = 421, "other-cluster", "The node is not a member of this cluster";
+    IdempotencyKeyReused = 422, "idempotency-key-reused", "The Idempotency-Key was used for a different write";
+    Locked = 423, "locked", "The client does not hold the state lock";
+    HeadTooLarge = 431, "head-too-large", "The request head is too large";
     TooMuchMetadata = 431, "too-much-metadata", "There is too much metadata";
-    Internal = 500, "internal", "The node has failed at this request";
-    Unavailable = 503, "quorum-unavailable", "Not enough of the key's owners can be reached";
-    ContextNotReached = 503, "context-not-reached", "No reachable owner has the write in the context";
-    OutcomeForgotten = 503, "outcome-forgotten", "The key may have forgotten the first attempt";
-    BucketLost = 503, "bucket-lost", "The bucket has lost keys, and waits for an operator";
+    Internal = 500, "internal", "The node had an internal error";
+    Unavailable = 503, "quorum-unavailable", "Not enough replicas are reachable";
+    ContextNotReached = 503, "context-not-reached", "No reachable replica has the write in the context";
+    OutcomeForgotten = 503, "outcome-forgotten", "The outcome of the first attempt is no longer known";
+    BucketLost = 503, "bucket-lost", "The bucket has lost keys and needs operator action";
     IndexBuilding = 503, "index-building", "The index is being built";
-    TransactionsHeld = 503, "transactions-held", "A backup holds transactions back";
+    TransactionsHeld = 503, "transactions-held", "Transactions are paused for a backup";
     NotReady = 503, "not-ready", "The node is not ready";
     NotStored = 503, "not-stored", "The change could not be stored";
-    TimedOut = 504, "timed-out", "The deadline passed";
+    TimedOut = 504, "timed-out", "The request timed out";
     LowDisk = 507, "low-disk", "The disk is nearly full";
 }
 

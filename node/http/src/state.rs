@@ -167,9 +167,9 @@ impl HttpState {
 
     pub(crate) fn not_ready(&self) -> Problem {
         let waits_for = match self.service.readiness() {
-            Readiness::Waiting(what) => format!("it waits for {what}"),
+            Readiness::Waiting(what) => format!("waiting for {what}"),
             Readiness::Draining => "the node is shutting down".into(),
-            Readiness::Ready => "the cluster is being formed".into(),
+            Readiness::Ready => "the cluster is bootstrapping".into(),
         };
         Problem::new(Kind::NotReady, waits_for)
     }

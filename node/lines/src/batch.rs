@@ -63,7 +63,7 @@ pub enum LineError {
     Name(#[from] KeyError),
     #[error("a put needs one of value, text, base64")]
     NoValue,
-    #[error("the value has more than {0} bytes, which is the limit")]
+    #[error("the value exceeds the limit of {0} bytes")]
     ValueTooLarge(usize),
     #[error("meta has more than {META_FIELDS_MAX} entries, or more than {META_BYTES_MAX} bytes of names and values")]
     TooMuchMetadata,
@@ -192,11 +192,11 @@ impl Line {
         let fields = &self.fields;
         // A client that sends back what it has read expects a condition. Without one, the put would replace the writes of others.
         if let Some(etag) = &fields.ignored_etag {
-            return Err(LineError::field("etag", etag, "if_match in its place, which makes it a condition"));
+            return Err(LineError::field("etag", etag, "if_match instead, which makes the write conditional"));
         }
         match &*rondo_text::word(&self.op) {
             "put" | "delete" | "patch" | "add" => fields.refuse(&[&["siblings"]], "in a batch only"),
-            "get" => fields.refuse(&[CONDITIONS], "not on a get of a transaction"),
+            "get" => fields.refuse(&[CONDITIONS], "not on a get in a transaction"),
             "check" => {
                 let others = OPS_OF_FIELDS.map(|(name, _)| name);
                 fields.refuse(&[version::FIELDS, &others, &["siblings", "ttl"]], "not on a check")
@@ -230,7 +230,7 @@ impl Line {
             }
             ("put", Some(list)) => {
                 let options = &["ttl", "context", "if_match", "if_none_match", "if_fields"];
-                fields.refuse(&[version::FIELDS, options], "not beside siblings")?;
+                fields.refuse(&[version::FIELDS, options], "not together with siblings")?;
                 let versions = list.items(SIBLINGS_MAX).map_err(|error| LineError::unread("siblings", list, &error))?;
                 if versions.is_empty() {
                     return Err(LineError::field("siblings", "0 versions", "1 or more versions"));
@@ -264,7 +264,8 @@ impl Line {
             }
             None if own_type == MERGE_PATCH_TYPE && patch.looks_like_json_patch() => {
                 let allowed = format!(
-                    "the steps of a JSON Patch as json_patch, or content_type {MERGE_PATCH_TYPE} if the list is to replace the value"
+                    "the operations of a JSON Patch as json_patch, or content_type {MERGE_PATCH_TYPE} to replace the \
+                     value with the array"
                 );
                 Err(LineError::field("value", &patch.shown(), allowed))
             }

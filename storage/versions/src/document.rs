@@ -105,34 +105,35 @@ pub enum DocumentError {
     StoredNotJson,
     #[error("the JSON Patch is invalid: {0}")]
     BadPatch(String),
-    #[error("the patch has failed at the operation with index {0}: {1}; nothing was written")]
+    #[error("the patch failed at the operation with index {0}: {1}; nothing was written")]
     PatchFailed(u16, Mismatch),
     #[error(
-        "a JSON Patch may have {OPERATIONS_MAX} operations, reach into objects and arrays with {PARTS_MAX} parts in all, and \
-         copy, move or test twice as many bytes as a value may have"
+        "a JSON Patch is limited to {OPERATIONS_MAX} operations and {PARTS_MAX} members and elements in the objects \
+         and arrays that it traverses, and can copy, move or test at most twice the maximum value size"
     )]
     PatchTooLarge,
     #[error("a JSON Patch needs a linearizable bucket; send a merge patch (application/merge-patch+json) instead")]
     NeedsRegister,
     #[error("the sum would be {0}, which is below min or above max; nothing was written")]
     OutOfBounds(i64),
-    #[error("objects and arrays are nested more than {DEPTH_MAX} deep")]
+    #[error("objects and arrays are nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
     #[error("the document would have more than {FIELDS_MAX} fields")]
     TooManyFields,
     #[error("the path to a field is longer than {PATH_BYTES_MAX} bytes")]
     PathTooLong,
-    #[error("the document would have more bytes than a value may have")]
+    #[error("the document would exceed the maximum value size")]
     TooLarge,
-    #[error("the value is not a whole number, or the sum would be out of range")]
+    #[error("the value is not an integer, or the sum would be out of range")]
     NotANumber,
     #[error("the key has no value")]
     Missing,
-    #[error("an earlier increment has this Idempotency-Key, and another field or number")]
+    #[error("this Idempotency-Key was already used for an increment with a different field or amount")]
     KeyReused,
     #[error(
-        "the document has changed, and the context does not tell enough to merge this write exactly; read the document again and \
-         repeat the change with the new context, or send the change as a PATCH or an increment without a context"
+        "the document has changed, and the context has too little information to merge this write exactly; read the \
+         document again and retry with the new context, or send the change as a PATCH or an increment without a \
+         context"
     )]
     ContextTooOld,
 }

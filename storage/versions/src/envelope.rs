@@ -18,7 +18,7 @@ use super::{ActorId, CausalContext, Dot, Generation, Metadata, Object, PastWrite
 pub enum EnvelopeError {
     #[error("envelope too short")]
     Short,
-    #[error("envelope of format {0}; this release reads up to {1}")]
+    #[error("envelope has format {0}; this release reads up to {1}")]
     Version(u8, u8),
     #[error("envelope checksum does not match")]
     Checksum,

@@ -15,7 +15,7 @@ use crate::Key;
 pub enum TokenError {
     #[error("the context is longer than 4,096 bytes")]
     TooLong,
-    #[error("the context was not made by this cluster, or it was changed")]
+    #[error("the context was not issued by this cluster, or it was modified")]
     Forged,
     #[error("the context belongs to another key")]
     Foreign,

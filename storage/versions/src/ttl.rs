@@ -44,7 +44,7 @@ impl From<Ttl> for Lifetime {
 
 /// The lifetime is invalid. Nothing was written.
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
-#[error("1 to {} seconds, plain or as in 90s, 15m, 1h or 7d", Ttl::SECONDS_MAX)]
+#[error("1 to {} seconds, as a plain number or with a unit, such as 90s, 15m, 1h or 7d", Ttl::SECONDS_MAX)]
 pub struct TtlError;
 
 impl Ttl {

@@ -71,7 +71,7 @@ impl Transactions {
     pub fn in_words(self) -> &'static str {
         match self {
             Self::Whole => "is consistent",
-            Self::MaybeSplit => "is not consistent: it may have half of a transaction",
+            Self::MaybeSplit => "is not consistent: it may contain half of a transaction",
         }
     }
 }

@@ -142,7 +142,7 @@ impl Held {
         } else {
             return Ok(());
         };
-        Err(Problem::new(Kind::Refused(reason), detail + "; nothing was begun"))
+        Err(Problem::new(Kind::Refused(reason), detail + "; the request was not started"))
     }
 }
 

@@ -152,7 +152,7 @@ pub(crate) fn check(state: &HttpState, parts: &mut Parts, found: Found) -> Resul
     if sender.grant.single_keys && found.handler().is_some_and(Handler::covers_a_range) {
         let name = &sender.name;
         let detail =
-            format!("the access token {name} is limited to single keys: it cannot list, query, watch or delete many");
+            format!("the access token {name} is limited to single keys: it cannot list, query, watch or bulk-delete");
         return Err(Problem::new(Kind::Forbidden, detail));
     }
     parts.extensions.insert(sender.clone());

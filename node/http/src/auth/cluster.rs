@@ -18,6 +18,6 @@ pub(crate) fn confirm(
         return Ok(Some(named));
     }
     let shown: String = text.chars().take(100).collect();
-    Err(Problem::new(Kind::OtherCluster, "this node is not in the cluster that the request names")
+    Err(Problem::new(Kind::OtherCluster, "this node does not belong to the cluster named in the request")
         .naming("Rondo-Cluster", &shown))
 }

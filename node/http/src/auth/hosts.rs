@@ -22,7 +22,7 @@ pub(crate) fn check(allowed: &[String], parts: &Parts) -> Result<(), Problem> {
     let is_known = |sent: &[u8]| Authority::try_from(sent).is_ok_and(|authority| is_allowed(allowed, authority.host()));
     let Some(unknown) = sent.find(|sent| !sent.is_empty() && !is_known(sent)) else { return Ok(()) };
     let host: String = String::from_utf8_lossy(unknown).chars().take(100).collect();
-    let detail = format!("{host:?} is not in this node's setting allowed_hosts (RONDO_ALLOWED_HOSTS)");
+    let detail = format!("{host:?} is not in this node's allowed_hosts setting (RONDO_ALLOWED_HOSTS)");
     Err(Problem::new(Kind::UnknownHost, detail).naming("Host", &host))
 }
 

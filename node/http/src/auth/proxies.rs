@@ -24,6 +24,7 @@ pub(crate) fn check_path(parts: &Parts) -> Result<(), Problem> {
     let is_changed =
         |sent: &&HeaderValue| percent_decode(sent.as_bytes()).ne(percent_decode(parts.uri.path().as_bytes()));
     let Some(sent) = parts.headers.get(SENT_PATH).filter(is_changed) else { return Ok(()) };
-    let detail = "a proxy has changed the path, so that it names another key; let it pass paths on as they are";
+    let detail =
+        "a proxy rewrote the path, so it refers to a different key; configure the proxy to forward paths unchanged";
     Err(Problem::new(Kind::BadRequest, detail).naming("X-Rondo-Path", &String::from_utf8_lossy(sent.as_bytes())))
 }

@@ -54,7 +54,7 @@ pub async fn accept(
             // The error concerns only this connection.
             Err(error) if is_of_one_connection(&error) => {}
             Err(error) => {
-                tracing::warn!(%error, pause_ms = pause.as_millis(), "cannot accept client connections, will try again");
+                tracing::warn!(%error, pause_ms = pause.as_millis(), "cannot accept client connections; retrying");
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }

@@ -256,7 +256,7 @@ impl BadHead {
     pub(crate) fn problem(self, limits: &HttpLimits) -> Problem {
         let (kind, detail) = match self {
             Self::PathTooLong => (Kind::UriTooLong, format!("the request line exceeds {} bytes", limits.head_bytes)),
-            Self::HeadTooLarge => (Kind::HeadTooLarge, format!("the head exceeds {} bytes", limits.head_bytes)),
+            Self::HeadTooLarge => (Kind::HeadTooLarge, format!("the request head exceeds {} bytes", limits.head_bytes)),
             Self::TooManyFields => (Kind::HeadTooLarge, format!("more than {} header fields", limits.header_fields)),
             Self::BothLengths => {
                 (Kind::BadRequest, "the request has both Content-Length and Transfer-Encoding; send only one".into())
@@ -273,9 +273,9 @@ impl BadHead {
             }
             Self::BadField => (Kind::BadRequest, "a header field is not of the form Name: value".into()),
             Self::FoldedField => {
-                (Kind::BadRequest, "a header field begins with white space; folded fields are not allowed".into())
+                (Kind::BadRequest, "a header field begins with whitespace; folded fields are not allowed".into())
             }
-            Self::ControlByte => (Kind::BadRequest, "the head contains a control byte".into()),
+            Self::ControlByte => (Kind::BadRequest, "the request head contains a control character".into()),
         };
         Problem::new(kind, detail)
     }

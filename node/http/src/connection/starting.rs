@@ -89,7 +89,7 @@ impl Answers {
                 response
             }
             _ => {
-                let problem = Problem::new(Kind::NotReady, format!("it waits for {}", self.waiting_for));
+                let problem = Problem::new(Kind::NotReady, format!("waiting for {}", self.waiting_for));
                 let problem = if is_read { problem } else { problem.outcome(rondo_coordinator::Outcome::NotApplied) };
                 problem.respond(&self.request_id)
             }

@@ -67,7 +67,7 @@ impl Translation<'_> {
     fn add(&mut self, meaning: Meaning<'_>, value: &HeaderValue) -> Result<(), Advice> {
         let option = meaning.option();
         if let Meaning::Standard(name) = meaning {
-            return if self.parts.headers.contains_key(name) { Ok(()) } else { Err("omit the X- of its name".into()) };
+            return if self.parts.headers.contains_key(name) { Ok(()) } else { Err("omit the X- prefix".into()) };
         }
         let own = HeaderName::try_from(format!("rondo-{option}")).map_err(|error| error.to_string())?;
         if self.is_overridden(meaning, &own) || self.is_irrelevant(option) {
@@ -80,7 +80,7 @@ impl Translation<'_> {
         let value = if matches!(option, "r" | "w") { level(value) } else { value.clone() };
         match self.added.get(&own) {
             Some(earlier) if *earlier == value => return Ok(()),
-            Some(_) => return Err(format!("another header contradicts it, so send only {}", title(&own))),
+            Some(_) => return Err(format!("it conflicts with another header, so send only {}", title(&own))),
             None => self.check_value(option, &own, &value)?,
         }
         self.added.insert(own, value);
@@ -117,12 +117,12 @@ impl Translation<'_> {
             ("cluster" | "min-version" | "restoring", _) | ("timeout", transaction) => Ok(()),
             ("by", _) if !self.route.is_of_data() => Ok(()),
             (_, batch | transaction) => Err("use the fields of each line, such as w, ttl and context".into()),
-            (_, watchBucket) => Err("a watch has only query parameters".into()),
+            (_, watchBucket) => Err("a watch accepts only query parameters".into()),
             ("r" | "w" | "quorum" | "timeout", _) if self.route.is_of_data() => Ok(()),
             ("ttl", putObject | postObject | patchObject | addToObject) => Ok(()),
             ("context", getObject | putObject | patchObject | addToObject | deleteObject) => Ok(()),
             (_, putObject | postObject) if option.starts_with("meta-") => Ok(()),
-            _ => Err("this request has no such option, so check its name or omit it".into()),
+            _ => Err("this request has no such option, so check the name or omit the header".into()),
         }
     }
 

@@ -121,7 +121,7 @@ fn cut(error: &impl std::fmt::Display) -> Problem {
 
 /// Returns a 413 if a body is too long.
 pub(crate) fn check_length(bytes: usize, bytes_max: usize) -> Result<(), Problem> {
-    let detail = || format!("the body has more than {bytes_max} bytes, which is the limit");
+    let detail = || format!("the body exceeds the limit of {bytes_max} bytes");
     if bytes > bytes_max { Err(Problem::new(Kind::ValueTooLarge, detail())) } else { Ok(()) }
 }
 
@@ -144,7 +144,7 @@ fn check_unused(body: &[u8]) -> Result<(), Problem> {
 }
 
 fn unused() -> Problem {
-    Problem::new(Kind::BadRequest, "this request takes no body, only parameters and headers; nothing was done")
+    Problem::new(Kind::BadRequest, "this request accepts only parameters and headers, not a body; nothing was done")
 }
 
 #[cfg(test)]

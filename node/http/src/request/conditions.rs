@@ -49,7 +49,7 @@ impl<'a> Preconditions<'a> {
         refuse(
             &IF_NONE_MATCH,
             &self.if_none_match,
-            "If-Match; a DELETE or a renewal has no effect on a key that must be absent",
+            "If-Match; a DELETE or a TTL change has no effect on a key that must not exist",
         )?;
         self.if_match()
     }

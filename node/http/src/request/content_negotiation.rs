@@ -48,7 +48,7 @@ impl ResponseFormat {
 
     fn version(text: &str) -> Result<Self, Problem> {
         let bare = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
-        let refused = |_| Problem::parameter("sibling", text, "the ETag of one version, as in 1f-2e");
+        let refused = |_| Problem::parameter("sibling", text, "the ETag of one version, such as 1f-2e");
         ETag::parse(bare).map(Self::Version).map_err(refused)
     }
 

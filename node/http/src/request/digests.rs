@@ -40,7 +40,7 @@ impl Digests {
         for (header, value) in headers.iter().filter(|(name, _)| is_digest(name)) {
             let text = String::from_utf8_lossy(value.as_bytes());
             let refused = || {
-                let allowed = format!("up to {DIGESTS_MAX} digests in base64, by sha-256, sha-512, sha or md5");
+                let allowed = format!("up to {DIGESTS_MAX} base64 digests, using sha-256, sha-512, sha or md5");
                 Problem::parameter(&title(header), &text, allowed)
             };
             for member in text.split(',') {

@@ -16,7 +16,11 @@ use crate::routes::kv::request::NodeFacts;
 pub(crate) fn of_query(query: &Query<'_>) -> Result<Vec<FieldTest>, Problem> {
     let (pointers, values) = (Vec::from_iter(query.all("if_field")), Vec::from_iter(query.all("eq")));
     if let Some(pointer) = pointers.get(values.len()) {
-        return Err(Problem::parameter("if_field", pointer, "if_field with an eq, which is the expected value"));
+        return Err(Problem::parameter(
+            "if_field",
+            pointer,
+            "if_field together with eq, which gives the expected value",
+        ));
     }
     if let Some(value) = values.get(pointers.len()) {
         return Err(Problem::parameter("eq", value, "one eq for each if_field"));

@@ -28,7 +28,7 @@ fn single<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<&'a [u8], Pro
     let mut values = headers.get_all(name).iter().map(HeaderValue::as_bytes);
     match (values.next().unwrap_or_default(), values.next()) {
         (value, None) => Ok(value),
-        (value, Some(_)) => Err(refused(name, value, "one header of this name")),
+        (value, Some(_)) => Err(refused(name, value, "a single header with this name")),
     }
 }
 

@@ -14,5 +14,9 @@ pub(crate) fn check(state: &HttpState, headers: &mut HeaderMap) -> Result<(), Pr
     if text.parse().is_ok_and(|needed| ClusterVersion(needed) <= present) {
         return Ok(());
     }
-    Err(Problem::parameter("Rondo-Min-Version", &text, format!("a number up to the cluster version, {present}")))
+    Err(Problem::parameter(
+        "Rondo-Min-Version",
+        &text,
+        format!("a number no higher than the cluster version, {present}"),
+    ))
 }

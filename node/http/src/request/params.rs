@@ -105,7 +105,7 @@ impl<'a> RondoHeaders<'a> {
                 continue;
             }
             if place.replace(text).is_some() {
-                return Err(Problem::parameter(&title(name), text, "one header of this name"));
+                return Err(Problem::parameter(&title(name), text, "a single header with this name"));
             }
         }
         Ok(read)
@@ -173,7 +173,7 @@ impl<'a> RondoHeaders<'a> {
         ];
         match sent.into_iter().find_map(|(name, value)| Some((name, value?))) {
             Some((name, value)) => {
-                let allowed = format!("{name} in eventual buckets; a linearizable one always asks a majority");
+                let allowed = format!("{name} only in eventual buckets; a linearizable bucket always uses a majority");
                 Err(Problem::parameter(name, value, allowed))
             }
             None => Ok(()),
@@ -231,7 +231,7 @@ fn either<T>(
 
 fn timeout(text: &str, max_ms: u64) -> Result<Duration, String> {
     let timeout = rondo_text::duration(text);
-    let allowed = || format!("1ms to {max_ms}ms, as in 250ms or 2s (units: ms, s, m, h)");
+    let allowed = || format!("1ms to {max_ms}ms, such as 250ms or 2s (units: ms, s, m, h)");
     timeout.filter(|timeout| (1..=max_ms.into()).contains(&timeout.as_millis())).ok_or_else(allowed)
 }
 

@@ -33,7 +33,9 @@ pub(crate) fn parse(rest: &str) -> Result<PathTarget, Problem> {
 pub(crate) fn key(rest: &str) -> Result<Key, Problem> {
     match parse(rest)? {
         PathTarget::Object(key) => Ok(key),
-        PathTarget::Bucket(_) => Err(Problem::new(Kind::BadRequest, "a bucket and a key are needed").naming("key", "")),
+        PathTarget::Bucket(_) => {
+            Err(Problem::new(Kind::BadRequest, "a bucket and a key are required").naming("key", ""))
+        }
     }
 }
 
@@ -82,7 +84,7 @@ pub(crate) fn decode(raw: &str) -> Result<Cow<'_, str>, Problem> {
 
 fn bad_encoding(raw: &str) -> String {
     let shown: String = raw.chars().take(100).collect();
-    format!("bad percent-encoding in {shown:?}: a % must be followed by two hex digits, a plain % is %25")
+    format!("bad percent-encoding in {shown:?}: a % must be followed by two hex digits; write a literal % as %25")
 }
 
 /// Lets a read of `/v1/buckets/` or `/v1/kv/fruit/` mean the same as without the last slash. A key keeps its slashes. So does

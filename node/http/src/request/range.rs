@@ -29,7 +29,8 @@ pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Hand
         return Ok(Response::from_parts(head, Full::new(value)));
     }
     let Some((first, last)) = bytes_of(&asked.ranges[0], value.len() as u64) else {
-        let detail = format!("the value has {}, and none is in the range", counted(value.len(), "byte", "bytes"));
+        let detail =
+            format!("the value has {}, and the range includes none of them", counted(value.len(), "byte", "bytes"));
         let problem =
             Problem::new(Kind::NoSuchRange, detail).naming("Range", &String::from_utf8_lossy(range.as_bytes()));
         return Err(problem.header(CONTENT_RANGE, header_text(format!("bytes */{}", value.len()))));

@@ -46,8 +46,8 @@ pub(crate) fn check(state: &HttpState, bucket: &str, client: &Client) -> Result<
         return Ok(());
     }
     let detail = format!(
-        "a recovery has given up most or all copies of keys in {bucket}, so counters could go back and locks could seem to be \
-         free: use `rondo restore`, or `rondo bucket accept-loss {bucket}`"
+        "a recovery discarded a majority or all of the replicas of some keys in {bucket}, so counters could go \
+         backwards and held locks could appear free: use `rondo restore` or `rondo bucket accept-loss {bucket}`"
     );
     Err(Problem::new(Kind::BucketLost, detail))
 }

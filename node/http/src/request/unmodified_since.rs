@@ -29,7 +29,11 @@ pub(crate) async fn condition(
     let text = String::from_utf8_lossy(date.as_bytes());
     let since = httpdate::parse_http_date(&text).ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let Some(since) = since.filter(|_| headers.get_all(IF_UNMODIFIED_SINCE).iter().count() == 1) else {
-        return Err(Problem::parameter("If-Unmodified-Since", &text, "one date, as in Sun, 06 Nov 1994 08:49:37 GMT"));
+        return Err(Problem::parameter(
+            "If-Unmodified-Since",
+            &text,
+            "a single date, such as Sun, 06 Nov 1994 08:49:37 GMT",
+        ));
     };
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
     // Boxed, so that the future of every other write stays small.

@@ -30,11 +30,12 @@ pub(crate) fn check(parts: &Parts, body: &mut RequestBody) -> Result<(), Problem
             "idempotency-age"
                 if !value.is_empty() && headers.get("idempotency-key").is_none_or(HeaderValue::is_empty) =>
             {
-                "Idempotency-Age with the Idempotency-Key of the first attempt"
+                "Idempotency-Age together with the Idempotency-Key of the first attempt"
             }
             // Only values are stored with their encoding.
             "content-encoding" if object.is_none() && parts.method != Method::DELETE && is_coding(&text()) => {
-                let problem = Problem::new(Kind::MediaType, "Content-Encoding: this route takes no compressed body");
+                let problem =
+                    Problem::new(Kind::MediaType, "Content-Encoding: this route does not accept a compressed body");
                 return Err(problem.naming("Content-Encoding", &text()).allowing("identity"));
             }
             _ => continue,

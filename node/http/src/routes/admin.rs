@@ -65,7 +65,7 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
 pub(crate) async fn plan_join(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     let Command { body, is_plan, .. } = Command::<Join>::read(state, parts, incoming, Join::ALLOWED).await?;
     if !is_plan {
-        return Err(Problem::parameter("plan", "", "true: a node with an empty data directory joins by itself"));
+        return Err(Problem::parameter("plan", "", "true: a node with an empty data directory joins automatically"));
     }
     let view = state.view()?;
     let member = body.member(&Members(&view))?;

@@ -96,8 +96,8 @@ impl Path {
         let methods = methods.collect::<Vec<_>>().join(", ");
         let mut detail = format!("this path supports {methods}");
         if self.template == "/v1/kv/{bucket}" {
-            detail += "; it names a bucket, but no key. Every key is in a bucket, which you need not create: \
-                       PUT /v1/kv/{bucket}/{key} stores a value, as in /v1/kv/fruit/apple";
+            detail += "; it names a bucket, but no key. Every key belongs to a bucket, which you do not need to \
+                 create: PUT /v1/kv/{bucket}/{key} stores a value, for example at /v1/kv/fruit/apple";
         }
         Problem::new(Kind::MethodNotAllowed, detail).allow(methods)
     }

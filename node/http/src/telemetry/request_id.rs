@@ -96,7 +96,7 @@ impl IdempotencyKey {
         let shown = String::from_utf8_lossy(value.as_bytes());
         match (visible(value), values.next()) {
             (Some(text), None) => Ok(Some(Self { hash: xxh3_64(text.as_bytes()), age, series, ..Self::default() })),
-            (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "one header of this name")),
+            (Some(_), Some(_)) => Err(Problem::parameter(NAME, &shown, "a single header with this name")),
             (None, _) => Err(Problem::parameter(NAME, &shown, "1 to 128 characters of visible ASCII")),
         }
     }
@@ -202,7 +202,7 @@ fn read_series(value: &HeaderValue) -> Result<Series, Problem> {
 }
 
 fn bad_age(age: &HeaderValue) -> Problem {
-    let allowed = "the whole milliseconds since the first attempt, such as 6200";
+    let allowed = "the milliseconds since the first attempt as an integer, such as 6200";
     Problem::parameter("Idempotency-Age", &String::from_utf8_lossy(age.as_bytes()), allowed)
 }
 

@@ -123,7 +123,7 @@ fn header(field: &'static str, json: &Json, bytes_max: usize) -> Result<Option<B
     };
     match value {
         Some(value) if HeaderValue::from_bytes(&value).is_err() => {
-            Err(LineError::field(field, &String::from_utf8_lossy(&value), "a text without control characters"))
+            Err(LineError::field(field, &String::from_utf8_lossy(&value), "a string without control characters"))
         }
         value => Ok(value),
     }

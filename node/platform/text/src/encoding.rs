@@ -25,7 +25,7 @@ impl fmt::Display for TextError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotUtf8 { line } => write!(f, "line {line} is not UTF-8; save the text as UTF-8"),
-            Self::BrokenUtf16 => f.write_str("the text begins as UTF-16, but is cut off or damaged"),
+            Self::BrokenUtf16 => f.write_str("the text starts as UTF-16, but is truncated or corrupt"),
             Self::Utf32 => f.write_str("the text is UTF-32; save it as UTF-8"),
         }
     }

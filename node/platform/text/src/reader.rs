@@ -26,7 +26,7 @@ fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
-        return Err(io::Error::other(format!("it has too many bytes, at most {bytes_max} are allowed")));
+        return Err(io::Error::other(format!("it exceeds the limit of {bytes_max} bytes")));
     }
     Ok(bytes)
 }
@@ -93,6 +93,6 @@ mod tests {
 
     #[test]
     fn a_file_without_an_end_is_refused() {
-        assert!(read_file(Path::new("/dev/zero"), 10).unwrap_err().to_string().contains("at most 10"));
+        assert!(read_file(Path::new("/dev/zero"), 10).unwrap_err().to_string().contains("limit of 10 bytes"));
     }
 }

@@ -39,9 +39,9 @@ pub enum Mismatch {
     Path,
     #[error("its `from` does not exist")]
     From,
-    #[error("its `path` has another value than the test expects")]
+    #[error("its `path` does not have the value that the test expects")]
     Test,
-    #[error("its `path` has no number")]
+    #[error("the value at its `path` is not a number")]
     NotANumber,
     #[error("the number at its `path`, or the sum, has more than {DIGITS_MAX} digits")]
     TooManyDigits,

@@ -38,11 +38,11 @@ pub(super) struct Field {
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum FieldsError {
-    #[error("a list of 1 to {} different JSON Pointers, such as [\"/status\"]", IndexFields::MAX)]
+    #[error("a list of 1 to {} distinct JSON Pointers, such as [\"/status\"]", IndexFields::MAX)]
     Count,
-    #[error("JSON Pointers, which begin with a slash and have ~ only in ~0 and ~1, such as \"/status\"")]
+    #[error("JSON Pointers, which begin with a slash and use ~ only in ~0 and ~1, such as \"/status\"")]
     Syntax,
-    #[error("JSON Pointers with up to {} bytes and {DEPTH_MAX} names", IndexFields::POINTER_BYTES_MAX)]
+    #[error("JSON Pointers of up to {} bytes and {DEPTH_MAX} segments", IndexFields::POINTER_BYTES_MAX)]
     Length,
     #[error("an object with fields, and with true or false for any of {}", IndexOptions::NAMES.join(", "))]
     Options,

@@ -93,7 +93,7 @@ pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) ->
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let wanted = PageRequest::decode_bounded(&body::collect_small(incoming, limits).await?);
-    let detail = "the body is not a request for a page of this release; use `rondo backup` of the same release";
+    let detail = "the body is not a valid page request for this release; use `rondo backup` from the same release";
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
     let page = state.service().backups().page(partition, wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, page))
@@ -105,7 +105,7 @@ pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let wanted = SurveyRequest::decode(&body::collect_small(incoming, limits).await?);
-    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a range of partitions"))?;
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a valid partition range"))?;
     let survey = state.service().backups().survey(wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&survey))))
 }
@@ -116,7 +116,7 @@ pub(crate) async fn marks(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: MARKS_BYTES_MAX, stall: state.limits().body_stall() };
     let wanted = decode::<MarksRequest>(&body::collect_small(incoming, limits).await?);
-    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a request for marks"))?;
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a valid request for marks"))?;
     let marks = state.service().backups().marks(wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&marks))))
 }
@@ -127,7 +127,7 @@ pub(crate) async fn snapshot(Call { state, parts, incoming, .. }: Call<'_>) -> H
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: MARKS_BYTES_MAX, stall: state.limits().body_stall() };
     let wanted = decode::<SnapshotRequest>(&body::collect_small(incoming, limits).await?);
-    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a request for a snapshot"))?;
+    let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a valid snapshot request"))?;
     let answer = state.service().backups().snapshot(wanted).await.map_err(|error| refused(&error))?;
     Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&answer))))
 }
@@ -143,7 +143,7 @@ pub(crate) async fn report(Call { state, parts, incoming, .. }: Call<'_>) -> Han
 
 fn partition(text: &str) -> Result<PartitionId, Problem> {
     let number = text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten();
-    number.map(PartitionId).ok_or_else(|| Problem::parameter("partition", text, "the number of a partition"))
+    number.map(PartitionId).ok_or_else(|| Problem::parameter("partition", text, "a partition number"))
 }
 
 /// Requires the type that no web page can send without permission.
@@ -182,7 +182,7 @@ fn checked(backup: FinishedBackup, now: u64) -> Result<FinishedBackup, Problem> 
         None => Err(Problem::parameter(
             "started",
             &backup.started,
-            "a time such as 2031-01-31T12:00:00Z, not later than now",
+            "a time such as 2031-01-31T12:00:00Z, not in the future",
         )),
     }
 }

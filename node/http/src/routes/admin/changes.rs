@@ -52,7 +52,7 @@ impl<'a> Members<'a> {
 
     /// The member that has received the request.
     pub(super) fn this(&self) -> Result<&'a TopologyMember, Problem> {
-        let missing = || Problem::new(Kind::NoSuchMember, "this node is not a member any more");
+        let missing = || Problem::new(Kind::NoSuchMember, "this node is no longer a member");
         self.0.topology().member(self.0.this()).ok_or_else(missing)
     }
 
@@ -150,14 +150,14 @@ impl ChangeBody for Replace {
         let joins = || {
             let name = &old.name;
             let why = format!(
-                "no member has this name or id. A node with an empty data directory joins by itself; if it has the name \
-                 {name}, it takes the place of {name} once that is down"
+                "no member has this name or id. A node with an empty data directory joins automatically; if it is \
+                 named {name}, it replaces the old {name} once that member is down"
             );
             members.unknown("new", &self.new, &why)
         };
         let new = members.find(&self.new).filter(|new| new.role != Role::Lost).ok_or_else(joins)?;
         if new.id == old.id {
-            return Err(Problem::parameter("new", &self.new, "another member than the old one"));
+            return Err(Problem::parameter("new", &self.new, "a member other than the one being replaced"));
         }
         Ok((old, Change::Remove(old.id)))
     }
@@ -288,7 +288,7 @@ mod tests {
         let unknown = changed::<Replace>(r#"{"old":"n2","new":"n5"}"#).unwrap_err();
         assert_eq!((&unknown["status"], &unknown["parameter"]), (&json!(404), &json!("new")));
         let detail = unknown["detail"].as_str().unwrap();
-        assert!(detail.contains("joins by itself") && detail.contains("takes the place of n2"), "{detail}");
+        assert!(detail.contains("joins automatically") && detail.contains("replaces the old n2"), "{detail}");
     }
 
     #[test]

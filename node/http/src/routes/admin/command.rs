@@ -55,7 +55,7 @@ fn sender(headers: &HeaderMap, request: Option<&AuditedRequest>) -> Result<Strin
     let mut given = headers.get_all(BY).iter().map(text).filter(|by| !by.is_empty());
     let refused = |by: &str, allowed: &str| Err(Problem::parameter("Rondo-By", by, allowed));
     match (given.next(), given.next()) {
-        (_, Some(second)) => refused(&second, "one header of this name"),
+        (_, Some(second)) => refused(&second, "a single header with this name"),
         (Some(by), _) if !is_name(&by) => refused(&by, "1 to 100 characters of UTF-8, no control characters"),
         (by, _) => Ok(match (by, request.and_then(AuditedRequest::sender)) {
             (Some(by), Some(token)) => format!("{by} with the token {}", token.name),

@@ -46,7 +46,7 @@ pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     let Command { body: NoFields {}, is_plan, by } = Command::read(state, parts, incoming, "{}").await?;
     let places = state.view()?.topology().places_everywhere();
     if places.iter().len() < 2 {
-        let detail = "the cluster has no second region: start its nodes with `--region NAME` first";
+        let detail = "the cluster has no second region: start that region's nodes with `--region NAME` first";
         return Err(Problem::new(Kind::ChangeRefused, detail));
     }
     let local = json!(ConsistencyLevel::LocalQuorum);
@@ -68,16 +68,18 @@ async fn change(state: &HttpState, command: Command<Map<String, Value>>, places:
     let mut planned =
         Effects { topology: view.topology(), before: &before, after: &defaults, places: &places }.of(buckets);
     planned.warnings.extend(absent(&view).filter(|_| defaults.bucket().n != before.n));
-    planned
-        .warnings
-        .extend(counted.is_incomplete.then(|| "Not all members have counted, so buckets may be missing here.".into()));
+    planned.warnings.extend(
+        counted.is_incomplete.then(|| {
+            "Some members have not reported their key counts, so this list of buckets may be incomplete.".into()
+        }),
+    );
     if command.is_plan {
         return Ok(json(&planned));
     }
     let n = service.set_defaults(command.body).await.map_err(|error| failed(&error))?.bucket().n;
     tokio::time::timeout(BEGIN_MAX, resize_is_begun(service, n)).await.map_err(|_| {
-        let detail = "the defaults have changed, but the voters have not begun to resize the buckets: `rondo status` says \
-                      what they need. Then repeat this";
+        let detail = "the defaults have changed, but the voters have not started resizing the buckets: `rondo \
+             status` shows what they need. Fix that, then retry";
         Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
     })?;
     if has_other_places {
@@ -90,8 +92,8 @@ async fn change(state: &HttpState, command: Command<Map<String, Value>>, places:
 fn check_places(view: &View, places: &Places) -> Result<(), Problem> {
     let topology = view.topology();
     if topology.is_changing() {
-        let detail =
-            "the regions need further places, but partitions are moving: `rondo transfers --wait` waits for that";
+        let detail = "the regions need more replica slots, but partitions are moving: wait for them with \
+                      `rondo transfers --wait`";
         return Err(Problem::new(Kind::ChangeRefused, detail));
     }
     let down = down(view).map(|member| member.id).collect();
@@ -113,5 +115,5 @@ fn down(view: &View) -> impl Iterator<Item = &TopologyMember> {
 
 fn absent(view: &View) -> Option<String> {
     let names = Vec::from_iter(down(view).map(|member| member.name.as_str())).join(", ");
-    (!names.is_empty()).then(|| format!("The resize cannot end while members are down: {names}."))
+    (!names.is_empty()).then(|| format!("The resize cannot finish while members are down: {names}."))
 }

@@ -46,11 +46,11 @@ pub(crate) async fn drain(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
             if is_plan { service.may_stop(member.id).await } else { service.drain_if_safe(member.id, &by).await };
         outcome.map_err(|reason| Problem::new(Kind::ChangeRefused, format!("{name} must not stop yet: {reason}")))?;
     } else if drained && others_ready.is_empty() {
-        return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that takes clients")));
+        return Err(Problem::new(Kind::ChangeRefused, format!("{name} is the last member that serves clients")));
     } else if !is_plan
         && !service.overview().set_drained(&view, Drain { node: member.id.0, is_drained: drained, by }).await
     {
-        return Err(Problem::new(Kind::ChangeRefused, format!("{name} does not answer, or runs an earlier release")));
+        return Err(Problem::new(Kind::ChangeRefused, format!("{name} is not responding, or runs an earlier release")));
     }
     // The others were drained to be stopped too.
     let nodes = service.overview().nodes(&Client::ANYONE).await.unwrap_or(nodes);

@@ -33,7 +33,7 @@ impl Log {
     fn set(&self, level: &str, by: &str) {
         let mut now = self.level.lock();
         (self.apply)(level);
-        tracing::info!(before = *now, now = level, by, "the log has another level");
+        tracing::info!(before = *now, now = level, by, "log level changed");
         level.clone_into(&mut now);
     }
 }
@@ -64,7 +64,7 @@ pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> Handle
     let Command { body: asked, is_plan, by } =
         Command::<Level>::read(state, parts, incoming, r#"{"level": "debug"}"#).await?;
     if !LogOptions::is_level(&asked.level) {
-        let detail = format!("{:?} is no level; {} are allowed", asked.level, LogOptions::LEVELS);
+        let detail = format!("{:?} is not a log level; {} are allowed", asked.level, LogOptions::LEVELS);
         return Err(Problem::new(Kind::BadRequest, detail).naming("level", &asked.level));
     }
     if !is_plan {

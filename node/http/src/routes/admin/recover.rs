@@ -63,7 +63,8 @@ pub(crate) async fn recover(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
 
 async fn in_time<T>(recovery: impl Future<Output = T>) -> Result<T, Problem> {
     let late = |_| {
-        let detail = format!("the survivors have not agreed within {} s, and may still do so", AGREED_WITHIN.as_secs());
+        let detail =
+            format!("the surviving members did not agree within {} s, but may still do so", AGREED_WITHIN.as_secs());
         Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
     };
     tokio::time::timeout(AGREED_WITHIN, recovery).await.map_err(late)

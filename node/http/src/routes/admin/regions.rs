@@ -45,7 +45,7 @@ impl ChangeBody for Regions {
         let places = Places::try_from(with).map_err(invalid)?;
         match without.into_iter().find(|(name, _)| places.of(name) > 0) {
             Some((name, _)) => Err(invalid(PlacesError::Repeated(name))),
-            None if places.is_empty() => Err(Problem::parameter("places", "0", "1 to 9 for all regions together")),
+            None if places.is_empty() => Err(Problem::parameter("places", "0", "1 to 9 in total across all regions")),
             None => Ok((members.this()?, Change::Regions(places))),
         }
     }
@@ -60,7 +60,7 @@ pub(super) fn check_buckets(service: &Service, change: &Change, owners_now: usiz
     let named = own.iter().map(|(name, bucket)| (format!("bucket {name}"), bucket));
     let mut all = named.chain([("the default settings".into(), &defaults)]);
     let Some((name, _)) = all.find(|(_, bucket)| is_lost(bucket.r) || is_lost(bucket.w)) else { return Ok(()) };
-    let detail =
-        format!("the R or W of {name} needs more than {}: lower it first", counted(places.total(), "owner", "owners"));
+    let replicas = counted(places.total(), "replica", "replicas");
+    let detail = format!("the R or W of {name} needs more than {replicas}: lower it first");
     Err(Problem::new(Kind::ChangeRefused, detail))
 }

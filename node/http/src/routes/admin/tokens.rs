@@ -85,12 +85,12 @@ pub(crate) async fn create(Call { state, parts, incoming, .. }: Call<'_>) -> Han
         return set(state, name, token, grant).await;
     }
     let mut random = [0; 20];
-    let detail = "the system has no random numbers";
+    let detail = "the system's random number generator failed";
     getrandom::fill(&mut random).map_err(|_| Problem::new(Kind::NotStored, detail))?;
     let token = rondo_config::AccessToken::new(&random);
     let created = state.service().access().create_token(&name, &token, grant.clone()).await;
     if !created.map_err(|error| failed(&error))? {
-        let detail = format!("there is an access token {name} already; revoke it first, or take another name");
+        let detail = format!("the access token {name} already exists; revoke it first, or choose another name");
         return Err(Problem::new(Kind::TokenExists, detail));
     }
     let mut response = json(&NewAccessToken { token: token.as_str().into(), properties: described(name, &grant) });
@@ -105,7 +105,10 @@ async fn set(state: &HttpState, name: String, token: String, mut grant: Grant) -
     }
     let known = state.service().access().sender(&token).ok();
     if let Some(other) = known.as_ref().filter(|known| known.name != name) {
-        return Err(Problem::new(Kind::TokenExists, format!("the access token {} has this text", other.name)));
+        return Err(Problem::new(
+            Kind::TokenExists,
+            format!("the access token {} already uses this secret", other.name),
+        ));
     }
     grant.created_s = known.map_or(grant.created_s, |known| known.grant.created_s);
     let given = rondo_config::AccessToken::given(&token);
@@ -130,11 +133,12 @@ fn check_version(state: &HttpState, grant: &Grant) -> Result<(), Problem> {
 /// `POST /v1/admin/tokens`: brings back a token of a backup. It replaces none, and the request can be repeated.
 pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
-    let saved: SavedToken = parse(&json_body::read(state, parts, incoming).await?, "a token of a backup")?;
+    let saved: SavedToken = parse(&json_body::read(state, parts, incoming).await?, "an access token from a backup")?;
     let (name, grant) = checked_saved(&saved)?;
     check_version(state, &grant)?;
     let (service, mut response) = (state.service(), json(&described(name.clone(), &grant)));
-    let exists = |name: &str| Problem::new(Kind::TokenExists, format!("there is another access token {name}"));
+    let exists =
+        |name: &str| Problem::new(Kind::TokenExists, format!("a different access token named {name} already exists"));
     if let Some(known) = service.access().tokens().iter().find(|known| known.saved().hash == saved.hash) {
         return if known.name == name && known.grant == grant { Ok(response) } else { Err(exists(&known.name)) };
     }
@@ -146,7 +150,7 @@ pub(crate) async fn restore(Call { state, parts, incoming, .. }: Call<'_>) -> Ha
 /// Applies the rules for a new token, but keeps the times.
 fn checked_saved(SavedToken { name, hash, grant }: &SavedToken) -> Result<(String, Grant), Problem> {
     if hash.len() != 64 || !hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
-        return Err(Problem::parameter("hash", "…", "64 hex digits in lower case"));
+        return Err(Problem::parameter("hash", "…", "64 lower-case hex digits"));
     }
     let grant = Grant::deserialize(grant).map_err(|error| Problem::new(Kind::BadRequest, format!("grant: {error}")))?;
     let Grant { scopes, buckets, created_s, expires_s, limits, single_keys } = grant;
@@ -184,7 +188,7 @@ impl Wanted {
     fn checked(self, now_s: u64) -> Result<(String, Grant), Problem> {
         let Self { name, mut scopes, buckets, expires, limits, single_keys, .. } = self;
         if !is_name(&name) {
-            return Err(Problem::parameter("name", &name, "1 to 64 of A-Z a-z 0-9 . _ -"));
+            return Err(Problem::parameter("name", &name, "1 to 64 characters from A-Z a-z 0-9 . _ -"));
         }
         scopes.sort_unstable();
         scopes.dedup();
@@ -201,20 +205,24 @@ impl Wanted {
             text.as_str() == "*" || check_bucket(name).is_ok()
         };
         if let Some(bad) = buckets.iter().find(|bucket| !is_pattern(bucket)) {
-            return Err(Problem::parameter("buckets", bad, "names of buckets; * at the end stands for any text"));
+            return Err(Problem::parameter("buckets", bad, "bucket names; a trailing * matches any text"));
         }
         let bytes: usize = buckets.iter().map(String::len).sum();
         if buckets.is_empty() || buckets.len() > BUCKETS_MAX || bytes > BUCKETS_BYTES_MAX {
-            let allowed = format!("1 to {BUCKETS_MAX} buckets, whose names have {BUCKETS_BYTES_MAX} bytes together");
+            let allowed = format!("1 to {BUCKETS_MAX} buckets, with names totalling at most {BUCKETS_BYTES_MAX} bytes");
             return Err(Problem::parameter("buckets", &buckets.len().to_string(), allowed));
         }
         if scopes.contains(&Scope::Backup) && !buckets.iter().any(|pattern| pattern == "*") {
-            return Err(Problem::parameter("buckets", &buckets.join(","), "* with the scope backup, which copies all"));
+            return Err(Problem::parameter(
+                "buckets",
+                &buckets.join(","),
+                "* with the scope backup, because a backup copies every bucket",
+            ));
         }
         let lifetime = |value: Value| {
             let ttl = value.as_str().map_or_else(|| value.as_u64().map(Ttl::new), |text| Some(text.parse()));
             let refused =
-                || Problem::parameter("expires", &value.to_string(), "a lifetime such as 90d, or null for ever");
+                || Problem::parameter("expires", &value.to_string(), "a TTL such as 90d, or null for no expiry");
             ttl.and_then(Result::ok).ok_or_else(refused)
         };
         let expires = expires.filter(|value| !value.is_null()).map(lifetime).transpose()?;

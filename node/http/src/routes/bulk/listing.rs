@@ -414,8 +414,8 @@ fn limit(text: &str) -> Result<usize, Problem> {
 fn failed(failure: &Failure, timeout: Duration) -> Problem {
     match *failure {
         Failure::Unavailable { required, acked, n, .. } => {
-            let owners = counted(required, "owner", "owners");
-            let detail = format!("for some keys only {acked} of the {owners} needed can be reached");
+            let owners = counted(required, "required replica", "required replicas");
+            let detail = format!("for some keys, only {acked} of {owners} can be reached");
             Problem::new(Kind::Unavailable, detail).counting(required, acked, n)
         }
         Failure::TimedOut { required, acked, n, .. } => {
@@ -424,10 +424,10 @@ fn failed(failure: &Failure, timeout: Duration) -> Problem {
             Problem::new(Kind::TimedOut, detail).counting(required, acked, n)
         }
         Failure::IndexBuilding(percent) => {
-            let detail = format!("too few owners have finished the index; the slowest one has built {percent} % of it");
+            let detail = format!("too few replicas have finished building the index; the slowest is at {percent} %");
             Problem::new(Kind::IndexBuilding, detail).member("progress", &percent)
         }
-        _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; nothing was begun"),
+        _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; the request was not started"),
     }
 }
 

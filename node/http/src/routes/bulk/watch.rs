@@ -132,10 +132,13 @@ pub(crate) async fn subscribe(state: &HttpState, bucket: &str, group: Option<Tok
         None => watches.subscribe(bucket).await,
     };
     subscribed.map_err(|refused| match refused {
-        WatchRefused::Full => Problem::new(Kind::Refused(Reason::Watches), "too many buckets are watched at this node"),
-        WatchRefused::Unreachable => {
-            Problem::new(Kind::NotReady, "most members do not report writes to this node; try another one")
+        WatchRefused::Full => {
+            Problem::new(Kind::Refused(Reason::Watches), "too many buckets are being watched on this node")
         }
+        WatchRefused::Unreachable => Problem::new(
+            Kind::NotReady,
+            "a majority of members are not reporting writes to this node; try another node",
+        ),
     })
 }
 

@@ -71,7 +71,7 @@ fn limit(text: &str) -> Result<usize, Problem> {
 }
 
 fn before(text: &str) -> Result<u64, Problem> {
-    number(text).ok_or_else(|| Problem::parameter("before", text, "the next of an earlier page"))
+    number(text).ok_or_else(|| Problem::parameter("before", text, "the `next` of an earlier page"))
 }
 
 /// Parses digits. The standard library would accept a `+` before them.

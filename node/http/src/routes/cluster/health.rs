@@ -39,7 +39,7 @@ pub(crate) async fn ready(Call { state, parts, .. }: Call<'_>) -> HandlerResult 
     }
     match readiness {
         Readiness::Ready => Ok(with_type("text/plain; charset=utf-8", "ready\n")),
-        Readiness::Waiting(what) => Err(Problem::new(Kind::NotReady, format!("it waits for {what}"))),
+        Readiness::Waiting(what) => Err(Problem::new(Kind::NotReady, format!("waiting for {what}"))),
         Readiness::Draining => Err(state.not_ready()),
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn of_owners(
     let members = asked.iter().filter_map(|&node| view.topology().member(node));
     let mut reasons: Vec<_> = members.filter_map(|member| absent(view, member, is_failing(member.id))).collect();
     if read_set.len() < read_n.get().into() {
-        let owners = counted(read_set.len(), "owner", "owners");
+        let owners = counted(read_set.len(), "replica", "replicas");
         reasons.push(format!("n is {}, but the key has only {owners} so far", read_n.get()));
     }
     reasons.join(", ")
@@ -48,7 +48,7 @@ mod tests {
         let all = missing(&view(3, 3, &[2]), 3);
         assert!(all.contains(&format!("{} is down", name(2))), "{all}");
         assert!(all.contains(&format!("{} does not answer", name(3))) && !all.contains(&name(1)), "{all}");
-        assert_eq!(missing(&view(1, 3, &[]), 3), "n is 3, but the key has only 1 owner so far");
+        assert_eq!(missing(&view(1, 3, &[]), 3), "n is 3, but the key has only 1 replica so far");
         assert_eq!(missing(&view(2, 2, &[]), 2), "");
     }
 }

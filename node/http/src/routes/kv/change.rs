@@ -98,8 +98,10 @@ fn create_only(Checked { asked, condition, .. }: &mut Checked) {
 }
 
 fn already_created(key: &str) -> Problem {
-    let detail =
-        format!("an earlier POST with this Idempotency-Key has created the key {key}; use a new one per write");
+    let detail = format!(
+        "an earlier POST with this Idempotency-Key already created the key {key}; use a new Idempotency-Key \
+             for each write"
+    );
     Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", "").outcome(Outcome::NotApplied)
 }
 
@@ -157,7 +159,7 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
     let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
     let amount = query.get("add").ok_or_else(|| {
-        let detail = "add is missing: a POST to a key adds to a number, as in ?add=1. To store a value, send a PUT";
+        let detail = "add is missing: a POST to a key increments a number, as in ?add=1. To store a value, send a PUT";
         Problem::new(Kind::BadParameter, detail).naming("add", "")
     })?;
     let operation = Operation::Add(Addition { amount: amount.into(), min, max });
@@ -197,7 +199,8 @@ fn check_refresh(asked: &ObjectRequest, sent: &Preconditions<'_>) -> Result<(), 
         return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
     }
     if !asked.document.sets_lifetime {
-        let problem = Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH changes the lifetime of a value");
+        let problem =
+            Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH without a body changes a value's TTL");
         return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));
     }
     Ok(())
@@ -218,8 +221,9 @@ async fn patch_of(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
         return Ok(Operation::Patch(body));
     }
     let detail = format!(
-        "the body looks like a JSON Patch, and as a merge patch it would replace the whole value; send it as \
-         {JSON_PATCH_TYPE} to apply its steps in a linearizable bucket, or as {MERGE_PATCH_TYPE} to store the list"
+        "the body looks like a JSON Patch, but as a merge patch it would replace the whole value; send it as \
+         {JSON_PATCH_TYPE} to apply its operations in a linearizable bucket, or as {MERGE_PATCH_TYPE} to store the \
+         array"
     );
     let problem = Problem::new(Kind::MediaType, detail).naming("Content-Type", &sent).outcome(Outcome::NotApplied);
     Err(problem.allowing(format!("{JSON_PATCH_TYPE}, {MERGE_PATCH_TYPE}")))
@@ -230,8 +234,8 @@ async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<()
     let refused = |problem: Problem| match problem.kind() {
         Kind::ValueTooLarge => Problem::new(
             Kind::BadRequest,
-            "here a PATCH has no body; a merge patch needs a linearizable bucket, or conflict=merge, and a JSON \
-             Patch needs a linearizable bucket",
+            "a PATCH in this bucket cannot have a body; a merge patch needs a linearizable bucket or conflict=merge, \
+             and a JSON Patch needs a linearizable bucket",
         ),
         _ => problem,
     };
@@ -246,7 +250,11 @@ async fn note_repetition(
     timing: &mut RequestTiming,
 ) -> Result<(), Problem> {
     if asked.idempotency_key.is_none() {
-        return Err(Problem::parameter("repeats", context, "repeats with the Idempotency-Key of the first attempt"));
+        return Err(Problem::parameter(
+            "repeats",
+            context,
+            "repeats together with the Idempotency-Key of the first attempt",
+        ));
     }
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
     let (seen, _) = asked.tokens.open_with_sight(&asked.key, context).map_err(refused)?;

@@ -28,8 +28,8 @@ pub(crate) async fn narrow(
     let select = move || document::select(&value, &field).map(|part| part.map(|part| value.slice_ref(part)));
     let Some(part) = aside(bytes, select).await? else {
         let (_, token) = conflicts_and_token(state, asked, Box::new(object.clone())).await;
-        let problem =
-            Problem::new(Kind::NoSuchField, "the value has nothing at this field").header(CONTEXT, header_text(token));
+        let problem = Problem::new(Kind::NoSuchField, "the field does not exist in the value")
+            .header(CONTEXT, header_text(token));
         // With the ETag, a client can set the field on the condition that the value has not changed.
         return Err(match ETag::of([name]).map(|etag| quoted(etag.as_str())) {
             Some((name, value)) => problem.header(name, value),
@@ -62,7 +62,7 @@ pub(super) async fn explain_not_a_number(
         return problem;
     }
     problem.with_detail(
-        "the field is inside an array, and add does not reach into arrays; keep the number in an object, or change it with a \
+        "the field is inside an array, which add does not support; keep the number in an object, or change it with a \
          JSON Patch in a linearizable bucket; nothing was written",
     )
 }

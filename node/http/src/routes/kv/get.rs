@@ -319,7 +319,7 @@ fn add_acks(problem: Problem, read: &ReadAnswer) -> Problem {
 /// this context does not replace what another client has written since.
 fn missing(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
     let problem = if *read.object == Object::default() || read.object.is_unwritten_register() {
-        Problem::new(Kind::NoSuchKey, "nothing was ever stored under this key, or nothing is left of it")
+        Problem::new(Kind::NoSuchKey, "the key was never written, or its tombstone has been reaped")
     } else {
         let problem = Problem::new(Kind::Deleted, "the value was deleted or has expired");
         problem.header(DELETED, HeaderValue::from_static("true"))
@@ -330,7 +330,8 @@ fn missing(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
 /// A 409, so that a script that does not expect siblings stops instead of using one at random.
 fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) -> Problem {
     let members = siblings::list_members(&token, live.iter().copied());
-    let detail = format!("{} versions were written concurrently; PUT one value with this context", live.len());
+    let detail =
+        format!("{} versions were written concurrently; to resolve them, PUT one value with this context", live.len());
     let (name, value) = objects::quoted(etag.as_str());
     add_acks(Problem::new(Kind::Siblings, detail).raw_members(&members), read)
         .header(name, value)

@@ -31,7 +31,7 @@ impl Need {
             Self::ExpiredPut => {
                 ("a put whose expires has passed is conditional, and", "omit the line, or delete the key")
             }
-            Self::Renewal => ("a change of the TTL is conditional, and", "put the value again with the new TTL"),
+            Self::Renewal => ("a TTL change is conditional, and", "put the value again with the new TTL"),
             Self::Repetition => ("repeats", "add without repeats, which may count twice"),
             Self::Replacement => ("replacing all versions", "use a plain put"),
         }
@@ -120,7 +120,8 @@ impl Situation {
         }
         let (cause, alternative) = need.words();
         let Count { reachable, all } = self.owners;
-        let rule = format!("{cause} needs {} of the key's {all} owners even with w={}", self.owners.majority(), self.w);
+        let rule =
+            format!("{cause} needs {} of the key's {all} replicas even with w={}", self.owners.majority(), self.w);
         if self.owners.has_majority() {
             // The coordinator may miss owners that this node does not miss yet, or the cause is another one.
             return (need == Need::Condition).then(|| format!("{plain}; {rule}, unlike a write without a condition"));
@@ -148,11 +149,11 @@ impl Situation {
         if need != Need::Condition || !self.local.has_majority() {
             return None;
         }
-        let advice = "; with w=local-quorum and the bucket property conditions=regional, each site checks conditions by itself, so \
-                      writes in two sites can both succeed";
+        let advice = "; with w=local-quorum and the bucket property conditions=regional, each site checks conditions \
+             independently, so writes in two sites can both succeed";
         let is_possible = self.conditions == Conditions::Regional || self.voters.has_majority();
         let obstacle =
-            if is_possible { "" } else { "; the property cannot be set here until most voters are reachable" };
+            if is_possible { "" } else { "; the property cannot be set here until a majority of voters are reachable" };
         Some(format!("{advice}{obstacle}"))
     }
 }
@@ -193,12 +194,12 @@ mod tests {
         let detail = |situation: Situation| situation.detail(Need::Condition, "too few").unwrap();
         let one = Count { reachable: 1, all: 3 };
         assert!(detail(outage()).ends_with("can both succeed"));
-        assert!(detail(Situation { voters: one, ..outage() }).ends_with("until most voters are reachable"));
+        assert!(detail(Situation { voters: one, ..outage() }).ends_with("until a majority of voters are reachable"));
         let single_site = || Situation { w: ConsistencyLevel::One, owners: one, local: one, ..outage() };
         assert!(detail(single_site()).ends_with("or write without the condition"));
         let sloppy = Situation { w: ConsistencyLevel::Quorum, fallbacks: 1, ..single_site() };
         assert!(detail(sloppy).ends_with("or write without the condition"));
         let unnoticed = Situation { owners: Count { reachable: 6, all: 6 }, ..outage() };
-        assert!(detail(unnoticed).starts_with("too few; the condition needs 4 of the key's 6 owners"));
+        assert!(detail(unnoticed).starts_with("too few; the condition needs 4 of the key's 6 replicas"));
     }
 }

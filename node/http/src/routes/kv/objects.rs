@@ -12,7 +12,7 @@ use rondo_server::RateLimits;
 use rondo_storage::Key;
 use rondo_storage::versions::document::{DocumentError, FieldTest, Mismatch};
 use rondo_storage::versions::{CausalContext, Citations, ContextTokens, ETag, Object};
-use rondo_text::{agreeing, counted};
+use rondo_text::counted;
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
@@ -177,7 +177,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
     let telling =
         |problem: Problem, outcome| if kind == RequestKind::Write { problem.outcome(outcome) } else { problem };
     let rule = if asked.bucket.is_linearizable() {
-        "; a linearizable bucket always needs a majority of all owners"
+        "; a linearizable bucket always needs a majority of all replicas"
     } else {
         ""
     };
@@ -187,8 +187,8 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             let detail = match acked < required {
                 true => format!("{}: {why}", answered(acked, required)),
                 false => format!(
-                    "{acked} answered, but further ones are needed, as during a move: {why}",
-                    acked = counted(acked, "owner has", "owners have")
+                    "{acked} responded, but more are required, for example while a partition is moving: {why}",
+                    acked = counted(acked, "replica", "replicas")
                 ),
             };
             telling(Problem::new(Kind::Unavailable, detail + rule).counting(required, acked, n), outcome)
@@ -200,7 +200,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             telling(Problem::new(Kind::TimedOut, detail).counting(required, acked, n), outcome)
         }
         Failure::ContextNotReached => {
-            Problem::new(Kind::ContextNotReached, "no owner that can be reached has the write that Rondo-Context names")
+            Problem::new(Kind::ContextNotReached, "no reachable replica has the write that Rondo-Context refers to")
         }
         Failure::TooManySiblings { count, max, context, citations } => {
             too_many_siblings(count, max, &context, &citations, asked)
@@ -209,25 +209,27 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             condition_failed(etag.as_ref(), &context, &citations, asked)
         }
         Failure::IdempotencyKeyReused => {
-            let detail = "an earlier write of this key has this Idempotency-Key, and another value or place in its batch; use a new one per write";
+            let detail = "this Idempotency-Key was already used for a write to this key with a different value or \
+                 batch position; use a new Idempotency-Key for each write";
             telling(Problem::new(Kind::IdempotencyKeyReused, detail).naming("Idempotency-Key", ""), Outcome::NotApplied)
         }
         Failure::OutcomeForgotten => {
-            let detail = "the key may have forgotten an earlier attempt, so the write was not repeated; read the key to see whether it was made";
+            let detail = "the record of an earlier attempt may have been discarded, so the retry was not applied; \
+                 read the key to see whether the write succeeded";
             telling(Problem::new(Kind::OutcomeForgotten, detail), Outcome::Unknown)
         }
         Failure::Overtaken => {
-            let detail =
-                "in another attempt of this batch, a later line has changed the key, so it is too late for this one";
+            let detail = "another attempt of this batch has already applied a later line to the key, so this line \
+                          cannot be applied";
             telling(Problem::new(Kind::Overtaken, detail), Outcome::NotApplied)
         }
         Failure::Locked(_) => {
             let shown = format_duration(asked.options.timeout);
-            let detail = format!("after {shown}, the key is still held by transactions; nothing was written");
+            let detail = format!("after {shown}, the key is still locked by transactions; nothing was written");
             telling(Problem::new(Kind::TimedOut, detail), Outcome::NotApplied)
         }
         Failure::NotANumber => {
-            let detail = "the value is not a whole number, or the sum would be out of range; nothing was written";
+            let detail = "the value is not an integer, or the sum would be out of range; nothing was written";
             telling(Problem::new(Kind::NotANumber, detail), Outcome::NotApplied)
         }
         // Clients that were generated from an earlier release expect a context in every 409 of a PUT.
@@ -238,30 +240,27 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         }
         Failure::Document(error) => telling(error.into(), Outcome::NotApplied),
         Failure::LowDisk => telling(
-            Problem::new(Kind::LowDisk, "a replica's disk is nearly full; nothing was written, reads still work"),
+            Problem::new(Kind::LowDisk, "a replica's disk is nearly full; nothing was written, but reads still work"),
             Outcome::NotApplied,
         ),
         Failure::Busy | Failure::IndexBuilding(_) => telling(
             Problem::new(
                 Kind::Refused(Reason::Queues),
-                "too many requests wait for the disks or the other nodes; nothing was begun",
+                "too many requests are waiting for disks or other nodes; the request was not started",
             ),
             Outcome::NotApplied,
         ),
         // Only a node that forwarded a write gets this. It asks the present owners.
-        Failure::Moved(_) => {
-            telling(Problem::new(Kind::Unavailable, "other nodes own the key; nothing was begun"), Outcome::NotApplied)
-        }
+        Failure::Moved(_) => telling(
+            Problem::new(Kind::Unavailable, "the key has moved to other nodes; the request was not started"),
+            Outcome::NotApplied,
+        ),
     }
 }
 
-/// Such as `1 of the 2 owners needed has answered`.
+/// Such as `1 of 2 required replicas responded`.
 pub(crate) fn answered(acked: u8, required: u8) -> String {
-    format!(
-        "{acked} of the {} needed {} answered",
-        counted(required, "owner", "owners"),
-        agreeing(acked, "has", "have")
-    )
+    format!("{acked} of {} responded", counted(required, "required replica", "required replicas"))
 }
 
 impl From<DocumentError> for Problem {
@@ -325,10 +324,11 @@ pub(crate) fn condition_failed(
     let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
     let detail = match etag {
         Some(_) if !asked.document.if_fields.is_empty() => {
-            "a field is missing or has another value than the condition expects"
+            "a field is missing or does not have the value that the condition expects"
         }
         Some(_) => {
-            "the key already exists, or has changed since it was read; this response has its present ETag and context"
+            "the key already exists, or has changed since it was read; this response contains its current ETag and \
+             context"
         }
         None => "the key has no value",
     };

@@ -188,7 +188,11 @@ type Parsed = (WriteKind, Option<(Bytes, Metadata)>, Option<Edit>);
 fn replacement(json: Bytes, metadata: Metadata, action: Reading) -> Result<Parsed, Problem> {
     if !metadata.content_encoding.is_empty() {
         let encoding = String::from_utf8_lossy(&metadata.content_encoding);
-        return Err(Problem::parameter("Content-Encoding", &encoding, "none in a bucket with conflict=merge"));
+        return Err(Problem::parameter(
+            "Content-Encoding",
+            &encoding,
+            "no Content-Encoding in a bucket with conflict=merge",
+        ));
     }
     let edit = Edit::new(action.map_err(not_applied)?);
     Ok((WriteKind::Put, Some((json, Metadata { content_type: JSON.into(), ..metadata })), Some(edit)))
@@ -246,14 +250,17 @@ fn bounds(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result<B
     };
     let (min, max) = (bound("min", sent.min.as_deref(), i64::MIN)?, bound("max", sent.max.as_deref(), i64::MAX)?);
     if min > max {
-        return Err(Problem::parameter("min", &min.to_string(), format!("a number up to max, which is {max}")));
+        return Err(Problem::parameter(
+            "min",
+            &min.to_string(),
+            format!("a number no higher than max, which is {max}"),
+        ));
     }
     Ok(Bounds { min, max })
 }
 
 fn whole_number(name: &str, text: &str) -> Result<i64, Problem> {
-    text.parse()
-        .map_err(|_| Problem::parameter(name, text, format!("a whole number from {} to {}", i64::MIN, i64::MAX)))
+    text.parse().map_err(|_| Problem::parameter(name, text, format!("an integer from {} to {}", i64::MIN, i64::MAX)))
 }
 
 /// An edit that builds on the stored value. The value keeps its lifetime unless the request sets one.

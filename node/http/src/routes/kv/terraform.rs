@@ -75,7 +75,7 @@ pub(crate) async fn change(Call { state: http, parts, incoming, rest, timing, ..
     let mut request = StateRequest::new(http, &key, parts, timing).await?;
     match operation {
         Operation::Upload if body.is_empty() => {
-            return Err(Problem::new(Kind::BadRequest, "the state is empty; DELETE deletes it"));
+            return Err(Problem::new(Kind::BadRequest, "the state is empty; use DELETE to delete it"));
         }
         Operation::Upload => request.replace(Some(body), query.get("ID")).await?,
         Operation::Delete => request.replace(None, query.get("ID")).await?,
@@ -206,7 +206,7 @@ impl<'a> StateRequest<'a> {
     async fn check_lock(&mut self, id: Option<&str>) -> Result<(), Problem> {
         match self.holder().await? {
             Some((holder, _)) if id.is_none() || holder.id() != id => Err(holder.refusal()),
-            None if id.is_some() => Err(Problem::new(Kind::Locked, "the lock of this client was removed")),
+            None if id.is_some() => Err(Problem::new(Kind::Locked, "this client's lock was removed")),
             _ => Ok(()),
         }
     }
@@ -225,7 +225,7 @@ impl<'a> StateRequest<'a> {
 
 /// For a request that other requests have overtaken again and again until its deadline.
 fn overtaken() -> Problem {
-    let detail = "the state or its lock changed again and again until the deadline; nothing was written";
+    let detail = "the state or its lock kept changing until the request timed out; nothing was written";
     Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied)
 }
 
@@ -281,7 +281,7 @@ impl LockInfo {
 
     /// The response to another client. Its members are those that Terraform expects, so it can show this client.
     fn refusal(&self) -> Problem {
-        let detail = "another client has the lock; if that client has ended, remove the lock with force-unlock";
+        let detail = "another client holds the lock; if that client has exited, remove the lock with force-unlock";
         let known = SHOWN.iter().filter_map(|name| Some((name, self.0.get(*name)?)));
         known.fold(Problem::new(Kind::Locked, detail), |problem, (name, value)| problem.member(name, &value))
     }

@@ -255,7 +255,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         }
     }
-    let detail = "other writes replaced the value again and again until the deadline; its lifetime has not changed";
+    let detail = "other writes kept replacing the value until the request timed out; its TTL has not changed";
     Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
 }
 

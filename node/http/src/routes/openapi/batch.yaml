@@ -3,11 +3,11 @@
 operations:
   batch:
     tags: [Many keys]
-    summary: Carries out many puts, gets and deletes
+    summary: Runs many puts, gets and deletes
     description: >-
       Each line of the request is an operation, as a JSON object. Each line of the response is its result, in the same
-      order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction. If it is repeated with its
-      `Idempotency-Key`, a line that would come after a later one on its key gets the status 409 and the problem `overtaken`.
+      order. A batch has at most 10,000 lines and 64 MiB. It is not a transaction. If it is retried with its
+      `Idempotency-Key`, a line whose key has already been changed by a later line gets the status 409 and the problem `overtaken`.
       The body may also be indented objects, or a JSON array as `application/json`. An array gets an array back.
     parameters: [$IdempotencyKey, $IdempotencyAge, $IdempotencySeries]
     requestBody:
@@ -183,7 +183,7 @@ schemas:
         context: $Context
         replayed:
           type: boolean
-          description: True if an earlier request with the same `Idempotency-Key` has carried out this write. Otherwise absent.
+          description: True if an earlier request with the same `Idempotency-Key` already applied this write. Otherwise absent.
         siblings: {type: array, minItems: 2, items: $Sibling}
         conflicts: {type: integer, description: The concurrent values that a document does not show.}
         content_type: {type: string}

@@ -17,7 +17,7 @@ operations:
     responses:
       200:
         description: >-
-          The resulting properties. A majority of the voters has them, and they apply on every node that answers.
+          The resulting properties. A majority of the voters have stored them, and they apply on every reachable node.
         headers: &dropped
           Rondo-Dropped-Indexes:
             description: The indexes that the change has dropped or redefined, separated by commas. Absent if there is none.
@@ -92,7 +92,7 @@ operations:
     responses:
       200: {description: The token has this text and these rights already., json: $NewAccessToken}
       201:
-        description: The token. Only this response has its text. It is valid on every node that answers.
+        description: The token. Only this response contains its secret. It is valid on every reachable node.
         json: $NewAccessToken
     errors: [TokenExists, MediaType, NotStored, TimedOut]
   revokeToken:
@@ -109,7 +109,7 @@ operations:
     requestBody: {required: true, json: $SavedToken}
     responses:
       200: {description: The token has this text and these rights already., json: $AccessToken}
-      201: {description: The token. It is valid on every node that answers., json: $AccessToken}
+      201: {description: The token. It is valid on every reachable node., json: $AccessToken}
     errors: [TokenExists, MediaType, NotStored, TimedOut]
 
 schemas:
@@ -122,7 +122,7 @@ schemas:
         type: integer
         minimum: 1
         maximum: 9
-        description: Number of owners of each key. If the cluster has fewer nodes, all of them are owners.
+        description: The replication factor. If the cluster has fewer nodes, every node stores every key.
       r:
         description: R of a read that does not set it.
         oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum]}]
@@ -145,8 +145,8 @@ schemas:
         enum: [overwrite, sibling]
       conditions: &conditions
         description: >-
-          Who judges the condition of a write with `local-quorum`. `global`, which is not shown: one owner for all clients.
-          `regional`: one in each region, so clients of different regions can both succeed.
+          Which replica evaluates the condition of a `local-quorum` write. `global` (omitted from responses): one for all clients.
+          `regional`: one in each region, so clients in different regions can both succeed.
         enum: [global, regional]
       durability: &durability
         description: >-
@@ -154,7 +154,7 @@ schemas:
           soon.
         enum: [fsync, interval]
       ttl:
-        description: Lifetime of values whose write does not set one.
+        description: The TTL of values that are written without one.
         type: [integer, 'null']
         minimum: 1
         maximum: 315360000
@@ -164,7 +164,7 @@ schemas:
         maximum: 1000
         description: Maximum number of versions of a key.
       keep_changes:
-        description: How long a watch can go on without a gap, in seconds. Absent if the changes are not kept.
+        description: How long the change feed is kept so that a watch can resume without a gap, in seconds. Absent if there is no change feed.
         type: integer
         minimum: 1
         maximum: 315360000
@@ -173,7 +173,7 @@ schemas:
         description: Whether a likely mistake gets a 400 instead of a `Rondo-Warning`. Absent, and false, if it was never set.
       lease_reads: &lease_reads
         type: boolean
-        description: 'Only in linearizable buckets: whether the leader of a key answers reads from its own copy.'
+        description: 'Only in linearizable buckets: whether the leader of a key serves reads from its local replica.'
       limits: &limits
         description: Limits on the traffic of the bucket. Each node counts for itself. Absent if there are none.
         type: [object, 'null']
@@ -208,7 +208,7 @@ schemas:
         additionalProperties: false
         properties:
           fields: *fields
-          keep_missing: {type: boolean, default: true, description: A key that lacks a later field stays in the index.}
+          keep_missing: {type: boolean, default: true, description: A key that is missing a later field stays in the index.}
           ignore_case: {type: boolean, default: false, description: Texts are compared without regard to case.}
           through_arrays: {type: boolean, default: true, description: A pointer leads through all items of an array.}
     example: {fields: [/status, /due]}
@@ -216,7 +216,7 @@ schemas:
     type: object
     properties:
       n:
-        description: Number of owners of each key. With `null`, it follows the cluster's default.
+        description: The replication factor. With `null`, it follows the cluster's default.
         type: [integer, 'null']
         minimum: 1
         maximum: 9
@@ -239,14 +239,14 @@ schemas:
       conditions: *conditions
       durability: *durability
       ttl:
-        description: Lifetime of values whose write does not set one.
+        description: The TTL of values that are written without one.
         oneOf:
           - {type: integer, minimum: 1, maximum: 315360000}
           - {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}
           - {type: 'null'}
       max_siblings: *max_siblings
       keep_changes:
-        description: How long a watch can go on without a gap.
+        description: How long the change feed is kept so that a watch can resume without a gap.
         oneOf:
           - {type: integer, minimum: 1, maximum: 315360000}
           - {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$'}

@@ -6,7 +6,7 @@ info:
   title: Rondo
   summary: A Dynamo-style replicated key-value store.
   description: >-
-    Any node accepts any request. The limits here are the defaults; `rondo config show` shows those of a node. Every
+    Any node accepts any request. The limits here are the defaults; `rondo config show` shows a node's actual limits. Every
     response has an `X-Request-Id`. Every error is `application/problem+json` (RFC 9457). An unknown path is a 404
     (`no-such-route`). A method that a path does not support is a 405 (`method-not-allowed`) with `Allow`. An unknown
     parameter or `Rondo-…` header is a 400 and never ignored. The schemas have the plain spelling of words, numbers and
@@ -111,14 +111,14 @@ parameters:
     name: quorum
     in: query
     description: >-
-      Which nodes count. `strict`: only the key's owners. `sloppy`: also fallbacks, in place of owners that cannot be
+      Which nodes count. `strict`: only the key's replicas. `sloppy`: also fallbacks, in place of replicas that cannot be
       reached. Default: the bucket's `quorum`.
     schema: {enum: [strict, sloppy]}
   Timeout:
     name: timeout
     in: query
     description: >-
-      Time limit of the request, without its upload: `250ms`, `2s`, `1m`; at most `limits.timeout_max_ms` (60 s).
+      The request timeout, excluding the upload: `250ms`, `2s`, `1m`; at most `limits.timeout_max_ms` (60 s).
     schema: {type: string, pattern: '^0*([1-9][0-9]{0,3}|[1-5][0-9]{4}|60000)ms$|^0*([1-9]|[1-5][0-9]|60)s$|^0*1m$'}
     example: 2s
   Plan:
@@ -174,15 +174,15 @@ parameters:
     name: Idempotency-Key
     in: header
     description: >-
-      A name that the client gives to this write. A repetition with the same name is not carried out again. Empty
+      A name that the client gives to this write. A retry with the same name is not applied again. An empty value
       counts as absent.
     schema: {type: string, pattern: '^[!-~]{0,128}$'}
   IdempotencyAge:
     name: Idempotency-Age
     in: header
     description: >-
-      Marks a repetition of a write with an `Idempotency-Key`: the milliseconds since its first attempt began. If the key
-      may have forgotten that attempt, the write is refused. Empty counts as absent.
+      Marks a retry of a write with an `Idempotency-Key`: the milliseconds since its first attempt began. If the
+      record of that attempt may have been discarded, the write is rejected. An empty value counts as absent.
     schema: {type: string, pattern: '^[0-9]{0,18}$'}
   IdempotencySeries:
     name: Idempotency-Series
@@ -223,7 +223,7 @@ parameters:
     name: ttl
     in: query
     description: >-
-      Lifetime of the value, in seconds or as `90s`, `15m`, `1h`, `7d`; 1 s to 3650 d. Default: the bucket's `ttl`.
+      The value's TTL, in seconds or as `90s`, `15m`, `1h`, `7d`; 1 s to 3650 d. Default: the bucket's `ttl`.
       With `none`, the value does not expire.
     schema: {type: string, pattern: '^0*[1-9][0-9]*[smhd]?$|^none$'}
     example: 7d
@@ -268,7 +268,7 @@ parameters:
 
 headers:
   Warning:
-    description: A likely mistake in the request, and what to send instead. A bucket with the property `strict` answers 400.
+    description: A likely mistake in the request, and what to send instead. A bucket with the property `strict` returns 400.
     schema: {type: string}
     example: 'ignored-header: X-Ttl has no effect; send Rondo-Ttl instead'
   RequestId:
@@ -288,7 +288,7 @@ headers:
     required: true
     schema: {type: string, pattern: '^[A-Za-z0-9_-]{1,4096}$'}
   Acks:
-    description: Number of owners that had answered, and N.
+    description: The number of replicas that responded, and N.
     required: true
     schema: {type: string, pattern: '^[0-9]/[1-7]$'}
     example: 2/3
@@ -297,16 +297,16 @@ headers:
     schema: {type: string, pattern: '^[0-9]/[1-7]$'}
     example: 2/3
   Quorum:
-    description: "`strict`: only the key's owners were counted. `sloppy`: at least one fallback was counted, or a sloppy write may have missed a version that the owners hold."
+    description: "`strict`: only the key's replicas were counted. `sloppy`: at least one fallback was counted, or a sloppy write may have missed a version that the replicas hold."
     required: true
     schema: {enum: [strict, sloppy]}
     example: strict
   Hinted:
-    description: Number of unreachable owners for which the write is durably kept as a hint. Absent if there are none.
+    description: The number of unreachable replicas for which the write is durably kept as a hint. Absent if there are none.
     schema: {type: integer, minimum: 1, maximum: 9}
   Replayed:
     description: >-
-      An earlier request with the same `Idempotency-Key` was carried out, and this is its answer. Nothing was written again.
+      An earlier request with the same `Idempotency-Key` was applied, and this is its response. Nothing was written again.
     schema: {enum: ['true']}
   Siblings:
     description: Number of versions. Absent if there is only one, or after a DELETE none.
@@ -327,7 +327,7 @@ headers:
     schema: {type: string}
     example: Sun, 06 Nov 1994 08:49:37 GMT
   Expires:
-    description: When this version expires (RFC 3339); absent if it has no lifetime.
+    description: When this version expires (RFC 3339); absent if it has no TTL.
     schema: {type: string, format: date-time}
   Location:
     description: The path of the new object.

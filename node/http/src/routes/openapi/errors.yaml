@@ -18,16 +18,16 @@ errors:
       retryable: false
   Siblings:
     problems: [siblings, not-json, context-too-old]
-    description: The key has several versions. A write with the context of this response resolves them.
+    description: The key has multiple versions. A write with the context of this response resolves them.
     headers: {ETag: $ETag, Rondo-Context: $Context, Rondo-Siblings: $Siblings, Rondo-Acks: $Acks, Rondo-Quorum: $Quorum}
     required: [context, siblings]
   NotANumber:
     problems: [not-a-number, not-json, out-of-bounds]
-    description: The value is not a whole number, or the sum would be out of range, below `min` or above `max`.
+    description: The value is not an integer, or the sum would be out of range, below `min` or above `max`.
   TooManySiblings:
     problems: [too-many-siblings, context-too-old]
     description: >-
-      The key would have more versions than the bucket's `max_siblings`, or too large ones. A write with the context of this response
+      The key would have more versions than the bucket's `max_siblings`, or they would be too large. A write with the context of this response
       resolves them. With `context-too-old`, a document has changed too much for the context of the write, which is returned: read
       the document again.
     headers: {Rondo-Context: $Context}
@@ -36,10 +36,10 @@ errors:
   NoSuchMember: {problems: [no-such-member], description: No member has this name or id.}
   BackupRefused:
     problems: [backup-refused]
-    description: The node has no `backup_target`, or writes a backup already.
+    description: The node has no `backup_target`, or is already writing a backup.
   ChangeRefused:
     problems: [change-refused]
-    description: The members cannot change like this now. `detail` has the reason.
+    description: The cluster change was rejected. `detail` gives the reason.
   Unauthorized:
     problems: [unauthorized]
     description: The request needs a valid access token.
@@ -55,12 +55,12 @@ errors:
       that has reached its quota.
   TokenExists:
     problems: [token-exists, too-many-buckets]
-    description: There is an access token of this name, or too many buckets and tokens.
+    description: An access token with this name already exists, or there are too many buckets and tokens.
   IndexExists:
     problems: [index-exists, too-many-buckets]
-    description: The name has another definition, or too many buckets have properties.
-  NoSuchIndex: {problems: [no-such-index], description: The bucket has no index of this name.}
-  NoSuchToken: {problems: [no-such-token], description: There is no access token of this name.}
+    description: An index with this name has a different definition, or too many buckets have properties.
+  NoSuchIndex: {problems: [no-such-index], description: The bucket has no index with this name.}
+  NoSuchToken: {problems: [no-such-token], description: There is no access token with this name.}
   TooManyBuckets: {problems: [too-many-buckets, bucket-holds-data], description: Too many buckets have properties.}
   NotFound:
     problems: [no-such-key, no-such-version, no-such-field, deleted]
@@ -73,7 +73,7 @@ errors:
   ConditionFailed:
     problems: [condition-failed]
     description: >-
-      The condition does not hold, and nothing was written. The response has the current `etag` and `context`.
+      The condition was not met, and nothing was written. The response has the current `etag` and `context`.
     headers: {ETag: $ETagSometimes, Rondo-Context: $Context}
     required: [etag, context]
   NoSuchRange:
@@ -82,23 +82,23 @@ errors:
     headers: {Content-Range: {required: true, schema: {type: string}, description: The size of the value.}}
   NameReused:
     problems: [idempotency-key-reused]
-    description: An earlier write of the key has the same `Idempotency-Key` and another value; nothing was written.
+    description: An earlier write to the key used the same `Idempotency-Key` with a different value; nothing was written.
   Locked:
     problems: [locked]
     description: >-
-      Another client has the lock, or the lock of this client was removed. If `outcome` is `unknown`, the lock was lost
+      Another client holds the lock, or this client's lock was removed. If `outcome` is `unknown`, the lock was lost
       during the write, and the state may have been stored. Otherwise nothing was written.
   BodyStalled:
     problems: [body-stalled]
-    description: The upload paused for longer than `limits.body_stall_ms`, or was too slow as a whole.
-  TooLarge: {problems: [too-large, document-too-large], description: A body or a document is beyond its limits.}
+    description: The upload paused for longer than `limits.body_stall_ms`, or was too slow overall.
+  TooLarge: {problems: [too-large, document-too-large], description: A body or a document exceeds its limits.}
   TooLong:
     problems: [key-too-long]
     description: The key is longer than 1,024 bytes, or the request line is longer than `limits.head_bytes`.
   MediaType: {problems: [media-type], description: The route does not support the media type of the body.}
   Busy:
     problems: [busy, rate-limited]
-    description: The node is too busy, or the bucket or the access token has reached its limit. Nothing was begun.
+    description: The node is too busy, or the bucket or the access token has reached its rate limit. The request was not started.
   HeadTooLarge:
     problems: [head-too-large, too-much-metadata]
     description: >-
@@ -107,24 +107,24 @@ errors:
   UnavailableRead:
     problems: [quorum-unavailable, context-not-reached, not-ready, bucket-lost]
     description: >-
-      Not enough of the key's owners can be reached, or no reachable owner has the write in the context, or this node is
+      Not enough replicas are reachable, or no reachable replica has the write in the context, or this node is
       not ready.
   UnavailableListing:
     problems: [quorum-unavailable, index-building, not-ready, bucket-lost]
-    description: Not enough owners can be reached or have finished the index, or this node is not ready.
+    description: Not enough replicas are reachable or have finished building the index, or this node is not ready.
   UnavailableWatch:
     problems: [not-ready, bucket-lost]
-    description: This node is not ready, or the bucket has lost keys and waits for an operator.
+    description: This node is not ready, or the bucket has lost keys and needs operator action.
   UnavailableWrite:
     problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten, bucket-lost]
     description: >-
-      Not enough of the key's owners can be reached, or this node is not ready. `outcome` says whether the write may
+      Not enough replicas are reachable, or this node is not ready. `outcome` says whether the write may
       have been applied.
     example:
       type: urn:rondo:problem:quorum-unavailable
-      title: Not enough of the key's owners can be reached
+      title: Not enough replicas are reachable
       status: 503
-      detail: 1 of the 2 owners needed has answered, the others cannot be reached
+      detail: '1 of 2 required replicas responded: the others cannot be reached'
       request_id: 5bd1a3f20c1de7aa
       required: 2
       acked: 1
@@ -133,19 +133,19 @@ errors:
       outcome: unknown
   NotStored:
     problems: [not-ready, not-stored, quorum-unavailable]
-    description: Too few nodes answer, the change could not be stored, or this node is not ready.
+    description: Too few nodes respond, the change could not be stored, or this node is not ready.
   NotReady: {problems: [not-ready], description: 'The node is starting, joining, draining or leaving.'}
   TimedOut:
     problems: [timed-out]
-    description: The deadline passed. For a write, `outcome` says whether it may have been applied.
+    description: The request timed out. For a write, `outcome` says whether it may have been applied.
   LowDisk:
     problems: [low-disk]
-    description: A replica's disk is nearly full, and the write cannot do without it. Reads still work.
+    description: A replica's disk is nearly full, and the write needs that replica. Reads still work.
   PatchRefused:
     problems: [siblings, not-json, context-too-old, patch-failed, out-of-bounds]
     description: >-
-      The key has several versions, or its value does not fit the patch. With `patch-failed`, a `test` of a JSON Patch
-      has failed, or one of its paths does not exist or has no number. With `out-of-bounds`, the sum of a `rondo-add` would be
+      The key has multiple versions, or the patch cannot be applied. With `patch-failed`, a `test` of a JSON Patch
+      failed, or one of its paths does not exist or is not a number. With `out-of-bounds`, the sum of a `rondo-add` would be
       below its `min` or above its `max`. Nothing was written.
     headers: {ETag: $ETagSometimes, Rondo-Context: $ContextSometimes, Rondo-Siblings: $Siblings,
       Rondo-Acks: {schema: {type: string}}, Rondo-Quorum: {schema: {enum: [strict, sloppy]}}}
@@ -153,7 +153,7 @@ errors:
 schemas:
   Problem:
     properties:
-      scope: {type: string, description: The scope that the access token lacks.}
+      scope: {type: string, description: The scope that the access token is missing.}
       progress: {type: integer, minimum: 0, maximum: 99, description: The percentage of the index that is built.}
       errors:
         description: Every invalid field of the bucket properties.
@@ -165,15 +165,15 @@ schemas:
           properties: {field: {type: string}, value: {type: string}, allowed: {type: string}}
           additionalProperties: false
       etag:
-        description: The current ETag, if a condition does not hold; `null` if the key has no value.
+        description: The current ETag, if a condition was not met; `null` if the key has no value.
         oneOf: [$ETag, {type: 'null'}]
       context: $Context
       siblings: {type: array, minItems: 2, items: $Sibling}
       ID:
         type: string
         description: >-
-          The lock that another client has on a state of Terraform. The following members are also as that client has
-          sent them.
+          The ID of the lock that another client holds on a Terraform state. The following members are also returned as
+          that client sent them.
       Operation: {type: string}
       Info: {type: string}
       Who: {type: string}

@@ -44,7 +44,7 @@ operations:
         schema: {type: string, maxLength: 1024, pattern: '^[^/]*$'}
       - name: eq
         in: query
-        description: The value of a leading field of the index. Repeat it for each further one.
+        description: The value of a leading field of the index. Repeat it for each further field.
         schema: {type: array, maxItems: 3, items: {type: string}}
       - name: gt
         in: query
@@ -80,7 +80,7 @@ operations:
         schema: {enum: ['true', 'false']}
       - name: watch
         in: query
-        description: Adds the id from which a watch goes on without a hole.
+        description: Adds the id from which a watch can continue without a gap.
         schema: {enum: ['true', 'false']}
       - name: values
         in: query
@@ -108,7 +108,7 @@ operations:
         headers:
           Rondo-Quorum: $Quorum
           Rondo-Acks: $AcksOfGroup
-          Rondo-Watch-Id: {description: With `watch=true`; the id from which a watch goes on., schema: {type: string}}
+          Rondo-Watch-Id: {description: With `watch=true`; the id from which a watch can continue., schema: {type: string}}
           Rondo-Skipped:
             description: With `index`; how many keys exceed a limit of it, counted up to 100. Absent if none does.
             schema: {type: integer, minimum: 1}
@@ -182,7 +182,7 @@ operations:
         schema: {enum: ['true', 'false']}
       - name: Prefer
         in: header
-        description: 'JSON with a line end comes as `value` and `base64`. With `readable` it is only a `value`, with `exact` a `text`.'
+        description: 'JSON that contains a newline is returned as `value` and `base64`. With `readable` it is only a `value`, with `exact` a `text`.'
         schema: {type: string}
       - name: Last-Event-ID
         in: header

@@ -93,7 +93,7 @@ operations:
     tags: [Objects]
     summary: Adds to a number
     description: >-
-      In linearizable buckets, and in those with `conflict: merge`. The value, or its `field`, must be a whole number.
+      In linearizable buckets, and in those with `conflict: merge`. The value, or its `field`, must be an integer.
       A missing one counts as 0.
     parameters:
       - name: add
@@ -105,8 +105,8 @@ operations:
       - name: repeats
         in: query
         description: >-
-          For a repetition with the same `Idempotency-Key`: the context of a read before the first attempt. If the key
-          may have forgotten that attempt, the response is a 503 and nothing is added.
+          For a retry with the same `Idempotency-Key`: the context of a read before the first attempt. If the record
+          of that attempt may have been discarded, the response is a 503 and nothing is added.
         schema: $Context
       - $Field
       - $KeepTtl
@@ -147,7 +147,7 @@ operations:
     errors: [NotANumber, TooLarge, ConditionFailed, NameReused, UnavailableWrite, TimedOut, LowDisk]
   patchObject:
     tags: [Objects]
-    summary: Changes fields of a JSON value, or the lifetime of any value
+    summary: Changes fields of a JSON value, or the TTL of any value
     description: >-
       Without a body, the value, its content type and its metadata stay, and `Rondo-Ttl` or `ttl` is required.
     parameters: [$R, $W, $Quorum, $Timeout, $RondoR, $RondoW, $RondoQuorum, $RondoTimeout, $Ttl, $RondoTtl,
@@ -244,7 +244,7 @@ parameters:
     in: query
     description: The values of `eq` are JSON. Otherwise `42` stands for the number and the text.
     schema: {enum: ['true', 'false']}
-  KeepTtl: {name: keep_ttl, in: query, description: The lifetime counts only if the key is created., schema: {type: boolean}}
+  KeepTtl: {name: keep_ttl, in: query, description: The TTL applies only if the key is created., schema: {type: boolean}}
 
 schemas:
   JsonPatch:

@@ -28,8 +28,8 @@ errors:
   UnavailableTransaction:
     problems: [quorum-unavailable, not-ready, outcome-forgotten, bucket-lost, transactions-held]
     description: >-
-      Not enough owners of a key can be reached, or a backup holds transactions back, or this node is not ready. `outcome` says
-      whether the transaction may have happened.
+      Not enough replicas of a key are reachable, transactions are paused for a backup, or this node is not ready. `outcome` says
+      whether the transaction may have been applied.
 
 schemas:
   Transaction:

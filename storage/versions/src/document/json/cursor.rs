@@ -135,6 +135,6 @@ impl<'a> Name<'a> {
             true => serde_json::from_slice(self.0).ok().map(Cow::Owned),
             false => std::str::from_utf8(&self.0[1..self.0.len() - 1]).ok().map(Cow::Borrowed),
         };
-        text.ok_or_else(|| DocumentError::BadJson("a name has half of a surrogate pair".into()))
+        text.ok_or_else(|| DocumentError::BadJson("a name contains an unpaired surrogate".into()))
     }
 }

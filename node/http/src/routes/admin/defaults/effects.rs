@@ -63,50 +63,57 @@ impl Effects<'_> {
                 && ![ConsistencyLevel::All, ConsistencyLevel::EachQuorum].contains(&w);
         warn(
             reads_miss && (is_spread || self.places.is_empty()),
-            "A read can miss writes of another region or zone until they have crossed the link. Writes of one key on both \
-             sides can become siblings. Give each client the endpoints of one side only.",
+            "A read can miss writes from another region or zone until they have been replicated. Writes to the same \
+             key on both sides can become siblings. Give each client the endpoints of one side only.",
         );
-        warn(is_local && is_spread, "If a region is lost, so are its writes that have not crossed the link.");
         warn(
             is_local && is_spread,
-            "A conditional write still needs most copies of all regions, unless its bucket has conditions=regional.",
+            "If a region is lost, any writes that it has not yet replicated to another region are lost too.",
+        );
+        warn(
+            is_local && is_spread,
+            "A conditional write still needs a majority of the replicas across all regions, unless its bucket has \
+             conditions=regional.",
         );
         for RegionCopies { name, copies } in after.regions.iter().filter(|it| is_spread && it.copies < LOCAL_COPIES_MIN)
         {
             let text = format!(
-                "Region {name} has only {copies} of {LOCAL_COPIES_MIN} copies, so local quorums fail there while a node is away."
+                "Region {name} has only {copies} of {LOCAL_COPIES_MIN} replicas, so local quorums fail there while a \
+                 node is down."
             );
             warn([r, w].contains(&ConsistencyLevel::LocalQuorum), &text);
         }
         warn(
             is_spread && !is_local,
-            "Writes wait for other regions, and can fail while one is cut off. With w=local-quorum they do not.",
+            "Writes wait for other regions and can fail while a region is cut off. Use w=local-quorum to avoid this.",
         );
         let votes = r.count(n).zip(w.count(n)).map(|(r, w)| r + w);
         warn(
             votes.is_some_and(|votes| votes <= n.get()),
-            "R + W is not above N, so a read can miss an acknowledged write.",
+            "R + W is not greater than N, so a read can miss an acknowledged write.",
         );
         let text = format!(
-            "A client that sends R and W as numbers reads its writes only if they add up to more than {}.",
+            "A client that sends numeric R and W values is sure to read its own writes only if they add up to more \
+             than {}.",
             n.get()
         );
         warn(n > self.before.n, &text);
         let text = format!(
-            "A new linearizable bucket gets n={}, and needs most of these copies for every request. With two equal regions, it stops \
-             during a cut. Give it a smaller n to keep it in the first region.",
+            "A new linearizable bucket gets n={} and needs a majority of those replicas for every request. With two \
+             equal regions, it is unavailable while they are cut off from each other. Give it a smaller n to keep \
+             it in the first region.",
             n.get()
         );
         warn(is_spread && n != self.before.n, &text);
-        let text = format!("The cluster has room for only {} of the {} copies.", self.owners(after), n.get());
+        let text = format!("The cluster has room for only {} of the {} replicas.", self.owners(after), n.get());
         warn(self.owners(after) < n.get(), &text);
         warnings
     }
 
     fn of_strictness(&self) -> Option<String> {
         let effect = match (self.before.is_strict(), self.after.bucket().is_strict()) {
-            (false, true) => "become strict: requests that get a Rondo-Warning now will get a 400",
-            (true, false) => "are no longer strict: likely mistakes are carried out, with a Rondo-Warning",
+            (false, true) => "become strict: requests that currently get a Rondo-Warning will get a 400",
+            (true, false) => "are no longer strict: requests with likely mistakes are accepted, with a Rondo-Warning",
             _ => return None,
         };
         Some(format!("Buckets that follow the default {effect}."))
@@ -115,7 +122,7 @@ impl Effects<'_> {
     fn of_fewer_copies(&self, before: &Copies, after: &Copies) -> Option<String> {
         let (now, then) = (self.owners(before), self.owners(after));
         (then < now)
-            .then(|| format!("Buckets with the default N keep {then} of their {now} copies. The others are removed."))
+            .then(|| format!("Buckets with the default N keep {then} of their {now} replicas. The others are removed."))
     }
 }
 
@@ -123,7 +130,7 @@ impl Effects<'_> {
 fn of_fewer_regions(AffectedBucket { name, before, after, .. }: &AffectedBucket) -> Option<String> {
     let left = before.regions.iter().map(|region| region.name.as_str()).filter(|region| copies_in(after, region) == 0);
     let left = Vec::from_iter(left).join(", ");
-    (!left.is_empty()).then(|| format!("Bucket {name} keeps n={}, so it loses its copies in {left}.", after.n))
+    (!left.is_empty()).then(|| format!("Bucket {name} keeps n={}, so it loses its replicas in {left}.", after.n))
 }
 
 fn note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
@@ -134,10 +141,10 @@ fn note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
     Some(match (bucket.state.has_own_n, bucket.state.has_own_levels) {
         _ if bucket.is_linearizable() => format!("is linearizable: its N cannot change{place}"),
         (true, true) => {
-            format!("has its own N, R and W{place}. To follow: rondo bucket set {name} n=null r=null w=null")
+            format!("has its own N, R and W{place}. To use the defaults: rondo bucket set {name} n=null r=null w=null")
         }
-        (true, false) => format!("has its own N{place}. To follow: rondo bucket set {name} n=null"),
-        (false, true) => format!("has its own R and W. To follow: rondo bucket set {name} r=null w=null"),
+        (true, false) => format!("has its own N{place}. To use the default: rondo bucket set {name} n=null"),
+        (false, true) => format!("has its own R and W. To use the defaults: rondo bucket set {name} r=null w=null"),
         (false, false) => return None,
     })
 }

@@ -43,11 +43,7 @@ impl ExpiredPuts {
     ) -> Result<Reply, Problem> {
         // Nothing is written whatever the fields are, and the answer could not tell whether their condition holds.
         if let Some(test) = asked.document.if_fields.first() {
-            return Err(Problem::parameter(
-                "if_fields",
-                test.pointer(),
-                "if_fields with an expires that has not passed",
-            ));
+            return Err(Problem::parameter("if_fields", test.pointer(), "if_fields only if expires is in the future"));
         }
         // In a linearizable bucket, a context is a condition too.
         let names_version = asked.bucket.is_linearizable() && asked.context.is_some();
@@ -62,7 +58,9 @@ impl ExpiredPuts {
                 let detail = match problem.header_text(&ETAG) {
                     None if may_create => return Ok(Reply::default()),
                     None => "the time in expires has passed, and the key has no value",
-                    Some(_) => "the time in expires has passed, so the key keeps its value; a delete removes it",
+                    Some(_) => {
+                        "the time in expires has passed, so the key keeps its current value; use a delete to remove it"
+                    }
                 };
                 Err(problem.with_detail(detail).naming("expires", ""))
             }

@@ -72,7 +72,7 @@ fn group(search: Option<&Search>, query: &Query<'_>) -> Result<Option<String>, P
         (Some(false), true) => r#"only with an index whose fields begin with "group"; this one spans the bucket"#,
         (None, true) => "only together with index; prefix=GROUP/ lists the keys of a group",
         (Some(true), false) => {
-            let detail = "group is missing: this index finds the keys of one group, as in group=room42";
+            let detail = "group is missing: this index searches within one group, such as group=room42";
             return Err(Problem::new(Kind::BadParameter, detail).naming("group", "").allowing("a group"));
         }
     };

@@ -19,7 +19,7 @@ pub(super) fn read(bucket: &Bucket, query: &Query<'_>) -> Result<Option<Search>,
     refuse(
         query,
         &["after", "end", "delimiter"],
-        "not together with index, which takes eq, gt, lt, prefix and cursor",
+        "not together with index, which accepts eq, gt, lt, prefix and cursor",
     )?;
     if query.has("skipped") {
         refuse(query, &["eq"], "not together with skipped")?;
@@ -31,7 +31,7 @@ pub(super) fn read(bucket: &Bucket, query: &Query<'_>) -> Result<Option<Search>,
         return Err(Problem::parameter("eq", extra, format!("one for each leading field of {}", in_words(&fields))));
     }
     if equal.len() == count {
-        refuse(query, &RANGE, &format!("only if a field of {} is left without eq", in_words(&fields)))?;
+        refuse(query, &RANGE, &format!("only if at least one field of {} has no eq", in_words(&fields)))?;
     }
     let equal: Vec<_> =
         equal.into_iter().map(|value| meanings(&fields, query, "eq", value)).collect::<Result<_, _>>()?;
@@ -71,7 +71,7 @@ fn literals(query: &Query<'_>, name: &str, value: &str) -> Result<Vec<Literal>, 
     let literal = Literal::of_json(value);
     if query.has("typed") {
         let allowed = format!(
-            "with typed=true, a JSON number, true, false, null, or a text in quotes of up to {TERM_BYTES_MAX} bytes"
+            "with typed=true, a JSON number, true, false, null, or a quoted string of up to {TERM_BYTES_MAX} bytes"
         );
         return literal.map(|only| vec![only]).ok_or_else(|| Problem::parameter(name, value, allowed));
     }
@@ -90,7 +90,7 @@ fn too_long(name: &str, value: &str) -> Problem {
 
 fn no_such_index(bucket: &Bucket, name: &str) -> Problem {
     let names = Vec::from_iter(bucket.indexes.keys().map(String::as_str)).join(", ");
-    let none = "an index in the bucket's property indexes, which has none";
+    let none = "an index from the bucket's indexes property, which is empty";
     Problem::parameter("index", name, if names.is_empty() { none } else { &names })
 }
 

@@ -25,10 +25,12 @@ pub(super) fn problem(state: &HttpState, lines: &[CheckedLine], failed: Transact
         (Cause::TooLarge, _) => too_large(format!("{VALUE_BYTES_MAX} bytes of values and patches")),
         (Cause::ReadsTooLarge, _) => too_large(format!("{READ_BYTES_MAX} bytes of values to read; read fewer keys")),
         (Cause::DuplicateKey, _) => bad("another line has the same key; each key may appear once"),
-        (Cause::MixedReads, _) => bad("if one line is a get, all must be; read first, and then write with if_match"),
+        (Cause::MixedReads, _) => {
+            bad("a transaction cannot mix get with other operations; read first, then write with if_match")
+        }
         (Cause::TooEarly, _) => too_early(),
         (Cause::OverBudget, _) => budget::exhausted(),
-        (Cause::Contended, _) => Problem::new(Kind::TimedOut, "other transactions had its keys for too long"),
+        (Cause::Contended, _) => Problem::new(Kind::TimedOut, "other transactions held its keys for too long"),
     };
     let problem = problem.outcome(outcome);
     match index.zip(line) {
@@ -42,7 +44,7 @@ fn of_key(state: &HttpState, line: &CheckedLine, failure: Failure, outcome: Outc
         matches!(failure, Failure::Unavailable { .. } | Failure::TimedOut { .. } | Failure::OutcomeForgotten);
     if outcome == Outcome::Unknown && !can_be_open {
         // The problem of a single request would say that nothing was written.
-        return Problem::new(Kind::Unavailable, "the owners have not confirmed the commit, but may have stored it");
+        return Problem::new(Kind::Unavailable, "the replicas have not confirmed the commit, but may have stored it");
     }
     let kind = if line.kind == LineKind::Get { RequestKind::Read } else { RequestKind::Write };
     let problem = objects::failed(state, registers::refusal(failure), &line.asked, kind);
@@ -63,7 +65,8 @@ pub(super) fn too_early() -> Problem {
 }
 
 pub(super) fn held() -> Problem {
-    let detail = "a backup holds transactions back until it has copied the cluster; nothing was begun";
+    let detail =
+        "transactions are paused until a running backup has copied the cluster; the transaction was not started";
     Problem::new(Kind::TransactionsHeld, detail).outcome(Outcome::NotApplied)
 }
 

@@ -81,7 +81,7 @@ impl CheckedLine {
         let name = line::name(&parsed);
         let checked = match parsed {
             Ok(Some(line)) => Self::check(state, shared, &line).await,
-            Ok(None) => Err(Problem::new(Kind::BadRequest, "a transaction has no line with `end`")),
+            Ok(None) => Err(Problem::new(Kind::BadRequest, "a transaction cannot contain an `end` line")),
             Err(error) => Err(error.into()),
         };
         checked.map_err(|problem| in_line(problem, index, name))
