@@ -49,6 +49,20 @@
 //!   node may still begin it. A node that is only late keeps the request.
 //! - **C21** A node that [cannot write](rondo_ring::View::can_write) leaves its clients' writes, conditions and the lead to the
 //!   other owners, if those make a quorum. The last of the owners that are up never declines.
+//!
+//! # Code map
+//! - Writes: `src/put.rs` lists the kinds of write and their phases. `src/put/` has a file for each side path:
+//!   forwarding, hints, sloppy and local quorums, partition moves, a failing local disk, the read before a retry, and
+//!   the second round. `src/forwarder.rs` tracks which nodes were asked, for registers too.
+//! - Reads: `src/get.rs`, with read repair in `src/get/repair.rs` and the budget for extra reads in `src/hedge.rs`.
+//! - Linearizable requests: `src/register.rs`. A read first asks a majority (`src/register/agreement.rs`). Everything
+//!   else goes to the leader (`src/register/leading.rs`), which may first need promises (`src/register/election.rs`).
+//! - Transactions: `src/transaction.rs`. Each write leaves an intent. `src/transaction/resolution.rs` decides what
+//!   another request does when it finds one.
+//! - Listings and index queries: `src/list.rs` merges and filters pages from R replicas of each partition.
+//! - Slow and distant nodes: `src/timers.rs` and `src/pace.rs` decide how long to wait, and `src/plan/leaders.rs`
+//!   decides which replica takes over.
+//! - `src/visibility.rs` tells a watch when reads show a write. `src/staleness.rs` estimates how stale reads are.
 
 pub mod answer;
 pub mod bucket;

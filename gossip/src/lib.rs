@@ -64,6 +64,13 @@
 //!   after the next decision, which leaves one topology.
 //! - **G27** A node that joins serves only once it has the catalogue of a member, however long that takes. Until then it tells its
 //!   empty one to no other node.
+//!
+//! # Code map
+//! - `src/bootstrap.rs` forms a cluster, and `src/bootstrap/join.rs` joins an existing one.
+//! - `src/gossip.rs` reports which members are up, suspect or down.
+//! - `src/consensus/decisions.rs` decides each topology from the members' reports
+//!   (`src/consensus/decisions/reports.rs`).
+//! - `src/consensus/catalogue.rs` decides each edit of a bucket or an access token.
 
 pub mod bootstrap;
 mod consensus;

@@ -68,6 +68,14 @@
 //!   those do not count until then.
 //! - **T12** From cluster version 9 on, the decision that gives up a majority of a partition's owners also records that loss,
 //!   for each N. So no node can use their successors without knowing of it.
+//!
+//! # Code map
+//! - `src/assign.rs` assigns replicas to partitions. `src/regions.rs` and `src/blocks.rs` divide them among regions.
+//! - `src/topology/advance.rs` computes the next topology. The other files in `src/topology/` choose the voters, change
+//!   N or the regions, and record the losses of a recovery.
+//! - `src/key_group.rs` keeps a group of keys in one partition.
+//! - `src/capacity.rs` computes where a new node helps, for the status and for autoscaling.
+//! - `src/cluster_version.rs` says which formats and features the members may use.
 
 mod assign;
 mod balance;

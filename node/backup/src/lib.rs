@@ -18,6 +18,10 @@
 //! - **B7** A backup from after a recovery takes the place of none from before it, unless the operator says so.
 //! - **B8** A backup of a cluster that has seen transactions says whether it may have half of one.
 //! - **B9** In such a cluster, the keys of linearizable buckets are copied from a snapshot. Transactions pause only while it is taken.
+//!
+//! # Code map
+//! `src/copy.rs` asks a node for a survey of the partitions, then fetches the rows of those that have changed.
+//! `src/writer.rs` writes the files. A node's own backup differs only in how it gets a page.
 
 mod base;
 mod catalogue;

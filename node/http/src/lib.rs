@@ -16,6 +16,17 @@
 //!
 //! Deliberately absent: queues in front of the handlers (a request above a limit gets a 429), and JSON around a single
 //! value.
+//!
+//! # Code map
+//! - `src/routes/table.rs` lists every route. `src/request/aliases.rs` translates header aliases before a handler runs.
+//! - `src/routes/kv/`: single requests and the lines of batches and transactions all parse into one `KeyRequest`
+//!   (`request.rs`), so options and conditions are checked in one place. They build the same operations
+//!   (`operation.rs`) and get the same `Reply` (`reply.rs`).
+//! - `src/routes/bulk/`: listings, watches, batches, dumps and bulk deletes. The last three have no state machine of
+//!   their own: each key takes the path of a GET or a PUT.
+//! - `src/routes/admin.rs`: membership changes.
+//! - `src/admission/`: limits on concurrent work, including batch lines and watchers that are catching up.
+//! - `ui/`: the console.
 
 mod admission;
 mod auth;

@@ -18,6 +18,12 @@
 //! - **P8** A slow link ends no connection. Time limits count from the last bytes that have moved, and grow with the delay of gossip.
 //! - **P9** Overload does not feed itself. A handshake or a control message that is late keeps its connection. A slow peer gets new
 //!   handshakes no faster than it completes them, and a node does not begin TLS on a connection that its peer has closed.
+//!
+//! # Code map
+//! - `src/client.rs` sends batches, and `src/session.rs` receives them.
+//! - Distant peers: `src/times/round_trips.rs` measures the distance, `src/further_connections.rs` keeps several
+//!   batches in flight, and `src/window.rs` shrinks them while the link is congested.
+//! - Slow peers: `src/monitor.rs` finds stalled nodes, and `src/times/pace.rs` notices when all nodes are slow.
 
 mod address;
 mod backoff;

@@ -12,6 +12,31 @@
 //! 7. `observe`: metrics, reports and health checks.
 //! 8. `service`: the entry points for the HTTP server and for other nodes.
 //! 9. `lifecycle`: the assembly of a node, its start, and joining a cluster.
+//!
+//! # Code map
+//! Paths are relative to `src/`.
+//!
+//! - Reads and writes: `request/drive.rs` coordinates, and `request/replica.rs` serves other coordinators. Both use
+//!   `request/local_store.rs`, which passes to `request/disk.rs` whatever would wait for the disk.
+//! - Linearizable requests: `request/register.rs` and `request/transaction.rs`. Every such request passes the loop in
+//!   `request/transaction/resolving.rs`. `background/intents.rs` resolves the intents that no request finds.
+//! - Listings: `request/list.rs` and `request/pages.rs`. They share `base/budget.rs` with batches and transactions.
+//! - Watches: `request/watch.rs` polls each member's log (`request/watch/log.rs`), and `request/watch/keys.rs` removes
+//!   duplicates. `request/watch/kept/reading.rs` reads the change feed, and `catalogue/gaps.rs` decides on its gaps.
+//! - Repair: `background/anti_entropy.rs`, and `background/maintenance.rs` for free space, damage and Merkle trees.
+//! - Membership: `membership/member.rs` drives gossip. A change is requested in `membership/changes.rs`, decided in
+//!   `membership/topology.rs`, installed by `membership/install.rs`, and its data is moved by
+//!   `background/transfers.rs`.
+//! - Buckets: `service/bucket_change.rs` builds the edits, `membership/catalogue.rs` stores the decisions, and
+//!   `catalogue/buckets.rs` puts them into force. Below cluster version 7, `membership/registry.rs` gossips them
+//!   instead.
+//! - Backups: in `background/backup/`, `survey.rs` lets replicas catch up, `source.rs` serves the rows, `snapshot.rs`
+//!   covers transactions, and `job.rs` runs a node's own backup.
+//! - Status: `observe/overview.rs` collects each member's report, and `observe/health.rs` gives the verdict.
+//!   `background/usage.rs` counts bucket contents on demand.
+//! - Startup: `lifecycle/start.rs` opens the data directory, `lifecycle/join.rs` finds the cluster,
+//!   `lifecycle/disk_records.rs` detects a stale disk, and `lifecycle/rebuild.rs` delays readiness until the data is
+//!   there.
 
 mod background;
 mod base;

@@ -12,6 +12,10 @@
 //!   under an older generation fails and is never written. So a write that is based on a queued write cannot commit if
 //!   that one failed.
 //! - **E7** A crash loses only the last batches: if a batch is there afterwards, so is every earlier one.
+//!
+//! # Code map
+//! `src/disk.rs` commits writes in groups. `src/disk/background.rs` flushes and compacts them into tables, and
+//! `src/disk/values.rs` keeps large values in separate tables.
 
 pub mod disk;
 pub mod memory;

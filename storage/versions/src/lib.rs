@@ -21,6 +21,13 @@
 //!   document this decides between the values of a field; an object still wins against any value.
 //!
 //! V10 to V16 are about repeated requests ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
+//!
+//! # Code map
+//! - `src/row.rs` has the rules for a client's write, `src/row/merge.rs` for a merge, `src/row/repetition.rs` for a
+//!   retry, and `src/row/register.rs` for a linearizable request. They are pure functions.
+//! - `src/document/draft.rs` applies an edit to a document.
+//! - `src/intent.rs` is what a transaction leaves in a row. `src/row/register/intents.rs` applies or removes it.
+//! - `src/index/search.rs` turns an index query into ranges, and checks each hit.
 
 mod change;
 mod condition;

@@ -11,6 +11,9 @@
 //! - **D4** The program starts again, twice.
 //!
 //! The model is `SQLite`'s anomaly testing (sqlite.org/testing.html).
+//!
+//! # Code map
+//! `src/sweep.rs` chooses the calls that fail, and `src/verdict.rs` checks what a run has left on disk.
 
 pub mod case;
 pub mod clock;

@@ -10,6 +10,10 @@
 //! pass is among the [`exclusions`].
 //!
 //! A [mutant](rondo_simulation::mutant) is a deliberate defect. The checker of the invariant that it breaks must find it.
+//!
+//! # Code map
+//! `src/run.rs` is one run, from bootstrap to the checks. `src/world.rs` keeps virtual time, `src/world/process.rs`
+//! starts and ends nodes, and `src/clients/contract.rs` drives the clients of the reference model.
 
 pub mod clients;
 pub mod exclusions;
