@@ -31,7 +31,11 @@ impl Settings {
             add_invalid(invalid, "tls_ca_file", why);
         }
         if self.tls_ca_file.is_none() && (self.peer_cert_file.is_some() || self.peer_tls_optional) {
-            add_invalid(invalid, "tls_ca_file", "TLS between nodes needs the authority of their certificates");
+            add_invalid(
+                invalid,
+                "tls_ca_file",
+                "TLS between nodes needs the CA certificate that signed the node certificates",
+            );
         }
     }
 }

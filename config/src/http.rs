@@ -56,7 +56,7 @@ impl Default for HttpLimits {
 
 /// A limit that is out of its range.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-#[error("limits.{setting} = {value}: {min} to {max} is allowed")]
+#[error("limits.{setting} = {value}: must be from {min} to {max}")]
 pub struct LimitError {
     /// Name of the limit.
     pub setting: &'static str,
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn a_bad_limit_is_named_with_what_is_allowed() {
         let bad = HttpLimits { header_fields: 101, ..HttpLimits::default() };
-        assert_eq!(bad.validate().unwrap_err().to_string(), "limits.header_fields = 101: 8 to 100 is allowed");
+        assert_eq!(bad.validate().unwrap_err().to_string(), "limits.header_fields = 101: must be from 8 to 100");
         let bad = HttpLimits { timeout_max_ms: 100, ..HttpLimits::default() };
         assert_eq!(bad.validate().unwrap_err().setting, "timeout_default_ms");
         assert!(serde_json::from_str::<HttpLimits>(r#"{"value_byte":1}"#).is_err());

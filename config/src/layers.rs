@@ -185,7 +185,7 @@ impl Layers {
     fn is_known(&mut self, path: &str, value: &str, origin: &Origin) -> bool {
         let known = self.schema.contains_key(path);
         if let Some((_, why)) = RETIRED.iter().find(|(retired, _)| *retired == path) {
-            self.notices.push(format!("{origin}: {path} has no effect any more, and can be removed: {why}"));
+            self.notices.push(format!("{origin}: {path} no longer has any effect and can be removed: {why}"));
         } else if !known && schema::is_section(&self.schema, path) {
             self.invalid(path, value, "this is a section with settings of its own".into(), origin.clone());
         } else if !known {

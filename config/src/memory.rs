@@ -30,8 +30,8 @@ pub enum MemoryError {
     TooLittle(u64),
     /// Caches and memtables would leave too little for requests, so the node would refuse them for ever.
     #[error(
-        "storage.cache_bytes, disk.recent_bytes, storage.queue_bytes and five times storage.memtable_bytes are {} MiB; \
-         this node may use {} MiB of memory, so at most {} MiB are allowed",
+        "storage.cache_bytes, disk.recent_bytes, storage.queue_bytes and five times storage.memtable_bytes add up to \
+         {} MiB; this node may use {} MiB of memory, so at most {} MiB are allowed",
         .settings >> 20, .memory >> 20, (.memory / 8 * 5) >> 20
     )]
     Settings {

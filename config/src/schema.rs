@@ -64,17 +64,17 @@ pub(crate) fn nearest(schema: &BTreeMap<String, Value>, path: &str) -> Option<St
 /// Translates what serde expected into what an operator may write.
 pub(crate) fn allowed(message: &str) -> String {
     let expected = message.rsplit_once("expected ").map_or(message, |(_, expected)| expected);
-    let whole = |max: u64| format!("a whole number from 0 to {max} is allowed");
+    let whole = |max: u64| format!("expected an integer from 0 to {max}");
     match expected {
         "u8" => whole(u8::MAX.into()),
         "u16" => whole(u16::MAX.into()),
         "u32" => whole(u32::MAX.into()),
         "u64" | "usize" => whole(i64::MAX as u64),
-        "a boolean" => "true or false is allowed".into(),
-        "a string" | "path string" => "text is needed".into(),
-        "a sequence" => "a list of texts is needed".into(),
-        text if text.contains("socket address") => "an IP address with a port is needed, such as 127.0.0.1:7700".into(),
-        text if message.contains("expected") => format!("{text} is allowed"),
+        "a boolean" => "expected true or false".into(),
+        "a string" | "path string" => "expected a string".into(),
+        "a sequence" => "expected a list of strings".into(),
+        text if text.contains("socket address") => "expected an IP address with a port, such as 127.0.0.1:7700".into(),
+        text if message.contains("expected") => format!("expected {text}"),
         text => text.into(),
     }
 }

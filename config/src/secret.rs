@@ -37,14 +37,14 @@ pub enum SecretError {
     #[error("{}: the secret file cannot be read: {source}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
     #[error(
-        "{}: other users have access to the secret file (mode {mode:04o}); allowed are 0600, and 0640 if root \
-         owns it: chmod 600 {}",
+        "{}: other users have access to the secret file (mode {mode:04o}); the mode must be 0600, or 0640 if root owns \
+         the file: chmod 600 {}",
         path.display(), path.display()
     )]
     Exposed { path: PathBuf, mode: u32 },
-    #[error("{}: the secret has {bytes} bytes, at least {} are needed", path.display(), ClusterSecret::BYTES_MIN)]
+    #[error("{}: the secret is {bytes} bytes long; the minimum is {}", path.display(), ClusterSecret::BYTES_MIN)]
     TooShort { path: PathBuf, bytes: usize },
-    #[error("{}: the secret file has {bytes} bytes, at most {} are allowed", path.display(), ClusterSecret::BYTES_MAX)]
+    #[error("{}: the secret file is {bytes} bytes long; the maximum is {}", path.display(), ClusterSecret::BYTES_MAX)]
     TooLong { path: PathBuf, bytes: u64 },
     #[error("{}: the secret is not UTF-8 text", path.display())]
     NotText { path: PathBuf },
@@ -52,7 +52,7 @@ pub enum SecretError {
     TooMany { path: PathBuf },
     #[error("{}: the secret file cannot be created: {source}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },
-    #[error("{}: the secret file cannot be replaced, and stays as it is: {source}", path.display())]
+    #[error("{}: the secret file cannot be replaced, and is unchanged: {source}", path.display())]
     Unchanged { path: PathBuf, source: io::Error },
 }
 
@@ -311,13 +311,13 @@ mod tests {
     #[test]
     fn a_bad_secret_file_is_refused_by_name() {
         let read = |text: &[u8], mode| ClusterSecret::read(file(text, mode).path()).unwrap_err().to_string();
-        assert!(read(b"   0123456789abcde   ", 0o600).contains("has 15 bytes, at least 16"));
+        assert!(read(b"   0123456789abcde   ", 0o600).contains("is 15 bytes long; the minimum is 16"));
         assert!(read(b"", 0o600).contains("has 0 bytes"));
         assert!(read(b"0123456789abcdef\nnext 0123", 0o600).contains("has 4 bytes"));
         assert!(read(b"0123456789abcdef", 0o660).contains("mode 0660"));
         assert!(read(b"0123456789abcdef", 0o604).contains("chmod 600"));
         assert!(read(&[0xff; 32], 0o600).contains("not UTF-8"));
-        assert!(read(&[b'a'; 5_000], 0o600).contains("at most 4096"));
+        assert!(read(&[b'a'; 5_000], 0o600).contains("the maximum is 4096"));
         let missing = ClusterSecret::read(Path::new("/nowhere/secret")).unwrap_err().to_string();
         assert!(missing.starts_with("/nowhere/secret: the secret file cannot be read"));
         assert!(ClusterSecret::read(Path::new("/")).unwrap_err().to_string().contains("not a file"));

@@ -74,11 +74,11 @@ impl TraceOptions {
             add_invalid(
                 invalid,
                 "traces.endpoint",
-                "http://HOST:PORT or https://HOST:PORT is allowed, also with a path",
+                "must be http://HOST:PORT or https://HOST:PORT, optionally with a path",
             );
         }
         if self.percent > 100 {
-            add_invalid(invalid, "traces.percent", "0 to 100 is allowed");
+            add_invalid(invalid, "traces.percent", "must be from 0 to 100");
         }
     }
 }
@@ -310,15 +310,15 @@ impl Settings {
         let region = self.region.iter().map(|region| ("region", region));
         for (key, value) in [("name", &self.name), ("zone", &self.zone)].into_iter().chain(region) {
             if !is_name(value) {
-                add_invalid(invalid, key, "1 to 64 of A-Z a-z 0-9 . _ - are allowed");
+                add_invalid(invalid, key, "must be 1 to 64 characters from A-Z a-z 0-9 . _ -");
             }
         }
         let is_valid = |entry: &str| entry.split_once(':').is_some_and(|(name, label)| is_name(name) && is_name(label));
         if !self.restored.iter().all(|entry| is_valid(entry)) {
-            add_invalid(invalid, "restored", "a member's name and a label are needed, such as n2:2026-05-17");
+            add_invalid(invalid, "restored", "expected a member name and a label, such as n2:2026-05-17");
         }
         if self.data_dir.as_os_str().is_empty() {
-            add_invalid(invalid, "data_dir", "a directory is needed");
+            add_invalid(invalid, "data_dir", "expected a directory");
         }
         if !LogOptions::is_level(&self.log.level) {
             add_invalid(invalid, "log.level", &format!("{} are allowed", LogOptions::LEVELS));
@@ -327,20 +327,20 @@ impl Settings {
 
     fn check_numbers(&self, invalid: &mut Vec<InvalidSetting>) {
         if !(1..=1_000).contains(&self.weight) {
-            add_invalid(invalid, "weight", "1 to 1,000 is allowed");
+            add_invalid(invalid, "weight", "must be from 1 to 1,000");
         }
         if !(1..=256).contains(&self.worker_threads) {
-            add_invalid(invalid, "worker_threads", "1 to 256 is allowed");
+            add_invalid(invalid, "worker_threads", "must be from 1 to 256");
         }
         if self.peer_timeout_min_ms > 60_000 {
-            add_invalid(invalid, "peer_timeout_min_ms", "0 to 60,000 is allowed");
+            add_invalid(invalid, "peer_timeout_min_ms", "must be from 0 to 60,000");
         }
         if self.bootstrap_expect.is_some_and(|k| !(1..=64).contains(&k)) {
-            add_invalid(invalid, "bootstrap_expect", "1 to 64 is allowed");
+            add_invalid(invalid, "bootstrap_expect", "must be from 1 to 64");
         }
         let (lowest, highest) = (ClusterVersion::LOWEST.0, ClusterVersion::HIGHEST.0);
         if !(lowest..=highest).contains(&self.upgrade.founding_version) {
-            add_invalid(invalid, "upgrade.founding_version", &format!("{lowest} to {highest} is allowed"));
+            add_invalid(invalid, "upgrade.founding_version", &format!("must be from {lowest} to {highest}"));
         }
         let lists = [
             ("seeds", &self.seeds),
@@ -380,7 +380,9 @@ impl Settings {
                 add_invalid(
                     invalid,
                     key,
-                    &format!("this node listens on every address: set {flag} to the host:port that others reach"),
+                    &format!(
+                        "this node listens on every address: set {flag} to the host:port at which others can reach it"
+                    ),
                 );
             }
         }
@@ -393,7 +395,7 @@ impl Settings {
     fn check_exposure(&self, invalid: &mut Vec<InvalidSetting>) {
         if self.on_loopback() {
             if self.requires_tokens() && self.cluster_secret_file.is_none() {
-                let why = "access tokens need cluster_secret_file, with which the first one is created";
+                let why = "access tokens need cluster_secret_file, which is used to create the first token";
                 add_invalid(invalid, "require_tokens", why);
             }
             return;
@@ -406,13 +408,13 @@ impl Settings {
             return;
         }
         if !self.client_addr.ip().is_loopback() && self.tls_cert_file.is_none() {
-            let why = "listening beyond loopback needs tls_cert_file and tls_key_file (rondo cert makes them), or \
-                       insecure = true (--insecure), which gives up TLS and access tokens";
+            let why = "listening beyond loopback needs tls_cert_file and tls_key_file (rondo cert creates them), or \
+                insecure = true (--insecure), which runs without TLS and access tokens";
             add_invalid(invalid, "client_addr", why);
         }
         if !self.peer_addr.ip().is_loopback() && self.tls_ca_file.is_none() {
-            let why = "listening beyond loopback needs tls_ca_file, so that nodes speak TLS with each other, or \
-                       insecure = true (--insecure)";
+            let why =
+                "listening beyond loopback needs tls_ca_file for TLS between nodes, or insecure = true (--insecure)";
             add_invalid(invalid, "peer_addr", why);
         }
         if self.require_tokens == Some(false) {

@@ -44,8 +44,8 @@ fn number(key: &str, text: &str) -> Option<u64> {
 /// What a message adds to the numbers that a setting allows.
 pub(crate) fn units(key: &str) -> &'static str {
     match UNITS.iter().any(|(end, _)| key.ends_with(end)) {
-        true => ", also with units, as in 1h30m",
-        false if key.contains("_bytes") => ", also with a unit, as in 64MiB or 1GB",
+        true => "; units are accepted, as in 1h30m",
+        false if key.contains("_bytes") => "; units are accepted, as in 64MiB or 1GB",
         false => "",
     }
 }

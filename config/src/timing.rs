@@ -16,8 +16,8 @@ pub(crate) fn notices(settings: &Settings) -> impl Iterator<Item = String> {
     let (forward_ms, client_ms) = (settings.coordinator.forward_patience_ms, CLIENT_PATIENCE_MIN.as_millis());
     let forwarding = (u128::from(forward_ms) > client_ms).then(|| {
         format!(
-            "coordinator.forward_patience_ms is above {client_ms}: a write that its client gives up within {forward_ms} ms \
-             can replace what the client writes next"
+            "coordinator.forward_patience_ms is above {client_ms}: a write that its client abandons within \
+             {forward_ms} ms can overwrite that client's next write"
         )
     });
     reaping.into_iter().chain(forwarding)

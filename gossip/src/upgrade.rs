@@ -243,8 +243,8 @@ pub fn refuse_join(topology: &Topology, highest: ClusterVersion) -> Option<Strin
     let version = topology.cluster_version();
     (highest < version).then(|| {
         format!(
-            "this node's release is too old: it knows cluster version {highest}, and the cluster has {version}; \
-             start it with the release of the members"
+            "this node's release is too old: it supports cluster version {highest}, and the cluster is at {version}; \
+             start it with the release that the members run"
         )
     })
 }

@@ -22,10 +22,11 @@ const ASIDE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) fn add_exports(server: &Server, metrics: &Metrics, name: &str) {
     metrics.register_total("trace_spans_lost", "Spans whose export has failed", rondo_traces::lost_total);
     metrics.register_total("log_lines_dropped", "Lines that stderr did not take", || STDERR.dropped_total());
-    let traces = Check::Export.advice(format!("{name} cannot export its traces"), "Its log says why: rondo log");
+    let traces =
+        Check::Export.advice(format!("{name} cannot export its traces"), "See the node's log for the cause: rondo log");
     server.add_check(move || rondo_traces::is_failing().then(|| traces.clone()));
-    let remedy = "Restart the program that reads its stderr. rondo log has the last lines";
-    let log = Check::Export.advice(format!("the reader of the log of {name} has stalled"), remedy);
+    let remedy = "Restart the program that reads its stderr. rondo log shows the latest lines";
+    let log = Check::Export.advice(format!("the program that reads the log of {name} has stalled"), remedy);
     server.add_check(move || STDERR.is_stalled().then(|| log.clone()));
 }
 
@@ -49,9 +50,8 @@ pub(crate) fn add_certificates(
     let first = move || {
         let clients = clients.iter().map(|port| (port.current().expires_s, "the certificate"));
         let peers = peers.iter().map(|files| files.current());
-        let peers = peers.flat_map(|of| {
-            [(of.expires_s, "the peer certificate"), (of.authority_expires_s, "the certificate authority")]
-        });
+        let peers = peers
+            .flat_map(|of| [(of.expires_s, "the peer certificate"), (of.authority_expires_s, "the CA certificate")]);
         clients.chain(peers).min()
     };
     if first().is_none() {
@@ -70,7 +70,10 @@ pub(crate) fn add_certificates(
         if logged.replace(problem.clone()) != problem {
             tracing::warn!("{problem}");
         }
-        Some(Check::Certificate.advice(problem, "Renew it, for example with rondo cert. The node needs no restart"))
+        Some(
+            Check::Certificate
+                .advice(problem, "Renew it, for example with rondo cert. The node does not need a restart"),
+        )
     });
 }
 
@@ -80,8 +83,9 @@ pub(crate) fn add_set_aside(server: &Server, name: &str, data_dir: &Path) {
     for folder in folders_set_aside(data_dir).unwrap_or_default() {
         let shown = folder.file_name().unwrap_or_default().display();
         let advice = Check::Aside.advice(
-            format!("the data directory of {name} has the folder {shown}, with the data of a member that was given up"),
-            "If that had the only copies of writes, rondo restore --disks brings them back. Then delete the folder",
+            format!("the data directory of {name} contains {shown}, which holds the data of a former member"),
+            "If it holds the only copy of any writes, recover them with rondo restore --disks. Then delete that \
+             directory",
         );
         let is_there = Arc::new(AtomicBool::new(true));
         let checked = is_there.clone();

@@ -32,7 +32,7 @@ pub(crate) fn run(mut settings: Settings) -> Result<(), Box<dyn Error>> {
         tokio::select! {
             biased;
             node = Node::start(settings, log) => node?.run(signals).await?,
-            () = signals.wait() => tracing::info!("stopped; the next start continues the migration"),
+            () = signals.wait() => tracing::info!("stopped; the migration will resume at the next start"),
         }
         Ok(())
     });
@@ -123,7 +123,7 @@ impl Node {
         };
         tokio::select! {
             ended = leaving => ended?,
-            () = signals.wait() => tracing::warn!("received a second signal: stopping at once"),
+            () = signals.wait() => tracing::warn!("received a second signal: stopping immediately"),
         }
         // This ends the worker threads and the connections that they serve, so it comes after the drain.
         drop(workers);

@@ -40,11 +40,14 @@ pub(crate) fn listen_as_the_network_needs(pod: &Pod, settings: &mut Settings) {
 pub(crate) async fn has_cluster(pod: &Pod) -> bool {
     let name = publish::state_name(pod);
     let state = pod.api.get(Kind::ConfigMap, &name).await;
-    let state = state.inspect_err(|error| tracing::warn!(%error, "only the seeds can tell whether there is a cluster"));
+    let state = state.inspect_err(|error| {
+        tracing::warn!(%error, "cannot read the state ConfigMap, so only the seeds can tell whether a cluster exists")
+    });
     let has_cluster = state.ok().flatten().is_some_and(|state| state["data"]["cluster"].is_string());
     if has_cluster {
         tracing::info!(
-            "this node joins the cluster in the ConfigMap {name}. If all its volumes are lost, uninstall and install again"
+            "this node will join the cluster recorded in the ConfigMap {name}. If all of that cluster's volumes are \
+             lost, uninstall and install again"
         );
     }
     has_cluster
@@ -95,7 +98,7 @@ impl Follower {
             }
             .await;
             if let (Err(error), false) = (&followed, was_failing) {
-                tracing::warn!(%error, "this node cannot follow its StatefulSet");
+                tracing::warn!(%error, "this node cannot track its StatefulSet");
             }
             was_failing = followed.is_err();
             *self.refusal.lock() = followed.err().filter(|error| matches!(error, KubernetesError::Forbidden { .. }));
@@ -136,8 +139,8 @@ impl Follower {
     fn check(&self) -> Option<Advice> {
         let waiting = self.waiting.lock().clone();
         waiting.or_else(|| self.stranded()).or_else(|| {
-            let problem = format!("Kubernetes refuses a request: {}", self.refusal.lock().as_ref()?);
-            Some(Check::Pods.advice(problem, "Grant that right, or repeat the helm command that has failed"))
+            let problem = format!("Kubernetes rejected a request: {}", self.refusal.lock().as_ref()?);
+            Some(Check::Pods.advice(problem, "Grant that permission, or rerun the helm command that failed"))
         })
     }
 
@@ -154,7 +157,7 @@ impl Follower {
         loop {
             let read = self.read().await;
             if let Err(error) = &read {
-                tracing::warn!(%error, "the StatefulSet counts as it was last read");
+                tracing::warn!(%error, "cannot read the StatefulSet; using its last known state");
             }
             // An uninstall deletes the pod's account too, so the pod never gets to see that its set is gone.
             let is_uninstalled = matches!(read, Err(KubernetesError::Unauthorized | KubernetesError::Forbidden { .. }));
@@ -171,10 +174,12 @@ impl Follower {
                 (Some(_), None) if asked.is_some() => {}
                 (None, _) if is_surplus && began.elapsed() < JOINED_WITHIN => {}
                 _ if is_surplus => {
-                    return tracing::error!("this node stays a member, with its data: the cluster cannot let it go");
+                    return tracing::error!(
+                        "this node remains a member and keeps its data: the cluster cannot let it leave"
+                    );
                 }
                 _ if is_uninstalled || self.may_restart(&mut reported).await => {
-                    return tracing::info!("this pod is not scaled down, so its data stays here");
+                    return tracing::info!("this pod is not being scaled down, so its data stays here");
                 }
                 _ => {}
             }
@@ -185,6 +190,9 @@ impl Follower {
     /// Returns the time of the request, unless it was refused.
     async fn request(&self, change: Change) -> Option<Instant> {
         let requested = self.service.admin().request_change(change, "the scaled-down StatefulSet".into()).await;
-        requested.inspect_err(|refused| tracing::warn!(%refused, "this node asks again")).ok().map(|()| Instant::now())
+        requested
+            .inspect_err(|refused| tracing::warn!(%refused, "the membership change was refused; this node will retry"))
+            .ok()
+            .map(|()| Instant::now())
     }
 }

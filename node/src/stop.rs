@@ -29,7 +29,8 @@ impl StopSignals {
         tokio::spawn(async move {
             while hangup.recv().await.is_some() {
                 tracing::info!(
-                    "SIGHUP changes nothing: new certificates and secrets are read anyway, settings need a restart"
+                    "SIGHUP is ignored: certificates and secrets are reloaded automatically, and settings need a \
+                     restart"
                 );
             }
         });

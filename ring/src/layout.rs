@@ -52,10 +52,10 @@ pub struct Move {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum LayoutError {
     /// Q is out of range.
-    #[error("{0} partitions: a power of two from 1 to 16,384 is allowed")]
+    #[error("{0} partitions: must be a power of two from 1 to 16,384")]
     PartitionCount(u16),
     /// N is out of range.
-    #[error("{0} replicas: 1 to 9 are allowed")]
+    #[error("{0} replicas: must be from 1 to 9")]
     ReplicationFactor(u8),
     /// There are no members, or more than are allowed.
     #[error("{0} members: 1 to 1,000 are allowed")]
@@ -67,7 +67,7 @@ pub enum LayoutError {
     #[error("the members are not in order of their ids at node {0}")]
     MemberOrder(NodeId),
     /// A weight is out of range.
-    #[error("weight {weight} of node {node}: 1 to 1,000 is allowed")]
+    #[error("weight {weight} of node {node}: must be from 1 to 1,000")]
     Weight {
         /// The node with this weight.
         node: NodeId,

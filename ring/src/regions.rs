@@ -45,13 +45,13 @@ pub struct Places(Vec<(String, u8)>);
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum PlacesError {
     /// A word has no name, or no number in range.
-    #[error("{0:?}: the name of a region and 1 to 9 places are needed, such as eu=3")]
+    #[error("{0:?}: expected a region name and 1 to 9 replicas, such as eu=3")]
     Entry(String),
     /// A region is named twice.
     #[error("the region {0} is named twice")]
     Repeated(String),
     /// There are more places than a key can have owners.
-    #[error("{0} places: a key has 9 owners at most")]
+    #[error("{0} replica slots: a key can have at most 9 replicas")]
     TooMany(usize),
 }
 

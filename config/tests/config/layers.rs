@@ -98,16 +98,16 @@ fn a_bad_value_is_named_with_its_origin_and_what_is_allowed() {
     let environment = [("RONDO_INSECURE", "maybe"), ("RONDO_BOOTSTRAP_EXPECT", "300"), ("RONDO_LOG__FORMAT", "xml")];
     let errors = given(file, &environment, &[("seeds", "a:0"), ("zone", "a b")]).errors();
     let expected = [
-        r#"rondo.toml:1: weight = "heavy": a whole number from 0 to 4294967295 is allowed"#,
+        r#"rondo.toml:1: weight = "heavy": expected an integer from 0 to 4294967295"#,
         r#"rondo.toml:2: gossip = 5: this is a section with settings of its own"#,
-        r#"rondo.toml:3: n = 10: 10 replicas: 1 to 9 are allowed"#,
-        r#"rondo.toml:4: client_addr = "localhost": an IP address with a port is needed, such as 127.0.0.1:7700"#,
-        r#"RONDO_INSECURE: insecure = "maybe": true or false is allowed"#,
-        r#"RONDO_BOOTSTRAP_EXPECT: bootstrap_expect = "300": a whole number from 0 to 255 is allowed"#,
-        r#"RONDO_LOG__FORMAT: log.format = "xml": `text` or `json` is allowed"#,
+        r#"rondo.toml:3: n = 10: 10 replicas: must be from 1 to 9"#,
+        r#"rondo.toml:4: client_addr = "localhost": expected an IP address with a port, such as 127.0.0.1:7700"#,
+        r#"RONDO_INSECURE: insecure = "maybe": expected true or false"#,
+        r#"RONDO_BOOTSTRAP_EXPECT: bootstrap_expect = "300": expected an integer from 0 to 255"#,
+        r#"RONDO_LOG__FORMAT: log.format = "xml": expected `text` or `json`"#,
     ];
     assert_eq!(errors[..7], expected);
-    assert!(errors.iter().any(|e| e == r#"--zone: zone = "a b": 1 to 64 of A-Z a-z 0-9 . _ - are allowed"#));
+    assert!(errors.iter().any(|e| e == r#"--zone: zone = "a b": must be 1 to 64 characters from A-Z a-z 0-9 . _ -"#));
     assert!(errors.iter().any(|e| e.starts_with("--seeds: seeds = [\"a:0\"]: \"a:0\" is not host:port")));
 }
 
@@ -129,10 +129,12 @@ fn values_are_held_against_each_other() {
     assert!(
         errors.iter().any(|e| e.starts_with("rondo.toml:1: peer_addr = ") && e.contains("two different addresses"))
     );
-    assert!(errors.iter().any(|e| e == "rondo.toml:5: limits.timeout_default_ms = 70000: 1 to 60000 is allowed"));
-    assert!(errors.iter().any(|e| e.contains("gossip.probe_timeout_ms = 400: heartbeat_ms / 2 to 60,000")));
+    assert!(errors.iter().any(|e| e == "rondo.toml:5: limits.timeout_default_ms = 70000: must be from 1 to 60000"));
+    assert!(
+        errors.iter().any(|e| e.contains("gossip.probe_timeout_ms = 400: must be from heartbeat_ms / 2 to 60,000"))
+    );
     let errors = given("", &[("RONDO_STORAGE__CACHE_BYTES", "1000")], &[]).errors();
-    let expected = "RONDO_STORAGE__CACHE_BYTES: storage.cache_bytes = 1000: 1048576 to 1099511627776 is allowed";
+    let expected = "RONDO_STORAGE__CACHE_BYTES: storage.cache_bytes = 1000: must be from 1048576 to 1099511627776";
     assert_eq!(errors, [expected]);
 }
 
@@ -169,7 +171,7 @@ fn a_listener_on_every_address_says_which_one_others_reach() {
     let every = [("peer_addr", "0.0.0.0:7701"), ("cluster_secret_file", "s"), ("insecure", "true")];
     let errors = given("", &[], &every).errors();
     assert_eq!(errors.len(), 1);
-    assert!(errors[0].contains("set advertise to the host:port that others reach"));
+    assert!(errors[0].contains("set advertise to the host:port at which others can reach it"));
     let mut named = every.to_vec();
     named.push(("advertise", "n1.example.net:7701"));
     let settings = given("", &[], &named).load().settings;

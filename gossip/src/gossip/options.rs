@@ -40,16 +40,16 @@ impl GossipOptions {
     /// Checks the ranges. The error names the value that is out of range, and what is allowed.
     pub fn validate(&self) -> Result<(), String> {
         if !(50..=10_000).contains(&self.heartbeat_ms) {
-            return Err(format!("heartbeat_ms = {}: 50 to 10,000 are allowed", self.heartbeat_ms));
+            return Err(format!("heartbeat_ms = {}: must be from 50 to 10,000", self.heartbeat_ms));
         }
         if self.probe_timeout_ms < self.heartbeat_ms / 2 || self.probe_timeout_ms > 60_000 {
             return Err(format!(
-                "probe_timeout_ms = {}: heartbeat_ms / 2 to 60,000 are allowed",
+                "probe_timeout_ms = {}: must be from heartbeat_ms / 2 to 60,000",
                 self.probe_timeout_ms
             ));
         }
         if !(1..=16).contains(&self.suspect_phi) {
-            return Err(format!("suspect_phi = {}: 1 to 16 are allowed", self.suspect_phi));
+            return Err(format!("suspect_phi = {}: must be from 1 to 16", self.suspect_phi));
         }
         if self.suspicion_min_ms < self.probe_timeout_ms {
             return Err(format!("suspicion_min_ms = {}: must be at least probe_timeout_ms", self.suspicion_min_ms));

@@ -51,8 +51,8 @@ impl Obstacle {
         match self {
             Self::Down(id) => format!("{} is down", name(id)),
             Self::Earlier(id) => format!("{} runs an earlier release", name(id)),
-            Self::Silent(id) => format!("{} has not said which release it runs", name(id)),
-            Self::Moving => "partitions move".into(),
+            Self::Silent(id) => format!("{} has not reported which release it runs", name(id)),
+            Self::Moving => "partitions are moving".into(),
         }
     }
 }

@@ -19,7 +19,7 @@ pub enum KubernetesError {
     #[error("the token or the namespace of the service account is invalid: {0}")]
     Request(#[from] hyper::http::Error),
     /// The API server refused the connection, has a certificate of another cluster, or did not answer in time.
-    #[error("no answer from the API server at {host}, port {port}: {source}")]
+    #[error("no response from the API server at {host}, port {port}: {source}")]
     Unreachable {
         /// The IP address or host name.
         host: String,
@@ -47,7 +47,7 @@ pub enum KubernetesError {
         message: String,
     },
     /// The API server answered with another status.
-    #[error("the API server answered with status {status}: {message}")]
+    #[error("the API server responded with status {status}: {message}")]
     Status {
         /// The HTTP status.
         status: u16,
@@ -56,8 +56,8 @@ pub enum KubernetesError {
     },
     /// Kubernetes refuses to expand a volume.
     #[error(
-        "cannot expand the claim {claim} ({message}); to change the size of new volumes only, \
-         delete the StatefulSet with --cascade=orphan, and repeat the command"
+        "cannot expand the claim {claim} ({message}); to change the size of new volumes only, delete the StatefulSet \
+         with --cascade=orphan, and rerun the command"
     )]
     NotExpandable {
         /// The name of the PersistentVolumeClaim.
@@ -66,7 +66,7 @@ pub enum KubernetesError {
         message: String,
     },
     /// The answer is not the object that was asked for.
-    #[error("the API server's answer is not the object that was asked for: {0}")]
+    #[error("the API server did not return the requested object: {0}")]
     Invalid(#[from] serde_json::Error),
 }
 

@@ -83,8 +83,8 @@ impl Scaling {
             names.join(", ")
         );
         let then = match self.may_leave(highest) {
-            true => "Once they are up, scale down again: they then hand over their data".into(),
-            false => format!("Each key needs {} owners", self.owners),
+            true => "Once they are up, scale down again, and they will hand over their data".into(),
+            false => format!("Each key needs {} replicas", self.owners),
         };
         let replicas = self.set.replicas_with(highest);
         Some((problem, format!("Run `kubectl scale -n {namespace} statefulset/{set} --replicas={replicas}`. {then}")))

@@ -228,7 +228,7 @@ impl Channel {
                         (ReplicaError::Lost, CloseReason::Broken)
                     }
                     Err(error) => {
-                        tracing::warn!(peer = %self.node, lane = %self.class, "invalid answer to a batch: {error}");
+                        tracing::warn!(peer = %self.node, lane = %self.class, "invalid response to a batch: {error}");
                         (ReplicaError::Lost, CloseReason::Broken)
                     }
                 }

@@ -40,10 +40,10 @@ pub enum PeerError {
     #[error(transparent)]
     Tls(#[from] TlsFailure),
     /// The handshake was not completed in time. Nothing was sent.
-    #[error("the handshake was not completed in time")]
+    #[error("the handshake timed out")]
     HandshakeTimedOut,
     /// The message was sent, and no answer came in time. The peer may have acted on it.
-    #[error("no answer in time")]
+    #[error("no response in time")]
     TimedOut,
     /// The connection was closed before the request was sent. Nothing was sent.
     #[error("the connection was closed before the request was sent")]
@@ -55,7 +55,7 @@ pub enum PeerError {
     #[error("a peer message is longer than {0} bytes")]
     TooLarge(usize),
     /// The peer answered with this HTTP status. It did not act on the message.
-    #[error("the peer answered with status {0}")]
+    #[error("the peer responded with status {0}")]
     Status(u16),
 }
 

@@ -59,7 +59,7 @@ impl fmt::Display for Cause {
             Self::NotMember => "one of the two nodes is in no cluster yet; only control messages are allowed",
             Self::Secret => "the two nodes have different cluster secrets",
             Self::Malformed => "the message is not a handshake of this protocol",
-            Self::Tls => "one of the two nodes does not speak TLS, or its certificate is of another authority",
+            Self::Tls => "one of the two nodes does not use TLS, or its certificate is from another CA",
         })
     }
 }

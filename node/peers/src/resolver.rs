@@ -64,7 +64,7 @@ impl HostName {
         let slow = self.lookup.as_ref().filter(|lookup| now.saturating_duration_since(lookup.began) >= SLOW);
         match (&self.failure, slow) {
             (Some(error), _) => Some(error.to_string()),
-            (None, Some(lookup)) => Some(format!("no answer for {} s", now.duration_since(lookup.began).as_secs())),
+            (None, Some(lookup)) => Some(format!("no response for {} s", now.duration_since(lookup.began).as_secs())),
             (None, None) => None,
         }
     }
@@ -115,7 +115,7 @@ impl Resolver {
         let mut lookup = self.begin(address)?;
         let found = match lookup.answer.wait_for(Option::is_some).await {
             Ok(found) => found.clone().expect("invariant: the wait ends with an answer"),
-            Err(_) => Err(Arc::new(io::Error::other("the lookup ended without an answer"))),
+            Err(_) => Err(Arc::new(io::Error::other("the lookup ended without a result"))),
         };
         found.map_err(|source| PeerError::Resolve { address: address.into(), source })
     }

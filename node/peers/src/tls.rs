@@ -35,7 +35,7 @@ pub struct PeerTls {
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TlsFailure {
     /// The other node's answer is not TLS.
-    #[error("the other node does not speak TLS")]
+    #[error("the other node does not use TLS")]
     Plain,
     /// This node does not accept the other one's certificate.
     #[error("the certificate of the other node is not accepted: {0}")]

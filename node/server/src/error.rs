@@ -29,16 +29,16 @@ pub enum ServerError {
     Certificate(#[from] rondo_tls::TlsError),
     /// Every node that answered refused this one: the data directory belongs to another cluster, the secret differs, or
     /// they cannot speak TLS.
-    #[error("{0}; nothing was written, and no node of its own cluster answered")]
+    #[error("{0}; nothing was written, and no node of its own cluster responded")]
     Refused(#[from] JoinRefusal),
     /// This node was removed from its cluster while it was away, and could not restart as a new one.
     #[error("this node was removed from its cluster; the restart as a new node failed: {0}; start it again")]
     Removed(std::io::Error),
     /// Two processes have the same node id. The one that started last continues, the other one ends.
     #[error(
-        "another process, at {address}, runs as this node since its start {start}; this process is older and must end. \
-         Two nodes must never share a data directory, a copy of it, or a name. If that process has ended, this directory \
-         is an old copy: start the node again"
+        "another process, at {address}, has been running as this node since start {start}; this process is older and \
+         must exit. Two nodes must never share a data directory, a copy of it, or a name. If that process has exited, \
+         this directory is an old copy: start the node again"
     )]
     Succeeded {
         /// Address of the other process.
@@ -47,7 +47,7 @@ pub enum ServerError {
         start: u64,
     },
     /// The data directory is a copy of that of a member, or seems to be one.
-    #[error("{0}. To make copies a cluster of their own, run `rondo fork NAME DIR` on each")]
+    #[error("{0}. To turn copies into a separate cluster, run `rondo fork NAME DIR` on each")]
     Copy(String),
     /// The system refused a thread, a signal or a file.
     #[error("cannot start: {0}")]

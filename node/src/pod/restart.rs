@@ -46,7 +46,7 @@ impl Follower {
             return true;
         }
         if self.pod.is_out_of_time().await.unwrap_or(false) {
-            tracing::error!("the grace period is over, so this node stops although {reason}");
+            tracing::error!("the grace period is over, so this node is stopping although {reason}");
             return true;
         }
         let advice = self.waiting_advice(&namespace, &reason);
@@ -62,7 +62,8 @@ impl Follower {
     fn waiting_advice(&self, namespace: &str, reason: &str) -> Advice {
         let name = format!("{}-{}", self.pod.set, self.pod.ordinal);
         let remedy = format!(
-            "It stops once that is resolved. To stop it now and let requests fail: kubectl delete pod -n {namespace} {name} --now"
+            "It will stop once that is resolved. To stop it now and let requests fail: kubectl delete pod -n \
+             {namespace} {name} --now"
         );
         Check::Stopping.advice(format!("{name} is waiting to stop: {reason}"), remedy)
     }

@@ -20,14 +20,14 @@ pub fn read_authority(file: &Path, key_file: &Path) -> Result<(Certificate, KeyP
     let fitting = all.iter().filter_map(|fields| Some((fields, key_of(fields, &key)?)));
     let (fields, key) = fitting
         .max_by_key(|(fields, _)| fields.expires_s)
-        .ok_or_else(|| refused(&format!("does not fit the key in {}", key_file.display())))?;
+        .ok_or_else(|| refused(&format!("does not match the key in {}", key_file.display())))?;
     if !is_authority(fields) {
-        return Err(refused("this certificate may not sign others: it lacks basicConstraints=CA:TRUE"));
+        return Err(refused("this certificate cannot sign others: it lacks basicConstraints=CA:TRUE"));
     }
     if fields.expires_s < UnixTime::now().as_secs() as i64 {
-        return Err(refused("the authority has expired; make a new one in another folder"));
+        return Err(refused("the CA has expired; create a new one in another directory"));
     }
-    let unusual = || refused("Rondo cannot repeat the name of this authority; sign with the program that made it");
+    let unusual = || refused("Rondo cannot reproduce the name of this CA; sign with the program that created it");
     let mut params = CertificateParams::default();
     params.distinguished_name = name(&fields.subject).ok_or_else(unusual)?;
     if let Some(id) = fields.extension(&KEY_IDENTIFIER).and_then(|id| parse_der(&id, |id| id.read_bytes()).ok()) {

@@ -32,7 +32,7 @@ impl Fields {
     /// Splits certificates that were read from this file.
     pub(crate) fn of(file: &Path, certificates: &[impl AsRef<[u8]>]) -> Result<Vec<Self>, TlsError> {
         let all: ASN1Result<_> = certificates.iter().map(|der| Self::parse(der.as_ref())).collect();
-        all.map_err(|_| TlsError::new(file, "a certificate is damaged, or not in the format X.509"))
+        all.map_err(|_| TlsError::new(file, "a certificate is damaged, or not in X.509 format"))
     }
 
     fn parse(der: &[u8]) -> ASN1Result<Self> {

@@ -84,7 +84,7 @@ impl<T: Send + Sync + 'static> Followed<T> {
                 true
             }
             Err(error) => {
-                tracing::warn!(%error, "the new {} cannot be used, the previous one stays", self.what);
+                tracing::warn!(%error, "the new {} cannot be used; keeping the previous one", self.what);
                 false
             }
         }

@@ -59,11 +59,11 @@ impl PeerCertificates {
             // rustls has several variants for this, which list algorithms as bytes.
             let error = match error.to_string() {
                 text if text.contains("UnsupportedSignatureAlgorithm") => {
-                    format!("its kind of signature is not supported: {}", pem::SUPPORTED)
+                    format!("its signature algorithm is not supported: {}", pem::SUPPORTED)
                 }
                 text => text,
             };
-            TlsError::new(certificate, format!("not valid for the authority in {}: {error}", authorities.display()))
+            TlsError::new(certificate, format!("not valid for the CA in {}: {error}", authorities.display()))
         })?;
         let unfit = |error| pem::unfit(certificate, error);
         let trusted = Fields::of(authorities, &pem::chain(authorities)?).unwrap_or_default();
@@ -186,9 +186,9 @@ mod tests {
         };
         assert!(for_peers(&certificate, &key, &authority).is_ok());
         let unfit = why(&certificate, &other_key, &authority);
-        assert!(unfit.contains("n1.pem: does not fit the key"), "{unfit}");
+        assert!(unfit.contains("n1.pem: does not match the key"), "{unfit}");
         let foreign = why(&certificate, &key, &other_authority);
-        assert!(foreign.contains("n1.pem: not valid for the authority in"), "{foreign}");
+        assert!(foreign.contains("n1.pem: not valid for the CA in"), "{foreign}");
         assert!(foreign.contains("n2-ca.pem"), "{foreign}");
         let no_authority = why(&certificate, &key, &key);
         assert!(no_authority.contains("n1-key.pem: there is no certificate"), "{no_authority}");

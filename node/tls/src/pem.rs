@@ -17,8 +17,8 @@ pub(crate) fn own_chain(file: &Path) -> Result<(Vec<CertificateDer<'static>>, Ve
     let chain = chain(file)?;
     let fields = Fields::of(file, &chain)?;
     if fields[0].is_version_1 {
-        let why = "this certificate has X.509 version 1, and version 3 is needed: sign it with a subjectAltName \
-                   (openssl x509 -extfile)";
+        let why = "this certificate is X.509 version 1, but version 3 is required: sign it with a subjectAltName \
+            (openssl x509 -extfile)";
         return Err(TlsError::new(file, why));
     }
     Ok((chain, fields))
@@ -61,6 +61,6 @@ fn read(file: &Path) -> Result<String, TlsError> {
 /// The error of a certificate that was combined with a key.
 pub(crate) fn unfit(certificate: &Path, error: rustls::Error) -> TlsError {
     let what =
-        if matches!(error, rustls::Error::InconsistentKeys(_)) { "does not fit the key" } else { "cannot be used" };
+        if matches!(error, rustls::Error::InconsistentKeys(_)) { "does not match the key" } else { "cannot be used" };
     TlsError::new(certificate, format!("{what}: {error}"))
 }

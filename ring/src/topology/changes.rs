@@ -77,10 +77,10 @@ pub enum ChangeRefused {
     #[error("node {0} is not a member: `rondo status` lists the members")]
     NotAMember(NodeId),
     /// A node cannot join twice.
-    #[error("node {0} is a member already")]
+    #[error("node {0} is already a member")]
     Member(NodeId),
     /// The member was declared lost.
-    #[error("node {0} was declared lost, with its data: it can only join again, as a new member")]
+    #[error("node {0} was declared lost, along with its data: it can rejoin only as a new member")]
     Lost(NodeId),
     /// Another member has this name.
     #[error("the name {0:?} belongs to a member: choose another one, or replace that member once it is down")]
@@ -90,7 +90,7 @@ pub enum ChangeRefused {
     NameLength(usize),
     /// Too few members would hold the data.
     #[error(
-        "{remain} {} would remain, but a bucket has {n} owners: replace the member, or add another one first",
+        "{remain} {} would remain, but a bucket has {n} replicas: replace the member, or add another one first",
         if *remain == 1 { "member" } else { "members" }
     )]
     TooFewMembers {
@@ -102,8 +102,8 @@ pub enum ChangeRefused {
     /// Most owners of a partition would be lost. They may have writes that no other owner has. If they are only cut off, they
     /// go on with a quorum of their own.
     #[error(
-        "buckets with n={n} would lose most copies of some partitions ({partitions}): start {name} with its data, or make sure that \
-         all lost nodes are off and confirm the loss with `rondo recover --lost {name}`"
+        "buckets with n={n} would lose a majority of the replicas of some partitions ({partitions}): start {name} with \
+         its data, or make sure that all lost nodes are stopped and confirm the loss with `rondo recover --lost {name}`"
     )]
     Majority {
         /// The name of the member to give up.
@@ -114,7 +114,7 @@ pub enum ChangeRefused {
         partitions: usize,
     },
     /// Too many requests wait.
-    #[error("{0} changes wait at this node already: request this one once they are carried out")]
+    #[error("{0} changes are already queued on this node: retry once they have been applied")]
     TooMany(usize),
     /// No survivor of a recovery was named.
     #[error("no survivor would remain: at least one member must have its data")]

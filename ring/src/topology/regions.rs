@@ -11,10 +11,10 @@ use crate::regions::{FAULT_TOLERANT, Places, full_zone};
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RegionRefused {
     /// A member may not know of regions.
-    #[error("regions need cluster version 8: finish the upgrade first, as `rondo upgrade` shows")]
+    #[error("regions need cluster version 8: finish the upgrade first (see `rondo upgrade`)")]
     Version,
     /// A member may not know of so many owners.
-    #[error("more than 7 places need cluster version 9: finish the upgrade first, as `rondo upgrade` shows")]
+    #[error("more than 7 replica slots need cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
     TooManyPlaces,
     /// A new node has the name of a member in another region.
     #[error(
@@ -40,24 +40,29 @@ pub enum RegionRefused {
         set: String,
     },
     /// No region was named.
-    #[error("at least one region must have places")]
+    #[error("at least one region must have replica slots")]
     NoPlaces,
     /// A new node has a region, and the members have none.
-    #[error("the node is in region {0}, but the members are in none: name theirs first, as in `rondo regions NAME=3`")]
+    #[error(
+        "the node is in region {0}, but the members have no region: name their region first, as in `rondo regions \
+         NAME=3`"
+    )]
     Unnamed(String),
     /// A new node has no region, and the members have several.
     #[error("the cluster has the regions {0}: start the node with --region")]
     Missing(String),
     /// Several regions were named at first, and they are not the zones of the members.
-    #[error("the members have no region yet: name one for all of them, or each of their zones ({0}) as a region")]
+    #[error(
+        "the members have no region yet: name one region for all of them, or make each of their zones ({0}) a region"
+    )]
     Zones(String),
     /// Members get their first region only at rest, because it decides who copies from whom.
-    #[error("the members get a region only while nothing moves: `rondo transfers --wait` waits for that")]
+    #[error("the members can be given a region only while no data is moving: wait with `rondo transfers --wait`")]
     Moving,
     /// A region would lack members for its places.
     #[error(
-        "region {region} would have fewer members ({members}) than places ({places}): start nodes with `--region {region}` first, or \
-         give it fewer places with `rondo regions`"
+        "region {region} would have fewer members ({members}) than replica slots ({places}): start nodes with \
+         `--region {region}` first, or give it fewer slots with `rondo regions`"
     )]
     TooFewMembers {
         /// The region.
@@ -68,7 +73,10 @@ pub enum RegionRefused {
         places: u8,
     },
     /// Too many members are down for the change to be carried out.
-    #[error("{0} cannot be reached: wait for that, or if they are lost for good, use `rondo recover --lost {0}`")]
+    #[error(
+        "{0} cannot be reached: wait until they are back or, if they are permanently lost, use `rondo recover --lost \
+         {0}`"
+    )]
     Away(String),
 }
 

@@ -61,8 +61,8 @@ fn damaged_layouts_are_refused_with_the_reason() {
     let short = refusal(|v| drop(v["owners"].as_array_mut().map(Vec::pop)));
     assert_eq!(short, "the table has 23 owners instead of 24");
     assert_eq!(refusal(|v| v["epoch"] = json!(0)), "epoch 0: 1 to 2^64 − 1 are allowed");
-    assert_eq!(refusal(|v| v["partitions"] = json!(24)), "24 partitions: a power of two from 1 to 16,384 is allowed");
-    assert_eq!(refusal(|v| v["n"] = json!(10)), "10 replicas: 1 to 9 are allowed");
+    assert_eq!(refusal(|v| v["partitions"] = json!(24)), "24 partitions: must be a power of two from 1 to 16,384");
+    assert_eq!(refusal(|v| v["n"] = json!(10)), "10 replicas: must be from 1 to 9");
     assert_eq!(refusal(|v| v["members"] = json!([])), "0 members: 1 to 1,000 are allowed");
     let twice = refusal(|v| v["members"][1] = v["members"][0].clone());
     assert!(twice.ends_with("is named twice among the members"), "{twice}");

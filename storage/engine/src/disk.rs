@@ -197,7 +197,7 @@ fn check_format(dir: &Path) -> Result<(), EngineError> {
     if file.exists() {
         return Err(unopenable(
             &file,
-            &"the engine is of format 1, which must be migrated first, as a node does at its start",
+            &"the engine uses format 1 and must be migrated first, which a node does when it starts",
         ));
     }
     Ok(())

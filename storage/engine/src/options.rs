@@ -98,7 +98,7 @@ fn between(name: &str, value: u64, low: u64, high: u64) -> Result<(), EngineErro
     if (low..=high).contains(&value) {
         return Ok(());
     }
-    Err(EngineError::Unopenable(format!("engine option {name} is {value}; {low} to {high} is allowed")))
+    Err(EngineError::Unopenable(format!("engine option {name} is {value}; must be from {low} to {high}")))
 }
 
 #[cfg(test)]
@@ -114,7 +114,7 @@ mod tests {
     fn an_option_out_of_range_is_named_with_what_is_allowed() {
         let options = EngineOptions { queue_len: 0, ..EngineOptions::default() };
         let text = options.validate().unwrap_err().to_string();
-        assert!(text.contains("queue_len is 0; 1 to 65536 is allowed"), "{text}");
+        assert!(text.contains("queue_len is 0; must be from 1 to 65536"), "{text}");
     }
 
     #[test]

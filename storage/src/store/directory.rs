@@ -69,7 +69,7 @@ impl DataDirectory {
         let mut identity = match files::read_sealed::<Identity>(&identity_file)? {
             Some(Identity { node, left: Some(folder), .. }) => {
                 set_aside(path, &folder)?;
-                tracing::warn!(%node, folder, "the node left its cluster or was declared lost: a new node begins here");
+                tracing::warn!(%node, folder, "the node left its cluster or was declared lost: starting as a new node");
                 Identity::new()?
             }
             Some(identity) => identity,

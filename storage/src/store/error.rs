@@ -15,26 +15,34 @@ use crate::versions::{CausalContext, Citations, ETag, Round};
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum StoreError {
     #[error(
-        "{count} siblings would remain, which are more than {max} or too large; write with the context to resolve them"
+        "{count} siblings would remain, which is more than {max} or too much data; write with the context to resolve \
+         them"
     )]
     TooManySiblings { count: usize, max: u16, context: CausalContext, citations: Citations },
     #[error("the write's condition does not hold")]
     ConditionFailed { etag: Option<ETag>, context: CausalContext, citations: Citations },
     #[error(transparent)]
     Document(#[from] DocumentError),
-    #[error("the write needs what the other owners hold of the key, at least this context; nothing was written")]
+    #[error(
+        "the write needs the other replicas' versions of the key, up to at least this context; nothing was written"
+    )]
     Behind(CausalContext),
     #[error("the write id was already used for another value")]
     IdempotencyKeyReused,
-    #[error("the disk is nearly full: writes are refused, reads go on")]
+    #[error("the disk is nearly full: writes are refused, but reads are still served")]
     LowDisk,
     #[error("there is no room for more hints: this one was not stored")]
     HintsFull,
-    #[error("the key is damaged on this node: another owner must coordinate")]
+    #[error("the key is damaged on this node: another replica must coordinate")]
     Damaged,
-    #[error("this node may lack writes of the key, so it cannot judge a condition: another owner must coordinate")]
+    #[error(
+        "this node may be missing writes to the key, so it cannot evaluate a condition: another replica must coordinate"
+    )]
     Distrusted,
-    #[error("this node has heard no other clock, so it cannot judge a lifetime: another owner must lead")]
+    #[error(
+        "this node has not compared its clock with another node's, so it cannot evaluate a TTL: another replica must \
+         lead"
+    )]
     UnknownTime,
     #[error("the call would have to wait for the disk, which it must not; nothing was done")]
     NeedsDisk,
@@ -48,13 +56,13 @@ pub enum StoreError {
     NotPromised,
     #[error("another node may lead for {} ms more; nothing was promised", .0.as_millis())]
     Leased(Duration),
-    #[error("this node does not lead the key at present; it has promised round {}; nothing was written", .0.0)]
+    #[error("this node is not the key's current leader; it has promised round {}; nothing was written", .0.0)]
     NotLeader(Round),
-    #[error("this node has not touched the key in its present round; ask a majority first")]
+    #[error("this node has not touched the key in its current round; ask a majority first")]
     FirstTouch { round: Round, digest: Option<u64> },
     #[error("it is unknown whether a majority has this version of the register; read the key instead")]
     Undecided,
-    #[error("an earlier attempt of the request may have been carried out, and its outcome is forgotten")]
+    #[error("an earlier attempt of the request may have been applied, and its outcome is no longer known")]
     OutcomeForgotten,
     #[error("a later line of the same batch has taken effect; nothing was written")]
     Overtaken,
@@ -64,7 +72,7 @@ pub enum StoreError {
     GivenUp,
     #[error("the object cannot be decoded: {0}")]
     Envelope(#[from] crate::versions::EnvelopeError),
-    #[error("the node does not serve yet, because its start has not been judged; nothing was written")]
+    #[error("the node is not serving yet, because its start has not been verified; nothing was written")]
     NotBegun,
     #[error(transparent)]
     Engine(#[from] EngineError),
@@ -77,10 +85,11 @@ pub enum DirectoryError {
     #[error("the data directory {0} is in use by another process")]
     InUse(PathBuf),
     #[error(
-        "the data directory {0} holds other files but no FORMAT file of Rondo: use an empty directory or one made by Rondo"
+        "the data directory {0} contains other files but no Rondo FORMAT file: use an empty directory or one created \
+         by Rondo"
     )]
     NotOurs(PathBuf),
-    #[error("{0} has no data of a member: name its data directory, or a folder left-… in that")]
+    #[error("{0} contains no member data: give the member's data directory, or a left-… directory inside it")]
     NoData(PathBuf),
     #[error("the data directory {path} has format {found}; this release reads up to format {supported}")]
     Newer { path: PathBuf, found: u32, supported: u32 },
@@ -104,7 +113,7 @@ pub enum DirectoryError {
         "the migrated data in {0} was not read back as it was written: check the disk and start again; the old data is unchanged"
     )]
     MigrationDiffers(PathBuf),
-    #[error("the system returned no random numbers: {0}")]
+    #[error("the system could not provide random numbers: {0}")]
     Random(String),
     #[error(transparent)]
     Engine(#[from] EngineError),

@@ -22,7 +22,7 @@ impl StoreOptions {
     pub fn validate(&self) -> Result<(), String> {
         match self.hint_age_s {
             60..=2_592_000 => Ok(()),
-            age => Err(format!("hint_age_s = {age}: 60 to 2592000 is allowed")),
+            age => Err(format!("hint_age_s = {age}: must be from 60 to 2592000")),
         }
     }
 }
@@ -41,6 +41,6 @@ mod tests {
     fn the_defaults_are_allowed_and_a_bad_age_is_named() {
         StoreOptions::default().validate().unwrap();
         let bad = StoreOptions { hint_age_s: 59, ..StoreOptions::default() };
-        assert_eq!(bad.validate().unwrap_err(), "hint_age_s = 59: 60 to 2592000 is allowed");
+        assert_eq!(bad.validate().unwrap_err(), "hint_age_s = 59: must be from 60 to 2592000");
     }
 }

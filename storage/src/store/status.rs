@@ -78,7 +78,7 @@ impl StoreStatus {
             self.engine.trouble.clone(),
             (*untrusted_partitions > 0).then(|| {
                 let partitions = counted(untrusted_partitions, "partition", "partitions");
-                format!("{partitions} may lack writes until a refill by other owners has ended")
+                format!("{partitions} may be missing writes until the refill from other replicas is complete")
             }),
             (*digests_failed > 0).then(|| {
                 format!(

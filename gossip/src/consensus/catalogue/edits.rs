@@ -40,16 +40,18 @@ pub trait Edit: Send {
 pub enum EditError {
     #[error("{WAITING_MAX} changes of buckets and tokens are waiting, which is the maximum; nothing was changed")]
     Busy,
-    #[error("no majority of the voters can store the change: they are down, or their disks fail; nothing was changed")]
+    #[error(
+        "no majority of the voters can store the change: they are down, or their disks are failing; nothing was changed"
+    )]
     NoMajority,
     #[error(
-        "after an upgrade or a recovery, every member must answer once before buckets or tokens can change: \
-         start or remove the members that are down; nothing was changed"
+        "after an upgrade or a recovery, every member must respond once before buckets or tokens can change: start or \
+         remove the members that are down; nothing was changed"
     )]
     AwaitsMembers,
     #[error("too few voters have confirmed the change; it may still take effect")]
     Unconfirmed,
-    #[error("the change is decided, but this node applies it only once its disk has stored it")]
+    #[error("the change is committed, but this node will apply it only once it is stored on the local disk")]
     NotInForce,
 }
 

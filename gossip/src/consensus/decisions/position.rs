@@ -29,7 +29,7 @@ pub struct Position {
 /// Two values exclude each other, so neither of the nodes that know them accepts the other's. This happens if operators
 /// recover two halves of one cluster, each without the other. Only a further recovery ends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{0} and {1} exclude each other: keep the nodes of one, and recover the cluster there")]
+#[error("{0} and {1} conflict: keep the nodes of one side, and recover the cluster there")]
 pub struct Conflict(pub Position, pub Position);
 
 impl Position {

@@ -13,19 +13,19 @@ use super::{Decisions, Outcome};
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum RecoverRefused {
     /// A member to give up is not down. Nothing has changed.
-    #[error("node {0} is not down: only members that are lost for good can be given up")]
+    #[error("node {0} is not down: only members that are permanently lost can be declared lost")]
     Alive(NodeId),
     /// The members to give up are unknown, or none would remain. Nothing has changed.
     #[error(transparent)]
     Members(#[from] ChangeRefused),
     /// These survivors have not agreed. Nothing has changed.
-    #[error("nodes {0:?} have not agreed, so nothing has changed: start them, or give them up as well")]
+    #[error("nodes {0:?} have not agreed, so nothing has changed: start them, or declare them lost as well")]
     Unconfirmed(BTreeSet<NodeId>),
     /// The cluster has decided on another topology in the meantime. That one is in force.
-    #[error("the cluster has changed in the meantime: look at its state before you try again")]
+    #[error("the cluster has changed in the meantime: check its state before you retry")]
     Overtaken,
     /// This node is stopping, its disk fails, or another recovery has begun. The recovery may have taken effect.
-    #[error("the recovery was interrupted and may have taken effect: look at the state of the cluster")]
+    #[error("the recovery was interrupted and may have taken effect: check the state of the cluster")]
     Interrupted,
 }
 

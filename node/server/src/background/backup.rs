@@ -70,8 +70,8 @@ pub enum BackupError {
     },
     /// The owners that answer may lack writes that a majority has acknowledged.
     #[error(
-        "partition {partition} cannot be copied completely: for buckets with N={n}, {needed} of its owners must \
-         answer, and {} do not: start or replace them",
+        "partition {partition} cannot be copied completely: for buckets with N={n}, {needed} of its replicas must \
+         respond, and {} do not: start or replace them",
         missing.join(", ")
     )]
     TooFewOwners {
@@ -189,7 +189,8 @@ impl Backups {
     /// Must be called on the control thread.
     pub(crate) fn new(parts: BackupParts, metrics: &Metrics) -> Arc<Self> {
         let last = parts.directory.get_record(FILE).unwrap_or_else(|error| {
-            tracing::warn!(%error, "this node does not know the last backup; the others tell it");
+            tracing::warn!(%error, "this node has no record of the last backup; it will learn it from the other \
+                members");
             None
         });
         let last = Mutex::new(last);
@@ -304,7 +305,7 @@ impl Backups {
             (without, None) => Question::PageWithout(partition, request, without),
         };
         let answer = self.ask(source, &question, limit).await;
-        answer.unwrap_or_else(|| Err(interrupted(view, partition, source, "does not answer")))
+        answer.unwrap_or_else(|| Err(interrupted(view, partition, source, "is not responding")))
     }
 
     async fn ask<T: DeserializeOwned>(&self, node: NodeId, question: &Question, limit: Duration) -> Option<T> {

@@ -30,8 +30,8 @@ pub(crate) async fn run(store: Arc<Store>, buckets: Arc<Buckets>, pace: Arc<Pace
             Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
             Ok(Rebuild::Finished) => drop(timeout(INTERVAL, buckets.indexes_changed()).await),
             Err(error) => {
-                tracing::warn!(%error, "the work on an index goes on later");
-                worker.failed("the disk did not take the entries of an index");
+                tracing::warn!(%error, "index maintenance will resume later");
+                worker.failed("could not write index entries to disk");
                 sleep(INTERVAL).await;
             }
         }

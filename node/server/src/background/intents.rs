@@ -60,7 +60,7 @@ pub(crate) async fn sweep(driver: Arc<Driver>, worker: Worker) {
             let deadline = driver.clock.now() + patience + RESOLVING_MAX;
             let swept = join_all(some.iter().map(|(key, serial)| resolve(&driver, key, *serial, deadline))).await;
             if swept.contains(&false) {
-                worker.failed("an intent could not be resolved, because too few owners have answered");
+                worker.failed("an intent could not be resolved, because too few replicas responded");
             }
         }
         // A full page stays until all of it has had its turn.

@@ -43,7 +43,7 @@ pub(crate) async fn run(driver: Arc<Driver>, history: EventLog, worker: Worker) 
         }
         if failed > 0 {
             worker.failed("late writes could not be moved");
-            let writes = counted(failed, "late write waits", "late writes wait");
+            let writes = counted(failed, "late write is waiting", "late writes are waiting");
             tracing::warn!("{writes} on this node until {LATE_WRITES_BUCKET} can be written");
             tokio::time::sleep(RETRY_PAUSE).await;
         }

@@ -150,7 +150,7 @@ impl EventLog {
             }
         };
         if let Err(error) = rondo_host::Thread::new().and_then(|thread| thread.run("events", write)) {
-            tracing::error!(%error, "the event history will not outlive this process");
+            tracing::error!(%error, "the event history will be lost when this process exits");
         }
         Self { node: node_name.into(), history, has_older, wake }
     }
@@ -254,7 +254,7 @@ fn thin_out_deletes(history: &mut History) {
 fn read(path: &Path) -> History {
     let text = fs::read(path).unwrap_or_else(|error| {
         if error.kind() != ErrorKind::NotFound {
-            tracing::error!(path = %path.display(), %error, "the event history cannot be read, and begins anew");
+            tracing::error!(path = %path.display(), %error, "the event history cannot be read; starting a new one");
         }
         Vec::new()
     });
@@ -263,7 +263,7 @@ fn read(path: &Path) -> History {
     let mut history: History = events.map(|event| (event.number, Arc::new(event))).collect();
     let damaged = lines().count() - history.len();
     if damaged > 0 {
-        tracing::warn!(path = %path.display(), damaged, "damaged lines of the event history were left out");
+        tracing::warn!(path = %path.display(), damaged, "skipped damaged lines in the event history");
     }
     keep_last(&mut history);
     history

@@ -26,7 +26,7 @@ thread_local! {
 
 /// The work has ended with a panic, which was logged and counted. A part of the work may be done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an internal error occurred; the log of this node has the cause")]
+#[error("an internal error occurred; see this node's log for the cause")]
 pub struct Panicked;
 
 /// From now on, a panic that is not contained is reported, and `end` ends the process.
@@ -58,7 +58,11 @@ pub(crate) fn contained_call<T>(name: &str, work: impl FnOnce() -> T) -> Result<
     IS_CONTAINED.set(before);
     result.map_err(|_| {
         CONTAINED_TOTAL.fetch_add(1, Ordering::Relaxed);
-        tracing::error!(work = name, cause = MESSAGE.take(), "an internal error ended this work; the node goes on");
+        tracing::error!(
+            work = name,
+            cause = MESSAGE.take(),
+            "an internal error ended this task; the node keeps running"
+        );
         Panicked
     })
 }

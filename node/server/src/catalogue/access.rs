@@ -250,7 +250,7 @@ impl AccessTokens {
             let Some((Stored { name, grant, .. }, hash)) =
                 stored.and_then(|stored| unhex(&stored.hash).map(|hash| (stored, hash)))
             else {
-                tracing::warn!(entry, "cannot read an access token written by another release, so it allows nothing");
+                tracing::warn!(entry, "cannot read an access token written by another release, so it grants no access");
                 continue;
             };
             let kept = before.get(&key(&hash)).filter(|kept| kept.name == name && kept.grant == grant);

@@ -74,7 +74,8 @@ impl Buckets {
             tracing::warn!(
                 setting = own.get(),
                 cluster = n.get(),
-                "the setting n differs from the cluster's n, which is used instead. `rondo bucket defaults` changes that"
+                "the setting n is ignored, because it differs from the cluster's n. Use `rondo bucket defaults` to \
+                 change the cluster's n"
             );
             self.defaults.store(Arc::new(Defaults::founded(Bucket { n, ..Bucket::default() })));
             self.note_replication();
@@ -396,6 +397,7 @@ pub(crate) fn is_linearizable(entry: &Entry) -> bool {
 /// Tells the store of which buckets this node may own more keys than before.
 pub(crate) fn follow_replication(store: &Store, factors: &BTreeMap<String, u8>) {
     if let Err(error) = store.stability().follow_replication(factors) {
-        tracing::warn!(%error, "the N of the buckets could not be noted, and will be after the next start");
+        tracing::warn!(%error, "could not record the replication factors of the buckets; they will be recorded after \
+            the next start");
     }
 }

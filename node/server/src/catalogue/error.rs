@@ -13,37 +13,35 @@ use rondo_text::counted;
 pub enum BucketError {
     #[error("{} an invalid value", counted(.0.len(), "field is unknown or has", "fields are unknown or have"))]
     Refused(Vec<FieldError>),
-    #[error(
-        "{bucket} has keys, such as {key:?}; its mode can change only while it is empty, and so can conflict=merge"
-    )]
+    #[error("{bucket} has keys, such as {key:?}; its mode and conflict=merge can change only while it is empty")]
     HoldsData { bucket: String, key: String },
-    #[error("{bucket} was resized: set n={n} first, wait until `rondo transfers` is done, and repeat this")]
+    #[error("{bucket} was resized: set n={n} first, wait until `rondo transfers` is done, then retry")]
     Resized { bucket: String, n: u8 },
     #[error("the index {name} is {definition}; drop it first, or replace it")]
     IndexExists { name: String, definition: IndexFields },
     #[error("the bucket has no index {0:?}")]
     NoSuchIndex(String),
-    #[error("too few nodes have answered in time to tell whether the bucket is empty; nothing was changed")]
+    #[error("too few nodes responded in time to tell whether the bucket is empty; nothing was changed")]
     MayHoldData,
-    #[error("other clients keep changing the mode or the N of the bucket; nothing was changed")]
+    #[error("other clients keep changing the bucket's mode or N; nothing was changed")]
     Contended,
-    #[error("the defaults can change from cluster version 9 on: finish the upgrade first, as `rondo upgrade` shows")]
+    #[error("changing the defaults needs cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
     Upgrading,
-    #[error("a grouped bucket needs cluster version 9: finish the upgrade first, as `rondo upgrade` shows")]
+    #[error("a grouped bucket needs cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
     NoGroupsYet,
-    #[error("this node does not serve yet; nothing was changed")]
+    #[error("this node is not serving requests yet; nothing was changed")]
     NotServing,
-    #[error("{0} buckets have properties already, which is the maximum")]
+    #[error("{0} buckets already have properties, which is the maximum")]
     TooMany(usize),
     #[error("there are {0} access tokens, which is the maximum")]
     TooManyTokens(usize),
-    #[error("the access token with this text was revoked: give it a new text, or declare it as revoked")]
+    #[error("the access token with this value was revoked: give it a new value, or declare it as revoked")]
     Revoked,
     #[error(transparent)]
     Undecided(EditError),
     #[error("the properties could not be stored: {0}")]
     Storage(String),
-    #[error("the disk did not store the properties within {0:?}; they take effect if it still does")]
+    #[error("the disk did not store the properties within {0:?}; they will take effect if the write completes later")]
     Slow(Duration),
 }
 

@@ -54,7 +54,7 @@ pub(crate) async fn identify(
     }
     if *name != settings.name {
         tracing::warn!(
-            "this member is called {name}, not {} as set: it keeps the name with which it joined",
+            "this member is named {name}, not {} as configured: it keeps the name it joined with",
             settings.name
         );
     }
@@ -89,7 +89,9 @@ impl Search {
         let further = told.filter(|address| !asked.contains(address)).collect();
         answers.extend(self.ask_all(further).await);
         if let Some((address, _)) = answers.iter().find(|(_, answer)| answer.from == self.last.id) {
-            return Err(format!("the data directory is a copy of that of {name}, which runs at {address}"));
+            return Err(format!(
+                "the data directory is a copy of the directory of {name}, which is running at {address}"
+            ));
         }
         // The original may only be stopped. But a member that has moved has a seed in its cluster, and copies have each other.
         let is_of_cluster =
@@ -97,8 +99,8 @@ impl Search {
         let has_other_seeds = !seeds.is_empty() && !seeds.iter().any(is_of_cluster);
         if self.has_moved && has_other_seeds && (!answers.is_empty() || *name != settings.name) {
             return Err(format!(
-                "the data directory seems to be a copy: it is that of {name} at {}, and no seed leads to its cluster. If {name} \
-                 has moved here, add its old address to the seeds",
+                "the data directory seems to be a copy: it belongs to {name} at {}, and no seed leads to its cluster. \
+                 If {name} has moved here, add its old address to the seeds",
                 self.last.peer_addr
             ));
         }

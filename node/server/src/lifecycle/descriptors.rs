@@ -30,8 +30,8 @@ pub fn provide(settings: &mut Settings) {
         tracing::warn!(
             allowed,
             needed,
-            "the limit on file descriptors is low, and clients get {fit} connections: raise the hard limit (ulimit -Hn, \
-             LimitNOFILE=)"
+            "the file descriptor limit is low, so clients are limited to {fit} connections: raise the hard limit \
+             (ulimit -Hn, LimitNOFILE=)"
         );
     }
 }

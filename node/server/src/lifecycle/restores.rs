@@ -30,7 +30,7 @@ impl Restores {
     /// Warns of names that may be misspelt, because such an entry protects no disk.
     pub(crate) fn check_names(&self, members: &[NodeInfo]) {
         for name in self.others.iter().filter(|name| members.iter().all(|member| member.name != **name)) {
-            tracing::warn!("the setting `restored` names {name}, which is no member");
+            tracing::warn!("the setting `restored` names {name}, which is not a member");
         }
     }
 

@@ -288,7 +288,7 @@ impl Server {
         server.shared.anti_entropy.set_registers(server.drivers()());
         if !server.shared.access.given_up.is_empty() {
             let without = server.shared.access.given_up.join(", ");
-            tracing::warn!("insecure: other machines reach this node without {without}");
+            tracing::warn!("insecure: other machines can reach this node without {without}");
         }
         tracing::info!(name = server.settings.name, node = %server.shared.node, client = %bound.0, peer = %bound.1,
             data = %server.settings.data_dir.display(), "listening");
@@ -410,7 +410,8 @@ impl Server {
                 }
                 ProcessEnd::Succeeded { address, start } => {
                     if let Err(error) = successor::note(&directory, start) {
-                        tracing::warn!(%error, "the later start of this node cannot be noted, so the next start may have to exit too");
+                        tracing::warn!(%error, "cannot record the later start of this node, so the next start may have \
+                            to exit too");
                     }
                     Err(ServerError::Succeeded { address, start })
                 }

@@ -114,7 +114,7 @@ impl CatalogueChain {
         let Some(durable) = self.writes.durable.as_ref().filter(is_due).cloned() else { return };
         tracing::warn!(
             entries = durable.amendments.len(),
-            "the voters have forgotten modes or revocations: proposing them again"
+            "the voters have lost bucket modes or token revocations: proposing them again"
         );
         reached("amendments proposed");
         let apply = Box::new(move |entries: &dyn Entries| {

@@ -32,7 +32,7 @@ impl Member {
             &requested.change,
             &self.task.buckets.in_force(),
         )?;
-        tracing::info!(change = ?requested.change, by = requested.by, "a change of the members was requested");
+        tracing::info!(change = ?requested.change, by = requested.by, "a membership change was requested");
         self.chain.reports.request(requested, now);
         self.chain.next_step = now;
         Ok(())
@@ -63,7 +63,7 @@ impl Member {
                 let holder = gossip.members().infos().into_iter().find(|member| member.name == name);
                 let address = holder.map_or_else(|| "an unknown address".into(), |member| member.peer_addr);
                 Message::Declined(format!(
-                    "the name {name} belongs to a member that is alive at {address}, or not yet down"
+                    "the name {name} belongs to a member at {address} that is alive, or not yet marked down"
                 ))
             }
             Err(refused) => Message::Declined(refused.to_string()),
@@ -149,20 +149,20 @@ impl Member {
         let is_next = old.next_version() == Some(new) || old.recovery() < new.recovery();
         let by = if is_next { topology.requested_by() } else { "" };
         for (kind, subject, detail) in changes_between(before, topology) {
-            tracing::info!(%kind, subject, detail, by, "the members have changed");
+            tracing::info!(%kind, subject, detail, by, "the membership has changed");
             self.task.history.note(kind, &subject, &detail, by);
         }
         for (kind, detail) in resizes_between(before, topology) {
-            tracing::info!(%kind, detail, "the N of a bucket changes");
+            tracing::info!(%kind, detail, "the replication factor of a bucket is changing");
             self.task.history.note(kind, "", &detail, "");
         }
         if topology.cluster_version() > before.cluster_version() {
             let detail = format!("cluster version {}", topology.cluster_version());
-            tracing::info!(detail, "the upgrade is finished: earlier releases cannot run in this cluster any more");
+            tracing::info!(detail, "the upgrade is finished: earlier releases can no longer run in this cluster");
             self.task.history.note(EventKind::Upgraded, "", &detail, "");
         }
         match (self.serving && before.next().is_some(), topology.next().is_some()) {
-            (false, true) => tracing::info!("partitions begin to move"),
+            (false, true) => tracing::info!("partitions have started to move"),
             (true, false) => tracing::info!("all partitions have moved"),
             _ => {}
         }
@@ -195,22 +195,28 @@ impl Member {
         }
         match (member.region(), region_of(&self.task.this.zone)) {
             (None, Some(set)) => {
-                tracing::warn!("this cluster has no regions yet: `rondo regions {set}=3` names its first")
+                tracing::warn!("this cluster has no regions yet: create the first with `rondo regions {set}=3`")
             }
             (Some(region), Some(set)) if region != set => {
                 tracing::warn!(
-                    "this member is in region {region}, not {set} as set: it must leave and join to change that"
+                    "this member is in region {region}, not {set} as configured: to change its region, it must leave \
+                     and join again"
                 );
             }
             _ => {}
         }
         let (zone, set) = (zone_within(zone), zone_within(&self.task.this.zone));
         if zone != set {
-            tracing::warn!("this member is in zone {zone}, not {set} as set: `rondo zone {name} {set}` moves it");
+            tracing::warn!(
+                "this member is in zone {zone}, not {set} as configured: to move it, run `rondo zone {name} {set}`"
+            );
         }
         if weight != self.task.this.weight {
             let set = self.task.this.weight;
-            tracing::warn!("this member has weight {weight}, not {set} as set: `rondo weight {name} {set}` changes it");
+            tracing::warn!(
+                "this member has weight {weight}, not {set} as configured: to change it, run `rondo weight {name} \
+                 {set}`"
+            );
         }
     }
 }
@@ -224,8 +230,8 @@ fn note_dropped(
 ) {
     let RequestedChange { change, by } = requested;
     let why = topology.check(change).and_then(|()| topology.check_majorities([], change, factors)).err();
-    let why = why.map_or_else(|| "the voters have not decided on it in time".into(), |refused| refused.to_string());
-    tracing::warn!(?change, by, why, "a requested change is dropped");
+    let why = why.map_or_else(|| "the voters did not decide on it in time".into(), |refused| refused.to_string());
+    tracing::warn!(?change, by, why, "a requested change was dropped");
     let member = change.member().and_then(|id| topology.member(id)).map_or("", |member| &member.name);
     history.note(EventKind::Refused, member, &why, by);
 }
@@ -243,8 +249,8 @@ fn obstacle(topology: &Topology, name: &str, is_down: impl Fn(NodeId) -> bool) -
     }
     down.sort_unstable();
     format!(
-        "no majority of the voters is left. {}The disks of {down} are needed: start nodes with them. If they are lost for good, \
-         run `rondo recover --lost {down}` against a member that is up",
+        "no majority of the voters is left. {}Start nodes with the disks of {down}. If those disks are permanently \
+         lost, run `rondo recover --lost {down}` against a member that is up",
         if down.contains(&name) {
             format!("This node has the name of {name}, but not its disk. ")
         } else {

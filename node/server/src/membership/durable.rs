@@ -87,7 +87,7 @@ pub(super) trait Owner: Sized + 'static {
     /// Continues with `then` once the present state is durable, or could not be written; at once if it is unchanged.
     fn once_durable<T: Durable<Self>>(&mut self, then: impl FnOnce(&mut Self, Result<(), String>) + Send + 'static) {
         if T::writes(self).is_full() {
-            return then(self, Err("the disk is too slow to store what the answer depends on".into()));
+            return then(self, Err("the disk is too slow to store the state that the response depends on".into()));
         }
         T::writes(self).waiting.push(Box::new(then));
         self.store::<T>();

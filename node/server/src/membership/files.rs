@@ -85,7 +85,8 @@ impl Files {
             // Repeats the second step of `save_founding`, in case the process ended between the two.
             (FoundingState::Formed(founding), _) => directory.join(founding.cluster)?,
             (_, Some(cluster)) => {
-                let reason = format!("it lacks the cluster {cluster:032x}, to which the data directory belongs");
+                let reason =
+                    format!("it does not name the cluster {cluster:032x}, which the data directory belongs to");
                 return Err(DirectoryError::Damaged { path: directory.path().join(FOUNDING), reason });
             }
             (_, None) => {}
@@ -93,7 +94,7 @@ impl Files {
         let topology = match (directory.get_record(TOPOLOGY), &founding) {
             // The other members know the present topology, but this node's votes are lost.
             (Err(error @ DirectoryError::Damaged { .. }), FoundingState::Formed(founding)) => {
-                tracing::error!(%error, "this node begins with the founding topology, and does not vote");
+                tracing::error!(%error, "this node starts from the cluster's initial topology, and does not vote");
                 let known = founding.topology().map_err(|_| error)?;
                 Some(AcceptorState { lacks_votes: true, ..AcceptorState::new(known) })
             }

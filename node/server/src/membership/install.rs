@@ -64,7 +64,9 @@ impl Member {
     fn waits_for_catalogue(&mut self) -> bool {
         let waits = self.lacks_catalogue();
         if waits && !std::mem::replace(&mut self.chain.installation.has_logged_wait, true) {
-            tracing::info!("waiting for the buckets and tokens: a member that has them must answer this new node");
+            tracing::info!(
+                "waiting for the buckets and tokens: this new node needs a response from a member that has them"
+            );
         }
         waits
     }

@@ -31,7 +31,7 @@ impl Member {
         let role = |topology: &Topology| topology.member(self.task.this.id).map(|member| member.role);
         match role(self.topology()) {
             Some(Role::Leaving) if self.serving && role(before) == Some(Role::Normal) => {
-                tracing::info!("leaving the cluster: the other members take over what this node owns");
+                tracing::info!("leaving the cluster: the other members are taking over this node's partitions");
                 self.departure.is_asked = true;
             }
             Some(Role::Normal) => self.departure.is_asked = false,
@@ -124,7 +124,7 @@ impl Member {
                     member.publish();
                 }
                 Err(error) => {
-                    tracing::error!(%error, "this node is no member any more, but cannot note that");
+                    tracing::error!(%error, "this node is no longer a member, but cannot record that");
                     (member.departure.is_marking, member.departure.next_attempt) = (false, member.now() + RETRY_PAUSE);
                 }
             },

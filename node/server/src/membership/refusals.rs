@@ -10,13 +10,13 @@ pub enum ChangeError {
     #[error(transparent)]
     Refused(#[from] ChangeRefused),
     /// Only a member that is down can be removed or replaced.
-    #[error("{name} is not down: it can give back its data with `rondo leave {name}`")]
+    #[error("{name} is not down: use `rondo leave {name}`, so that it hands over its data first")]
     Alive {
         /// The member's name.
         name: String,
     },
     /// Only a member that is up can hand over its data.
-    #[error("{name} is down and cannot hand over its data: start it, or give its data up with `rondo remove {name}`")]
+    #[error("{name} is down and cannot hand over its data: start it, or abandon its data with `rondo remove {name}`")]
     Down {
         /// The member's name.
         name: String,

@@ -130,7 +130,7 @@ impl Owner for Task {
 }
 
 impl Durable<Task> for FoundingState {
-    const NAME: &str = "the founding state";
+    const NAME: &str = "the bootstrap state";
 
     fn writes(task: &mut Task) -> &mut Writes<Self, Task> {
         &mut task.founding_writes

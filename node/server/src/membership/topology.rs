@@ -239,7 +239,7 @@ impl TopologyChain {
         let since = (n < self.in_force.n()).then(|| self.too_wide_since.unwrap_or(now));
         self.too_wide_since = since;
         if n > self.in_force.n() || since.is_some_and(|since| now >= since + NARROW_AFTER) {
-            let by = "the properties of the buckets".into();
+            let by = "the bucket properties".into();
             self.reports.request(RequestedChange { change: Change::Owners(n), by }, now);
         }
     }
@@ -275,7 +275,7 @@ impl TopologyChain {
         if let Err(conflict) = taken
             && self.conflict.replace(conflict) != Some(conflict)
         {
-            tracing::error!(%conflict, "two recoveries of the cluster refuse each other");
+            tracing::error!(%conflict, "two recoveries of the cluster conflict with each other");
         }
     }
 }

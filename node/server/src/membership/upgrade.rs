@@ -35,7 +35,7 @@ pub enum UpgradeError {
     #[error("the upgrade is being finished, and cannot be held now")]
     Finishing,
     /// A member or a disk is too slow, or this node stops.
-    #[error("the command was not confirmed in time, and may still take effect: see `rondo status`, or repeat it")]
+    #[error("the command was not confirmed in time, and may still take effect: check `rondo status`, or retry")]
     Unconfirmed,
 }
 
@@ -141,7 +141,7 @@ impl Member {
 }
 
 impl Durable<Member> for Hold {
-    const NAME: &str = "the hold of the upgrade";
+    const NAME: &str = "the upgrade hold";
 
     fn writes(member: &mut Member) -> &mut Writes<Self, Member> {
         &mut member.upgrade.writes

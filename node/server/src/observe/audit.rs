@@ -158,7 +158,7 @@ impl Writer {
             lines.try_iter().for_each(|line| text.extend_from_slice(&line));
             if let Err(error) = self.write(&text) {
                 self.file = None;
-                tracing::error!(%error, "the audit log cannot be written; it lost {} bytes", text.len());
+                tracing::error!(%error, "cannot write the audit log; {} bytes were lost", text.len());
             }
         }
     }

@@ -143,16 +143,18 @@ impl Observer<'_> {
         let found = found.chain(spread_check::advice(self, &view, is_shown));
         let of_zones = zone_check::advice(view.topology(), &self.buckets.in_force(), &self.membership.now().members);
         let found = found.chain(of_zones).chain(size_check::of_quotas(&self.usage.quotas().fullest(), is_shown));
-        add_advice(&mut cluster, &names_of_down(&view), way_out, found);
+        let down = names_of_down(&view);
+        add_advice(&mut cluster, &down, way_out, found);
         if let Some(full) = cluster.advice.iter_mut().find(|advice| size_check::is_about_space(advice)) {
             self.usage.find_largest_if_due();
             size_check::name_largest(full, &self.usage.largest(), is_shown);
         }
-        cluster.verdict = advice::verdict(&cluster, judgement.do_defaults_fail).into();
+        let nodes = view.topology().members().iter().filter(|member| member.role != Role::Lost).count();
+        cluster.verdict = advice::verdict(&cluster, down.len(), nodes, judgement.do_defaults_fail);
         // These members have given their own advice.
         let waiting = findings.iter().filter(|(_, found)| health == Health::Unavailable && !found.untrusted.is_empty());
         let waiting = waiting.filter_map(|(node, _)| present(&view, *node));
-        cluster.reasons.extend(waiting.map(|member| format!("{} waits for a refill", member.name)));
+        cluster.reasons.extend(waiting.map(|member| format!("{} is waiting for a refill", member.name)));
         Some(cluster)
     }
 
@@ -176,13 +178,13 @@ fn reaping_delays(status: &ReapingStatus, view: &View) -> Vec<String> {
     let shown = status.delays.iter().filter_map(|(node, delay)| {
         let name = &present(view, *node)?.name;
         Some(match delay {
-            Delay::NoAnswer => format!("{name} does not answer"),
-            Delay::Hint => format!("{name} keeps writes for a member that was down"),
-            Delay::Configuration => format!("{name} has yet to learn of a change"),
-            Delay::Incomplete => format!("{name} may lack writes, or is still reading its disk"),
-            Delay::Round => format!("{name} could not compare its data with another owner"),
+            Delay::NoAnswer => format!("{name} is not responding"),
+            Delay::Hint => format!("{name} holds hints for a member that was down"),
+            Delay::Configuration => format!("{name} has not learned of a configuration change yet"),
+            Delay::Incomplete => format!("{name} may be missing writes, or is still reading its disk"),
+            Delay::Round => format!("{name} could not compare its data with another replica"),
             Delay::Restarted => format!("{name} has just started"),
-            Delay::NotJoined => format!("{name} could not note what the owners have agreed on"),
+            Delay::NotJoined => format!("{name} could not record what the replicas agreed on"),
         })
     });
     shown.take(DELAYS_MAX).collect()

@@ -61,8 +61,8 @@ impl Collector for TransactionMetrics {
 pub(crate) fn stuck_intents(this: &str, transactions: &Transactions) -> Option<Advice> {
     let count = Some(transactions.status().stuck_intents).filter(|count| *count > 0)?;
     let keys = counted(count, "key", "keys");
-    let problem = format!("transactions are stuck in {keys} on {this}, which can refuse requests");
-    let remedy =
-        "They end once all their keys have a majority. Start the members that are down, and reopen lost buckets";
+    let problem = format!("transactions are stuck in {keys} on {this}; requests for those keys may be rejected");
+    let remedy = "They finish once a majority of each key's replicas is available. Start the members that are down, \
+        and reopen lost buckets";
     Some(Check::Intents.advice(problem, remedy))
 }

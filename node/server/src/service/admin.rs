@@ -91,13 +91,13 @@ impl Admin {
 
     /// Continues without members that are lost for good, with their data (G16). Returns once every survivor has agreed.
     pub async fn recover(&self, lost: BTreeSet<NodeId>, by: String) -> Result<Recovery, RecoverRefused> {
-        tracing::warn!(?lost, by, "the cluster is to go on without these members");
+        tracing::warn!(?lost, by, "recovery requested: the cluster will continue without these members");
         self.membership.recover(lost, by).await
     }
 
     /// Holds or finishes an upgrade. That is durable when this returns.
     pub async fn command_upgrade(&self, command: UpgradeCommand, by: &str) -> Result<(), UpgradeError> {
-        tracing::info!(?command, by, "an operator steers the upgrade");
+        tracing::info!(?command, by, "an operator sent an upgrade command");
         self.membership.command_upgrade(command).await
     }
 

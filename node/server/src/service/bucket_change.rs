@@ -230,8 +230,9 @@ pub(crate) async fn lift_abandoned_fences(shared: Arc<SharedServices>, worker: W
             if let Err(error) =
                 shared.membership.edit(move |entries, writes| Ok(change.lift(id, entries, writes))).await
             {
-                worker.failed("the fence of a bucket could not be lifted");
-                tracing::warn!(bucket = name, %error, "a change of the bucket was interrupted, so it takes no writes yet");
+                worker.failed("could not lift the write fence of a bucket");
+                tracing::warn!(bucket = name, %error, "a change to the bucket was interrupted, so it does not accept \
+                    writes yet");
             }
         }
     }

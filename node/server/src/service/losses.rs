@@ -22,7 +22,11 @@ impl Service {
         if !self.bucket(name).is_lost(&topology) {
             return Ok(false);
         }
-        tracing::warn!(bucket = name, by, "the bucket is to take requests again, although it has lost keys");
+        tracing::warn!(
+            bucket = name,
+            by,
+            "an operator accepted the loss of keys: the bucket will serve requests again"
+        );
         reached("accepted losses");
         let (name, defaults) = (name.to_owned(), self.buckets().chosen());
         let accepting = self.shared.membership.edit(move |entries, writes| {

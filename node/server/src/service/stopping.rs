@@ -27,7 +27,7 @@ impl Service {
         }
         let confirmed = match self.overview().set_drained(&view, drain(true)).await {
             true => self.confirm_stop(node).await,
-            false => Err("it does not answer".into()),
+            false => Err("it is not responding".into()),
         };
         if confirmed.is_err() {
             self.overview().set_drained(&view, drain(false)).await;

@@ -91,7 +91,7 @@ fn a_replacement_gets_the_places_of_the_lost_member() {
 #[test]
 fn t8_too_few_members_never_remain() {
     let start = cluster(4, 16);
-    let text = "2 members would remain, but a bucket has 3 owners: replace the member, or add another one first";
+    let text = "2 members would remain, but a bucket has 3 replicas: replace the member, or add another one first";
     let leaving = after(&start, &[Change::Leave(node(0)), Change::Leave(node(1))], &[]);
     assert_eq!(leaving.members().iter().filter(|m| m.role == Role::Leaving).count(), 1, "the second is refused");
     for refused in [Change::Leave(node(1)), Change::Remove(node(1))] {
@@ -137,15 +137,15 @@ fn refused_changes_say_what_is_allowed() {
     let start = cluster(4, 16);
     let join = |member: TopologyMember| refusal(&start, Change::Join(member));
     assert!(refusal(&start, Change::Leave(node(9))).ends_with("is not a member: `rondo status` lists the members"));
-    assert!(join(member(1, "here")).ends_with("is a member already"));
+    assert!(join(member(1, "here")).ends_with("is already a member"));
     assert_eq!(
         join(TopologyMember { name: String::new(), ..member(9, "a") }),
         "a name of 0 bytes: 1 to 255 are allowed"
     );
     assert!(join(member(9, "")).ends_with("has a name of 0 bytes: 1 to 255 are allowed"));
-    assert!(refusal(&start, Change::Weight(node(1), 0)).ends_with("1 to 1,000 is allowed"));
+    assert!(refusal(&start, Change::Weight(node(1), 0)).ends_with("must be from 1 to 1,000"));
     let lost = after(&start, &[Change::Remove(node(1))], &[1]);
-    assert!(refusal(&lost, Change::Stay(node(1))).contains("can only join again"));
+    assert!(refusal(&lost, Change::Stay(node(1))).contains("can rejoin only as a new member"));
     let full = cluster(1_000, 1);
     assert_eq!(refusal(&full, Change::Join(member(1_000, "a"))), "1001 members: 1 to 1,000 are allowed");
 }

@@ -129,7 +129,7 @@ impl Core {
     /// Describes the current problem for the operator, if there is one.
     pub(super) fn trouble(&self) -> Option<String> {
         let damages = self.catalogue.damages().len();
-        let damaged = (damages > 0).then(|| format!("damaged key ranges that wait for repair: {damages}"));
+        let damaged = (damages > 0).then(|| format!("damaged key ranges awaiting repair: {damages}"));
         self.signal.failure().map(|failure| format!("tables cannot be written: {failure}")).or(damaged)
     }
 

@@ -36,8 +36,10 @@ pub(super) fn retry_or_end(what: &str, mut action: impl FnMut() -> io::Result<()
 /// is down, and the next start reads what is on disk.
 #[allow(clippy::print_stderr, reason = "the reason must be visible without a log subscriber")]
 pub(super) fn end_process(reason: &str) -> ! {
-    tracing::error!(reason, "the storage engine ends the process");
-    eprintln!("rondo: the storage engine ends the process: {reason}; restart it to continue with the data on disk");
+    tracing::error!(reason, "the storage engine is terminating the process");
+    eprintln!(
+        "rondo: the storage engine is terminating the process: {reason}; restart it to continue with the data on disk"
+    );
     std::process::abort();
 }
 

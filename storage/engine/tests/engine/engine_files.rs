@@ -57,7 +57,7 @@ fn the_format_before_is_refused_by_its_name() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("FORMAT"), "rondo-engine 1\n").unwrap();
     let text = DiskEngine::open(dir.path(), &tiny()).unwrap_err().to_string();
-    assert!(text.contains("of format 1, which must be migrated first"), "{text}");
+    assert!(text.contains("uses format 1 and must be migrated first"), "{text}");
 }
 
 #[test]

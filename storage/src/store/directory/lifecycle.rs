@@ -71,7 +71,8 @@ impl Lifecycle {
                 let aside = directory.quarantine(clock.now_us())?;
                 tracing::error!(
                     %reason, aside = %aside.display(),
-                    "the storage engine is damaged as a whole: it was moved aside, and the other owners refill this node"
+                    "the whole storage engine is damaged: it was moved aside, and the other replicas will refill this \
+                     node"
                 );
                 (open_engine(&path)?, true)
             }
@@ -86,7 +87,7 @@ impl Lifecycle {
             tracing::error!(
                 published,
                 marked = mark.map(|mark| mark.published),
-                "the storage engine may lack acknowledged writes: reads here count only after a refill"
+                "the storage engine may be missing acknowledged writes: reads from this node count only after a refill"
             );
         }
         if is_lost && !is_gone && !is_aside {

@@ -109,7 +109,7 @@ impl DataDirectory {
             remove(&path)?;
             return Err(DirectoryError::MigrationDiffers(self.path().into()));
         }
-        tracing::info!("the migrated engine is checked, and replaces the old one");
+        tracing::info!("the migrated engine has been verified, and replaces the old one");
         // The release of format 1 would take the new engine for a damaged one, and begin with an empty one. It refuses a
         // `node.json` that has this number.
         self.change(|identity| identity.starts.note_opened(engine.published()))?;
@@ -136,7 +136,8 @@ impl DataDirectory {
         let Some(reason) = damage.filter(|_| self.starts().has_served()) else { return Ok(OLD_DIR) };
         tracing::error!(
             reason, aside = %self.file(DAMAGED_DIR).display(),
-            "the old engine is damaged: its readable rows were migrated, its files are kept, and the other owners refill this node"
+            "the old engine is damaged: its readable rows were migrated, its files are kept, and the other replicas \
+             will refill this node"
         );
         self.declare_lost(None)?;
         Ok(DAMAGED_DIR)

@@ -46,7 +46,7 @@ impl HintAccount {
     pub(in crate::store) fn open(engine: &dyn Engine, bytes_max: u64) -> Self {
         let (ledger, counted) = count(engine);
         if let Err(error) = &counted {
-            tracing::error!(%error, "some hints for other nodes cannot be read: they are counted again later");
+            tracing::error!(%error, "some hints for other nodes cannot be read: they will be counted again later");
         }
         // The last process may have had no room for further hints.
         let omissions = Omissions::default();
@@ -78,7 +78,10 @@ impl HintAccount {
         let mut ledger = self.ledger.lock();
         if ledger.idle_moment() == quiet {
             let lost = ledger.count().saturating_sub(counted.count());
-            tracing::warn!(lost, "hints for other nodes were damaged: anti-entropy brings their writes to those nodes");
+            tracing::warn!(
+                lost,
+                "hints for other nodes were damaged: anti-entropy will deliver their writes to those nodes"
+            );
             self.counters.lost.fetch_add(lost, Ordering::Relaxed);
             ledger.replace(counted);
             *pause = Backoff::default();

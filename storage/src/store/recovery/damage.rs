@@ -23,7 +23,10 @@ impl Inner {
         lost.sort_unstable();
         lost.dedup();
         if !lost.is_empty() {
-            tracing::error!(partitions = lost.len(), "objects are damaged: the other owners refill their partitions");
+            tracing::error!(
+                partitions = lost.len(),
+                "objects are damaged: the other replicas will refill their partitions"
+            );
             self.record_loss(serving, &lost)?;
             // Waits for writes that build on an old row or use the previous instance.
             self.stripes.pass();

@@ -199,7 +199,7 @@ impl DiskRecords<'_> {
             self.inner.save_peer_disks();
         }
         if let (Some(verdict), Some(serving)) = (verdict, self.inner.serving.get()) {
-            tracing::error!(%from, ?verdict, "this disk is an older copy: its reads count again after a refill");
+            tracing::error!(%from, ?verdict, "this disk is an older copy: its reads will count again after a refill");
             self.inner.eligibility.distrust_all(serving.trees.partitions());
             serving.stable.suspend_all();
         }

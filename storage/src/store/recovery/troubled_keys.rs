@@ -143,7 +143,10 @@ impl Inner {
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Unreadable = self.stored_state(&access, key, IoMode::Blocking)? else { return Ok(()) };
         let aside = entry(ASIDE, key.row(), self.engine.get(Keyspace::Objects, key.row())?);
-        tracing::error!(?key, "a row cannot be decoded: it is set aside, and the other owners refill its partition");
+        tracing::error!(
+            ?key,
+            "a row cannot be decoded: it is set aside, and the other replicas will refill its partition"
+        );
         self.record_lost_row(key)?;
         // If this write fails, the removal fails too (E6).
         self.write_entries(smallvec![mark(key.row(), None), aside], access.session.generation, Durability::Interval)?;

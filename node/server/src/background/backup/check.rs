@@ -13,14 +13,16 @@ use crate::base::workers::Worker;
 /// How often a node that misses a backup asks the others.
 const ASK_INTERVAL: Duration = Duration::from_secs(60);
 const REMEDY: &str =
-    "Look at the log of the backup job, or run rondo backup DIR. backup_age_hours = 0 turns this check off";
+    "Check the log of the backup job, or run rondo backup DIR. backup_age_hours = 0 turns this check off";
 
 impl Backups {
     /// What is wrong with the backups. `this` is the name of this node.
     pub(crate) fn advice(&self, this: &str) -> impl Iterator<Item = Advice> {
         let has_failed = matches!(*self.job.lock(), JobState::Failed(_));
-        let failed =
-            || Check::Backup.advice(format!("the last backup by {this} failed"), "Its log says why: rondo log");
+        let failed = || {
+            Check::Backup
+                .advice(format!("the last backup by {this} failed"), "See the node's log for the cause: rondo log")
+        };
         has_failed.then(failed).into_iter().chain(self.reported()).chain(self.missing()).chain(self.inconsistent())
     }
 
@@ -36,13 +38,14 @@ impl Backups {
     fn inconsistent(&self) -> Option<Advice> {
         let name = self.last.lock().as_ref().filter(|last| last.is_inconsistent)?.backup.name.clone();
         Some(Check::BackupConsistency.advice(
-            format!("the last backup, {name}, is not consistent: it may have half of a transaction"),
-            "The log of the backup has the reason. Make another backup when the cluster is healthy",
+            format!("the last backup, {name}, is not consistent: it may contain half of a transaction"),
+            "See the backup's log for the cause. Take another backup when the cluster is healthy",
         ))
     }
 
     fn reported(&self) -> Option<Advice> {
-        let take_over = "If the other cluster is gone for good, run rondo backup DIR --take-over once. Otherwise choose another place";
+        let take_over = "If the other cluster is permanently gone, run rondo backup DIR --take-over once. Otherwise \
+            choose another location";
         let finding = (*self.finding.lock())?;
         let (problem, remedy) = match finding {
             Finding::Restored if self.parts.age_max.is_zero() || self.last.lock().is_some() => return None,
@@ -50,10 +53,10 @@ impl Backups {
             Finding::Restored => {
                 ("the data is from another cluster's backup, and this cluster has none yet", take_over)
             }
-            Finding::Foreign => ("a backup was refused, because its place belongs to another cluster", take_over),
+            Finding::Foreign => ("a backup was refused, because its location belongs to another cluster", take_over),
             Finding::Plain => (
-                "the last backup is not encrypted, although others in the same place are",
-                "Make one with --encrypt-to or backup_encrypt_to, and delete the plain one",
+                "the last backup is not encrypted, although others in the same location are",
+                "Take a new backup with --encrypt-to or backup_encrypt_to, and delete the unencrypted one",
             ),
         };
         Some(Check::Backup.advice(problem, remedy))

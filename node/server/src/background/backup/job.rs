@@ -37,10 +37,10 @@ pub struct BackupJob {
 #[derive(Debug, thiserror::Error)]
 pub enum BackupJobError {
     /// The node has no `backup_target`.
-    #[error("this node has no place for backups: set backup_target, or run `rondo backup DIR`")]
+    #[error("this node has no backup location: set backup_target, or run `rondo backup DIR`")]
     NoTarget,
     /// The node writes a backup already.
-    #[error("this node writes a backup already")]
+    #[error("this node is already writing a backup")]
     Running,
     /// The setting is invalid.
     #[error("backup_encrypt_to: {0}")]
@@ -55,7 +55,7 @@ pub enum BackupJobError {
     #[error("{0}")]
     LacksBuckets(String),
     /// The backup is stored, but the client had asked for a consistent one.
-    #[error("the backup {0} is stored, but is not consistent: it may have half of a transaction")]
+    #[error("the backup {0} is stored, but is not consistent: it may contain half of a transaction")]
     Inconsistent(BackupName),
     /// The system refused a thread.
     #[error("the backup cannot start: {0}")]

@@ -66,7 +66,7 @@ impl Backups {
         let directory = self.parts.directory.clone();
         let stored = spawn_blocking(move || directory.put_record(FILE, &noted)).await;
         if let Ok(Err(error)) = stored {
-            tracing::warn!(%error, "the last backup is noted in memory only");
+            tracing::warn!(%error, "the last backup is recorded in memory only");
         }
     }
 

@@ -203,7 +203,7 @@ impl Backups {
                 if self.view()?.liveness(node) == Liveness::Down {
                     break;
                 }
-                return Err(interrupted(view, partition, node, "does not tell which hints it keeps"));
+                return Err(interrupted(view, partition, node, "did not report which hints it holds"));
             };
             rows.retain(|(row, _)| is_owned(&self.parts.buckets, view, row));
             if !rows.is_empty()

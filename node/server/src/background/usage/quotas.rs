@@ -144,7 +144,7 @@ impl Quotas {
                 Ok(Rebuild::Waiting) => sleep(WRITE_PAUSE).await,
                 Ok(Rebuild::Finished) => drop(timeout(COUNT_INTERVAL, changes.changed()).await),
                 Err(error) => {
-                    tracing::warn!(%error, "the sizes of buckets are counted again later");
+                    tracing::warn!(%error, "bucket sizes will be counted again later");
                     worker.failed("the rows of a partition could not be counted");
                     sleep(COUNT_INTERVAL).await;
                 }

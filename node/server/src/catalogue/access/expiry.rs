@@ -49,7 +49,7 @@ impl AccessTokens {
 fn advice(name: &str, expires_s: u64, now_s: u64) -> Option<Advice> {
     let time = Timestamp::from_second(expires_s.try_into().ok()?).ok()?;
     let verb = if expires_s <= now_s { "expired" } else { "expires" };
-    let remedy = "Give its clients a new one (rondo token create), and then revoke it";
+    let remedy = "Give its clients a new token (rondo token create), then revoke the old one";
     Some(Check::Token.advice(format!("the access token {name} is in use, and {verb} at {time}"), remedy))
 }
 

@@ -13,7 +13,7 @@ pub fn absent(view: &View, member: &TopologyMember, is_failing: bool) -> Option<
     let why = match view.liveness(member.id) {
         _ if member.role == Role::Lost => "was removed",
         Liveness::Down => "is down",
-        _ if is_failing => "does not answer",
+        _ if is_failing => "is not responding",
         _ => return None,
     };
     Some(format!("{} {why}", member.name))
@@ -42,7 +42,7 @@ pub(super) fn of_cluster<'a>(
     reasons.extend(other_causes);
     let there = view.topology().owners_max();
     let too_few = |n: ReplicationFactor| usize::from(n.get()) > there;
-    let there = count(there, if view.topology().places().is_empty() { "member" } else { "place" });
+    let there = count(there, if view.topology().places().is_empty() { "member" } else { "replica slot" });
     if too_few(n) {
         reasons.push(format!("n is {}, but the cluster has {there}", n.get()));
     }
@@ -54,7 +54,7 @@ pub(super) fn of_cluster<'a>(
     };
     reasons.extend(large.map(why));
     if reasons.is_empty() {
-        reasons.push("some partitions do not have all their owners yet".into());
+        reasons.push("some partitions are not fully replicated yet".into());
     }
     shortened(reasons)
 }
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!(reasons(&view(3, 3, &[]), &wide), ["bucket zz has n=5, but the cluster has only 3 members"]);
         assert_eq!(reasons(&view(3, 3, &[2]), &[]), [format!("{} is down", name(2))]);
         assert_eq!(reasons(&view(1, 3, &[]), &[]), ["n is 3, but the cluster has only 1 member"]);
-        assert_eq!(reasons(&view(3, 2, &[]), &[]), ["some partitions do not have all their owners yet"]);
+        assert_eq!(reasons(&view(3, 2, &[]), &[]), ["some partitions are not fully replicated yet"]);
         let many: Vec<_> = (0..100).map(|_| ("b", bucket(7))).collect();
         let many = reasons(&view(3, 3, &[]), &many);
         assert_eq!((many.len(), many[9].as_str()), (REASONS_MAX, "91 more reasons"));

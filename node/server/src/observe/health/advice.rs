@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rondo_api::{Advice, Check, Cluster, Member, Subject};
+use rondo_text::{agreeing, counted};
 
 use crate::observe::health::regions;
 use crate::observe::health::way_out::WayOut;
@@ -20,17 +21,31 @@ pub(super) fn add_advice(
     cluster.advice = all.filter(|advice| told.insert(advice.problem.clone())).collect();
 }
 
-/// The state of the cluster in a sentence or two. `do_defaults_fail`: whether a bucket without properties would lack its quorum.
-pub(super) fn verdict(cluster: &Cluster, do_defaults_fail: bool) -> &'static str {
+/// The state of the cluster in a sentence or two. `down` of its `members` are down. `do_defaults_fail`: whether a
+/// bucket without properties would lack its quorum.
+pub(super) fn verdict(cluster: &Cluster, down: usize, members: usize, do_defaults_fail: bool) -> String {
     let do_requests_fail = cluster.health == "unavailable" || cluster.advice.iter().any(Advice::is_critical);
+    let requests = match do_defaults_fail {
+        true => "All buckets work, but a new one with the default N, R and W would not.",
+        false => "Requests with the default N, R and W still succeed.",
+    };
     match &*cluster.health {
-        _ if do_requests_fail => "Requests for some keys fail.",
-        "healthy" if cluster.advice.is_empty() => "Everything is all right.",
-        "healthy" => "Every key has all its owners. But:",
-        _ if do_defaults_fail => {
-            "Some keys lack an owner. All buckets work, but a new one with the default N, R and W would not."
-        }
-        _ => "Some keys lack an owner. Requests with the default N, R and W work.",
+        _ if do_requests_fail => "Requests for some keys fail.".into(),
+        "healthy" if cluster.advice.is_empty() => "Everything is all right.".into(),
+        "healthy" => "All keys are fully replicated, but something needs attention.".into(),
+        _ => format!("{}. {requests}", degradation(cluster, down, members)),
+    }
+}
+
+/// What is wrong with a degraded cluster. It can be degraded while every partition has its replicas: by a broken link
+/// between regions, or by a bucket with an N above the number of members.
+fn degradation(cluster: &Cluster, down: usize, members: usize) -> String {
+    let (nodes, verb) = (counted(members, "node", "nodes"), agreeing(down, "is", "are"));
+    match (down, cluster.partitions.all_owners < cluster.partitions.total) {
+        (0, false) => "The cluster is degraded".into(),
+        (0, true) => "Some keys are under-replicated".into(),
+        (_, false) => format!("{down} of {nodes} {verb} down"),
+        (_, true) => format!("{down} of {nodes} {verb} down; some keys are under-replicated"),
     }
 }
 
@@ -39,10 +54,10 @@ pub(super) fn verdict(cluster: &Cluster, do_defaults_fail: bool) -> &'static str
 pub(super) fn shown(advice: &Advice, may_know: impl Fn(Subject<'_>) -> bool) -> Advice {
     let problem = match advice.subject().filter(|subject| !may_know(*subject)) {
         Some(Subject::Key { .. }) => "a key that this access token may not read is very large, or was damaged",
-        Some(Subject::Group { .. }) => "a group that this access token may not read is far larger than its share",
+        Some(Subject::Group { .. }) => "a group that this access token may not read is disproportionately large",
         Some(Subject::Index { .. }) => "an index of another bucket is being built",
         Some(Subject::Token) => {
-            "an access token that is in use expires soon, or has expired; an administrator sees its name"
+            "an access token that is in use has expired or expires soon; an administrator can see its name"
         }
         None => &advice.problem,
     };
@@ -60,7 +75,7 @@ fn more_room(cluster: &Cluster, reason: &str) -> Option<String> {
     let filled = cluster.regions.iter().map(|region| region.members.min(region.places.into())).sum();
     let (add, room) = match cluster.regions.is_empty() {
         true => ("Add nodes", cluster.members.len()),
-        false => ("Add nodes and places (rondo regions)", filled),
+        false => ("Add nodes and replica slots (rondo regions)", filled),
     };
     match Vec::from_iter(reason.split(' '))[..] {
         ["n", "is", ..] => Some(format!("{add}, or lower the default N: rondo bucket defaults n={room}")),
@@ -77,7 +92,7 @@ fn fails_any(member: &Member, checks: &[Check]) -> bool {
 /// Whether the reason is the silence of a member that has reported the cause itself.
 fn is_symptom(cluster: &Cluster, reason: &str) -> bool {
     let causes = [Check::SlowDisk, Check::HungDisk, Check::Stalls];
-    let silent = reason.strip_suffix(" does not answer");
+    let silent = reason.strip_suffix(" is not responding");
     cluster.members.iter().any(|member| silent == Some(&member.name) && fails_any(member, &causes))
 }
 
@@ -85,7 +100,7 @@ fn is_symptom(cluster: &Cluster, reason: &str) -> bool {
 fn all_disks_slow(members: &[Member]) -> Option<Advice> {
     let is_slow = |member| fails_any(member, &[Check::SlowDisk, Check::HungDisk]);
     (members.len() > 1 && members.iter().all(is_slow)).then(|| {
-        let remedy = "Check the storage that they share, or reduce the write load";
+        let remedy = "Check their shared storage, or reduce the write load";
         Check::SlowDisk.advice("the disks of all members are slow, so writes are slow too", remedy)
     })
 }
@@ -99,26 +114,26 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advi
     for name in down.iter().filter(|name| !is_region_away(cluster, name)) {
         let otherwise = match way_out {
             WayOut::Recover => {
-                format!("If all disks of those that are down are lost for good: rondo recover --lost {lost}")
+                format!("If the disks of all down nodes are permanently lost: rondo recover --lost {lost}")
             }
             WayOut::Remove => format!("If it will not come back: rondo remove {name}"),
             WayOut::Replace => "If its disk is lost, start an empty node with the same name".into(),
         };
-        add(Check::Member, format!("{name} is down"), format!("Start it again: it gets what it missed. {otherwise}"));
+        add(Check::Member, format!("{name} is down"), format!("Start it again, and it will catch up. {otherwise}"));
     }
     for reason in cluster.reasons.iter().filter(|reason| !reason.ends_with("is down")) {
         let (check, remedy) = match more_room(cluster, reason) {
             Some(remedy) => (Check::Owners, remedy),
             None if explained.iter().any(|advice| advice.problem == *reason) => continue,
             None if is_symptom(cluster, reason) => continue,
-            None => (Check::Member, "This usually ends by itself. rondo events shows what has happened".into()),
+            None => (Check::Member, "This usually resolves itself. Run rondo events to see what happened".into()),
         };
         add(check, reason.clone(), remedy);
     }
     for delay in &cluster.reaping_delays {
-        let remedy = match delay.ends_with("does not answer") || delay.ends_with("was down") {
-            true => "They go once that member answers, or is removed",
-            false => "This usually ends by itself within minutes",
+        let remedy = match delay.ends_with("is not responding") || delay.ends_with("was down") {
+            true => "They are cleaned up once that member responds or is removed",
+            false => "This usually resolves itself within minutes",
         };
         add(Check::Reaping, format!("deleted objects stay on disk: {delay}"), remedy.into());
     }
@@ -126,7 +141,11 @@ fn problems(cluster: &Cluster, down: &[&str], way_out: WayOut, explained: &[Advi
     let versions = Vec::from_iter(BTreeSet::from_iter(running.map(|member| &*member.version)));
     if versions.len() > 1 {
         let problem = format!("the nodes run different releases: {}", versions.join(", "));
-        add(Check::Releases, problem, "Upgrade the other nodes: new features wait for all nodes".into());
+        add(
+            Check::Releases,
+            problem,
+            "Upgrade the remaining nodes: new features are enabled only when all nodes run the new release".into(),
+        );
     }
     found
 }
@@ -177,12 +196,31 @@ mod tests {
         let down = Vec::from_iter((cluster.members[0].state == "down").then_some("n1"));
         add_advice(&mut cluster, &down, way_out, found.to_vec());
         let lines = cluster.advice.iter().map(|advice| format!("\n{}: {}", advice.problem, advice.remedy));
-        lines.fold(verdict(&cluster, false).to_owned(), |text, line| text + &line)
+        lines.fold(verdict(&cluster, down.len(), cluster.members.len(), false), |text, line| text + &line)
     }
 
     #[test]
     fn a_healthy_cluster_needs_nothing() {
         assert_eq!(advised(cluster("healthy", "up"), WayOut::Remove, &[]), "Everything is all right.");
+    }
+
+    #[test]
+    fn a_degraded_cluster_counts_its_nodes_that_are_down() {
+        let says = |down, quorum, do_defaults_fail| {
+            let partitions = Partitions { total: 16, all_owners: 16 - quorum, quorum, below_quorum: 0 };
+            verdict(&Cluster { partitions, ..cluster("degraded", "up") }, down, 4, do_defaults_fail)
+        };
+        for (down, quorum, state) in [
+            (1, 12, "1 of 4 nodes is down; some keys are under-replicated"),
+            (2, 16, "2 of 4 nodes are down; some keys are under-replicated"),
+            (1, 0, "1 of 4 nodes is down"),
+            (0, 12, "Some keys are under-replicated"),
+            (0, 0, "The cluster is degraded"),
+        ] {
+            let expected = format!("{state}. Requests with the default N, R and W still succeed.");
+            assert_eq!(says(down, quorum, false), expected);
+        }
+        assert!(says(2, 16, true).ends_with("a new one with the default N, R and W would not."));
     }
 
     #[test]
@@ -215,16 +253,16 @@ mod tests {
         let link = [Check::Regions.advice("eu cannot reach us", "Mend the link")];
         let cut = Cluster { reasons: vec![link[0].problem.clone()], ..cluster("degraded", "up") };
         let text = advised(cut, WayOut::Remove, &link);
-        assert!(text.ends_with("eu cannot reach us: Mend the link") && !text.contains("by itself"), "{text}");
+        assert!(text.ends_with("eu cannot reach us: Mend the link") && !text.contains("resolves itself"), "{text}");
     }
 
     #[test]
     fn a_cause_replaces_its_symptom_and_a_common_cause_is_named() {
-        let mut two = Cluster { reasons: vec!["n1 does not answer".into()], ..cluster("degraded", "suspect") };
+        let mut two = Cluster { reasons: vec!["n1 is not responding".into()], ..cluster("degraded", "suspect") };
         two.members.push(Member { name: "n2".into(), ..two.members[0].clone() });
         let says = |cluster: &Cluster| {
             let text = advised(cluster.clone(), WayOut::Remove, &[]);
-            ["n1 does not answer", "the disks of all members"].map(|part| text.contains(part))
+            ["n1 is not responding", "the disks of all members"].map(|part| text.contains(part))
         };
         two.members[1].failing_checks.push("slow_disk".into());
         assert_eq!(says(&two), [true, false]);
@@ -243,11 +281,11 @@ mod tests {
     #[test]
     fn each_problem_has_a_remedy() {
         let mut troubled = cluster("degraded", "down");
-        troubled.reaping_delays.push("n3 does not answer".into());
+        troubled.reaping_delays.push("n3 is not responding".into());
         let own = [Check::Disk.advice("a write failed", "Look")];
         let text = advised(troubled, WayOut::Replace, &own);
         let same_name = "start an empty node with the same name";
-        for part in ["n1 is down: Start it again", same_name, "n3 does not answer", "a write failed"] {
+        for part in ["n1 is down: Start it again", same_name, "n3 is not responding", "a write failed"] {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(advised(cluster("degraded", "down"), WayOut::Remove, &[]).contains("rondo remove n1"));

@@ -15,10 +15,12 @@ pub(super) fn advice(buckets: &Buckets, view: &View, is_shown: impl Fn(&str) -> 
         let (what, name) =
             if is_shown(&name) { (format!("bucket {name}"), &*name) } else { ("a bucket".into(), "BUCKET") };
         let remedy = format!(
-            "Bring them back with rondo restore, from a backup or with --disks. Or accept that its counters can go back: \
-             rondo bucket accept-loss {name}"
+            "Restore the keys with rondo restore, from a backup or with --disks. Or accept that the bucket's counters \
+             may go backwards: rondo bucket accept-loss {name}"
         );
-        Check::Quorum
-            .advice(format!("{what} refuses requests: a recovery has given up most or all copies of keys in it"), remedy)
+        Check::Quorum.advice(
+            format!("{what} refuses requests: some of its keys lost a majority of their replicas in a recovery"),
+            remedy,
+        )
     })
 }

@@ -100,8 +100,8 @@ impl<'a> Presence<'a> {
                 "{count} of {} of {buckets} cannot be {what}",
                 counted(self.view.partitions().get(), "partition", "partitions")
             );
-            let advice =
-                Check::Quorum.advice(problem, "Too many of their owners are away or lack data. Bring those back");
+            let advice = Check::Quorum
+                .advice(problem, "Too many of their replicas are down or missing data. Bring those nodes back");
             judgement.advice.extend(group.is_used.then_some(advice));
             judgement.do_defaults_fail |= group.has_defaults;
         }

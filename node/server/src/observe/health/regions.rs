@@ -55,7 +55,8 @@ impl Links {
 
     pub(super) fn advice(&self) -> impl Iterator<Item = Advice> {
         self.broken.iter().map(|(one, other)| {
-            let remedy = "Mend the network: nodes do not route through a third region. Both catch up once it is back";
+            let remedy = "Fix the network: nodes do not route through a third region. Both regions catch up once the \
+                link is back";
             Check::Member.advice(format!("the link between {one} and {other} is down"), remedy)
         })
     }
@@ -78,22 +79,25 @@ pub(super) fn shown(view: &View, findings: &BTreeMap<NodeId, Findings>) -> Vec<R
 pub(super) fn advice(Region { name, places, members, up, lag_seconds }: &Region) -> Option<Advice> {
     Some(if *up == 0 {
         let remedy = format!(
-            "It catches up once it is back. If it is lost for good, and all its nodes are off: rondo recover --lost {name}"
+            "It will catch up when it is back. If it is permanently lost and all its nodes are stopped: rondo recover \
+             --lost {name}"
         );
-        Check::Member.advice(format!("region {name} is out of reach"), remedy)
+        Check::Member.advice(format!("region {name} is unreachable"), remedy)
     } else if *members < usize::from(*places) {
-        let remedy =
-            format!("Start nodes with --region {name}. Until then, later regions fill in as far as they have places");
+        let remedy = format!(
+            "Start nodes with --region {name}. Until then, later regions hold the missing replicas if they have free \
+             slots"
+        );
         Check::Owners.advice(
             format!(
                 "region {name} has members for only {members} of its {places}",
-                places = counted(places, "place", "places")
+                places = counted(places, "replica slot", "replica slots")
             ),
             remedy,
         )
     } else if *lag_seconds > LAG_SECONDS_MAX {
         let remedy =
-            "After an outage this ends by itself. Otherwise the link is too slow: rondo hints counts what waits";
+            "After an outage, this resolves itself. Otherwise the link is too slow: rondo hints shows the backlog";
         Check::Hints.advice(format!("region {name} lags by more than {LAG_SECONDS_MAX} s"), remedy)
     } else {
         return None;

@@ -44,7 +44,7 @@ pub(super) fn name_largest(advice: &mut Advice, largest: &[(String, u64)], is_sh
             true => format!("{name} ({})", in_words(*bytes)),
             false => HIDDEN.into(),
         });
-        advice.remedy += &format!(". The largest buckets, with all replicas: {}", Vec::from_iter(named).join(", "));
+        advice.remedy += &format!(". Largest buckets, counting all replicas: {}", Vec::from_iter(named).join(", "));
     }
 }
 
@@ -77,7 +77,7 @@ mod tests {
         name_largest(&mut full, &[("secret".into(), 3_000_000_000), ("logs".into(), 2_500_000)], |name| name == "logs");
         assert_eq!(
             full.remedy,
-            format!("Delete data. The largest buckets, with all replicas: {HIDDEN}, logs (2.5 MB)")
+            format!("Delete data. Largest buckets, counting all replicas: {HIDDEN}, logs (2.5 MB)")
         );
     }
 }

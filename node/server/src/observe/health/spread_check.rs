@@ -17,10 +17,10 @@ fn without_places(topology: &Topology, region: &str) -> Option<Advice> {
     let idle = topology.members_in(region).filter(|it| it.role == Role::Normal && topology.places().of(region) == 0);
     let mut names = Vec::from_iter(idle.map(|member| member.name.as_str()));
     names.sort_unstable();
-    let problem = format!("region {region} has no places, so nothing is stored on {}", names.join(", "));
+    let problem = format!("region {region} has no replica slots, so nothing is stored on {}", names.join(", "));
     let remedy = format!(
-        "Give it copies: rondo spread. If the region is given up, or its name is a mistake, let each of its members go: \
-         rondo leave {}",
+        "To store replicas there: rondo spread. If the region is no longer needed or its name is a mistake, have each \
+         of its members leave: rondo leave {}",
         names.first()?
     );
     Some(Check::Regions.advice(problem, remedy))
@@ -35,9 +35,9 @@ fn in_one_region(observer: &Observer<'_>, topology: &Topology, is_shown: impl Fn
         known.buckets().into_iter().filter(|name| places.of_bucket(observer.buckets.get(name).n).iter().len() == 1);
     let (mut names, hidden): (Vec<_>, Vec<_>) = alone.partition(|name| is_shown(name));
     names.extend((!hidden.is_empty()).then_some("buckets that this access token may not see"));
-    let problem = format!("only region {first} has copies of {}", names.join(", "));
+    let problem = format!("only region {first} has replicas of {}", names.join(", "));
     let remedy = format!(
-        "If {first} is lost, so is this data. To keep copies in every region: rondo spread. To leave it as it is: \
+        "If {first} is lost, so is this data. To keep replicas in every region: rondo spread. To leave it as it is: \
          rondo bucket defaults n={}",
         defaults.bucket().n.get()
     );

@@ -43,7 +43,7 @@ impl Trouble {
         match self {
             Self::Lost => format!("the replicas of the former {name} are still being rebuilt"),
             Self::Down => format!("{name} is down"),
-            Self::Silent => format!("{name} does not answer"),
+            Self::Silent => format!("{name} is not responding"),
             Self::Drained => format!("{name} is drained and may stop at any time"),
             Self::Unreached => format!("some members cannot reach {name}"),
             Self::CannotWrite => format!("{name} cannot write to its disk"),

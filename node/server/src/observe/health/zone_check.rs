@@ -84,7 +84,8 @@ fn outside_its_zone(topology: &Topology, info: &NodeInfo) -> Option<Advice> {
         let remedy = match in_ring {
             UNSET_ZONE => format!("Record its zone: rondo zone {name} {actual}"),
             _ => format!(
-                "Restart it in zone {in_ring}, or correct its setting `zone`. If it is to stay: rondo zone {name} {actual}"
+                "Restart it in zone {in_ring}, or correct its `zone` setting. To keep it where it is: rondo zone \
+                 {name} {actual}"
             ),
         };
         Check::Placement.advice(problem, remedy)

@@ -82,19 +82,22 @@ impl Reporter {
         let Some(view) = self.view() else { return Findings::default() };
         let (this, store) = (name_of(&view, view.this()), self.parts.store.status());
         let mut advice = Vec::from_iter(store.trouble().map(|trouble| {
-            Check::Disk.advice(format!("the disk of {this} has a problem: {trouble}"), "Its log has more: rondo log")
+            Check::Disk.advice(
+                format!("the disk of {this} has a problem: {trouble}"),
+                "See the node's log for details: rondo log",
+            )
         }));
         advice.extend(self.vitals.lock().advice(&this));
         for (name, why) in self.parts.peers.network.resolver().unresolved() {
-            advice.push(Check::Names.advice(format!("{name} does not resolve: {why}"), "Look at the name server"));
+            advice.push(Check::Names.advice(format!("{name} does not resolve: {why}"), "Check the DNS server"));
         }
         advice.extend(memory::is_scarce().then(|| {
-            let problem = format!("{this} refuses requests for lack of memory");
-            Check::Memory.advice(problem, "Raise its memory limit, or lower the settings that take memory")
+            let problem = format!("{this} is low on memory and refuses requests");
+            Check::Memory.advice(problem, "Raise its memory limit, or reduce its cache and queue sizes")
         }));
         advice.extend(view.topology().member(view.this()).is_none().then(|| {
-            let remedy = "It ends once the owners have its data. Keep it running until then";
-            Check::Member.advice("the node that you have asked is no member any more", remedy)
+            let remedy = "It will exit once the replicas have its data. Keep it running until then";
+            Check::Member.advice("the node that you asked is no longer a member", remedy)
         }));
         advice.extend(self.troubled_keys(&this));
         advice.extend(self.unfinished_indexes(&this));
@@ -158,7 +161,10 @@ impl Reporter {
         let error_us = Some(self.parts.store.clock().error_us()).filter(|error_us| *error_us != 0)?;
         let (seconds, side) = ((error_us as f64 / 1e6).abs(), if error_us > 0 { "ahead of" } else { "behind" });
         let problem = format!("the clock of {this} is {seconds:.0} s {side} the other members");
-        Some(Check::Clock.advice(problem, "Synchronise the clocks (NTP). Until then, lifetimes follow most members"))
+        Some(
+            Check::Clock
+                .advice(problem, "Synchronise the clocks (NTP). Until then, TTLs follow the clocks of the majority"),
+        )
     }
 
     /// An old disk votes again after a decision of the other voters, or of all members. One that is down can prevent both.
@@ -169,7 +175,7 @@ impl Reporter {
         let down = Vec::from_iter(down.map(|node| name_of(view, node))).join(",");
         (stood >= STUCK_AFTER && !down.is_empty()).then(|| {
             let problem = format!("no member can be replaced: {this} has an old disk, and too few voters are left");
-            let remedy = format!("Start {down}. If their disks are lost for good: rondo recover --lost {down}");
+            let remedy = format!("Start {down}. If their disks are permanently lost: rondo recover --lost {down}");
             Check::Member.advice(problem, remedy)
         })
     }
@@ -179,8 +185,11 @@ impl Reporter {
         let due = kept.find(|(node, hints)| hints.count > 0 && view.liveness(*node) == Liveness::Up);
         let stood = self.checks.hints.lock().note(due.map(|_| delivered), self.parts.clock.now());
         let target = name_of(view, due.filter(|_| stood >= STUCK_AFTER)?.0);
-        let problem = format!("hints of {this} are stuck: {target} is up, but does not take them");
-        Some(Check::Hints.advice(problem, format!("Look at the disk and the log of {target}. rondo hints counts them")))
+        let problem = format!("hints on {this} are stuck: {target} is up, but does not accept them");
+        Some(
+            Check::Hints
+                .advice(problem, format!("Check the disk and the log of {target}. rondo hints shows the backlog")),
+        )
     }
 
     fn stuck_move(&self, view: &View, this: &str) -> Option<Advice> {
@@ -194,11 +203,11 @@ impl Reporter {
         let why = match (obstacle, down) {
             _ if stood < STUCK_AFTER => return None,
             (Some((obstacle, peer)), _) => in_words(obstacle, this, peer.map(|peer| name_of(view, peer))),
-            (None, Some(down)) => format!("no partition gets a new owner, and {} is down", name_of(view, down)),
-            _ if stood >= MOVE_STUCK_AFTER => "no partition has got a new owner for half an hour".into(),
+            (None, Some(down)) => format!("no partitions are moving, and {} is down", name_of(view, down)),
+            _ if stood >= MOVE_STUCK_AFTER => "no partition has moved for 30 minutes".into(),
             _ => return None,
         };
-        let remedy = "rondo transfers shows which member it waits for. Mend that member, or remove it";
+        let remedy = "Run rondo transfers to see which member it is waiting for. Fix or remove that member";
         Some(Check::Move.advice(format!("a move is stuck: {why}"), remedy))
     }
 }
@@ -209,43 +218,43 @@ fn troubled_key(this: &str, key: &Key, trouble: KeyTrouble) -> Advice {
     match trouble {
         KeyTrouble::Large => Check::Keys.advice(
             format!("the versions of {key} take more than {} MiB on {this}", LARGE_ROW_BYTES >> 20),
-            "At that node, read the key and write one value with its context, or delete it",
+            "On that node, read the key and write back a single value with its context, or delete the key",
         ),
         KeyTrouble::Undecodable => Check::Keys.advice(
-            format!("{key} was damaged on {this}, and no other owner has sent a copy"),
-            "If this lasts, restore the key from a backup, write it again, or delete it",
+            format!("{key} was damaged on {this}, and no other replica has sent a copy"),
+            "If this persists, restore the key from a backup, write it again, or delete it",
         ),
     }
 }
 
 fn unfinished_index(this: &str, bucket: &str, fields: &str, percent: u8) -> Advice {
     let problem = format!("{this} has built {percent} % of the index of {fields} in bucket {bucket}");
-    Check::Index.advice(problem, "Wait. Queries use the owners that have finished")
+    Check::Index.advice(problem, "No action is needed. Queries use the replicas that have finished")
 }
 
 fn large_group(this: &str, GroupUsage { bucket, name, usage }: &GroupUsage) -> Advice {
     let size = format!("about {} and {:.0} MB", counted(usage.keys, "key", "keys"), usage.bytes as f64 / 1e6);
     let problem = format!("group {name:?} in bucket {bucket} has {size} on {this}, far more than its share");
-    Check::Group.advice(problem, "A group never splits. Give new keys smaller groups, such as one for each month")
+    Check::Group.advice(problem, "A group is never split. Use smaller groups for new keys, such as one per month")
 }
 
 fn kept_documents(view: &View, this: &str, store: &StoreStatus) -> Option<Advice> {
     let (count, bytes) = (store.expired_documents, store.expired_documents_bytes);
     let down = name_of(view, others(view).find(|node| count > 0 && view.liveness(*node) == Liveness::Down)?);
     let problem = format!(
-        "{this} keeps {count} with {:.1} MB while {down} is away",
+        "{this} keeps {count} ({:.1} MB) while {down} is down",
         bytes as f64 / 1e6,
         count = counted(count, "expired document", "expired documents")
     );
-    Some(Check::Reaping.advice(problem, "They go once that member answers, or is removed"))
+    Some(Check::Reaping.advice(problem, "They are cleaned up once that member responds or is removed"))
 }
 
 fn in_words(obstacle: Obstacle, this: &str, peer: Option<String>) -> String {
-    let peer = peer.as_deref().unwrap_or("another owner");
+    let peer = peer.as_deref().unwrap_or("another replica");
     match obstacle {
-        Obstacle::NoAnswer => format!("{peer} does not answer {this}"),
-        Obstacle::NotInstalled => format!("{peer} has not put the change into force"),
-        Obstacle::Recovering => format!("{peer} waits for its own refill, or has damaged rows"),
+        Obstacle::NoAnswer => format!("{peer} is not responding to {this}"),
+        Obstacle::NotInstalled => format!("{peer} has not applied the change yet"),
+        Obstacle::Recovering => format!("{peer} is waiting for its own refill, or has damaged rows"),
         Obstacle::Disk => format!("{this} cannot read or write its disk"),
     }
 }
@@ -299,8 +308,8 @@ impl Overview<'_> {
         }
         found.extend(of_doubtful);
         for node in expected {
-            let problem = format!("{} does not answer", name_of(view, node));
-            let advice = vec![Check::Member.advice(problem, "Its own checks are missing here. Ask again")];
+            let problem = format!("{} is not responding", name_of(view, node));
+            let advice = vec![Check::Member.advice(problem, "Its own checks are missing from this report. Try again")];
             found.entry(node).or_insert(Findings { advice, is_silent: true, ..Findings::default() });
         }
         found

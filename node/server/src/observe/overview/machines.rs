@@ -33,7 +33,7 @@ impl Machines {
         let others = self.others.lock();
         let here = others.iter().filter(|(_, machine)| machine.as_ref() == Some(own)).map(|((node, _), _)| *node);
         let names = with_common_keys(view.topology(), &here.chain([view.this()]).collect());
-        let remedy = "Add or uncordon a machine, then delete the pod that came last, so that it is scheduled there";
+        let remedy = "Add or uncordon a machine, then delete the newest of these pods so that it is rescheduled there";
         let problem = format!("machine {own} has several replicas of the same keys, on {}", names.join(", "));
         (!names.is_empty()).then(|| Check::Placement.advice(problem, remedy))
     }

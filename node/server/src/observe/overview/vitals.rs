@@ -75,7 +75,8 @@ impl RecentVitals {
         let wait = self.long_wait()?;
         (self.without_stalls(wait) >= HUNG_AFTER).then(|| {
             let problem = format!("the disk of {this} hangs: a write or sync has not returned for {}", shown(wait));
-            Check::HungDisk.advice(problem, "Check the device and the kernel's log. If it stays hung, replace the node")
+            Check::HungDisk
+                .advice(problem, "Check the device and the kernel log. If the disk does not recover, replace the node")
         })
     }
 

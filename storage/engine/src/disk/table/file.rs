@@ -108,7 +108,7 @@ fn read_exactly(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
 /// A file that ends early was truncated, so no later read can succeed.
 fn refusal(error: &io::Error) -> ReadError {
     match error.kind() {
-        io::ErrorKind::UnexpectedEof => ReadError::Damaged("the file of a table is cut off".to_owned()),
+        io::ErrorKind::UnexpectedEof => ReadError::Damaged("a table file is truncated".to_owned()),
         _ => ReadError::Disk(error.to_string()),
     }
 }

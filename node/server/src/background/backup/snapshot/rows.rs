@@ -118,7 +118,7 @@ impl Backups {
                     answered.push(node);
                     answers.extend((!mutant("trusts its own part of a snapshot")).then_some(differing));
                 }
-                Some(Ok((node, None))) => failure = interrupted(view, partition, node, "does not answer"),
+                Some(Ok((node, None))) => failure = interrupted(view, partition, node, "is not responding"),
                 // That member does not hold the snapshot.
                 Some(_) => {}
                 None => return Err(failure),

@@ -63,7 +63,7 @@ fn a_replica_that_is_up_may_still_be_of_no_use() {
     let unseen = PeerReport { node: 2, seen: Seen::Down, round_trip_us: None };
 
     assert!(with(&|it| it.findings.entry(NodeId(2)).or_default().untrusted = vec![3, 9]).starts_with("2 partitions"));
-    assert!(with(&|it| _ = it.reports.remove(&NodeId(2))).ends_with("does not answer"));
+    assert!(with(&|it| _ = it.reports.remove(&NodeId(2))).ends_with("is not responding"));
     assert!(with(&|it| it.reports.entry(NodeId(3)).or_default().peers = vec![unseen]).contains("cannot reach"));
     assert!(with(&|it| _ = it.findings.insert(NodeId(2), full())).contains("cannot write"));
     assert_eq!(with(&|it| it.findings.values_mut().for_each(|found| *found = full())), "");
