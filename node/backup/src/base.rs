@@ -33,7 +33,7 @@ pub(crate) async fn choose<S: Source>(
     let Some(manifest) = manifest else { return none("there is no earlier backup") };
     // The counts of a bucket are carried along a chain, so all its backups must have the same buckets.
     if gaps.lacks_buckets() || manifest.gaps.lacks_buckets() {
-        return none("buckets are missing now, or were in the earlier backup");
+        return none("buckets are missing from this backup or from the earlier one");
     }
     if let Some(why) = unfit(manifest, verifier, catalogue, options).await? {
         return none(&format!("{} {why}", manifest.name));
@@ -43,8 +43,8 @@ pub(crate) async fn choose<S: Source>(
     chain.retain(|link| !(0..manifest.partitions).all(|partition| link.shares(partition)));
     let (length, base) = (chain.len(), BackupReader::new(verifier.target.clone(), chain));
     let why = match options.fitting_partitions() {
-        _ if length >= CHAIN_MAX => "many backups build on each other already",
-        Some(fitting) if fitting / manifest.partitions >= GROWTH_MAX => "the data has grown much",
+        _ if length >= CHAIN_MAX => "the chain of incremental backups has reached its maximum length",
+        Some(fitting) if fitting / manifest.partitions >= GROWTH_MAX => "the data has grown considerably",
         _ => return Ok(Some(base)),
     };
     let survey = Survey::take(source, options, gaps).await?;
@@ -60,10 +60,10 @@ async fn unfit(
     options: &CopyOptions,
 ) -> Result<Option<String>, Error> {
     if manifest.cluster != options.cluster || !options.allows_partitions(manifest.partitions) {
-        return Ok(Some("is of another cluster".into()));
+        return Ok(Some("is from another cluster".into()));
     }
     if manifest.encrypted_to != options.encrypt_to {
-        return Ok(Some("differs in its encryption".into()));
+        return Ok(Some("has different encryption settings".into()));
     }
     verifier.ledger.expire_share(&catalogue.chain(&manifest.name).unwrap_or_default());
     let damage = verifier.damage(catalogue, &manifest.name, options.depth).await?;

@@ -126,7 +126,9 @@ impl Catalogue {
     pub(crate) fn check_place(&self) -> Result<(), Error> {
         let refused = |why| Err(Error::Target { target: self.target.to_string(), why });
         match self.others.first().filter(|_| self.backups.is_empty()) {
-            Some(other) => refused(format!("there are other files ({other}), and no backups; choose an empty place")),
+            Some(other) => {
+                refused(format!("it contains other files ({other}) and no backups; choose an empty location"))
+            }
             None => Ok(()),
         }
     }
@@ -262,7 +264,7 @@ async fn state(target: &Target, name: &BackupName) -> Result<State, Error> {
     Ok(match manifest {
         Ok(manifest) if manifest.name == *name => State::Complete(Box::new(manifest)),
         Ok(manifest) => {
-            let what = format!("it belongs to the backup {}; rename the folder back", manifest.name);
+            let what = format!("it belongs to the backup {}; rename the directory back", manifest.name);
             State::Unreadable(Error::damaged(target.shown(&path), what))
         }
         Err(error) => State::Unreadable(error),

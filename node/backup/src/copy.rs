@@ -142,7 +142,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     definitions.recoveries = definitions.recoveries.max(latest.recoveries);
     definitions.tokens = latest.tokens.or(definitions.tokens);
     if definitions.tokens.is_none() {
-        source.notice("this backup has no access tokens, because the node is of an earlier release");
+        source.notice("this backup has no access tokens, because the node runs an earlier release");
     }
     let (mut shared, shares_any) = (shared.into_inner(), !writer.missing().is_empty());
     // A bucket without live keys may still have rows in a shared partition, and a restore reads only the listed buckets.
@@ -161,7 +161,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     };
     let manifest = writer.finish(definitions, options.has_surveys.then_some(shared), transactions, finished).await?;
     if options.encrypt_to.is_none() && catalogue.complete().any(|other| other.encrypted_to.is_some()) {
-        source.notice("warning: this backup is not encrypted, although others in the same place are");
+        source.notice("warning: this backup is not encrypted, although others in the same location are");
         source.found(Finding::Plain);
     }
     Ok(manifest)
@@ -189,12 +189,12 @@ async fn check_place<S: Source>(
         if other.live().keys == 0 || !(0..options.partitions).all(|partition| survey.is_empty(partition)) {
             return Ok(());
         }
-        "this cluster is empty, so run `rondo restore` before you take it over"
+        "this cluster is empty, so run `rondo restore` before you take over the location"
     } else {
-        "choose another one, or if that cluster is gone for good, run `rondo backup` once with --take-over"
+        "choose another location or, if that cluster is permanently gone, run `rondo backup` once with --take-over"
     };
     source.found(Finding::Foreign);
-    let why = format!("this is the place of another cluster's backups ({}); {advice}", other.cluster);
+    let why = format!("this location holds another cluster's backups ({}); {advice}", other.cluster);
     Err(Error::Target { target: target.to_string(), why }.into())
 }
 
@@ -245,7 +245,7 @@ fn new_name(catalogue: &Catalogue, now: Timestamp) -> Result<Option<BackupName>,
     if last.started().duration_since(now) <= CLOCK_GAP_MAX {
         return Ok(None);
     }
-    let why = format!("the clock of this machine is wrong: it is {name}, but there is a backup {last} already");
+    let why = format!("this machine's clock is wrong: it shows {name}, but the backup {last} already exists");
     Err(format!("{why}; correct the clock, or remove that backup if its name is wrong"))
 }
 
@@ -346,6 +346,6 @@ mod tests {
         assert_eq!(named("2026-12-22T17:05:01Z").unwrap().unwrap().to_string(), "2026-12-22T17-05-01Z");
         assert_eq!(named("2026-12-22T17:05:00.9Z").unwrap(), None);
         assert_eq!(named("2026-12-22T17:04:30Z").unwrap(), None);
-        assert!(named("2026-12-22T17:04:29Z").unwrap_err().contains("the clock of this machine is wrong"));
+        assert!(named("2026-12-22T17:04:29Z").unwrap_err().contains("this machine's clock is wrong"));
     }
 }

@@ -37,7 +37,7 @@ impl FromStr for Recipients {
     fn from_str(text: &str) -> Result<Self, String> {
         let read = |key| Some(rondo_text::trim(key).parse::<x25519::Recipient>().ok()?.to_string());
         let keys: Option<BTreeSet<_>> = text.split(',').map(read).collect();
-        let needed = || format!("1 to {RECIPIENTS_MAX} public keys are needed, as `age-keygen -y` prints them: age1…");
+        let needed = || format!("expected 1 to {RECIPIENTS_MAX} public keys, as printed by `age-keygen -y`: age1…");
         keys.filter(|keys| keys.len() <= RECIPIENTS_MAX).map(Self).ok_or_else(needed)
     }
 }
@@ -73,7 +73,7 @@ impl Identities {
         let lines = text.split(['\r', '\n']).map(rondo_text::trim);
         let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
         let keys: Option<Vec<_>> = lines.map(|line| line.parse().ok()).collect();
-        let needed = "private keys are needed, as `age-keygen` writes them: AGE-SECRET-KEY-1…";
+        let needed = "expected private keys, as written by `age-keygen`: AGE-SECRET-KEY-1…";
         keys.filter(|keys| !keys.is_empty()).map(Self).ok_or_else(|| needed.into())
     }
 

@@ -21,7 +21,9 @@ pub enum Error {
     #[error("the backup is encrypted, and needs the private key of {0}")]
     Encrypted(crate::Recipients),
     /// A node has sent something that is no page.
-    #[error("a node sends pages of another release; use `rondo backup` of the same release")]
+    #[error(
+        "a node sent pages in the format of another release; use `rondo backup` from the same release as the nodes"
+    )]
     UnknownPage,
     /// The disk of the target is full.
     #[error("{file} cannot be written: the disk is full")]
@@ -44,7 +46,7 @@ pub enum Error {
         what: String,
     },
     /// A later release has written the file.
-    #[error("{file} has format {found}, and this release knows format {known}: use the release that made the backup")]
+    #[error("{file} has format {found}, but this release reads format {known}: use the release that made the backup")]
     Newer {
         /// The file.
         file: String,

@@ -60,7 +60,7 @@ impl Index {
         if checksum.get_u128_le() != xxh3_128(body) {
             return Err(damaged("its checksum does not match"));
         }
-        let mut rest = body.strip_prefix(MAGIC).ok_or_else(|| damaged("it does not begin like an index"))?;
+        let mut rest = body.strip_prefix(MAGIC).ok_or_else(|| damaged("it does not start with an index header"))?;
         let summary = rest.get_u32_le() as usize;
         let (summary, ids) = rest.split_at_checked(summary).ok_or_else(|| damaged("its summary is cut off"))?;
         let summary = serde_json::from_slice(summary).map_err(|error| damaged(&format!("its summary: {error}")))?;

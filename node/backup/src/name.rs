@@ -37,7 +37,7 @@ impl FromStr for BackupName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || format!("{text:?} is not the name of a backup, such as 2026-12-22T17-05-00Z");
+        let refused = || format!("{text:?} is not a backup name, such as 2026-12-22T17-05-00Z");
         time_of(text).map(|_| Self(text.into())).ok_or_else(refused)
     }
 }

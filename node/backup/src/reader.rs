@@ -97,7 +97,7 @@ impl BackupReader {
         let manifest = &self.chain_of(partition)[0];
         let Some((file, info)) = manifest.file(partition, Part::Index) else {
             let file = self.shown(manifest, manifest::FILE);
-            return Err(Error::damaged(file, format!("it names no index of partition {partition}")));
+            return Err(Error::damaged(file, format!("it lists no index for partition {partition}")));
         };
         let bytes = self.target.read(&format!("{}/{file}", manifest.name), info.bytes).await?;
         let file = self.shown(manifest, file);

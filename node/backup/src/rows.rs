@@ -62,7 +62,7 @@ impl RowsReader {
     pub(crate) async fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, Error> {
         if !self.begun {
             if !self.fill(MAGIC.len()).await? || self.rest[..MAGIC.len()] != MAGIC[..] {
-                return Err(Error::damaged(&self.file, "it does not begin like a file of rows"));
+                return Err(Error::damaged(&self.file, "it does not start with a row file header"));
             }
             self.rest.advance(MAGIC.len());
             self.begun = true;

@@ -28,12 +28,10 @@ pub(crate) fn open(place: &str) -> Result<[Arc<dyn ObjectStore>; 2], String> {
     let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
     // Ceph has `tenant:bucket`.
     if !bucket.split(':').all(is_name) {
-        return Err(
-            "the name of a bucket is needed: s3://BUCKET/PREFIX, with letters, digits and . _ - in BUCKET".into()
-        );
+        return Err("expected a bucket name: s3://BUCKET/PREFIX, with letters, digits and . _ - in BUCKET".into());
     }
     if place.len() > NAME_BYTES_MAX {
-        return Err(format!("bucket and prefix have more than {NAME_BYTES_MAX} bytes"));
+        return Err(format!("the bucket and prefix are longer than {NAME_BYTES_MAX} bytes"));
     }
     let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
     // An error means that there is one already.
@@ -70,7 +68,8 @@ fn variable(name: &str) -> Option<String> {
 fn refuse_profile() -> Result<(), String> {
     match ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find(|name| variable(name).is_some()) {
         Some(name) if variable("AWS_ACCESS_KEY_ID").is_none() => Err(format!(
-            "{name} is not supported: unset it, or set the variables of `aws configure export-credentials --format env`"
+            "{name} is not supported: unset it, or set the variables printed by `aws configure export-credentials \
+             --format env`"
         )),
         _ => Ok(()),
     }
@@ -81,7 +80,7 @@ fn authorities() -> Result<Vec<Certificate>, String> {
     let Some(file) = variable("AWS_CA_BUNDLE") else { return Ok(Vec::new()) };
     let text = rondo_text::read_pem(file.as_ref()).map_err(|error| format!("AWS_CA_BUNDLE: {file}: {error}"))?;
     let found = Certificate::from_pem_bundle(text.as_bytes()).ok().filter(|found| !found.is_empty());
-    found.ok_or_else(|| format!("AWS_CA_BUNDLE: {file}: certificates in PEM format are needed"))
+    found.ok_or_else(|| format!("AWS_CA_BUNDLE: {file}: expected certificates in PEM format"))
 }
 
 /// An error names the variable, but not its value, which may be a secret.
@@ -96,7 +95,7 @@ fn from_environment(options: ClientOptions) -> Result<AmazonS3Builder, String> {
         let Ok(setting) = name.to_ascii_lowercase().parse() else { continue };
         // A secret that was made from a file often ends with a line break.
         let value = rondo_text::trim(value.to_str().ok_or_else(|| format!("{name} is not UTF-8"))?);
-        check(setting, value).map_err(|needed| format!("{name} is invalid: {needed} is needed"))?;
+        check(setting, value).map_err(|needed| format!("{name} is invalid: expected {needed}"))?;
         builder = builder.with_config(setting, value);
     }
     Ok(builder)

@@ -22,7 +22,7 @@ pub(crate) async fn take<S: Source>(source: &S) -> Result<Option<Snapshot>, S::E
         let why = match source.snapshot(SnapshotRequest::Take).await? {
             SnapshotAnswer::Taken(snapshot) => return Ok(Some(snapshot)),
             SnapshotAnswer::Failed(why) => why,
-            SnapshotAnswer::Unsupported | SnapshotAnswer::Done => break "the node is of an earlier release".into(),
+            SnapshotAnswer::Unsupported | SnapshotAnswer::Done => break "the node runs an earlier release".into(),
         };
         let Some(seconds) = pauses.next() else { break why };
         source.notice(&format!("no snapshot of the linearizable buckets yet, retrying in {seconds} s: {why}"));

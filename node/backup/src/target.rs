@@ -56,13 +56,13 @@ impl Target {
         let ([store, uploads], folder): ([Arc<dyn ObjectStore>; 2], _) = match location.strip_prefix(S3) {
             Some(rest) => (s3::open(rest).map_err(refused)?, None),
             None if location.contains("://") => {
-                return Err(refused("a folder or s3://BUCKET/PREFIX is needed".into()));
+                return Err(refused("expected a directory or s3://BUCKET/PREFIX".into()));
             }
             None => {
                 let folder = PathBuf::from(location);
                 if !folder.is_dir() {
                     let why =
-                        if folder.exists() { "this is a file; a folder is needed" } else { "there is no such folder" };
+                        if folder.exists() { "this is a file, not a directory" } else { "there is no such directory" };
                     return Err(refused(why.into()));
                 }
                 let store = LocalFileSystem::new_with_prefix(&folder).map_err(|error| refused(error.to_string()))?;
@@ -79,7 +79,7 @@ impl Target {
         if !location.contains("://") && !PathBuf::from(location).exists() {
             fs::create_dir(location).map_err(|error| Error::Target {
                 target: location.into(),
-                why: format!("the folder cannot be created: {error}"),
+                why: format!("the directory cannot be created: {error}"),
             })?;
         }
         Self::open(location)
@@ -144,7 +144,7 @@ impl Target {
         while let Some(piece) = pieces.next().await.transpose()? {
             bytes.extend_from_slice(&piece);
             if bytes.len() as u64 > bytes_max {
-                return Err(Error::damaged(self.shown(path), format!("it has more than {bytes_max} bytes")));
+                return Err(Error::damaged(self.shown(path), format!("it is larger than {bytes_max} bytes")));
             }
         }
         Ok(bytes.freeze())

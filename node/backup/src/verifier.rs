@@ -168,7 +168,8 @@ impl Verifier {
         let (mut warnings, now) = (Vec::new(), Timestamp::now());
         for (name, state) in catalogue.backups() {
             if let State::Unreadable(error) = state {
-                warnings.push(format!("{name} and what is older are kept, because some of it may be needed: {error}"));
+                warnings
+                    .push(format!("{name} and older backups are kept, because some of them may be needed: {error}"));
             }
         }
         let mut checked = BTreeSet::new();
@@ -198,12 +199,12 @@ fn kept_as_well(catalogue: &Catalogue, keep: usize) -> Vec<String> {
     let mut periods = catalogue.kept_by_period(keep).into_iter();
     let (latest, before) = (periods.next().unwrap_or_default(), Vec::from_iter(periods.flatten()));
     let has_gaps = latest.iter().take(keep).any(|it| !it.gaps.is_empty());
-    let flaw = if has_gaps { "lack buckets or writes" } else { "may have half of a transaction" };
+    let flaw = if has_gaps { "are missing buckets or writes" } else { "may contain half of a transaction" };
     let for_gaps = |it: &&Manifest| format!("{} is kept as well, because later backups {flaw}", it.name);
     let for_recovery = before.get(keep.saturating_sub(latest.len())).map(|it| {
         format!(
-            "{} and earlier backups are kept as well, because a recovery has given up keys or writes since. Once you have \
-             restored what you need, add --drop-before-recovery to one run",
+            "{} and earlier backups are kept as well, because keys or writes were lost in a later recovery. Once \
+             you have restored what you need, run the backup once with --drop-before-recovery",
             it.name
         )
     });

@@ -124,7 +124,7 @@ impl BackupWriter {
     }
 
     fn taken_over(&self) -> Error {
-        let why = "another `rondo backup` has begun here and continues this backup; run one at a time";
+        let why = "another `rondo backup` has started here and taken over this backup; run only one at a time";
         Error::Target { target: self.target.shown(&self.name.to_string()), why: why.into() }
     }
 
@@ -239,7 +239,7 @@ impl PartitionWriter {
                 PageRow::Known(id) => id,
                 PageRow::New(row, envelope) => {
                     let (Some(token), Some(digest)) = (row.first_chunk(), Object::digest(&envelope)) else {
-                        return Err(Error::damaged("a page of the cluster", "a row is too short"));
+                        return Err(Error::damaged("a page from the cluster", "a row is too short"));
                     };
                     let file = || self.target.writer(&self.path).encrypted(self.encrypted_to.as_ref());
                     let rows = self.rows.get_or_insert_with(|| RowsWriter::new(file()));

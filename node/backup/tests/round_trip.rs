@@ -269,7 +269,7 @@ async fn another_run_continues_with_what_is_missing_and_stops_the_first() {
     let second = resume(folder.path(), 1, 2).await;
     assert_eq!(second.missing(), [0]);
     let Err(stopped) = first.partition(0).await else { panic!("two runs write to one backup") };
-    assert!(stopped.to_string().contains("run one at a time"), "{stopped}");
+    assert!(stopped.to_string().contains("run only one at a time"), "{stopped}");
     write(&second, 0, &[row("b", "2")], &[]).await;
     finish(second).await;
     // A run that wakes up later does no harm.
@@ -295,7 +295,7 @@ async fn two_runs_neither_begin_nor_complete_the_same_backup() {
     // The first run has checked that it is alone before the second one began.
     resume(folder.path(), 1, 1).await;
     let refused = first.finish(Definitions::default(), None, None, "2026-12-22T23:30:00Z".into()).await.unwrap_err();
-    assert!(refused.to_string().contains("run one at a time"), "{refused}");
+    assert!(refused.to_string().contains("run only one at a time"), "{refused}");
 }
 
 /// A cluster of 64 partitions, whose rows can change between a survey and the pages.

@@ -301,7 +301,7 @@ impl Attempts {
     }
 
     async fn exchange(&mut self, request: &Request, reading: Reading) -> Result<(Answer, Lines)> {
-        assert!(self.is_repeatable || !self.maybe_applied(), "this request must not be carried out twice");
+        assert!(self.is_repeatable || !self.maybe_applied(), "this request must not be applied twice");
         if request.is_write && self.idempotency_key.is_none() {
             self.idempotency_key = Some(random_name()?);
             // The writes of a stream go on after its attempts have ended.

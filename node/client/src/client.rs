@@ -248,7 +248,7 @@ impl Builder {
 
     /// Sets the access token.
     pub fn token(self, token: &str) -> Self {
-        let token = checked(token).ok_or("an access token has only visible ASCII characters");
+        let token = checked(token).ok_or("an access token may contain only visible ASCII characters");
         self.tokens(move |_| Ok(Some(token.clone()?)))
     }
 

@@ -190,7 +190,7 @@ impl fmt::Display for Error {
         if let Some(endpoint) = &self.0.endpoint {
             write!(f, "{endpoint}: ")?;
         }
-        let outcome = if self.maybe_applied() { "; the node may have carried out the request" } else { "" };
+        let outcome = if self.maybe_applied() { "; the node may have applied the request" } else { "" };
         write!(f, "{}{outcome}", self.0.message)
     }
 }

@@ -35,7 +35,7 @@ impl IdempotencyKey {
     pub(crate) fn headers(&self) -> Result<Vec<(String, String)>> {
         // A node would take an empty key for none, and a variable that is not set would go unnoticed.
         if self.text.is_empty() || !self.text.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let why = format!("an idempotency key is a text of visible ASCII characters: {:?}", self.text);
+            let why = format!("an idempotency key must consist of visible ASCII characters: {:?}", self.text);
             return Err(Error::invalid(why));
         }
         let age = self.age.map(|(age, said)| (AGE.into(), milliseconds(age.saturating_add(said.elapsed()))));

@@ -23,7 +23,7 @@ pub(crate) async fn run(args: &BackupArgs) -> Result<(), Failure> {
         (Some(BackupCommand::Ls(args)), _) => ls::run(args).await,
         (Some(BackupCommand::Verify(args)), _) => verify::run(args).await,
         (None, Some(folder)) => copy::run(args, folder).await,
-        (None, None) => Err(Failure::Usage("a folder is needed".into())),
+        (None, None) => Err(Failure::Usage("a backup directory is required".into())),
     }
 }
 
@@ -32,13 +32,13 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let advice = match &error {
             Error::Full { .. } => {
-                "\nthe backup is incomplete: free some space, then run the same command again to continue it"
+                "\nthe backup is incomplete: free some space, then run the same command again to resume it"
             }
             Error::Damaged { .. } | Error::Missing { .. } => {
                 "\n`rondo backup verify` finds all damaged files, and `rondo backup ls` lists the other backups"
             }
             Error::NoSuchBackup(_) => return Self::NotFound(format!("--since: {error}")),
-            Error::Encrypted(_) => "\nname the file with that key: --identity FILE",
+            Error::Encrypted(_) => "\npass the file with that key: --identity FILE",
             Error::UnknownPage | Error::Target { .. } | Error::Newer { .. } | Error::Storage { .. } => "",
         };
         Self::Failed(format!("{error}{advice}"))
@@ -60,15 +60,15 @@ pub(crate) async fn open(folder: &str) -> Result<(Arc<Target>, Catalogue), Failu
     }
     let name = folder.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let why = match name.parse::<BackupName>() {
-        Ok(_) => format!("this is one backup; give the folder around it, and then the name {name}"),
-        Err(_) => "there are no backups; their folders have names such as 2026-12-22T17-05-00Z".into(),
+        Ok(_) => format!("this is a single backup; give its parent directory, followed by the name {name}"),
+        Err(_) => "there are no backups; backup directories have names such as 2026-12-22T17-05-00Z".into(),
     };
     Err(Failure::NotFound(format!("{folder}: {why}")))
 }
 
 /// Refuses the name of a backup that does not exist, or that never had a manifest.
 pub(crate) fn check_name(catalogue: &Catalogue, folder: &str, name: &BackupName) -> Result<(), Failure> {
-    let why = "this backup was interrupted, and is never restored; run the same `rondo backup` again";
+    let why = "this backup was interrupted and cannot be restored; run the same `rondo backup` again";
     match catalogue.backups().get(name) {
         Some(State::Interrupted(_)) => Err(Failure::Failed(format!("{folder}/{name}: {why}"))),
         None => Err(Failure::NotFound(format!("{folder}: there is no backup {name}"))),

@@ -129,7 +129,7 @@ impl Dump<'_> {
         if !why.may_pass() {
             return why.into();
         }
-        let again = if self.args.file.is_some() { "\nrun the command again to continue the file" } else { "" };
+        let again = if self.args.file.is_some() { "\nrun the command again to resume the dump" } else { "" };
         Failure::Failed(format!(
             "the dump is incomplete after {}: {why}{again}",
             counted(self.written.records, "record", "records")

@@ -37,7 +37,7 @@ use crate::connection::client::{PATIENCE, call};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
 
-const TTL_ADVICE: &str = "--ttl stores them with another TTL, or with none";
+const TTL_ADVICE: &str = "use --ttl to store them with another TTL, or with none";
 
 pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     let (mut lines, totals) = open(args)?;
@@ -57,7 +57,7 @@ pub(crate) async fn run(args: &LoadArgs) -> Result<(), Failure> {
     if changed {
         return Err(Failure::Failed("the file has changed since it was checked; load it again".into()));
     }
-    complete(summary.incomplete, "everything in it is loaded")
+    complete(summary.incomplete, "everything in it was loaded")
 }
 
 /// Opens the records. If they are to be sent and can be read twice, it checks them first and returns their totals.

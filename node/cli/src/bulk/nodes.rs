@@ -47,5 +47,5 @@ impl<'a> Nodes<'a> {
 }
 
 pub(super) fn given_up(error: Error) -> Failure {
-    if error.may_pass() { Failure::Unavailable(format!("given up; last error: {error}")) } else { error.into() }
+    if error.may_pass() { Failure::Unavailable(format!("gave up; last error: {error}")) } else { error.into() }
 }

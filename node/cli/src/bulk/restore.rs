@@ -97,8 +97,10 @@ async fn finish_buckets(plan: &Plan, nodes: &Nodes<'_>, endpoints: &[Endpoint]) 
         let current = properties::current(endpoints, name).await;
         let after = current.map_or_else(|_| properties.after.clone(), |current| properties.at_the_end(&current));
         if let Err(failure) = properties::change(nodes, name, &properties.during, &after).await {
-            problems
-                .push(format!("bucket {name} lacks its limits until the restore is run again: {}", failure.message()));
+            problems.push(format!(
+                "the limits of bucket {name} are not set until you run the restore again: {}",
+                failure.message()
+            ));
         }
     }
     problems
@@ -113,9 +115,9 @@ async fn reopen_buckets(plan: &mut Plan, endpoints: &[Endpoint]) -> Vec<String> 
         match accept_loss::send(endpoints, &bucket.name).await {
             Ok(_) => {
                 bucket.is_lost = false;
-                say(&format!("bucket {} takes requests again", bucket.name));
+                say(&format!("bucket {} accepts requests again", bucket.name));
             }
-            Err(failure) => problems.push(format!("bucket {} is not reopened: {}", bucket.name, failure.message())),
+            Err(failure) => problems.push(format!("bucket {} was not reopened: {}", bucket.name, failure.message())),
         }
     }
     problems

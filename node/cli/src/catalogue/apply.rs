@@ -33,12 +33,12 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// `rondo apply`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ApplyArgs {
-    /// YAML or JSON with the maps `buckets` and `tokens`, or - for stdin
+    /// YAML or JSON file with the maps `buckets` and `tokens`, or - for stdin
     file: PathBuf,
-    /// Go back from this later file: properties that only it names get their defaults, and no token is created
+    /// Roll back from this newer file: reset the properties that only the newer file sets, and create no tokens
     #[arg(long, value_name = "LATER")]
     undo: Option<PathBuf>,
-    /// What to do with a bucket that needs an upgrade of the cluster to be finished
+    /// What to do with a bucket that cannot be applied until the cluster upgrade has finished
     #[arg(long, value_name = "ACTION", env = "CHART_DURING_UPGRADE", hide_env = true, default_value = "fail")]
     during_upgrade: DuringUpgrade,
     #[command(flatten)]
@@ -153,7 +153,7 @@ async fn apply_file(args: &ApplyArgs, results: &mut Vec<Value>) -> Result<bool, 
         let applied = match during_upgrade.apply(&goal, &name, target).await {
             // The earlier text was revoked, or has gone to another token.
             Err(Failure::Conflict(why)) if undo.is_some() && kind == "token" => {
-                say(&format!("token {name} stays as it is: {why}"));
+                say(&format!("token {name} is unchanged: {why}"));
                 Applied::default()
             }
             Err(failure) => {
@@ -215,7 +215,7 @@ fn parse(text: &str) -> Result<Declared, Box<dyn Error>> {
         // Only this type refuses a name that occurs twice.
         let is_empty = serde_yaml_ng::Value::deserialize(untyped)?.is_null();
         if !is_empty && declared.replace(Declared::deserialize(typed)?).is_some() {
-            return Err("it has several documents: join them into one".into());
+            return Err("it contains several documents: merge them into one".into());
         }
     }
     Ok(declared.unwrap_or_default())

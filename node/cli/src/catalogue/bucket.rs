@@ -45,7 +45,8 @@ async fn ls(target: &Target) -> Result<(), Failure> {
     }
     let list: Buckets = answer.json()?;
     if list.incomplete {
-        say("incomplete: a member did not answer, so its part is estimated, or there are more than 10,000 buckets");
+        say("incomplete: either a member did not respond and its share is estimated, or there are more than 10,000 \
+             buckets");
     }
     if stdout().is_terminal() { print(&list.table()) } else { print_bytes(list.lines().as_bytes()) }
 }
@@ -93,7 +94,7 @@ fn parse(properties: &[String]) -> Result<Value, Failure> {
         // The node would drop every index that is not named.
         if name == "indexes" {
             return Err(Failure::Usage(format!(
-                "{property:?}: use `rondo index add`, or name all indexes at once, such as {INDEXES}"
+                "{property:?}: use `rondo index add`, or set all indexes together, such as {INDEXES}"
             )));
         }
         // A part of a property, such as limits.value_bytes.

@@ -23,10 +23,10 @@ const PATIENCE: Duration = Duration::from_secs(40);
 /// The options of a change of the defaults.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DefaultsOptions {
-    /// Go on at once. Otherwise the command shows what it would do, and asks
+    /// Do not ask for confirmation. By default, the command first shows what it would do
     #[arg(long)]
     yes: bool,
-    /// Show the progress, and wait until all copies are made
+    /// Show progress and wait until all replicas have been created
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -49,7 +49,7 @@ pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOption
     if is_text || !yes {
         show(target, &plan, || in_words(&planned))?;
     }
-    if !(*yes || is_text && agrees("Type \"yes\" to go on:")?) {
+    if !(*yes || is_text && agrees("Type \"yes\" to continue:")?) {
         return Err(Failure::Failed("nothing has changed; --yes makes this change".into()));
     }
     let answer = send(admin(command, body)).await?;
@@ -65,19 +65,20 @@ pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOption
             .all(|wanted| cluster.regions.iter().any(|it| it.name == wanted.name && it.places == wanted.copies))
     };
     until(&target.endpoint, Goal::Cluster(&has_places)).await?;
-    show(target, &answer, || "\nthe defaults have changed, and every key has its copies".into())
+    show(target, &answer, || "\nthe defaults have changed, and every key is fully replicated".into())
 }
 
 fn in_words(DefaultsChange { before, after, places, buckets, warnings, .. }: &DefaultsChange) -> String {
-    let defaults = |it: &Copies| format!("n={} r={} w={}, copies: {}", it.n, it.r, it.w, copies(it));
-    let mut parts = vec![format!("defaults now:  {}\ndefaults then: {}", defaults(before), defaults(after))];
-    parts.extend((!places.is_empty()).then(|| format!("The regions get the places {}.", by_region(places))));
+    let defaults = |it: &Copies| format!("n={} r={} w={}, replicas: {}", it.n, it.r, it.w, copies(it));
+    let mut parts = vec![format!("current defaults: {}\nnew defaults:     {}", defaults(before), defaults(after))];
+    parts.extend((!places.is_empty()).then(|| format!("Replicas per region will be {}.", by_region(places))));
     let row = |AffectedBucket { name, before, after, bytes_copied, .. }: &AffectedBucket| {
         vec![name.clone(), copies(before), copies(after), format!("{} {}", after.r, after.w), bytes(*bytes_copied)]
     };
     let rows = Vec::from_iter(buckets.iter().map(row));
-    parts
-        .extend((!rows.is_empty()).then(|| table(&["bucket", "copies now", "then", "r and w then", "to copy"], &rows)));
+    parts.extend(
+        (!rows.is_empty()).then(|| table(&["bucket", "replicas now", "after", "r and w after", "to copy"], &rows)),
+    );
     let notes = buckets.iter().filter_map(|bucket| Some(format!("- Bucket {} {}", bucket.name, bucket.note.as_ref()?)));
     let copied = format!("About {} will be copied.", bytes(buckets.iter().map(|bucket| bucket.bytes_copied).sum()));
     let lines = [copied].into_iter().chain(notes).chain(warnings.iter().map(|warning| format!("- {warning}")));

@@ -16,22 +16,22 @@ use crate::terminal::output::{Output, print, print_json, table};
 pub(crate) enum IndexCommand {
     /// List the indexes of a bucket
     Ls {
-        /// The bucket
+        /// Bucket name
         bucket: String,
         #[command(flatten)]
         target: Target,
     },
-    /// Add an index, and leave the others as they are
+    /// Add an index without changing the others
     Add(AddArgs),
-    /// Drop one index
+    /// Drop an index
     Drop(Named),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Named {
-    /// The bucket
+    /// Bucket name
     bucket: String,
-    /// The name of the index
+    /// Index name
     name: String,
     #[command(flatten)]
     target: Target,
@@ -44,16 +44,16 @@ pub(crate) struct AddArgs {
     /// One to three JSON Pointers, such as /status /due. In a grouped bucket, the word group may come first
     #[arg(required = true, value_name = "FIELD")]
     fields: Vec<String>,
-    /// Compare texts without regard to case
+    /// Compare strings case-insensitively
     #[arg(long)]
     ignore_case: bool,
-    /// Leave out the keys that lack a later field
+    /// Do not index keys that are missing the second or third field
     #[arg(long)]
     skip_missing: bool,
-    /// Do not let the pointers lead through arrays
+    /// Do not follow the pointers into arrays
     #[arg(long)]
     no_arrays: bool,
-    /// Replace an index of this name that has another definition
+    /// Replace an existing index that has the same name but a different definition
     #[arg(long)]
     replace: bool,
 }

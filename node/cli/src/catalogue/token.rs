@@ -18,29 +18,29 @@ use crate::terminal::output::{Output, bytes, print, print_json, say, table};
 /// `rondo token`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create an access token. It goes to stdout, and no node can show it again
+    /// Create an access token and print it to stdout. It cannot be shown again
     Create {
-        /// Name of the token, unique in the cluster
+        /// Token name, unique within the cluster
         name: String,
-        /// What it allows. admin for all buckets includes the members and the tokens of the cluster
+        /// What the token allows. The admin scope on all buckets also covers cluster membership and tokens
         #[arg(long, value_name = "SCOPE,…", value_delimiter = ',', default_value = "read,write")]
         scope: Vec<Scope>,
-        /// Names of buckets. * at the end stands for any text
+        /// Bucket names. A trailing * matches any suffix
         #[arg(long, value_name = "BUCKET,…", value_delimiter = ',', default_value = "*")]
         bucket: Vec<String>,
-        /// Allow only requests that name their keys: no listings, queries, watches or deletes of many keys
+        /// Allow only requests for specific keys: no listings, queries, watches or bulk deletes
         #[arg(long)]
         single_keys: bool,
-        /// Time until it expires, such as 90d [default: never]
+        /// Time until the token expires, such as 90d [default: never]
         #[arg(long, value_name = "DURATION")]
         expires: Option<String>,
-        /// How many requests each node accepts with it in a second [default: any number]
+        /// Maximum requests per second for this token, on each node [default: unlimited]
         #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
         requests_per_second: Option<u64>,
-        /// How many bytes of values each node reads and writes for it in a second [default: any number]
+        /// Maximum bytes of values read and written per second for this token, on each node [default: unlimited]
         #[arg(long, value_name = "BYTES", value_parser = crate::terminal::typed::size)]
         bytes_per_second: Option<u64>,
-        /// Size of the largest value that it can store [default: as the node and the bucket allow]
+        /// Maximum size of a value stored with this token [default: the node and bucket limits]
         #[arg(long, value_name = "BYTES", value_parser = crate::terminal::typed::size)]
         value_bytes: Option<u64>,
         #[command(flatten)]
@@ -50,7 +50,7 @@ pub(crate) enum TokenCommand {
     Ls(AdminTarget),
     /// Revoke an access token on every node
     Revoke {
-        /// Name of the token
+        /// Token name
         name: String,
         #[command(flatten)]
         target: AdminTarget,
@@ -60,7 +60,7 @@ pub(crate) enum TokenCommand {
 /// The cluster, and another way to prove to be its operator.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AdminTarget {
-    /// Use the cluster secret instead of an access token, for example to create the first one
+    /// Authenticate with the cluster secret instead of an access token, for example to create the first token
     #[arg(long, value_name = "FILE", value_parser = credentials::secret_file)]
     cluster_secret_file: Option<PathBuf>,
     #[command(flatten)]
@@ -76,7 +76,7 @@ pub(crate) enum Scope {
     Write,
     /// Change buckets
     Admin,
-    /// Make backups of all buckets
+    /// Back up all buckets
     Backup,
 }
 
@@ -113,7 +113,10 @@ pub(crate) async fn run(command: &TokenCommand) -> Result<(), Failure> {
             let request = Request::new(Method::DELETE, format!("/v1/tokens/{}", encoded(name)));
             let answer = call(&target.target.endpoint, request, PATIENCE).await?.successful()?;
             let but = |regions| {
-                format!(", but nodes in {regions} have not confirmed it, and accept it while they are cut off")
+                format!(
+                    ", but nodes in {regions} have not confirmed this, and will accept the token while they are \
+                     cut off"
+                )
             };
             say(&format!("{name}: revoked{}", answer.header("rondo-unreached").map(but).unwrap_or_default()));
             Ok(())
@@ -130,9 +133,9 @@ async fn create(target: &Target, body: &str) -> Result<(), Failure> {
     let NewAccessToken { token, properties } = answer.json()?;
     let AccessToken { name, scopes, buckets, expires, single_keys, .. } = properties;
     let (scopes, buckets) = (scopes.join(", "), buckets.join(", "));
-    let until = expires.map_or_else(|| "for ever".into(), |time| format!("until {time}"));
+    let until = expires.map_or_else(|| "with no expiry".into(), |time| format!("until {time}"));
     let extent = if single_keys { "single keys of " } else { "" };
-    say(&format!("{name}: {scopes} for {extent}the buckets {buckets}, {until}. No node can show this token again:"));
+    say(&format!("{name}: {scopes} for {extent}the buckets {buckets}, {until}. This token cannot be shown again:"));
     print(&token)
 }
 
@@ -142,7 +145,7 @@ fn listed(tokens: &[AccessToken]) -> String {
             token.single_keys.then(|| "single keys".into()),
             token.requests_per_second.map(|rate| format!("{rate} requests/s")),
             token.bytes_per_second.map(|rate| format!("{}/s", bytes(rate))),
-            token.value_bytes.map(|size| format!("{} a value", bytes(size))),
+            token.value_bytes.map(|size| format!("{} per value", bytes(size))),
         ];
         let limits =
             limits.into_iter().flatten().reduce(|all, limit| all + ", " + &limit).unwrap_or_else(|| "-".into());

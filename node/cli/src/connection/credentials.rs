@@ -52,9 +52,10 @@ pub(crate) fn token(endpoint: &Endpoint) -> Result<Option<String>, String> {
     match GIVEN.get() {
         Some(Given::File(file)) => Ok(Some(file.current())),
         Some(Given::OfSecret(token)) if is_here || endpoint.is_tls() => Ok(Some(token.as_str().into())),
-        Some(Given::OfSecret(_)) => {
-            Err(format!("{endpoint}: the cluster secret opens everything, so it needs https:// or this machine"))
-        }
+        Some(Given::OfSecret(_)) => Err(format!(
+            "{endpoint}: the cluster secret grants full access, so it is only sent over https:// or to \
+                 this machine"
+        )),
         None => Ok(OF_VARIABLE.clone().or_else(|| OF_SECRET.clone().filter(|_| is_here))),
     }
 }

@@ -17,13 +17,13 @@ use crate::terminal::output::{Output, print, print_json};
 pub(crate) struct AddArgs {
     #[command(flatten)]
     object: ObjectArgs,
-    /// A whole number [default: 1]
+    /// The integer to add [default: 1]
     #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
     third: Option<String>,
-    /// Lifetime of the number, in seconds or with a unit: 90s, 15m, 1h, 7d; or none [default: the bucket's]
+    /// TTL of the counter: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: the bucket's TTL]
     #[arg(long, value_name = "DURATION", value_parser = lifetime)]
     ttl: Option<Lifetime>,
-    /// Give --ttl only to a new key. An existing one keeps its lifetime
+    /// Apply --ttl only if the key is new. An existing key keeps its TTL
     #[arg(long)]
     keep_ttl: bool,
     /// Add to this field of a JSON document, such as /views
@@ -32,17 +32,17 @@ pub(crate) struct AddArgs {
     /// Replicas that must acknowledge the write, in a bucket with conflict=merge
     #[arg(long)]
     w: Option<String>,
-    /// Change nothing, with exit code 6, if the sum would be lower. The bucket must be linearizable
+    /// Change nothing and exit with code 6 if the result would be below this number. Requires a linearizable bucket
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     min: Option<i64>,
-    /// The same if the sum would be higher
+    /// Like --min, but for a result above this number
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     max: Option<i64>,
     #[command(flatten)]
     condition: Condition,
     #[command(flatten)]
     idempotency: Idempotency,
-    /// Write only if there is no value
+    /// Write only if the key has no value
     #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
     if_none_match: bool,
 }
@@ -59,13 +59,13 @@ fn lifetime(text: &str) -> Result<Lifetime, &'static str> {
         return Ok(Lifetime::Unlimited);
     }
     let lifetime = rondo_text::duration_in(text, Duration::from_secs(1)).filter(|time| time.subsec_nanos() == 0);
-    lifetime.map(Lifetime::Of).ok_or("whole seconds are allowed, as in 90, 15m or 7d; or none")
+    lifetime.map(Lifetime::Of).ok_or("expected whole seconds, such as 90, 15m or 7d, or none")
 }
 
 pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
     let (name, amount) = args.object.name_and(args.third.as_deref())?;
     let (amount, target) = (amount.unwrap_or("1"), &args.object.target);
-    let invalid = |_| Failure::Usage(format!("the amount {amount:?} is not a whole number of 64 bits"));
+    let invalid = |_| Failure::Usage(format!("the amount {amount:?} is not a 64-bit integer"));
     let amount: i64 = rondo_text::trim(amount).parse().map_err(invalid)?;
     let client = match args.object.timeout.as_deref().and_then(rondo_text::duration) {
         Some(timeout) => with_deadline(&target.endpoint, timeout)?,

@@ -24,7 +24,7 @@ const LINES_MAX: usize = 10_000;
 /// `rondo batch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BatchArgs {
-    /// Lines such as {"op":"get","bucket":"fruit","key":"fig"}. "-" stands for stdin
+    /// File with lines such as {"op":"get","bucket":"fruit","key":"fig"}, or "-" for stdin
     #[arg(default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
@@ -66,7 +66,7 @@ fn read(path: &Path) -> io::Result<Bytes> {
 
 fn lines(text: &Bytes) -> Result<(Framing, Vec<BatchLine>), Failure> {
     let too_large = || {
-        let limits = format!("a batch has at most {LINES_MAX} lines and {} MiB", BYTES_MAX >> 20);
+        let limits = format!("a batch is limited to {LINES_MAX} lines and {} MiB", BYTES_MAX >> 20);
         Failure::Failed(format!("{limits}; nothing was done. `rondo load` stores files of any size"))
     };
     if text.len() as u64 > BYTES_MAX {

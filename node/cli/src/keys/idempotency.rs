@@ -10,10 +10,11 @@ use crate::terminal::failure::Failure;
 /// The caller's own idempotency key.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Idempotency {
-    /// Name the write, so that it counts once even if the command runs again within a minute
+    /// Unique name for this write, so that it is applied only once even if you retry the command within a minute
     #[arg(long, value_name = "NAME")]
     idempotency_key: Option<String>,
-    /// Time since the first run with this key, such as 90s. If the nodes may have forgotten that run, nothing is written
+    /// Time since the first attempt with this idempotency key, such as 90s. Nothing is written if the nodes may have
+    /// forgotten that attempt
     #[arg(long, value_name = "DURATION", requires = "idempotency_key", value_parser = age)]
     idempotency_age: Option<Duration>,
 }
@@ -32,5 +33,5 @@ impl Idempotency {
 
 /// The header has milliseconds, and other flags have seconds. So a number without a unit is refused.
 fn age(text: &str) -> Result<Duration, &'static str> {
-    rondo_text::duration(text).ok_or("a duration with a unit is allowed, such as 500ms, 90s or 1h")
+    rondo_text::duration(text).ok_or("expected a duration with a unit, such as 500ms, 90s or 1h")
 }

@@ -24,52 +24,54 @@ const LIMIT_MAX: u64 = 10_000;
 /// `rondo ls`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LsArgs {
-    /// The bucket. BUCKET/PREFIX is the same as BUCKET PREFIX
+    /// Bucket name. BUCKET/PREFIX is the same as BUCKET PREFIX
     bucket: String,
     /// List only keys with this prefix
     prefix: Option<String>,
-    /// The same as the argument PREFIX. With --index, it is a prefix of the field after those of --eq
+    /// Same as the PREFIX argument. With --index, it applies to the first field that --eq does not cover
     #[arg(long = "prefix", value_name = "TEXT", conflicts_with = "prefix")]
     named_prefix: Option<String>,
     #[command(flatten)]
     query: QueryArgs,
-    /// Show keys that have this text after the prefix as one folder, such as /
+    /// Group keys into folders at this delimiter, such as /, where it occurs after the prefix
     #[arg(long, value_name = "TEXT")]
     delimiter: Option<String>,
-    /// Begin after this key
+    /// Start after this key
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
-    /// End before this key
+    /// Stop before this key
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// List the last key first
+    /// List keys in reverse order
     #[arg(long)]
     reverse: bool,
-    /// List only keys with several concurrent versions
+    /// List only keys with siblings (concurrent versions)
     #[arg(long)]
     siblings: bool,
-    /// Print each key with its values, its ETag and its context, as a line of JSON that `rondo load` takes
+    /// Print each key with its values, ETag and context, as a line of JSON that `rondo load` accepts
     #[arg(long)]
     values: bool,
-    /// With --values, print JSON that has line ends as JSON without them, and not byte for byte as a text
+    /// With --values, print multi-line JSON values as single-line JSON instead of as exact strings
     #[arg(long, requires = "values")]
     readable: bool,
     /// Print only the number of keys and folders
     #[arg(long, conflicts_with_all = ["values", "watch_id"])]
     count: bool,
-    /// Print on stderr the id from which `rondo watch --after` goes on without a hole
+    /// Print an id to stderr from which `rondo watch --after` can continue without missing a change
     #[arg(long, conflicts_with = "limit")]
     watch_id: bool,
     /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Owners of each partition that must answer: a number, one, quorum, all or local-quorum
+    /// Replicas of each partition that must respond: a number, one, quorum, all or local-quorum
     #[arg(long)]
     r: Option<String>,
-    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
+    /// strict: only a partition's own replicas count; sloppy: within a group, fallback nodes stand in for unreachable
+    /// replicas
     #[arg(long, value_name = "KIND")]
     quorum: Option<String>,
-    /// Deadline for each part of the listing, such as 250ms or 2s. A query waits this long for an index that is being built
+    /// Timeout for each part of the listing, such as 250ms or 2s. A query also waits this long for an index that is
+    /// being built
     #[arg(long, value_name = "DURATION")]
     timeout: Option<String>,
     #[command(flatten)]
@@ -125,7 +127,7 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
 
 fn warn_of_skipped(args: &LsArgs, skipped: usize) {
     if skipped > 0 && !args.query.skipped {
-        say(&format!("keys that exceed a limit of the index may be missing: {skipped}; --skipped lists them"));
+        say(&format!("keys that exceed an index limit may be missing: {skipped}; --skipped lists them"));
     }
 }
 

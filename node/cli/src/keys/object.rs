@@ -90,7 +90,7 @@ fn value_to_put(
     }
     let (value, content_type) = read(name, argument, args.file.as_deref())?;
     if is_stdin && value.is_empty() {
-        say(&format!("rondo: warning: stdin is empty, so {name} gets an empty value"));
+        say(&format!("rondo: warning: stdin is empty, so {name} is set to an empty value"));
     }
     Ok((value, content_type))
 }
@@ -104,7 +104,9 @@ pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
     }
     let json = Json::new(&patch.slice_ref(rondo_text::without_mark(&patch)));
     if !args.json_patch && json.looks_like_json_patch() {
-        return Err(Failure::Usage("these steps would become the new value; apply them with --json-patch".into()));
+        return Err(Failure::Usage(
+            "these patch operations would be stored as the new value; use --json-patch to apply them".into(),
+        ));
     }
     let media_type = if args.json_patch { "application/json-patch+json" } else { "application/merge-patch+json" };
     let request = args
@@ -148,7 +150,9 @@ async fn send(args: &ObjectArgs, request: Request) -> Result<Answer, Failure> {
 fn read(name: ObjectName<'_>, argument: Option<&str>, file: Option<&Path>) -> Result<(Bytes, &'static str), Failure> {
     let binary = |bytes: Vec<u8>| (Bytes::from(bytes), "application/octet-stream");
     match (file, argument) {
-        (Some(_), Some(text)) => Err(Failure::Usage(format!("there are two values: the argument {text:?} and --file"))),
+        (Some(_), Some(text)) => {
+            Err(Failure::Usage(format!("two values were given: the argument {text:?} and --file")))
+        }
         (Some(path), None) => {
             let unreadable = |e| Failure::Failed(format!("{}: the file cannot be read: {e}", path.display()));
             std::fs::read(path).map(binary).map_err(unreadable)

@@ -5,31 +5,31 @@ use rondo_client::Request;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct QueryArgs {
-    /// Find keys by the fields of this index of the bucket
+    /// Query this index of the bucket
     #[arg(long, value_name = "NAME", conflicts_with_all = ["after", "end", "delimiter", "watch_id"])]
     pub(super) index: Option<String>,
-    /// Find only keys of this group. An index that begins with the word group needs it
+    /// Search only this group. Required if the index definition starts with the word group
     #[arg(long, value_name = "GROUP", requires = "index")]
     group: Option<String>,
-    /// The first field equals this. Repeat it for the following fields
+    /// Match keys whose first indexed field equals this value. Repeat for the following fields
     #[arg(long, value_name = "VALUE", requires = "index", allow_negative_numbers = true)]
     eq: Vec<String>,
-    /// The field after those of --eq is greater than this
+    /// Match keys whose next indexed field, after the --eq fields, is greater than this value
     #[arg(long, value_name = "VALUE", requires = "index", allow_negative_numbers = true, conflicts_with = "gte")]
     gt: Option<String>,
-    /// That field is at least this
+    /// Like --gt, but greater than or equal to this value
     #[arg(long, value_name = "VALUE", requires = "index", allow_negative_numbers = true)]
     gte: Option<String>,
-    /// That field is less than this
+    /// Like --gt, but less than this value
     #[arg(long, value_name = "VALUE", requires = "index", allow_negative_numbers = true, conflicts_with = "lte")]
     lt: Option<String>,
-    /// That field is at most this
+    /// Like --gt, but less than or equal to this value
     #[arg(long, value_name = "VALUE", requires = "index", allow_negative_numbers = true)]
     lte: Option<String>,
-    /// Read these values as JSON: 42 finds only the number, and '"42"' only the text
+    /// Parse the query values as JSON: 42 matches only the number, and '"42"' only the string
     #[arg(long, requires = "index")]
     typed: bool,
-    /// List the keys that exceed a limit of the index, which a query can miss
+    /// List the keys that exceed an index limit, and that queries can therefore miss
     #[arg(long, requires = "index", conflicts_with_all = ["eq", "gt", "gte", "lt", "lte"])]
     pub(super) skipped: bool,
 }

@@ -14,7 +14,8 @@ use crate::terminal::failure::{EXIT_CODES, Failure};
 #[derive(Clone, Debug, Args)]
 #[command(after_help = EXIT_CODES)]
 pub(crate) struct TransactionArgs {
-    /// Up to 100 lines such as {"op":"add","bucket":"accounts","key":"ann","add":-30,"min":0}. "-" stands for stdin
+    /// File with up to 100 lines such as {"op":"add","bucket":"accounts","key":"ann","add":-30,"min":0}, or "-" for
+    /// stdin
     #[arg(default_value = "-")]
     file: PathBuf,
     #[command(flatten)]

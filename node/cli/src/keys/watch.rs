@@ -30,39 +30,39 @@ const KEPT_ID_DIGITS: usize = 19;
 /// `rondo watch`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// The bucket
+    /// Bucket name
     bucket: String,
-    /// Show only keys that begin with this text
+    /// Show only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: String,
-    /// Begin after the event with this id, instead of now
+    /// Start after the event with this id [default: start now]
     #[arg(long, value_name = "ID", value_parser = place)]
     after: Option<String>,
-    /// Keep the place in this file, and go on from there. A line of --exec that fails ends the watch
+    /// Save the position in this file, and resume from it. The watch stops if the --exec command fails
     #[arg(long, value_name = "FILE", conflicts_with = "limit")]
     state: Option<PathBuf>,
-    /// Only show how old the place in --state or --after is
+    /// Show the age of the position in --state or --after, and exit
     #[arg(long, conflicts_with_all = ["exec", "once", "limit", "values", "expiry"])]
     age: bool,
-    /// End once the watch has caught up
+    /// Exit once the watch has caught up
     #[arg(long)]
     once: bool,
-    /// End after this number of events
+    /// Exit after this many events
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Show the values too, with --output json
+    /// Include the values. Requires --output json
     #[arg(long, conflicts_with = "exec")]
     values: bool,
-    /// With --values, print JSON that has line ends as JSON without them, and not byte for byte as a text
+    /// With --values, print multi-line JSON values as single-line JSON instead of as exact strings
     #[arg(long, requires = "values")]
     readable: bool,
     /// Show an event when a value expires
     #[arg(long)]
     expiry: bool,
-    /// Run this line in the shell for each event, with RONDO_EVENT and RONDO_KEY, and the value on its stdin
+    /// Run this shell command for each event, with RONDO_EVENT and RONDO_KEY set and the value on stdin
     #[arg(long, value_name = "LINE")]
     exec: Option<String>,
-    /// Percent-encode RONDO_KEY. Without this, --exec steps over keys with a zero byte
+    /// Percent-encode RONDO_KEY. Otherwise --exec skips keys that contain a zero byte
     #[arg(long, requires = "exec")]
     encode_keys: bool,
     #[command(flatten)]
@@ -86,8 +86,8 @@ fn place(text: &str) -> Result<String, ParseIntError> {
 /// A watch that says when it leaves a node, and while it finds no other.
 pub(crate) fn begin(client: &Client, bucket: &str, prefix: &str) -> Watching {
     let watch = client.retrying_for(BEGIN_FOR).with_attempt_timeout(OPEN_WITHIN).watch(bucket, prefix);
-    let watch = watch.on_failover(|_| say("the node has ended the stream; going on with another one"));
-    watch.on_outage(|why| say(&format!("rondo: {why}; no changes arrive until a node answers again")))
+    let watch = watch.on_failover(|_| say("the node closed the stream; continuing with another node"));
+    watch.on_outage(|why| say(&format!("rondo: {why}; no changes will arrive until a node responds")))
 }
 
 /// Shows events, or runs the command for them, until the limit.
@@ -126,11 +126,11 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<(), Failure> {
     match (failed, stepped_over) {
         (0, 0) => Ok(()),
         (0, _) => Err(Failure::Failed(format!(
-            "the watch has stepped over {stepped_over}, and handled all others",
+            "the watch skipped {stepped_over} and handled all others",
             stepped_over = counted(stepped_over, "event", "events")
         ))),
         _ => Err(Failure::Failed(format!(
-            "the command has failed for {}",
+            "the command failed for {}",
             counted(failed + stepped_over, "event", "events")
         ))),
     }
@@ -139,7 +139,7 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<(), Failure> {
 fn stopped_at(event: &Event) -> Failure {
     let key = event.key.as_ref().map(|key| format!(" of the key {key:?}")).unwrap_or_default();
     Failure::Failed(format!(
-        "the command has failed; the next watch with this state gets the event again: {}{key}",
+        "the command failed; the next watch with this state file will receive the event again: {}{key}",
         event.kind.name()
     ))
 }
@@ -150,8 +150,8 @@ async fn execute(line: &str, client: &Client, args: &WatchArgs, event: &Event) -
     let (passed, mut value) = (if args.encode_keys { encoded(key) } else { key.into() }, Bytes::new());
     if passed.contains('\0') {
         say(&format!(
-            "rondo: stepping over the {kind} of the key {key:?}, because no variable can have a zero byte; \
-             --encode-keys passes every key"
+            "rondo: skipping the {kind} of the key {key:?}, because an environment variable cannot contain a zero \
+             byte; use --encode-keys to pass every key"
         ));
         return Ok(Handled::SteppedOver);
     }
@@ -160,7 +160,8 @@ async fn execute(line: &str, client: &Client, args: &WatchArgs, event: &Event) -
         // A sloppy read may miss the write, and no further event would correct that. Only a kept change is sure to be
         // on most owners, so another one is not worth waiting for.
         let seen = if id.len() >= KEPT_ID_DIGITS { event.version.clone() } else { Version::default() };
-        let entry = follow::persistently(|| client.get(bucket, key).not_before(&seen), "the command waits").await?;
+        let entry =
+            follow::persistently(|| client.get(bucket, key).not_before(&seen), "waiting to run the command").await?;
         let [only] = &entry.values[..] else { return Ok(Handled::Done) };
         value = only.data.clone();
     }
@@ -170,7 +171,7 @@ async fn execute(line: &str, client: &Client, args: &WatchArgs, event: &Event) -
 
 fn show_age(watch: &Watching, args: &WatchArgs) -> Result<(), Failure> {
     let time = watch.place_time()?.ok_or_else(|| match &args.state {
-        Some(file) => Failure::NotFound(format!("the state file {} has no place yet", file.display())),
+        Some(file) => Failure::NotFound(format!("the state file {} has no position yet", file.display())),
         None => Failure::Usage("--age needs --state or --after".into()),
     })?;
     let now = Timestamp::now();

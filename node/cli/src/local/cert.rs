@@ -21,10 +21,11 @@ pub(super) const AUTHORITY_DAYS: u16 = 3_650;
 /// `rondo cert`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CertArgs {
-    /// Host names and IP addresses of a node, separated by commas. The first one names the files. One argument for each node
+    /// One argument per node: its host names and IP addresses, separated by commas. The files are named after the first
+    /// name
     #[arg(required = true, value_name = "NAME,…")]
     pub(crate) names: Vec<String>,
-    /// Directory for the files. An authority that is there signs the new certificates
+    /// Output directory. If it already contains a CA, that CA signs the new certificates
     #[arg(long, value_name = "DIR", default_value = "certs")]
     pub(crate) dir: PathBuf,
     /// Days until the certificates expire
@@ -63,7 +64,7 @@ fn names_of(node: &str) -> Result<Vec<String>, Failure> {
         return Err(Failure::Usage(format!("{first:?} is neither a host name nor an IP address")));
     }
     if ["ca", "ca-key"].contains(&&*first.to_lowercase()) {
-        return Err(Failure::Usage(format!("{first}.pem belongs to the authority: put another name first")));
+        return Err(Failure::Usage(format!("{first}.pem is reserved for the CA: put another name first")));
     }
     Ok(names)
 }
@@ -80,8 +81,10 @@ impl Authority {
         // A link counts too, although its target may be on a disk that is not mounted.
         let [has_certificate, has_key] = [&file, &key_file].map(|path| path.symlink_metadata().is_ok());
         if has_certificate && !has_key {
-            let advice = "put it back, or make a new authority in another --dir";
-            return Err(Failure::Failed(format!("the authority {shown} lacks its key {key_shown}: {advice}")));
+            let advice = "restore the key, or create a new CA in another --dir";
+            return Err(Failure::Failed(format!(
+                "the CA certificate {shown} is missing its key {key_shown}: {advice}"
+            )));
         }
         if !has_key {
             let key = KeyPair::generate().map_err(refused(&key_file))?;
@@ -92,8 +95,9 @@ impl Authority {
             let new = Self::of(KeyPair::from_pem(&key).map_err(refused(&key_file))?)?;
             write(&file, &new.certificate.pem(), 0o644).map_err(failed(&file))?;
             print(&format!(
-                "{shown}: the authority. Clients trust the nodes with --ca-file or RONDO_CA_FILE, and nodes each other \
-                 with --tls-ca-file\n{key_shown}: its key. Keep it away from the nodes"
+                "{shown}: the CA certificate. Give it to clients with --ca-file or RONDO_CA_FILE, and to nodes with \
+                 --tls-ca-file\n\
+                 {key_shown}: the CA key. Do not copy it to the nodes"
             ))?;
         }
         let read = rondo_tls::read_authority(&file, &key_file).map_err(|error| Failure::Failed(error.to_string()));
@@ -107,7 +111,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, AUTHORITY_DAYS);
-        let certificate = params.self_signed(&key).map_err(refused(Path::new("the authority")))?;
+        let certificate = params.self_signed(&key).map_err(refused(Path::new("the CA")))?;
         Ok(Self { key, certificate })
     }
 

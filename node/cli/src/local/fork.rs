@@ -11,9 +11,9 @@ use crate::terminal::output::print;
 /// `rondo fork`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ForkArgs {
-    /// Name of the new cluster. Copies of one cluster that get the same name belong together
+    /// Name of the new cluster. Directories from the same cluster that are given the same name form one new cluster
     name: String,
-    /// Copies of data directories. They can never return to their old cluster
+    /// Copies of data directories. They can never rejoin their original cluster
     #[arg(required = true, value_name = "DIR")]
     directories: Vec<PathBuf>,
 }
@@ -21,7 +21,9 @@ pub(crate) struct ForkArgs {
 pub(crate) fn run(args: &ForkArgs, fork: Fork) -> Result<(), Failure> {
     let name = rondo_text::trim(&args.name);
     if name.is_empty() || name.contains('/') {
-        return Err(Failure::Usage(format!("{name:?} is no name for a cluster: write rondo fork staging DIR")));
+        return Err(Failure::Usage(format!(
+            "{name:?} is not a valid cluster name; for example: rondo fork staging DIR"
+        )));
     }
     for directory in &args.directories {
         let cluster = fork(name, directory).map_err(|error| Failure::Failed(error.to_string()))?;

@@ -11,8 +11,8 @@ pub(crate) async fn run(name: &str, wanted_tls: Option<bool>, volume_size: Optio
     let running_tls = peer_tls(&api, name).await?;
     if running_tls.zip(wanted_tls).is_some_and(|(running, wanted)| running != wanted) {
         return Err(Failure::Failed(
-            "pods with TLS and pods without it would refuse each other, so nothing was changed; \
-             roll back first to the revision with config.peer_tls_optional=true"
+            "pods with TLS and pods without it would refuse each other, so nothing was changed; first roll back to \
+             the revision with config.peer_tls_optional=true"
                 .into(),
         ));
     }
@@ -35,5 +35,5 @@ impl From<KubernetesError> for Failure {
 
 pub(super) fn api_server() -> Result<ApiServer, Failure> {
     let api = ApiServer::from_variables(|name| std::env::var(name).ok());
-    api.ok_or_else(|| Failure::Failed("this is no pod: KUBERNETES_SERVICE_HOST or its port is not set".into()))
+    api.ok_or_else(|| Failure::Failed("not running in a pod: KUBERNETES_SERVICE_HOST or its port is not set".into()))
 }

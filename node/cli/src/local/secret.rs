@@ -17,17 +17,17 @@ const COPY: &str = "Copy the file to every node. Once each has logged \"new clus
 /// `rondo secret`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Make the next of the three steps in which a cluster changes its secret
+    /// Perform the next of the three steps that rotate the cluster secret
     Rotate {
         /// The secret file of any node
         file: PathBuf,
     },
-    /// Show in which step a secret file is
+    /// Show which rotation step a secret file has reached
     Status {
         /// The secret file of any node
         file: PathBuf,
     },
-    /// In a pod: make the secrets of Kubernetes that are missing. The Helm chart runs it
+    /// Create any missing Kubernetes secrets. The Helm chart runs this in a pod
     Kubernetes(kubernetes::Secrets),
 }
 
@@ -47,13 +47,13 @@ fn after_step(second: Option<SecondSecret>) -> String {
         Some(SecondSecret::Previous) => {
             format!("step 2 of 3: the nodes use the new secret, and still accept the old one. {COPY}, run this again")
         }
-        None => format!("step 3 of 3: the old secret is gone. {COPY}, the change is complete"),
+        None => format!("step 3 of 3: the old secret is removed. {COPY}, the change is complete"),
     }
 }
 
 fn state(second: Option<SecondSecret>) -> String {
     let state = match second {
-        None => "one secret. `rondo secret rotate` begins to change it",
+        None => "one secret. `rondo secret rotate` starts a rotation",
         Some(SecondSecret::Next) => "after step 1 of 3: the nodes also accept a new secret",
         Some(SecondSecret::Previous) => "after step 2 of 3: the nodes use the new secret, and still accept the old one",
     };

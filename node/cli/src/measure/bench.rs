@@ -123,7 +123,7 @@ impl Bench<'_> {
         if stored == self.keys.count() {
             return Ok(());
         }
-        let first = tally.complaint.map(|complaint| format!("; the first refused: {complaint}")).unwrap_or_default();
+        let first = tally.complaint.map(|complaint| format!("; the first rejection: {complaint}")).unwrap_or_default();
         Err(Failure::Failed(format!(
             "--preload stored {stored} of {}{first}",
             counted(self.keys.count(), "key", "keys")

@@ -19,9 +19,9 @@ use crate::terminal::progress::Progress;
 /// `rondo check`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// File with one operation per line, as JSON (docs/reference/cli.md). - reads stdin
+    /// File with one JSON operation per line (see docs/reference/cli.md), or - for stdin
     pub(crate) file: PathBuf,
-    /// Most steps of the search for each key. A key that needs more is undecided
+    /// Maximum number of search steps per key. A key that needs more is reported as undecided
     #[arg(long, value_name = "COUNT", default_value_t = STEPS_MAX, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) steps_max: u64,
     /// Output format

@@ -105,7 +105,7 @@ pub(crate) async fn ring(args: &RingArgs) -> Result<(), Failure> {
     // Other commands take BUCKET/KEY. Here, scripts rely on a slash being a part of the key.
     if let (None, Some((first, rest))) = (&args.bucket, key.split_once('/')) {
         let line = format!("rondo ring {} --bucket {}", shell_word(rest), shell_word(first));
-        say(&format!("rondo: {key:?} is taken as a key in the bucket default; for the bucket {first:?}, use: {line}"));
+        say(&format!("rondo: treating {key:?} as a key in the default bucket; for the bucket {first:?}, use: {line}"));
     }
     let text = |place: &KeyPlacement| placement(place, bucket);
     report(&args.target, &format!("/v1/ring?bucket={}&key={}", encoded(bucket), encoded(key)), text).await
@@ -139,8 +139,8 @@ fn summary(cluster: &Cluster) -> String {
     let without = cluster.insecure.join(", ");
     let open = (!without.is_empty()).then(|| format!("\ninsecure: other machines reach this node without {without}"));
     format!(
-        "cluster {}: {}, epoch {}, decided by {}\n{total}: {all_owners} with all owners, \
-         {quorum} with a quorum, {below_quorum} below their quorum{}",
+        "cluster {}: {}, epoch {}, decided by {}\n{total}: {all_owners} fully replicated, {quorum} with a quorum, \
+         {below_quorum} below quorum{}",
         cluster.cluster_id,
         cluster.health,
         cluster.epoch,
@@ -207,7 +207,7 @@ fn placement(place: &KeyPlacement, bucket: &str) -> String {
     let row = |role: &str, node: &Node| {
         vec![role.to_string(), known(&node.name), zone(node.region.as_deref(), &known(&node.zone)), node.id.clone()]
     };
-    let owners = place.owners.iter().enumerate().map(|(i, owner)| row(&format!("owner {}", i + 1), owner));
+    let owners = place.owners.iter().enumerate().map(|(i, owner)| row(&format!("replica {}", i + 1), owner));
     let fallbacks = place.fallbacks.iter().map(|node| row("fallback", node));
     let rows: Vec<_> = owners.chain(fallbacks).collect();
     let nodes = table(&["role", "name", "zone", "id"], &rows);
@@ -240,9 +240,9 @@ mod tests {
     fn the_summary_says_what_is_missing() {
         let text = summary(&cluster());
         assert!(text.starts_with(
-            "cluster c1: degraded, epoch 1, decided by n1, n2\n256 partitions: 0 with all owners, 256 with a quorum"
+            "cluster c1: degraded, epoch 1, decided by n1, n2\n256 partitions: 0 fully replicated, 256 with a quorum"
         ));
-        assert!(text.ends_with(" below their quorum"), "{text}");
+        assert!(text.ends_with(" below quorum"), "{text}");
         let members = short(&cluster().members);
         let expected = "n2    down   a     1       33.3 %  2.00 KiB  1.00 MiB  127.0.0.1:7700";
         assert_eq!(members.lines().nth(2), Some(expected), "{members}");
@@ -272,6 +272,6 @@ mod tests {
             "fallbacks": [node("n3")]});
         let text = placement(&serde_json::from_value(place).unwrap(), "b");
         let roles: Vec<_> = text.lines().skip(3).map(|line| line.split("  ").next().unwrap()).collect();
-        assert_eq!(roles, ["owner 1", "owner 2", "fallback"]);
+        assert_eq!(roles, ["replica 1", "replica 2", "fallback"]);
     }
 }

@@ -44,7 +44,7 @@ const PAGES: [(&str, &str); 11] = [
 pub(crate) struct DiagArgs {
     #[command(flatten)]
     target: Target,
-    /// The file to write, such as diag.tar.gz. "-" stands for stdout
+    /// Output file, such as diag.tar.gz, or "-" for stdout
     file: PathBuf,
 }
 
@@ -65,11 +65,14 @@ pub(crate) async fn run(args: &DiagArgs) -> Result<(), Failure> {
         say(&format!("rondo: {line}"));
     }
     if files == 0 {
-        return Err(Failure::Unreachable("no node has answered".into()));
+        return Err(Failure::Unreachable("no node responded".into()));
     }
     let written = write(&args.file, &packed);
     written.map_err(|error| Failure::Failed(format!("{}: {error}", args.file.display())))?;
-    say(&format!("{files} files, {}. They name nodes, addresses and buckets", output::bytes(packed.len() as u64)));
+    say(&format!(
+        "{files} files, {}. They contain node names, addresses and bucket names",
+        output::bytes(packed.len() as u64)
+    ));
     Ok(())
 }
 

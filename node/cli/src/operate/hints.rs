@@ -14,7 +14,7 @@ pub(crate) async fn run(target: &Target) -> Result<(), Failure> {
 
 fn text(hints: &Hints) -> String {
     if hints.targets.is_empty() {
-        return "this node keeps no hints".into();
+        return "this node holds no hints".into();
     }
     let row = |kept: &HintTarget| {
         vec![
@@ -49,6 +49,6 @@ mod tests {
     #[test]
     fn nothing_is_said_in_words() {
         let none = json!({"total": {"count": 0, "bytes": 0}, "targets": []});
-        assert_eq!(text(&serde_json::from_value(none).unwrap()), "this node keeps no hints");
+        assert_eq!(text(&serde_json::from_value(none).unwrap()), "this node holds no hints");
     }
 }

@@ -16,7 +16,7 @@ use crate::terminal::failure::Failure;
 pub(crate) struct LogArgs {
     #[command(flatten)]
     target: Target,
-    /// Log more or less until the node restarts: off, error, warn, info, debug, trace, or part=level
+    /// Set the log level until the node restarts: off, error, warn, info, debug, trace, or part=level
     #[arg(long)]
     level: Option<String>,
 }
@@ -31,6 +31,7 @@ pub(crate) async fn run(args: &LogArgs) -> Result<(), Failure> {
     };
     let answer = call(&args.target.endpoint, request, PATIENCE).await?.successful()?;
     let shown: Log = answer.json()?;
-    let text = || if args.level.is_some() { format!("the level is {}", shown.level) } else { shown.lines.join("\n") };
+    let text =
+        || if args.level.is_some() { format!("the log level is {}", shown.level) } else { shown.lines.join("\n") };
     show(&args.target, &answer, text)
 }

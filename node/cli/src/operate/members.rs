@@ -46,11 +46,12 @@ pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(),
     let accepted: AcceptedChange = answer.json()?;
     let what = format!("{} {}", accepted.change, command.subject(&accepted.node));
     if !wait {
-        let text =
-            || format!("{what}: accepted. It begins within seconds: `rondo transfers --wait` shows the progress");
+        let text = || {
+            format!("{what}: accepted. The change starts within seconds; `rondo transfers --wait` shows its progress")
+        };
         return show(target, &answer, text);
     }
-    say(&format!("{what}: accepted. It begins within seconds"));
+    say(&format!("{what}: accepted. The change starts within seconds"));
     let is_as_requested = |member: Option<&Member>| command.is_shown_by(member);
     match command {
         ChangeCommand::Regions { regions, .. } => {
@@ -149,8 +150,8 @@ fn in_words(planned: &PlannedChange) -> String {
     let size = bytes(planned.bytes);
     let time = HumanDuration(Duration::from_secs(planned.eta_seconds));
     let sum = format!(
-        "{change} {node}: {partitions} would move, about {size}, in about {time} without load. \
-         Nothing has changed",
+        "{change} {node}: {partitions} would move, about {size}, taking about {time} on an idle cluster. Nothing \
+         has changed",
         partitions = counted(partitions, "partition replica", "partition replicas")
     );
     let with_size = |count: usize, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
@@ -164,7 +165,7 @@ fn in_words(planned: &PlannedChange) -> String {
     };
     let mut rows: Vec<_> = planned.members.iter().map(row).collect();
     rows.sort_unstable();
-    format!("{sum}\n\n{}", table(&["name", "receives", "gives", "then owns"], &rows))
+    format!("{sum}\n\n{}", table(&["name", "receives", "sends", "would own"], &rows))
 }
 
 #[cfg(test)]
@@ -235,8 +236,8 @@ mod tests {
             "members": [member("n2", 0, 12), member("n1", 12, 0)]});
         let text = in_words(&serde_json::from_value(planned).unwrap());
         let lines: Vec<&str> = text.lines().collect();
-        let sum =
-            "leave n2: 12 partition replicas would move, about 12.00 KiB, in about 2 minutes without load. Nothing";
+        let sum = "leave n2: 12 partition replicas would move, about 12.00 KiB, taking about 2 minutes on an idle \
+             cluster. Nothing";
         assert!(lines[0].starts_with(sum), "{}", lines[0]);
         assert_eq!(lines[3], "n1    12 (12.00 KiB)  -               16");
         assert_eq!(lines[4], "n2    -               12 (12.00 KiB)  16");

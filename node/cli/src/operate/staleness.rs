@@ -25,8 +25,9 @@ fn text(staleness: &Staleness) -> String {
         );
     }
     format!(
-        "share of reads that return a write, by the age of the write; last column: the age at which 99.9 % do\n\
-         N {}, from {} writes through this node in the last {seconds} s\n\n{}",
+        "share of reads that return a write, by time since the write; last column: the time until 99.9 % do\n\
+         N {}, based on {} writes through this node in the last {seconds} s\n\
+         \n{}",
         staleness.n,
         staleness.samples,
         rows(&staleness.estimates)
@@ -64,7 +65,7 @@ mod tests {
         let lines: Vec<_> = shown.lines().skip(3).map(|line| line.split_whitespace().collect::<Vec<_>>()).collect();
         assert_eq!(lines[0], ["R", "W", "0", "MS", "5", "MS", "99.9", "%"]);
         assert_eq!(lines[1], ["1", "2", "97.12", "%", "100.00", "%", "1.8", "ms"]);
-        assert!(shown.contains("N 3, from 1200 writes through this node in the last 61 s"), "{shown}");
+        assert!(shown.contains("N 3, based on 1200 writes through this node in the last 61 s"), "{shown}");
     }
 
     #[test]

@@ -34,10 +34,10 @@ const HEADER: [&str; 11] =
 /// `rondo top`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TopArgs {
-    /// Time between two screens, 1s at least
+    /// Refresh interval, at least 1s
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = duration)]
     interval: Duration,
-    /// End after this many screens [default: on a terminal never, otherwise 1]
+    /// Exit after this many updates [default: unlimited on a terminal, otherwise 1]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
             Ok(text) if is_live => redraw(&text)?,
             Ok(text) => print(&text)?,
             // People watch this screen while they restart nodes.
-            Err(failure) if is_live && number > 0 => redraw(&format!("{}\ntrying again", failure.message()))?,
+            Err(failure) if is_live && number > 0 => redraw(&format!("{}\nretrying", failure.message()))?,
             Err(failure) => return Err(failure),
         }
     }
@@ -106,7 +106,7 @@ fn work(work: &Work, cluster: &Cluster) -> String {
         let eta = job.eta_seconds.map(|seconds| format!(" ({seconds} s)")).unwrap_or_default();
         (job.left > 0).then(|| format!("{} {what}{eta}", job.left))
     };
-    let moves = cluster.moving.then(|| "partitions move".to_owned());
+    let moves = cluster.moving.then(|| "partitions are moving".to_owned());
     let parts: Vec<String> = jobs.into_iter().filter_map(shown).chain(moves).collect();
     format!("in the background: {}", if parts.is_empty() { "nothing".into() } else { parts.join(", ") })
 }

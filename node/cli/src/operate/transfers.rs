@@ -20,7 +20,7 @@ pub(crate) async fn run(args: &TransfersArgs) -> Result<(), Failure> {
     let endpoint = &args.target.endpoint;
     if args.wait {
         if wait::observe(endpoint).await?.rests() {
-            say("nothing moves yet. A change begins up to 10 s after its request");
+            say("no transfers yet. A change can take up to 10 s to start");
         }
         wait::until(endpoint, wait::Goal::Rest).await?;
     }
@@ -30,13 +30,12 @@ pub(crate) async fn run(args: &TransfersArgs) -> Result<(), Failure> {
     }
     let now = wait::observe(endpoint).await?;
     let moves = text(&now.transfers, &now.cluster.members);
-    print(&moves.unwrap_or_else(|| "nothing moves".into()))
+    print(&moves.unwrap_or_else(|| "no transfers in progress".into()))
 }
 
 /// Returns a table of the members that change, or `None` if nothing moves.
 pub(crate) fn text(transfers: &Transfers, members: &[Member]) -> Option<String> {
-    let silent =
-        transfers.silent.iter().map(|name| format!("\n{name} does not answer: its transfers are missing here"));
+    let silent = transfers.silent.iter().map(|name| format!("\n{name} is not responding: its transfers are not shown"));
     let silent: String = silent.collect();
     if transfers.members.is_empty() {
         return (!silent.is_empty()).then(|| silent.trim_start().into());
@@ -76,8 +75,8 @@ fn cells(moves: &MemberProgress, members: &[Member]) -> [String; 7] {
 
 fn partitions(moves: &MemberProgress) -> String {
     let received = (moves.receives > 0).then(|| format!("received {} of {}", moves.received, moves.receives));
-    let given = (moves.gives > 0).then(|| format!("gave {} of {}", moves.given, moves.gives));
-    let removing = (moves.removing > 0).then(|| format!("deletes {}", moves.removing));
+    let given = (moves.gives > 0).then(|| format!("sent {} of {}", moves.given, moves.gives));
+    let removing = (moves.removing > 0).then(|| format!("deleting {}", moves.removing));
     received.into_iter().chain(given).chain(removing).collect::<Vec<_>>().join(", ")
 }
 
@@ -104,10 +103,10 @@ fn in_words(obstacle: &MemberObstacle, member: &str) -> String {
     let other = obstacle.node.as_deref().unwrap_or("the other member");
     let why = match &*obstacle.obstacle {
         "member-down" => format!("{other} is down"),
-        "no-answer" => format!("{other} does not answer"),
-        "not-installed" => format!("{other} does not know of the move yet"),
-        "recovering" => format!("{other} is being refilled itself"),
-        "disk" => format!("the disk of {member} fails"),
+        "no-answer" => format!("{other} is not responding"),
+        "not-installed" => format!("{other} does not know about the move yet"),
+        "recovering" => format!("{other} is itself being refilled"),
+        "disk" => format!("the disk of {member} is failing"),
         unknown => format!("{unknown} ({other})"),
     };
     format!("{why} ({})", counted(obstacle.partitions, "partition", "partitions"))
@@ -141,21 +140,21 @@ mod tests {
         let (mut transfers, members) = joining();
         let table = text(&transfers, &members).unwrap();
         let lines: Vec<&str> = table.lines().collect();
-        let expected = "n4    joins   received 4 of 12        1.00 KiB of 4.00 KiB  512 B/s  3m         n2 does \
-                        not answer (1 partition)";
+        let expected = "n4    joins   received 4 of 12         1.00 KiB of 4.00 KiB  512 B/s  3m         n2 is \
+                        not responding (1 partition)";
         assert_eq!(lines[1], expected);
-        assert!(lines[2].starts_with("n1    -       gave 3 of 6, deletes 1  -  "), "{table}");
+        assert!(lines[2].starts_with("n1    -       sent 3 of 6, deleting 1  -  "), "{table}");
         transfers.silent = vec!["n2".into()];
-        assert!(text(&transfers, &members).unwrap().ends_with("\nn2 does not answer: its transfers are missing here"));
+        assert!(text(&transfers, &members).unwrap().ends_with("\nn2 is not responding: its transfers are not shown"));
     }
 
     #[test]
     fn a_line_has_what_applies() {
         let (transfers, members) = joining();
         let lines: Vec<String> = transfers.members.iter().map(|moves| line(moves, &members)).collect();
-        let expected = "n4 joins: received 4 of 12, 1.00 KiB of 4.00 KiB, 512 B/s, 3m left, n2 does not answer \
+        let expected = "n4 joins: received 4 of 12, 1.00 KiB of 4.00 KiB, 512 B/s, 3m left, n2 is not responding \
                         (1 partition)";
-        assert_eq!(lines, [expected, "n1: gave 3 of 6, deletes 1"]);
+        assert_eq!(lines, [expected, "n1: sent 3 of 6, deleting 1"]);
         let shares: Vec<f64> = transfers.members.iter().map(share).collect();
         assert_eq!(shares, [0.25, 0.5]);
     }
@@ -172,7 +171,7 @@ mod tests {
             node: node.map(Into::into),
             partitions: 2,
         };
-        assert_eq!(in_words(&obstacle("disk", Some("n2")), "n4"), "the disk of n4 fails (2 partitions)");
+        assert_eq!(in_words(&obstacle("disk", Some("n2")), "n4"), "the disk of n4 is failing (2 partitions)");
         assert_eq!(in_words(&obstacle("moon", None), "n4"), "moon (the other member) (2 partitions)");
     }
 }

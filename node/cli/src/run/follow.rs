@@ -30,12 +30,12 @@ pub(crate) struct FollowArgs {
     /// Bucket and key
     #[arg(value_name = "BUCKET/KEY")]
     name: String,
-    /// The file. It is replaced in one step, and only by a value that was read whole
+    /// The file to keep up to date. It is replaced atomically, and only with a complete value
     file: PathBuf,
-    /// Run this line in the shell each time that the file was replaced
+    /// Run this shell command each time the file is replaced
     #[arg(long, value_name = "LINE")]
     exec: Option<String>,
-    /// How often a line that fails is repeated for one value [default: until it succeeds]
+    /// How many times to retry a failed command for the same value [default: until it succeeds]
     #[arg(long, value_name = "COUNT", requires = "exec")]
     retries: Option<u32>,
     #[command(flatten)]
@@ -101,13 +101,13 @@ impl FollowArgs {
         let is_done = hook::run(line, &[("RONDO_BUCKET", name.bucket), ("RONDO_KEY", name.key)], &written.value).await;
         if !is_done && self.retries.is_none_or(|retries| written.failures < retries) {
             let pause = (PAUSE * 2_u32.saturating_pow(written.failures)).min(RETRY_PAUSE_MAX);
-            say(&format!("rondo: it runs again in {} s", pause.as_secs()));
+            say(&format!("rondo: retrying in {} s", pause.as_secs()));
             (written.failures, written.retry_at) = (written.failures + 1, Some(Instant::now() + pause));
         }
     }
 
     fn stays(&self) -> String {
-        format!("{} stays as it is", self.file.display())
+        format!("{} is unchanged", self.file.display())
     }
 
     fn unwritable(&self, error: &io::Error) -> Failure {

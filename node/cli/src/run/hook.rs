@@ -13,7 +13,7 @@ use crate::terminal::output::say;
 /// Names are passed only as variables, so that the shell never takes a key for a command.
 pub(crate) async fn run(line: &str, variables: &[(&str, &str)], value: &[u8]) -> bool {
     let ran = attempt(line, variables, value).await;
-    ran.inspect_err(|why| say(&format!("rondo: the command has failed: {why}"))).is_ok()
+    ran.inspect_err(|why| say(&format!("rondo: the command failed: {why}"))).is_ok()
 }
 
 async fn attempt(line: &str, variables: &[(&str, &str)], value: &[u8]) -> io::Result<()> {

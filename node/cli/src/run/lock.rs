@@ -28,27 +28,25 @@ const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// `rondo lock`.
 #[derive(Clone, Debug, Args)]
-#[command(
-    after_help = "The exit code is that of the command, 6 if another process has the lock, and 7 if it was lost."
-)]
+#[command(after_help = "Exits with the command's exit code, 6 if another process holds the lock, or 7 if it was lost.")]
 pub(crate) struct LockArgs {
-    /// The lock's name
+    /// Lock name
     name: String,
-    /// The linearizable bucket that has the locks
+    /// The linearizable bucket that stores the locks
     #[arg(long, default_value = "locks")]
     bucket: String,
-    /// Time after which the lock of a dead holder is free
+    /// Time after which the lock is released if its holder dies
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = typed::seconds)]
     ttl: Duration,
     /// How long to wait for the lock, such as 90s or forever
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = wait)]
     wait: Duration,
-    /// Keep the lock taken for this time from its beginning, even if the command ends sooner
+    /// Hold the lock for at least this long after acquiring it, even if the command exits sooner
     #[arg(long, value_name = "DURATION", value_parser = typed::seconds)]
     hold: Option<Duration>,
     #[command(flatten)]
     target: Target,
-    /// The command and its arguments. RONDO_FENCE has the fencing number
+    /// The command and its arguments. The fencing number is passed in RONDO_FENCE
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
 }
@@ -56,7 +54,7 @@ pub(crate) struct LockArgs {
 fn wait(text: &str) -> Result<Duration, &'static str> {
     let forever = rondo_text::is_word(text, "forever").then_some(CENTURY);
     let duration = forever.or_else(|| rondo_text::duration_in(text, Duration::from_secs(1)));
-    duration.map(|duration| duration.min(CENTURY)).ok_or("a duration such as 90s, or forever, is allowed")
+    duration.map(|duration| duration.min(CENTURY)).ok_or("expected a duration such as 90s, or forever")
 }
 
 pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
@@ -84,11 +82,11 @@ pub(crate) async fn run(args: &LockArgs) -> Result<(), Failure> {
             Err(Failure::OfProgram(130, String::new()))
         }
         End::LockLost => {
-            Err(Failure::Unavailable(format!("the lock {name:?} was lost, so the command was ended: {cause}")))
+            Err(Failure::Unavailable(format!("the lock {name:?} was lost, so the command was terminated: {cause}")))
         }
-        End::Unkillable => {
-            Err(Failure::Failed(format!("a process of the command cannot be ended, and outlives the lock {name:?}")))
-        }
+        End::Unkillable => Err(Failure::Failed(format!(
+            "one of the command's processes cannot be terminated, and is still running without the lock {name:?}"
+        ))),
     }
 }
 

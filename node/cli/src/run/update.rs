@@ -22,7 +22,7 @@ const VALUE_BYTES_MAX: usize = 32 << 20;
 /// `rondo update`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UpdateArgs {
-    /// Bucket and key. Without a slash: only the bucket
+    /// BUCKET/KEY, or just the bucket if there is no slash
     #[arg(value_name = "BUCKET/KEY")]
     first: String,
     /// The key, if the first argument is only the bucket
@@ -70,8 +70,8 @@ impl UpdateArgs {
         // A pipeline whose first program fails prints nothing, and still succeeds.
         match input {
             _ if !new.is_empty() || self.allow_empty => Ok(new.into()),
-            None => Err(Failure::NotFound(format!("{name} has no value, and the filter has printed none"))),
-            Some(_) => Err(failed("it has printed nothing, which needs --allow-empty".into())),
+            None => Err(Failure::NotFound(format!("{name} has no value, and the filter printed nothing"))),
+            Some(_) => Err(failed("it printed nothing (use --allow-empty to store an empty value)".into())),
         }
     }
 
@@ -85,7 +85,7 @@ impl UpdateArgs {
         stdout.take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut output)?;
         if output.len() > VALUE_BYTES_MAX {
             child.kill()?;
-            return Err(io::Error::other("it prints more than the 32 MiB that a value can have at most"));
+            return Err(io::Error::other("its output exceeds the maximum value size of 32 MiB"));
         }
         let status = child.wait()?;
         if status.success() { Ok(output) } else { Err(io::Error::other(status.to_string())) }

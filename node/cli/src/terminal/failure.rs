@@ -98,7 +98,7 @@ impl From<Error> for Failure {
             (_, Some((408, _))) => Self::Failed(whole),
             (ErrorKind::Unavailable | ErrorKind::LockLost, _) => Self::Unavailable(whole),
             (_, Some((401, _))) => Self::Failed(format!(
-                "{message}\nname an access token with --token-file or RONDO_TOKEN; `rondo token create` makes one"
+                "{message}\nprovide an access token with --token-file or RONDO_TOKEN; `rondo token create` creates one"
             )),
             // A script must not take the 404 of a wrong path for a key without a value.
             (_, Some((404, None | Some("no-such-route")))) => {

@@ -18,10 +18,10 @@ const LEVELS_MAX: u8 = 32;
 /// Format of a result on stdout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Text for people.
+    /// Human-readable text.
     #[default]
     Table,
-    /// JSON for programs.
+    /// Machine-readable JSON.
     Json,
 }
 

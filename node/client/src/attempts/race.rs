@@ -170,5 +170,5 @@ async fn within(time: Duration, sending: &Sending, attempt: impl Future<Output =
 }
 
 fn abandoned() -> Error {
-    Error::unanswered(Reach::Silent, "another node has answered first")
+    Error::unanswered(Reach::Silent, "another node responded first")
 }

@@ -45,7 +45,7 @@ impl Attempts {
             Some(Replacement::New(token)) => Some(token),
             Some(Replacement::Previous(token)) => {
                 let warning =
-                    format!("the access token in {} is refused; trying the previous one", file.path().display());
+                    format!("the access token in {} was rejected; trying the previous one", file.path().display());
                 (self.client.shared.on_warning)(&warning);
                 Some(token)
             }

@@ -86,7 +86,9 @@ impl BatchLine {
         let nothing = || end().then(|| Names { op: "get".into(), bucket: "".into(), key: "".into() });
         let names = serde_json::from_slice(&text).ok().or_else(nothing).filter(|_| !text.contains(&b'\n'));
         let Some(Names { op, bucket, key }) = names else {
-            return Self(Err(Error::invalid("a line of a batch is one line of JSON with op, bucket and key")));
+            return Self(Err(Error::invalid(
+                "each line of a batch must be a single line of JSON with op, bucket and key",
+            )));
         };
         let verb = match &*rondo_text::word(&op) {
             "get" => Verb::Get,
@@ -105,11 +107,13 @@ impl BatchLine {
     fn of(operation: Result<Operation>) -> Self {
         Self(operation.and_then(|operation| {
             if operation.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(KEY)) {
-                return Err(Error::invalid("a call in a batch has no idempotency key of its own; use batch_with_key"));
+                return Err(Error::invalid(
+                    "a call in a batch cannot have its own idempotency key; use batch_with_key",
+                ));
             }
             if let Some(name) = operation.beyond_a_line() {
                 return Err(Error::invalid(format!(
-                    "{name} works neither in a batch or a transaction, nor with a time of expiry"
+                    "{name} cannot be used in a batch, in a transaction or with an expiry time"
                 )));
             }
             let token = Token::of(operation.bucket.as_bytes(), operation.key.as_bytes());
@@ -319,7 +323,9 @@ fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
         match serde_json::from_slice(answer).ok().and_then(|stored| result_of(&slot.line, stored)) {
             Some(result) => slot.note(result.map_err(Error::within_response), Some(body.slice_ref(answer))),
             // The node has ended before it could answer.
-            None => slot.note(Err(Error::unanswered(Reach::Sent, "the answer to its line is missing")), None),
+            None => {
+                slot.note(Err(Error::unanswered(Reach::Sent, "the response has no result for this operation")), None)
+            }
         }
     }
     // If one line may have been carried out, the next attempt must be marked as a repetition.
@@ -342,7 +348,8 @@ pub(super) fn result_of(line: &Line, mut stored: Stored) -> Option<Result<Entry>
 
 impl Slot {
     fn new(line: Line) -> Self {
-        let unsent = Error::new(ErrorKind::Unavailable, "the operation was not sent, because earlier ones have failed");
+        let unsent =
+            Error::new(ErrorKind::Unavailable, "the operation was not sent, because earlier operations failed");
         Self { line, result: Err(unsent), answer: None, is_open: true, was_resent: false }
     }
 

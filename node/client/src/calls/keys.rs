@@ -76,13 +76,13 @@ impl Client {
     /// needs `conflict=merge` or `mode=linearizable`.
     pub fn patch(&self, bucket: &str, key: &str, changes: impl Serialize) -> Call<Patch> {
         // Any other JSON would replace the whole document.
-        self.call(Verb::Patch, bucket, key, patching(changes, '{', "a patch is a JSON object"))
+        self.call(Verb::Patch, bucket, key, patching(changes, '{', "a patch must be a JSON object"))
     }
 
     /// Applies all steps of a JSON Patch (RFC 6902) in a linearizable bucket. If a `test` fails or a path is missing, it
     /// applies none, and fails with [`ConditionFailed`](crate::ErrorKind::ConditionFailed).
     pub fn json_patch(&self, bucket: &str, key: &str, steps: impl Serialize) -> Call<Patch> {
-        self.call(Verb::Patch, bucket, key, patching(steps, '[', "a JSON Patch is an array"))
+        self.call(Verb::Patch, bucket, key, patching(steps, '[', "a JSON Patch must be an array"))
     }
 
     /// Gives a value a new lifetime, counted from now and rounded up to whole seconds. Returns `None` if the key has no

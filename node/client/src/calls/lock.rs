@@ -80,7 +80,7 @@ impl Locking {
             return Err(Error::invalid(format!("a lock needs a ttl of 6s or more, and a name outside {FENCES}")));
         }
         if self.hold > HOLD_MAX {
-            return Err(Error::invalid("the time to hold a lock is a day at most"));
+            return Err(Error::invalid("the minimum hold time of a lock is limited to one day"));
         }
         let (until, renewal_error) = (watch::Sender::new(Instant::now()), watch::Sender::new(None));
         let mut lease = Lease { of: self, fence: 0, version: Version::default(), taken: None, until, renewal_error };
@@ -195,7 +195,7 @@ impl Lease {
             self.check_bucket().await?;
         }
         if !place.is_first().await? {
-            let why = format!("another process has the lock {:?}, or waits for it", self.of.name);
+            let why = format!("another process holds the lock {:?}, or is waiting for it", self.of.name);
             return Err(Error::new(ErrorKind::Locked, why));
         }
         (self.fence, self.version, self.taken) = Default::default();
@@ -288,7 +288,7 @@ impl Lease {
         let (began, Locking { name, ttl, .. }) = (Instant::now(), &self.of);
         self.version = self.put(self.left_to_hold().max(*ttl)).await.map_err(|error| match error.kind() {
             ErrorKind::ConditionFailed => {
-                Error::new(ErrorKind::Locked, format!("another process has the lock {name:?}"))
+                Error::new(ErrorKind::Locked, format!("another process holds the lock {name:?}"))
             }
             _ => error,
         })?;

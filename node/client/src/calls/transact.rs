@@ -61,7 +61,8 @@ impl Client {
             }
             seen = present;
         }
-        let why = format!("a key was written before each of {ATTEMPTS_MAX} attempts; nothing has changed");
+        let why =
+            format!("a concurrent write changed a key before each of {ATTEMPTS_MAX} attempts; nothing has changed");
         Err(Error::new(ErrorKind::Conflict, why))
     }
 }
@@ -71,7 +72,9 @@ fn guarded(calls: Vec<Line>, keys: &[Name<'_>], seen: &[Entry]) -> Result<Vec<Li
     let (mut unwritten, mut lines) = (Vec::from_iter(keys.iter().zip(seen)), Vec::new());
     for call in calls {
         if call.verb == Verb::Get {
-            return Err(Error::invalid("the function of transact returns no get; name its key among those to read"));
+            return Err(Error::invalid(
+                "the function passed to transact must not return a get; add the key to the keys to read instead",
+            ));
         }
         let members = call.members()?;
         let (bucket, key) = (text(&members, "bucket"), text(&members, "key"));
@@ -80,7 +83,7 @@ fn guarded(calls: Vec<Line>, keys: &[Name<'_>], seen: &[Entry]) -> Result<Vec<Li
             continue;
         };
         if CONDITIONS.iter().any(|name| members.get(*name).is_some_and(|json| json.get() != "null")) {
-            return Err(Error::invalid(format!("{bucket}/{key} was read, so its call takes no further condition")));
+            return Err(Error::invalid(format!("{bucket}/{key} was read, so its call cannot have another condition")));
         }
         lines.push(unchanged(members, unwritten.remove(place).1)?);
     }

@@ -48,7 +48,7 @@ impl Client {
         let answers = self.send_lines(key, lines).await?;
         let entry = |(line, answer): (&Line, &Bytes)| {
             let result = serde_json::from_slice(answer).ok().and_then(|stored| result_of(line, stored));
-            let unreadable = || Err(Error::not_rondo("a line is no result"));
+            let unreadable = || Err(Error::not_rondo("a line is not a result"));
             result.unwrap_or_else(unreadable).map_err(|error| error.after(line.verb != Verb::Get))
         };
         lines.iter().zip(&answers).map(entry).collect()

@@ -135,7 +135,9 @@ impl Client {
             }
             sleep(pauses.next()).await;
         }
-        let why = format!("{bucket}/{key} was written before each of {ATTEMPTS_MAX} attempts; nothing has changed");
+        let why = format!(
+            "a concurrent write changed {bucket}/{key} before each of {ATTEMPTS_MAX} attempts; nothing has changed"
+        );
         Err(Error::new(ErrorKind::Conflict, why))
     }
 }

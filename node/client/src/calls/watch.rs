@@ -138,7 +138,7 @@ impl Watching {
     /// [saved](Self::state) place is behind. `None` if the watch would begin now. No node is asked.
     pub fn place_time(&self) -> Result<Option<Timestamp>> {
         let time =
-            |place: String| time_of(&place).ok_or_else(|| Error::invalid(format!("{place:?} is no id of an event")));
+            |place: String| time_of(&place).ok_or_else(|| Error::invalid(format!("{place:?} is not an event id")));
         self.place()?.map(time).transpose()
     }
 
@@ -321,5 +321,5 @@ async fn read(lines: &mut Lines) -> Result<Block> {
             _ => {}
         }
     }
-    Err(Error::unanswered(Reach::Sent, "the node has ended the stream"))
+    Err(Error::unanswered(Reach::Sent, "the node closed the stream"))
 }

@@ -40,10 +40,7 @@ impl WatchState {
                 Ok(Some(id.into()))
             }
             [id, watched] if is_id(id) => Err(self.failed(format!("is for {watched:?}, not for {:?}", self.watched))),
-            _ => {
-                Err(self
-                    .failed("must have one line, which begins with the id of an event or a listing's watch_id".into()))
-            }
+            _ => Err(self.failed("must contain one line that starts with an event id or a listing's watch_id".into())),
         }
     }
 

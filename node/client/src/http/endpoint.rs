@@ -18,7 +18,8 @@ impl FromStr for Endpoint {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        const EXPECTED: &str = "expected http://HOST:PORT or https://HOST:PORT, and behind a proxy perhaps a /PATH";
+        const EXPECTED: &str =
+            "expected http://HOST:PORT or https://HOST:PORT, optionally followed by a /PATH behind a proxy";
         let text = rondo_text::trim(text);
         let (is_tls, rest) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => (false, rest),

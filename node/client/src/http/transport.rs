@@ -60,7 +60,8 @@ impl Transport {
         silence: Duration,
     ) -> Result<(Answer, Lines)> {
         if endpoint.is_tls() && self.authorities.is_empty() {
-            let why = "cannot connect: no certificate authority is trusted: name a file (--ca-file, RONDO_CA_FILE)";
+            let why =
+                "cannot connect: no certificate authority is trusted: provide a CA file (--ca-file, RONDO_CA_FILE)";
             return Err(Error::unanswered(Reach::Distrusted, why));
         }
         let built =

@@ -99,7 +99,7 @@ impl Member {
             return Ok((answer, lines));
         }
         let reach = if answer.status.is_client_error() { Reach::NotConnected } else { Reach::Sent };
-        Err(Error::unanswered(reach, format!("{} is no answer of a member", answer.status)))
+        Err(Error::unanswered(reach, format!("{} is not a response from a member", answer.status)))
     }
 }
 
@@ -128,7 +128,7 @@ where
         let (connect, check) = (connect.clone(), check.clone());
         async move {
             if !check.passes().await {
-                return Err("there is no ready member of the cluster".into());
+                return Err("no member of the cluster is ready".into());
             }
             connect.oneshot(target).await
         }

@@ -16,31 +16,32 @@ use crate::terminal::output::Output;
 pub(crate) struct BackupArgs {
     #[command(subcommand)]
     pub(crate) command: Option<BackupCommand>,
-    /// Folder for the backups, or s3://BUCKET/PREFIX. It holds many of them
+    /// Backup directory, or s3://BUCKET/PREFIX. It can hold many backups
     #[arg(required = true, value_name = "DIR")]
     pub(crate) folder: Option<String>,
-    /// Copy only what an earlier backup does not have: its name, or latest
+    /// Make an incremental backup based on an earlier backup: give its name, or latest
     #[arg(long, value_name = "EARLIER", value_parser = since)]
     pub(crate) since: Option<Since>,
     #[command(flatten)]
     pub(crate) check: Check,
-    /// Encrypt keys, values and tokens to this public key of age. Can be repeated
+    /// Encrypt keys, values and tokens to this age public key. Can be repeated
     #[arg(long, value_name = "KEY")]
     pub(crate) encrypt_to: Vec<String>,
-    /// Afterwards remove all but the last COUNT intact backups, and those that they build on
+    /// Afterwards, remove all but the last COUNT intact backups and the backups they build on
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) keep: Option<u16>,
-    /// Let --keep also remove backups from before a `rondo recover`, which may have the only copies of lost keys
+    /// Let --keep also remove backups made before a `rondo recover`. They may hold the only copies of lost keys
     #[arg(long, requires = "keep")]
     pub(crate) drop_before_recovery: bool,
-    /// Go on in the place of a lost cluster, after its restore. Needed once: that cluster's backups are then refused here
+    /// Take over the backup location of a lost cluster after restoring its data. Needed only once; the old cluster can
+    /// then no longer back up to it
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// Exit with 7 instead of only warning if the backup is not consistent. It is stored in either case
+    /// If the backup is not consistent, exit with code 7 instead of just warning. The backup is stored either way
     #[arg(long)]
     pub(crate) hold_transactions: bool,
-    /// Copy at most this many MiB per second [default: half of what is possible]. Nodes also slow the backup down while
-    /// clients have to wait
+    /// Maximum copy rate in MiB per second [default: half the achievable rate]. Nodes also throttle the backup while
+    /// client requests are waiting
     #[arg(long, value_name = "MIB", value_parser = crate::terminal::typed::mebibytes)]
     pub(crate) rate: Option<u32>,
     #[command(flatten)]
@@ -50,7 +51,7 @@ pub(crate) struct BackupArgs {
 /// How closely existing backups are checked.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct Check {
-    /// Do not read the files of existing backups, but only compare their sizes
+    /// Check only the file sizes of existing backups instead of reading the files
     #[arg(long)]
     quick: bool,
 }
@@ -64,7 +65,7 @@ impl Check {
 /// A command that needs no cluster.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// List the backups in a folder, and check which are intact and consistent
+    /// List the backups in a directory, and check which are intact and consistent
     Ls(LsArgs),
     /// Read backups and check every file
     Verify(VerifyArgs),
@@ -73,7 +74,7 @@ pub(crate) enum BackupCommand {
 /// `rondo backup ls`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LsArgs {
-    /// Folder of the backups, or s3://BUCKET/PREFIX
+    /// Backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR")]
     pub(crate) folder: String,
     #[command(flatten)]
@@ -86,10 +87,10 @@ pub(crate) struct LsArgs {
 /// `rondo backup verify`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct VerifyArgs {
-    /// Folder of the backups, or s3://BUCKET/PREFIX
+    /// Backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR")]
     pub(crate) folder: String,
-    /// Check only this backup, and those that it builds on
+    /// Check only this backup and the backups it builds on
     pub(crate) name: Option<BackupName>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
@@ -100,12 +101,12 @@ pub(crate) struct VerifyArgs {
 #[derive(Clone, Debug, Args)]
 #[command(group(ArgGroup::new("one_bucket").multiple(true)))]
 pub(crate) struct RestoreArgs {
-    /// Folder of the backups, or s3://BUCKET/PREFIX
+    /// Backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR", required_unless_present = "disks")]
     pub(crate) folder: Option<String>,
-    /// Name of the backup [default: the last complete one, or the last one before --undo-from]
+    /// Backup name [default: the latest complete backup, or the latest before --undo-from]
     pub(crate) name: Option<BackupName>,
-    /// Take the last backup that was complete at this time: 2026-12-22T17:05Z, 2026-12-22T18:05+01:00 or "2h ago"
+    /// Use the latest backup that was complete at this time: 2026-12-22T17:05Z, 2026-12-22T18:05+01:00 or "2h ago"
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), conflicts_with = "name")]
     pub(crate) at: Option<Timestamp>,
     /// Restore only this key: BUCKET/KEY, or KEY with --bucket
@@ -114,51 +115,52 @@ pub(crate) struct RestoreArgs {
     /// Restore only this bucket
     #[arg(long, group = "one_bucket")]
     pub(crate) bucket: Option<String>,
-    /// Restore only keys that begin with this text
+    /// Restore only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     /// Restore the bucket under another name
     #[arg(long = "as", value_name = "OTHER", requires = "one_bucket")]
     pub(crate) other: Option<String>,
-    /// In place of a backup, read the data directories of members that were given up, or their folders left-…. Name all of
-    /// them at once. No newer value is replaced
+    /// Restore from the data directories of removed members, or their left-… directories, instead of a backup. List all
+    /// of them in one command. Newer values are never replaced
     #[arg(long, value_name = "DIR", num_args = 1..)]
     #[arg(conflicts_with_all = ["folder", "at", "tokens", "identity", "overwrite_registers"])]
     pub(crate) disks: Vec<PathBuf>,
-    /// Write only the keys that have no value now, whenever they were deleted. With --undo-from or --disks: also write the
-    /// keys of which the cluster has no trace
+    /// Write only keys that currently have no value, regardless of when they were deleted. With --undo-from or --disks,
+    /// also write keys that the cluster has no trace of
     #[arg(long)]
     pub(crate) missing: bool,
-    /// Write only the keys whose last write or delete in the cluster lies between this time and --undo-until
+    /// Write only keys that were last written or deleted in the cluster between this time and --undo-until
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()))]
     #[arg(requires = "undo_until", conflicts_with_all = ["disks", "other"])]
     pub(crate) undo_from: Option<Timestamp>,
-    /// The end of the window of --undo-from: a time, "5m ago" or now
+    /// End of the --undo-from window: a time, "5m ago" or now
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), requires = "undo_from")]
     pub(crate) undo_until: Option<Timestamp>,
-    /// Give every restored value this TTL, such as 30d or none, in place of its saved expiry. Expired values come back too
+    /// Give every restored value this TTL, such as 30d or none, instead of its saved expiry. Expired values are then
+    /// restored too
     #[arg(long, value_name = "DURATION", requires = "one_bucket")]
     pub(crate) ttl: Option<NewTtl>,
-    /// With --disks: only keys that were last written after this time
+    /// With --disks, restore only keys that were last written after this time
     #[arg(long, value_name = "TIME", value_parser = |text: &str| time(text, Timestamp::now()), conflicts_with = "folder")]
     pub(crate) written_after: Option<Timestamp>,
-    /// Print the plan, and change nothing
+    /// Print the plan without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// With --dry-run: list the keys that differ, with both values. --output json prints one line for each
+    /// With --dry-run, list the keys that differ and both of their values. --output json prints one line per key
     #[arg(long, requires = "dry_run")]
     pub(crate) diff: bool,
-    /// Also write into linearizable buckets that hold keys. This sets their counters and locks back. A bucket that has lost
-    /// keys takes requests again
+    /// Also write to linearizable buckets that are not empty. This rolls back their counters and locks. A bucket that
+    /// has lost keys accepts requests again
     #[arg(long)]
     pub(crate) overwrite_registers: bool,
-    /// Restore what is intact of a damaged backup, and say what lacks
+    /// Restore the intact parts of a damaged backup, and report what is missing
     #[arg(long)]
     pub(crate) skip_damaged: bool,
-    /// Also restore the access tokens, even those that were revoked since
+    /// Also restore the access tokens, including any that have since been revoked
     #[arg(long)]
     pub(crate) tokens: bool,
-    /// File with the private key of an encrypted backup, as age-keygen writes it
+    /// File with the private key for an encrypted backup, as written by age-keygen
     #[arg(long, value_name = "FILE")]
     pub(crate) identity: Option<PathBuf>,
     #[command(flatten)]
@@ -182,7 +184,7 @@ fn time(text: &str, now: Timestamp) -> Result<Timestamp, &'static str> {
         Some(duration) => rondo_text::duration(duration).and_then(|duration| now.checked_sub(duration).ok()),
         None => text.replace(" utc", "z").replace(" +", "+").replace(" -", "-").parse().ok(),
     };
-    time.ok_or("a time with its zone is needed, such as 2026-12-22T17:05Z or 2026-12-22T18:05+01:00, or \"2h ago\"")
+    time.ok_or("expected a time with a time zone, such as 2026-12-22T17:05Z or 2026-12-22T18:05+01:00, or \"2h ago\"")
 }
 
 #[cfg(test)]

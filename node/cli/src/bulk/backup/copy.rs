@@ -18,7 +18,7 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, bytes, print, print_json, say};
 
 const INCONSISTENT: &str =
-    "the backup is stored, but is not consistent. Look at `rondo status`, and run the command again";
+    "the backup is stored, but is not consistent. Check `rondo status`, then run the command again";
 
 pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> {
     let (began, endpoints) = (Instant::now(), &args.target.endpoint);
@@ -54,7 +54,7 @@ pub(super) async fn run(args: &BackupArgs, folder: &str) -> Result<(), Failure> 
         // A schedule must not take this for a backup of all buckets.
         Some(warning) if manifest.gaps.lacks_buckets() => {
             return Err(Failure::Unavailable(format!(
-                "{warning}\nit is stored, and `rondo restore` brings back all else"
+                "{warning}\nthe backup is stored, and `rondo restore` can restore everything else"
             )));
         }
         Some(warning) => say(&format!("warning: {warning}")),
@@ -76,7 +76,8 @@ async fn conclude(
     let removed = match check_and_prune(args, verifier, &manifest).await {
         Err(error) if !error.is_damage() => {
             say(&format!(
-                "not all backups are checked, and not all old backups are removed; the next backup tries it again: {error}"
+                "some backups were not checked, and some old backups were not removed; the next backup will retry: \
+                 {error}"
             ));
             0
         }
@@ -87,7 +88,7 @@ async fn conclude(
         && let Err(failure) = last::note(&args.target.endpoint, &manifest, place.into()).await
     {
         say(&format!(
-            "the cluster did not note the backup, so `rondo status` shows an earlier one: {}",
+            "the cluster did not record the backup, so `rondo status` shows an earlier one: {}",
             failure.message()
         ));
     }
@@ -112,7 +113,7 @@ async fn check_and_prune(args: &BackupArgs, mut verifier: Verifier, new: &Manife
         None => Ok(Pruned::default()),
     };
     if let Err(error) = verifier.remember().await {
-        say(&format!("the next backup has to read again what this one has checked: {error}"));
+        say(&format!("the next backup will have to repeat the checks that this backup made: {error}"));
     }
     let Pruned { removed, warnings } = pruned?;
     warnings.iter().for_each(|warning| say(warning));
@@ -131,7 +132,7 @@ fn show(args: &BackupArgs, manifest: &Manifest, place: &str, removed: usize, too
         Output::Table => {
             let on = builds_on.map(|name| format!(" (builds on {name})")).unwrap_or_default();
             let removed = if removed > 0 {
-                format!("; {removed} removed", removed = counted(removed, "old one", "old ones"))
+                format!("; {removed} removed", removed = counted(removed, "old backup", "old backups"))
             } else {
                 String::new()
             };

@@ -94,7 +94,7 @@ fn marks_in(answer: Answer) -> Result<Option<Marks>, Failure> {
 }
 
 fn incomplete(error: Error) -> Failure {
-    let again = "the backup is incomplete; run the same command again to continue it";
+    let again = "the backup is incomplete; run the same command again to resume it";
     if error.may_pass() { Failure::Unavailable(format!("{error}\n{again}")) } else { error.into() }
 }
 

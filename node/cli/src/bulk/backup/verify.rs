@@ -19,7 +19,7 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<(), Failure> {
     for (name, state) in catalogue.backups() {
         match state {
             _ if args.name.as_ref().is_some_and(|wanted| wanted != name) => {}
-            State::Interrupted(_) => say(&format!("{name} is not checked: it is running, or was interrupted")),
+            State::Interrupted(_) => say(&format!("{name} was not checked: it is still running, or was interrupted")),
             State::Complete(_) | State::Unreadable(_) => {
                 let found = verifier.damage(&catalogue, name, Depth::Content).await?;
                 if let State::Complete(manifest) = state {

@@ -57,7 +57,10 @@ impl DumpFile {
     /// Opens the partial file, and returns what is in it. An existing file is replaced with `force` only.
     pub(super) fn open(path: &Path, contents: Contents<'_>, force: bool) -> Result<(Self, Written), Failure> {
         if path.is_file() && !force {
-            return Err(Failure::Failed(format!("{} exists; --force replaces it by a new dump", path.display())));
+            return Err(Failure::Failed(format!(
+                "{} exists; use --force to replace it with a new dump",
+                path.display()
+            )));
         }
         // A device, such as /dev/stdout, cannot be replaced.
         let partial = if path.exists() && !path.is_file() { path.into() } else { contents.partial(path) };
@@ -166,7 +169,7 @@ mod tests {
         let path = directory.path().join("dump");
         fs::write(&path, "the last good one").unwrap();
         let refused = DumpFile::open(&path, CONTENTS, false).unwrap_err();
-        assert!(refused.message().contains("exists; --force"), "{}", refused.message());
+        assert!(refused.message().contains("exists; use --force"), "{}", refused.message());
         let (mut file, _) = DumpFile::open(&path, CONTENTS, true).unwrap();
         file.write(&Bytes::from_static(b"first")).unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "the last good one");

@@ -81,7 +81,7 @@ impl Scanner {
             let mut piece = Piece { line: self.line, place: self.place, text: Vec::new() };
             match (first, self.place) {
                 (None, Place::Alone) => return Ok(None),
-                (None, _) => return Err(self.broken("the file is cut off: its array has no end")),
+                (None, _) => return Err(self.broken("the file is cut off: its array is not closed")),
                 (Some(b'['), Place::Alone) => self.enter(Place::InArray),
                 (Some(b']'), Place::InArray) => self.enter(Place::Alone),
                 (Some(b','), _) => self.source.consume(1),
@@ -98,7 +98,9 @@ impl Scanner {
                         return Ok(Some(piece));
                     }
                 }
-                _ => return Err(self.broken("not a record: an array must have objects, with a key and a value each")),
+                _ => {
+                    return Err(self.broken("not a record: an array must contain objects, each with a key and a value"));
+                }
             }
         }
     }
@@ -132,7 +134,7 @@ impl Scanner {
             self.line = piece.line + nesting.line_ends;
             skipped += length.saturating_sub(room);
             if skipped > SKIPPED_TIMES_MAX * self.bytes_max {
-                let what = format!("the line is too long: {} bytes are allowed", self.bytes_max);
+                let what = format!("the line is too long: the limit is {} bytes", self.bytes_max);
                 return Err(Broken { line: piece.line, what });
             }
             let may_be_envelope = piece.place == Place::Alone && piece.text.len() <= ENVELOPE_BYTES_MAX;

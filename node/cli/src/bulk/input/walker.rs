@@ -97,7 +97,7 @@ impl Walker {
             }
             self.source.consume(length);
             if text.len() > length_max {
-                return Err(Broken { line, what: format!("the record is too long: {length_max} bytes are allowed") });
+                return Err(Broken { line, what: format!("the record is too long: the limit is {length_max} bytes") });
             }
             if has_ended {
                 // A number at the end of a file that is cut off may lack digits.

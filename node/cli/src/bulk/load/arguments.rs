@@ -15,9 +15,9 @@ use crate::terminal::typed;
 /// `rondo load`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LoadArgs {
-    /// The file, plain or gzip. - reads stdin. The records of stdin or a pipe are not checked beforehand
+    /// Input file, plain or gzipped, or - for stdin. Records from stdin or a pipe are not validated in advance
     pub(super) file: PathBuf,
-    /// Only check the file: every record, and whether a dump or an export is complete
+    /// Validate the file without loading it: check every record, and that a dump or export is complete
     #[arg(long)]
     pub(super) check: bool,
     #[command(flatten)]
@@ -32,49 +32,49 @@ pub(crate) struct LoadArgs {
 #[derive(Clone, Debug, Default, Args)]
 #[command(group = ArgGroup::new("numbers").args(["types", "pad"]).multiple(true))]
 pub(super) struct ReadOptions {
-    /// Bucket for the records [default: the bucket in the line of a dump, otherwise default]
+    /// Bucket to load the records into [default: the bucket named in each line of a dump, otherwise default]
     #[arg(long)]
     pub(super) bucket: Option<String>,
-    /// What the file must be [default: recognised by its content]
+    /// Format of the file [default: detected from its content]
     #[arg(long, value_enum)]
     pub(super) format: Option<Format>,
-    /// JSON Pointer to the array or object that has the records, such as /data/users. '' is the whole document
+    /// JSON Pointer to the array or object that contains the records, such as /data/users. '' means the whole document
     #[arg(long, value_name = "POINTER", conflicts_with_all = ["delimiter", "columns"])]
     pub(super) records: Option<String>,
-    /// Column, field or JSON Pointer that has the key. The values of several are joined with /
+    /// Column, field or JSON Pointer to use as the key. If you give several, their values are joined with /
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(super) key: Vec<String>,
     /// Pad numbers in these parts of --key with zeros, such as id=10, so that the keys sort in numeric order
     #[arg(long, value_name = "NAME=DIGITS,…", value_delimiter = ',', value_parser = Pad::parse, requires = "key")]
     pub(super) pad: Vec<Pad>,
-    /// Column, field or JSON Pointer that has the value [default with --key: the whole row, as a JSON object]
+    /// Column, field or JSON Pointer to use as the value [default with --key: the whole row, as a JSON object]
     #[arg(long, value_name = "NAME")]
     pub(super) value: Option<String>,
-    /// Allow rows with the same --key. They are written in their order
+    /// Allow rows with the same --key. They are written in file order
     #[arg(long)]
     pub(super) allow_duplicates: bool,
-    /// Names for the columns of a table that has no header
+    /// Column names for a table without a header
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     pub(super) columns: Vec<String>,
-    /// Types of a table's columns, such as amount=number,paid=boolean,tags=json [default: text]
+    /// Column types, such as amount=number,paid=boolean,tags=json [default: text]
     #[arg(long, value_name = "NAME=TYPE,…", value_parser = Types::parse)]
     pub(super) types: Vec<Types>,
-    /// Decimal mark in the columns of numbers. The other mark may then stand between thousands
+    /// Decimal mark in number columns. The other mark is then accepted as a thousands separator
     #[arg(long, value_name = "MARK", value_enum, requires = "numbers")]
     pub(super) decimal: Option<Mark>,
-    /// Character between the cells of a table, or "tab" [default: the one in the header]
+    /// Character that separates the cells of a table, or "tab" [default: detected from the header]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     pub(super) delimiter: Option<u8>,
-    /// Take quotes in a table as ordinary characters
+    /// Treat quotes in a table as ordinary characters
     #[arg(long)]
     pub(super) no_quotes: bool,
-    /// Remove white space around the cells of a table
+    /// Remove whitespace around the cells of a table
     #[arg(long)]
     pub(super) trim: bool,
-    /// Give every record this TTL, such as 30d or none, in place of its own expiry. Expired records are then stored too
+    /// Give every record this TTL, such as 30d or none, instead of its own expiry. Expired records are then stored too
     #[arg(long, value_name = "DURATION")]
     pub(super) ttl: Option<NewTtl>,
-    /// Largest value that the nodes accept, such as 65536 or 8MiB
+    /// Maximum value size that the nodes accept, such as 65536 or 8MiB
     #[arg(long, value_name = "BYTES", default_value_t = rondo_config::HttpLimits::default().value_bytes)]
     #[arg(value_parser = typed::size)]
     pub(super) value_bytes_max: u64,
@@ -83,15 +83,15 @@ pub(super) struct ReadOptions {
 /// What a file is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// JSON objects, one after the other or in an array
+    /// JSON objects, in sequence or in an array
     #[value(alias = "jsonl", alias = "ndjson")]
     #[default]
     Json,
-    /// The output of `rondo dump`, up to its end line
+    /// The output of `rondo dump`, including its end line
     Dump,
-    /// A table with a header
+    /// A CSV table with a header
     Csv,
-    /// A table with a header, and tabs between its cells
+    /// A tab-separated table with a header
     Tsv,
     /// The output of `etcdctl get -w json`
     Etcd,
@@ -99,10 +99,10 @@ pub(super) enum Format {
     Consul,
     /// An export to S3 in DynamoDB JSON, or the output of `aws dynamodb scan`
     Dynamodb,
-    /// The CSV of `COPY … TO` in Cassandra or ScyllaDB, with its backslashes
+    /// CSV from `COPY … TO` in Cassandra or ScyllaDB, with backslash escapes
     #[value(alias = "scylla", alias = "cqlsh")]
     Cassandra,
-    /// The same, if cqlsh ran on a Python before 3.10
+    /// Like cassandra, but from cqlsh on a Python version before 3.10
     CassandraOld,
 }
 
@@ -122,10 +122,10 @@ impl Format {
             Self::Dump => "a dump",
             Self::Csv => "CSV",
             Self::Tsv => "TSV",
-            Self::Etcd => "an export of etcd",
-            Self::Consul => "an export of Consul",
-            Self::Dynamodb => "an export of DynamoDB",
-            Self::Cassandra | Self::CassandraOld => "an export of Cassandra",
+            Self::Etcd => "an etcd export",
+            Self::Consul => "a Consul export",
+            Self::Dynamodb => "a DynamoDB export",
+            Self::Cassandra | Self::CassandraOld => "a Cassandra export",
         }
     }
 }
@@ -172,6 +172,6 @@ fn delimiter(text: &str) -> Result<u8, &'static str> {
     match text.to_ascii_lowercase().as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if !byte.is_ascii_alphanumeric() && !b"\"\r\n".contains(byte) => Ok(*byte),
-        _ => Err("one ASCII character such as ; or | is allowed, or tab"),
+        _ => Err("expected one ASCII character such as ; or |, or tab"),
     }
 }

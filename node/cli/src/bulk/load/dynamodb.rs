@@ -18,7 +18,7 @@ pub(super) fn item(fields: &Fields<'_>, place: Place) -> Result<String, String> 
         Some(item) => map(&Fields::parse(item.get())?, 0),
         None => map(fields, 0),
     };
-    converted.map_err(|why| format!("not an item of DynamoDB: {why}"))
+    converted.map_err(|why| format!("not a DynamoDB item: {why}"))
 }
 
 /// Returns the item in a line of an export to S3, in the output of `get-item`, or in a request of a batch or transaction.
@@ -54,7 +54,7 @@ fn attribute(typed: &RawValue, depth: usize) -> Result<String, String> {
     }
     let fields = Fields::parse(typed.get()).map(|fields| fields.0).unwrap_or_default();
     let [(kind, value)] = &fields[..] else {
-        return Err("a value with its type is needed, such as {\"S\":…}".into());
+        return Err("expected a typed value, such as {\"S\":…}".into());
     };
     match kind.to_ascii_uppercase().as_str() {
         "S" | "B" => text(value),
@@ -78,7 +78,7 @@ fn list(value: &RawValue, convert: impl Fn(&RawValue) -> Result<String, String>)
 }
 
 fn text(value: &RawValue) -> Result<String, String> {
-    read::<String>(value, "a text").map(|_| value.get().into())
+    read::<String>(value, "a string").map(|_| value.get().into())
 }
 
 fn number(value: &RawValue) -> Result<String, String> {

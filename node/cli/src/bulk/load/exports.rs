@@ -64,7 +64,7 @@ pub(super) fn page(envelope: &Fields<'_>) -> Result<Page, String> {
 }
 
 pub(super) fn etcd(fields: &Fields<'_>) -> Result<Entry, String> {
-    fields.only(&ETCD).map_err(|why| format!("not a key of etcd: {why}"))?;
+    fields.only(&ETCD).map_err(|why| format!("not an etcd key: {why}"))?;
     let key = String::from_utf8(decoded(fields, "key", "etcd")?);
     let key =
         key.map_err(|key| format!("the key {} is not UTF-8", short(&key.as_bytes().escape_ascii().to_string())))?;
@@ -72,7 +72,7 @@ pub(super) fn etcd(fields: &Fields<'_>) -> Result<Entry, String> {
 }
 
 pub(super) fn consul(fields: &Fields<'_>) -> Result<Entry, String> {
-    fields.only(&CONSUL).map_err(|why| format!("not a key of Consul: {why}"))?;
+    fields.only(&CONSUL).map_err(|why| format!("not a Consul key: {why}"))?;
     let key = fields.read("key")?.unwrap_or_default();
     let scope = |name| fields.read::<String>(name).map(|text| text.filter(|text| !["", "default"].contains(&&**text)));
     let meta = [
@@ -98,11 +98,11 @@ fn unless_zero(fields: &Fields<'_>, name: &str) -> Result<Option<String>, String
 /// Both stores can leave an empty value out.
 fn decoded(fields: &Fields<'_>, name: &str, store: &str) -> Result<Vec<u8>, String> {
     let bytes = fields.read::<String>(name).ok().and_then(|text| STANDARD.decode(text.unwrap_or_default()).ok());
-    bytes.ok_or_else(|| format!("`{name}` is not base64, as it is in an export of {store}"))
+    bytes.ok_or_else(|| format!("`{name}` is not base64, as it would be in an export from {store}"))
 }
 
 /// The HTTP gateway of etcd puts numbers in quotes.
 fn number(fields: &Fields<'_>, name: &str) -> Result<Option<i128>, String> {
     let number = fields.read::<&RawValue>(name)?.map(|value| value.get().trim_matches('"').parse());
-    number.transpose().map_err(|_| format!("`{name}` is not a whole number"))
+    number.transpose().map_err(|_| format!("`{name}` is not an integer"))
 }

@@ -29,8 +29,8 @@ const FIELDS: [&str; 11] = [
 const SCHEMA: &str = "a record is {\"key\": text, \"value\": any JSON}, or any object with --key FIELD";
 /// What an error shows of a record that is too long, in bytes. A line of a dump names its key there.
 const START_BYTES: usize = 200;
-const MAY_BE_CONSUL: &str = "all values look like base64, and are not decoded; if the file is for Consul, load it with \
-                             --format consul, and otherwise --format json drops this note";
+const MAY_BE_CONSUL: &str = "all values look like base64, but are not decoded; use --format consul if the file is a \
+     Consul export, or --format json to hide this note";
 
 enum Source {
     Whole(Scanner),
@@ -142,7 +142,7 @@ impl Objects {
                 Ok(Some(Entry { key, ..exports::consul(&fields)? }))
             }
             Format::Etcd | Format::Consul | Format::Dump if options.names_fields() => {
-                Err("an export has its own keys and values: leave --key and --value out, or add --format json".into())
+                Err("an export has its own keys and values: omit --key and --value, or add --format json".into())
             }
             Format::Etcd => exports::etcd(&fields).map(Some),
             Format::Consul => exports::consul(&fields).map(Some),
@@ -178,14 +178,14 @@ impl Objects {
         let found = export.unwrap_or(if is_dump { Format::Dump } else { Format::Json });
         match *self.format.get_or_insert(found) {
             first if first == found => Ok(first),
-            first => Err(format!("the file begins as {}, but this record is no part of one", first.in_words())),
+            first => Err(format!("the file starts as {}, but this record is in a different format", first.in_words())),
         }
     }
 
     fn read_item(&mut self, item: &str, options: &ReadOptions) -> Result<Entry, String> {
         self.first.get_or_insert_with(|| item.into());
         if options.key.is_empty() {
-            return Err("an export of DynamoDB does not name its key: add --key PARTITION_KEY[,SORT_KEY]".into());
+            return Err("a DynamoDB export does not identify its key: add --key PARTITION_KEY[,SORT_KEY]".into());
         }
         self.keyed(None, item, &Fields::parse(item)?, options)
     }
@@ -201,7 +201,7 @@ impl Objects {
         let joined = || self.key_parts.join(&keys::named(fields, &options.key_names())?);
         let key = name.filter(|_| options.key.is_empty()).map_or_else(joined, Ok);
         let key = key.map_err(|why| match !fields.0.is_empty() && dynamodb::is_typed(text) {
-            true => format!("{why}; items of DynamoDB need --format dynamodb"),
+            true => format!("{why}; DynamoDB items need --format dynamodb"),
             false => why,
         })?;
         let value = options.value.as_deref().map(|name| pointer::find(fields, name)).transpose()?;
@@ -213,7 +213,7 @@ impl Objects {
         let must_be_dump = options.format == Some(Format::Dump);
         if is_end(fields) {
             let is_page = must_be_dump && fields.read::<String>("next")?.is_some();
-            self.unfinished = is_page.then_some("the end line names a next page");
+            self.unfinished = is_page.then_some("the end line points to another page");
             self.compare(fields.read("count")?, "the end line");
             return Ok(None);
         }
@@ -260,7 +260,7 @@ fn record(fields: &Fields<'_>) -> Result<Entry, String> {
     let refused = |why: String| format!("not a record: {why}; {SCHEMA}");
     check_names(fields).map_err(refused)?;
     if let Some(op) = fields.read::<String>("op")?.filter(|op| !rondo_text::is_word(op, "put")) {
-        return Err(format!("the operation {:?} cannot be loaded: only put", short(&op)));
+        return Err(format!("the operation {:?} cannot be loaded: only put is supported", short(&op)));
     }
     let key = keys::own(fields.get("key").ok_or_else(|| refused("missing field `key`".into()))?)?;
     let content: Vec<_> = FIELDS[3..].iter().filter_map(|name| Some((*name, fields.get(name)?.get().into()))).collect();

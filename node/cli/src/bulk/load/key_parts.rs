@@ -44,7 +44,7 @@ impl Pad {
             let width = trim(width).parse().ok().filter(|width| (1..=WIDTH_MAX).contains(width))?;
             Some(Self { name: trim(name).into(), width })
         });
-        pad.ok_or_else(|| format!("write NAME=DIGITS, such as id=10, with 1 to {WIDTH_MAX} digits"))
+        pad.ok_or_else(|| format!("expected NAME=DIGITS, such as id=10, with 1 to {WIDTH_MAX} digits"))
     }
 
     pub(super) fn as_typed(&self) -> String {

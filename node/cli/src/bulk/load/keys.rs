@@ -16,8 +16,10 @@ pub(super) fn named(record: &Fields<'_>, names: &[&str]) -> Result<Vec<String>, 
     let part = |name: &&str| {
         let value = pointer::find(record, name)?;
         text(value).ok_or_else(|| match value.get().starts_with(['{', '[']) {
-            true => format!("`{name}` has parts, so it is no key; a JSON Pointer names one of them"),
-            false => format!("`{name}` is {}: a key is a text or a number", short(value.get())),
+            true => format!(
+                "`{name}` is a nested value, so it cannot be a key; use a JSON Pointer to select one of its parts"
+            ),
+            false => format!("`{name}` is {}: a key must be a string or a number", short(value.get())),
         })
     };
     names.iter().map(part).collect()
@@ -27,7 +29,7 @@ pub(super) fn named(record: &Fields<'_>, names: &[&str]) -> Result<Vec<String>, 
 pub(super) fn own(value: &RawValue) -> Result<String, String> {
     let is_whole = value.get().bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
     let key = plain(value).filter(|_| is_whole || value.get().starts_with('"'));
-    key.ok_or_else(|| format!("`key` is {}: a key is a text or a whole number", short(value.get())))
+    key.ok_or_else(|| format!("`key` is {}: a key must be a string or an integer", short(value.get())))
 }
 
 /// Returns the text that a value has as a key, if it can be one.

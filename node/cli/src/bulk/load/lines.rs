@@ -158,7 +158,8 @@ impl Lines {
         }
         let hash = xxh3_64(record.key.as_bytes());
         if self.key_hashes.contains(&hash) {
-            let advice = "--key A,B makes a key of several parts, and --allow-duplicates writes both in their order";
+            let advice = "use --key A,B to build the key from several parts, or --allow-duplicates to write both \
+                 records in order";
             return Err(format!("an earlier record has the same key; {advice}"));
         }
         if self.key_hashes.len() < REMEMBERED_MAX {

@@ -35,9 +35,9 @@ impl Decimal {
 /// The error goes on after the cell in a message.
 pub(super) fn json(cell: &str, decimal: Decimal) -> Result<String, &'static str> {
     const NO_NUMBER: &str = "which is not a number";
-    const UNCLEAR: &str = "whose decimal mark is not certain; add --decimal point or --decimal comma";
+    const UNCLEAR: &str = "whose decimal mark is ambiguous; add --decimal point or --decimal comma";
     if let Decimal::Given(mark) = decimal {
-        return read(cell, mark).ok_or("which is not a number with the mark that --decimal names");
+        return read(cell, mark).ok_or("which is not a number with the mark given by --decimal");
     }
     match (read(cell, Mark::Point), decimal) {
         (None, _) => Err(if read(cell, Mark::Comma).is_some() { UNCLEAR } else { NO_NUMBER }),

@@ -99,7 +99,7 @@ impl Entry {
         let max = options.value_bytes_max;
         let sizes = values.iter().map(|value| value.bytes);
         if let Some(size) = sizes.clone().find(|size| *size > max) {
-            return Err(format!("the value has {size} bytes: at most {max} are allowed (--value-bytes-max)"));
+            return Err(format!("the value is {size} bytes: the limit is {max} (--value-bytes-max)"));
         }
         let has_expired = !values.is_empty() && values.iter().all(|value| value.has_expired);
         Ok(Record { line, bucket, key, value: value.into(), bytes: sizes.sum(), kind, has_expired })

@@ -13,12 +13,12 @@ use crate::bulk::input::Broken;
 
 /// Bytes that a row may have in addition to its value.
 const AROUND_VALUE_BYTES_MAX: u64 = 1 << 20;
-const BAD_QUOTES: &str = "a cell begins with a quote, but does not end with it: the file is cut off, or a quote \
-                          inside is not doubled; --no-quotes takes quotes as ordinary characters";
-const ESCAPED_QUOTE: &str = "a backslash stands before a quote, as in an export of Cassandra; \
-                             --format cassandra removes such backslashes, and --format csv keeps them";
-const NOT_OF_CQLSH: &str = "the quotes or backslashes are not those of this --format; cassandra is for cqlsh on \
-                            Python 3.10 or later, and cassandra-old for earlier ones";
+const BAD_QUOTES: &str = "a cell has an opening quote but no closing quote: the file is cut off, or a quote inside \
+     the cell is not doubled; --no-quotes treats quotes as ordinary characters";
+const ESCAPED_QUOTE: &str = "a quote is preceded by a backslash, as in a Cassandra export; --format cassandra \
+     removes such backslashes, and --format csv keeps them";
+const NOT_OF_CQLSH: &str = "the quotes or backslashes do not match this --format; cassandra is for cqlsh on Python \
+     3.10 or later, and cassandra-old for earlier versions";
 
 /// The first line of a row, and its cells or what is wrong with them.
 pub(super) type Row = (u64, Result<StringRecord, String>);

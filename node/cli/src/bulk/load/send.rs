@@ -72,7 +72,7 @@ pub(crate) async fn send(
     progress.finish();
     let acknowledged = summary.totals.records;
     let stopped = format!(
-        "stopped after {acknowledged} acknowledged; others may be stored too",
+        "stopped after {acknowledged} acknowledged; others may have been stored too",
         acknowledged = counted(acknowledged, "record was", "records were")
     );
     let lines = done.map_err(|failure| Failure::Failed(format!("{}\n{stopped}", failure.message())))?;
@@ -112,7 +112,7 @@ async fn read(mut lines: Lines, queue: Queue<Record>) -> Result<Lines, Failure> 
         Ok(lines)
     };
     std::thread::spawn(move || drop(ended.send(read_all())));
-    end.await.unwrap_or_else(|_| Err(Failure::Failed("the reader of the records has crashed".into())))
+    end.await.unwrap_or_else(|_| Err(Failure::Failed("the record reader crashed".into())))
 }
 
 /// Returns the result of each record. Fails if the request as a whole does.
@@ -158,7 +158,7 @@ fn line(record: &Record, bucket: &str) -> Bytes {
 
 fn not_stored(record: &Record, error: &Error, took: Duration) -> Failure {
     let place = record.bucket.as_ref().map(|bucket| format!(" in bucket {bucket}")).unwrap_or_default();
-    let given_up = format!("given up after {:.0} s; last error: {error}", took.as_secs_f32());
+    let given_up = format!("gave up after {:.0} s; last error: {error}", took.as_secs_f32());
     let why = if error.may_pass() { &given_up } else { error.message() };
     Failure::Failed(format!("line {}: key {:?}{place}: {why}", record.line, record.key))
 }
@@ -256,7 +256,7 @@ mod tests {
             panic!("exit code 1")
         };
         assert!(why.starts_with("line 1: key \"a\": 413 Payload Too Large"), "{why}");
-        assert!(why.ends_with("stopped after 0 records were acknowledged; others may be stored too"));
+        assert!(why.ends_with("stopped after 0 records were acknowledged; others may have been stored too"));
     }
 
     #[tokio::test]
@@ -267,7 +267,7 @@ mod tests {
             panic!("exit code 1")
         };
         assert!(
-            why.contains("given up after 0 s; last error: http://127.0.0.1:") && why.contains("cannot connect"),
+            why.contains("gave up after 0 s; last error: http://127.0.0.1:") && why.contains("cannot connect"),
             "{why}"
         );
     }

@@ -22,7 +22,7 @@ pub(super) const DELIMITERS: [u8; 4] = *b",;\t|";
 const START_BYTES_MAX: u64 = 256 << 10;
 const START_ROWS_MAX: usize = 20;
 const ROW_NUMBERS: &str =
-    "the column without a name is taken for row numbers, and left out; name it in the header to keep it";
+    "the unnamed column is assumed to hold row numbers and is left out; name it in the header to keep it";
 
 pub(super) struct Table {
     rows: Rows<Text>,
@@ -94,7 +94,7 @@ impl Table {
         let plain = if self.header.delimiter == b'\t' { Format::Tsv } else { Format::Csv };
         let backslashes = self.rows.suspected_writer().map(|python| {
             let format = python.format().name();
-            format!("the backslashes are kept; if Cassandra's COPY TO has written them, add --format {format}")
+            format!("the backslashes are kept; if they come from Cassandra's COPY TO, add --format {format}")
         });
         // An id is a name, even if it is made of digits.
         let numbers = types::note(self.columns.iter().filter(|column| self.keys != [column.at]));
@@ -126,7 +126,7 @@ impl Table {
         let key = self.key_parts.join(&parts.collect::<Result<Vec<_>, _>>()?)?;
         if key.is_empty() {
             let column = listed(self.keys.iter().map(|at| &self.header.names[*at]));
-            return Err(format!("{EMPTY_KEY}; fill in the cell of {column}, or remove the row"));
+            return Err(format!("{EMPTY_KEY}; fill in the cell in {column}, or remove the row"));
         }
         let mut fields = Vec::new();
         for column in &mut self.columns {
@@ -227,10 +227,10 @@ impl Header {
         let is_certain = first.has(options.value.as_deref().unwrap_or("value"));
         let what = match found.find(|other| other.names != first.names) {
             Some(other) if other.line == first.line => {
-                "the header has two delimiters; --delimiter names the right one".into()
+                "the header has two delimiters; choose one with --delimiter".into()
             }
             Some(other) if !is_certain && first.may_be_title_of(other) => {
-                format!("this line and line {} can both be the header; remove the title, or add --value", other.line)
+                format!("either this line or line {} could be the header; remove the title, or add --value", other.line)
             }
             _ if !is_certain && first.may_be_record(rows, options) => {
                 "the rows above look like the same table; name its key column with --key, or remove them".into()
@@ -284,8 +284,8 @@ impl Header {
         } else {
             let cells = listed(likely.iter().flat_map(Self::named));
             format!(
-                "no header of a table names the column {keys:?} and another one; this row has {cells}, \
-                     and --key names the column of the keys; a table without a header needs --columns"
+                "found no table header with the column {keys:?} and at least one other; this row has {cells}; use \
+                 --key to name the key column, or --columns if the table has no header"
             )
         };
         Broken { line: likely.map_or(1, |row| row.line), what }
@@ -310,7 +310,8 @@ impl Header {
         match position(self.names.iter(), "value").ok().filter(|at| !keys.contains(at)) {
             Some(at) if seen.len() == keys.len() + 1 => Ok(Some(at)),
             Some(_) if options.key.is_empty() => Err(format!(
-                "the table has the columns {}: --value value stores that column, --key key the whole row",
+                "the table has the columns {}: use --value value to store that column, or --key key to store the \
+                 whole row",
                 listed(self.named())
             )),
             _ => Ok(None),
@@ -321,10 +322,11 @@ impl Header {
     fn check_spaces(&self, cells: &StringRecord, options: &ReadOptions) -> Result<(), &'static str> {
         for cell in cells.iter().filter(|cell| self.is_padded && cell.starts_with(' ')) {
             if trim(cell).starts_with('"') && !options.no_quotes {
-                return Err("a space stands between a delimiter and a quote; remove it");
+                return Err("there is a space between a delimiter and a quote; remove it");
             }
             if !options.trim {
-                return Err("spaces follow the delimiters; --trim drops them, and a header without them keeps them");
+                return Err("the delimiters are followed by spaces; use --trim to drop the spaces, or remove them \
+                     from the header to keep them in the values");
             }
         }
         Ok(())
@@ -346,7 +348,7 @@ impl Header {
         }
         let written = self.names.iter().enumerate().map(|(at, name)| if at < self.unnamed { "" } else { name });
         if cells.iter().map(trim).eq(written) {
-            return Err("the row repeats the header; load each table by itself".into());
+            return Err("the row repeats the header; load each table separately".into());
         }
         let is_data = |at, cell| is_filled(cell) && !(self.row_numbers == Some(at) && is_row_number(cell));
         let mut columns = self.names.iter().zip(cells).enumerate();

@@ -118,8 +118,8 @@ fn a_bad_record_is_named_with_what_is_wrong() {
         (r#""op":"put""#, "missing field `value`"),
         (r#""text":"x","value":1"#, "one of value, text, base64"),
         (r#""siblings":[{}]"#, "one of value, text, base64"),
-        (r#""text":"12345678901""#, "the value has 11 bytes: at most 10"),
-        (r#""value":12345678901"#, "the value has 11 bytes: at most 10"),
+        (r#""text":"12345678901""#, "the value is 11 bytes: the limit is 10"),
+        (r#""value":12345678901"#, "the value is 11 bytes: the limit is 10"),
         (r#""base64":"?""#, "base64: "),
         (r#""text":"x","expires":"soon""#, "expires: \"soon\""),
         (r#""text":"x","expires":"9000-01-01T00:00:00Z""#, "expires"),
@@ -132,7 +132,7 @@ fn a_bad_record_is_named_with_what_is_wrong() {
         refused(format!(r#"{{"key":"k",{fields}}}"#), "--value-bytes-max 10", part);
     }
     refused(r#"{"value":1}"#, "", "missing field `key`");
-    refused(r#"{"key":1.0,"value":1}"#, "", "a text or a whole number");
+    refused(r#"{"key":1.0,"value":1}"#, "", "a string or an integer");
     refused(r#"{"key":"","value":1}"#, "", "the key is empty");
     refused(r#"{"key":"a","value":1} x"#, "", "not JSON");
     refused(r#"[{"key":"a","value":1},{"key":"b"}]"#, "", "(record 2)");
@@ -157,7 +157,7 @@ fn a_dump_has_as_many_lines_as_its_end_counts() {
     assert_eq!(incomplete(&[line, plain, end, line, end].join("\n"), ""), "");
     assert_eq!(incomplete(&[line, end, line].join("\n"), ""), "the dump has no end line");
     assert_eq!(incomplete(&[end, line, end].join("\n"), ""), "the file has 0 records, but the end line counts 1");
-    assert!(incomplete(r#"{"end":true,"count":0,"next":"x"}"#, "--format dump").contains("next page"));
+    assert!(incomplete(r#"{"end":true,"count":0,"next":"x"}"#, "--format dump").contains("another page"));
     assert!(incomplete("[]", "--format dump").contains("no end line"));
     refused(plain, "--format dump", "not a line of a dump");
 }
@@ -201,19 +201,19 @@ fn a_table_is_the_same_however_it_was_saved() {
 #[test]
 fn a_table_with_two_meanings_gets_one_message() {
     for (text, flags, part) in [
-        ("id;name\n1;a\n2;b", "", "this row has [\"id\", \"name\"], and --key"),
-        ("key,value,note\na,1,x", "", "--value value stores that column"),
+        ("id;name\n1;a\n2;b", "", "this row has [\"id\", \"name\"]; use --key"),
+        ("key,value,note\na,1,x", "", "--value value to store that column"),
         ("key, value\na, 1\nb, 2", "", "--trim"),
         ("key, value\na, \"1\"", "--trim", "between a delimiter and a quote"),
         ("# exported today\n{}", "", "f:1: not JSON: remove the text before line 2"),
         ("key,a,a\n1,2,3", "", "\"a\" occurs twice"),
-        ("Key, and what it holds\nkey,value\na,1", "", "can both be the header"),
+        ("Key, and what it holds\nkey,value\na,1", "", "could be the header"),
         ("key,value\r\n\r\na,\"1\r\n\"\r\nb,1,5\r\nc,2,5", "", "f:5: the row has more than the header's 2 cells"),
         ("item,price\nlock,5\nkey,2\nhinge,3", "", "f:3: the rows above look like the same table"),
-        ("Sorted by,id\nid,name\n1,ann", "--key id", "can both be the header"),
+        ("Sorted by,id\nid,name\n1,ann", "--key id", "could be the header"),
         ("key,value\na,1\na,2", "", "f:3: an earlier record has the same key"),
         ("key,value\na", "", "f:2: the row has only 1"),
-        ("key,value\na,\"open\nb,2\n", "", "f:2: a cell begins with a quote"),
+        ("key,value\na,\"open\nb,2\n", "", "f:2: a cell has an opening quote"),
         ("key\tvalue\na\t\"so\" it is\n", "", "--no-quotes"),
         ("key,value,\na,1,5", "", "column 3 has no name"),
         ("key,value\na,1\nkey,value", "", "f:3: the row repeats the header"),
@@ -300,7 +300,7 @@ fn a_key_is_found_by_a_pointer_and_in_the_wrappers_of_mongodb() {
         let record = format!(r#"{{"_id":{id}}}"#);
         assert_eq!(read(&record, &format!("--key {name}")), [format!("{key}={record}")]);
     }
-    refused(r#"{"_id":{"$oid":"a","b":1}}"#, "--key _id", "has parts");
+    refused(r#"{"_id":{"$oid":"a","b":1}}"#, "--key _id", "is a nested value");
     refused(r#"{"a":{"b":1}}"#, "--key /a/c", r#"no "c" among ["b"]"#);
 }
 
@@ -327,7 +327,7 @@ fn the_json_around_a_list_must_be_whole() {
 fn the_first_record_decides_the_format() {
     let consul = r#"[{"key":"a","flags":0,"namespace":"shop","partition":"default"},{"key":"b","value":"ZGIx"}]"#;
     assert_eq!(read(consul, ""), [r#"a="text":"","meta":{"consul-namespace":"shop"}}"#, r#"b="text":"db1"}"#]);
-    refused(format!(r#"{consul}{{"key":"c","value":"dark"}}"#), "", "begins as an export of Consul");
+    refused(format!(r#"{consul}{{"key":"c","value":"dark"}}"#), "", "starts as a Consul export");
     assert_eq!(read(r#"{"id":1} {"Items":[{}],"id":2}"#, "--key id --value id"), ["1=1", "2=2"]);
 }
 
@@ -363,7 +363,7 @@ fn a_column_gets_the_type_that_is_named() {
 
 #[test]
 fn a_number_is_read_only_if_it_has_one_meaning() {
-    let (point, comma, unclear, none) = ("--decimal point", "--decimal ,", Err("not certain"), Err("not a number"));
+    let (point, comma, unclear, none) = ("--decimal point", "--decimal ,", Err("is ambiguous"), Err("not a number"));
     for (delimiter, cell, flags, expected) in [
         ('|', "-1.50E+3", "", Ok("-1.50E+3")),
         ('|', "+007", "", Ok("7")),
@@ -434,7 +434,7 @@ fn the_texts_of_cqlsh_are_those_of_its_table() {
 #[test]
 fn the_backslashes_of_cqlsh_are_not_kept_silently() {
     let plate = "key,value\n1,12\\\" plate\n";
-    refused(plate, "", "f:2: a backslash stands before a quote");
+    refused(plate, "", "f:2: a quote is preceded by a backslash");
     assert_eq!(read(plate, "--format csv"), [r#"1="text":"12\\\" plate"}"#]);
     assert!(notes("key,value\n1,a\\\\nb", "").ends_with("add --format cassandra"));
     assert!(notes("key,value\n1,\"a\\nb\"", "").ends_with("add --format cassandra-old"));

@@ -48,7 +48,7 @@ impl Types {
             }
         }
         if !pending.is_empty() || columns.iter().any(|(name, _)| name.is_empty()) {
-            return Err("write NAME=TYPE, such as amount=number; the types are number, boolean, json and text");
+            return Err("expected NAME=TYPE, such as amount=number; the types are number, boolean, json and text");
         }
         Ok(Self { as_typed: text.into(), columns })
     }
@@ -134,7 +134,8 @@ pub(super) fn note<'a>(columns: impl Iterator<Item = &'a Column>) -> Option<Stri
     let flag = shell_word(&names.iter().map(|name| format!("{name}=number")).collect::<Vec<_>>().join(","));
     let space = if names.first()?.starts_with('-') { '=' } else { ' ' };
     Some(format!(
-        "the numbers in {} are taken as texts, so a query sorts 100 before 25; to store numbers, add --types{space}{flag}",
+        "the numbers in {} are treated as strings, so a query sorts 100 before 25; to store numbers, add \
+         --types{space}{flag}",
         listed(names.into_iter())
     ))
 }

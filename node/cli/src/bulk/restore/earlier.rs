@@ -26,7 +26,7 @@ pub(super) async fn advice(args: &RestoreArgs, chosen: Option<&BackupName>) -> S
         }
         // A backup that cannot be read, for example with this identity, is of no use to the operator either.
         if has_keys(args, &target, &catalogue, name).await.unwrap_or_default() {
-            return format!("; the latest backup that has it is {name}: put that name after the folder");
+            return format!("; the latest backup that has it is {name}: add that name after the directory");
         }
         advice = "; no earlier backup has it either".into();
     }

@@ -149,12 +149,12 @@ impl Plan {
     async fn explain_emptiness(&self, args: &RestoreArgs) -> Result<(), Failure> {
         let (origin, advice) = (&self.origin, earlier::advice(args, self.backup.as_ref()).await);
         if let Some(key) = &args.key {
-            return Err(Failure::NotFound(format!("{origin} has no value of {key:?}{advice}")));
+            return Err(Failure::NotFound(format!("{origin} has no value for {key:?}{advice}")));
         }
         if Policy::chosen(args).is_some() {
-            return Err(Failure::NotFound(format!("{origin} has no key of this selection{advice}")));
+            return Err(Failure::NotFound(format!("{origin} has no matching keys{advice}")));
         }
-        say(&format!("warning: {origin} has no key of this selection{advice}"));
+        say(&format!("warning: {origin} has no matching keys{advice}"));
         Ok(())
     }
 
@@ -212,12 +212,16 @@ impl Plan {
     /// Says what the damage costs.
     pub(super) fn losses(&self) -> Vec<String> {
         let partitions = &self.damage.partitions;
-        let rows = (!partitions.is_empty()).then(|| format!("the backup lacks rows of the partitions {partitions:?}"));
+        let rows =
+            (!partitions.is_empty()).then(|| format!("the backup is missing rows from the partitions {partitions:?}"));
         let buckets = self.buckets.values().filter(|bucket| bucket.content.lost > 0);
         let keys = buckets.map(|bucket| {
-            format!("bucket {} lacks up to {}", bucket.name, counted(bucket.content.lost, "key", "keys"))
+            format!("bucket {} is missing up to {}", bucket.name, counted(bucket.content.lost, "key", "keys"))
         });
-        rows.into_iter().chain(keys).chain(self.tokens.are_lost.then(|| "the backup lacks its tokens".into())).collect()
+        rows.into_iter()
+            .chain(keys)
+            .chain(self.tokens.are_lost.then(|| "the backup is missing its tokens".into()))
+            .collect()
     }
 }
 
@@ -236,7 +240,7 @@ impl<'a> Planner<'a> {
         let is_upgrading =
             cluster.upgrade.as_ref().is_none_or(|it| it.cluster_version < ClusterVersion::RESTORED_VERSIONS.0);
         if is_upgrading && Policy::chosen(args).is_some() {
-            say("warning: the upgrade is not finished, so a restored value can hide a write that races it");
+            say("warning: the upgrade is not finished, so a restored value can hide a concurrent write");
         }
         let defaults = properties::parse(&listed.defaults, &Bucket::default())?;
         Ok(Self { args, nodes, listed, defaults, members: cluster.members.len(), cluster_id: cluster.cluster_id, w })
@@ -268,13 +272,15 @@ impl<'a> Planner<'a> {
         let after = &properties.after;
         if needs_mode && holds_keys {
             let was = if after.holds_documents() {
-                "had conflict=merge, but has not"
+                "had conflict=merge, but does not"
             } else {
                 "was linearizable, but is eventual"
             };
-            plan.conflict = Some(format!("it {was} here and holds keys; drop it, or use --as"));
+            plan.conflict = Some(format!("it {was} here, and it is not empty; drop it, or use --as"));
         } else if plan.content.versions_max > 1 && (after.is_linearizable() || after.conflict != Conflict::Siblings) {
-            plan.conflict = Some("its keys have siblings, which it would not keep here; reset it, or use --as".into());
+            plan.conflict = Some(
+                "its keys have siblings, which the bucket in this cluster would not keep; reset it, or use --as".into(),
+            );
         }
         plan.is_lost = self.listed.buckets.iter().any(|bucket| bucket.name == plan.name && bucket.lost);
         plan.policy = Policy::of_bucket(self.args, plan.is_lost, after.is_linearizable());
@@ -295,7 +301,8 @@ impl<'a> Planner<'a> {
     async fn check_policy(&self, plan: &mut BucketPlan) -> Result<(), Failure> {
         let is_named = self.args.bucket.is_some() || self.args.key.is_some() || self.args.overwrite_registers;
         if plan.properties.after.is_linearizable() && !is_named {
-            let why = "it is linearizable, so released locks could return and counters go back; name it with --bucket";
+            let why = "it is linearizable, so released locks could return and counters could go backwards; to \
+                 restore it, name it with --bucket";
             plan.conflict.get_or_insert(why.into());
             return Ok(());
         }
@@ -366,8 +373,8 @@ impl BucketPlan {
             self.writing = Writing::Needless;
         } else if replaced > 0 || args.key.is_none() {
             self.conflict = Some(format!(
-                "it has live registers, of which {replaced} would be set back, and {new} more would appear. Fencing \
-                 numbers could repeat, and locks return to former owners. Stop its clients and add \
+                "it has live registers: {replaced} would be rolled back, and {new} more would appear. Fencing \
+                 numbers could repeat, and locks could return to former holders. Stop its clients and add \
                  --overwrite-registers, or use --as"
             ));
         }

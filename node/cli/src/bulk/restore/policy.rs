@@ -103,7 +103,8 @@ impl Policy {
     pub(super) fn check(&self, present: &Present) -> Result<(), String> {
         if matches!(self, Self::Missing | Self::Undo(_)) && present.last_write == LastWrite::NotTold {
             return Err(
-                "--missing and --undo-from need the scope admin for it, and nodes of release 0.5.0 or later".into()
+                "--missing and --undo-from need the admin scope on it, and nodes that run release 0.5.0 or later"
+                    .into(),
             );
         }
         Ok(())

@@ -34,22 +34,24 @@ pub(super) fn warnings(plan: &Plan) -> impl Iterator<Item = String> {
             && bucket.content.keys > 0
             && plan.backup.is_some();
         let registers =
-            || format!("bucket {name} gets the locks and counters of the backup: raise its fencing numbers");
+            || format!("bucket {name} gets its locks and counters from the backup: raise its fencing numbers");
         (saved != after).then(kept).into_iter().chain(has_registers.then(registers))
     });
     let tokens = plan
         .tokens
         .taken
         .iter()
-        .map(|name| format!("token {name} is left out: the cluster has another one with this name or text"));
+        .map(|name| format!("token {name} is skipped: the cluster has another token with the same name or text"));
     let left_out = (!plan.tokens.left_out.is_empty()).then(|| {
         format!(
-            "these access tokens are left out without --tokens, so their clients get a 401: {}",
+            "without --tokens, these access tokens are not restored, so their clients will get a 401: {}",
             plan.tokens.left_out.join(", ")
         )
     });
     let place = plan.is_succession.then(|| {
-        "the backup is of another cluster; for backups to go on in the same place, run `rondo backup` once with --take-over".into()
+        "the backup is from another cluster; to continue backing up to the same location, run `rondo backup` once \
+         with --take-over"
+            .into()
     });
     plan.damage.files.iter().cloned().chain(buckets).chain(tokens).chain(left_out).chain(place)
 }
@@ -64,7 +66,7 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
     let (name, origin) = (&plan.backup, &plan.origin);
     say_what_stays(args, plan, Left { written: keys, expired, spared });
     let summary = format!(
-        "{} of {origin} would be restored{}; nothing was written",
+        "{} from {origin} would be restored{}; nothing was written",
         counted(keys, "key", "keys"),
         mention_expired(expired)
     );
@@ -95,8 +97,8 @@ pub(super) fn planned(args: &RestoreArgs, plan: &Plan) -> Result<(), Failure> {
         .buckets
         .values()
         .filter(|bucket| bucket.obstacle().is_none() && !bucket.content.fits(&bucket.properties.during));
-    let refusals =
-        tight.map(|bucket| format!("bucket {} refuses keys: raise limits.value_bytes or max_siblings", bucket.name));
+    let refusals = tight
+        .map(|bucket| format!("bucket {} rejects some keys: raise limits.value_bytes or max_siblings", bucket.name));
     verdict(plan, refusals.collect(), left_out(args, spared).collect()).and(printed)
 }
 
@@ -122,21 +124,21 @@ fn say_what_stays(args: &RestoreArgs, plan: &Plan, Left { written, expired, spar
     if spared.diverged > 0 {
         let keys = counted(
             spared.diverged,
-            "key keeps another value, or stays deleted",
-            "keys keep another value, or stay deleted",
+            "key keeps a different value or stays deleted",
+            "keys keep a different value or stay deleted",
         );
         let why = if args.undo_from.is_some() { ", because of a write outside the window" } else { "" };
         say(&format!("{keys}{why}{lists}"));
     }
     if plan.unsaved > 0 {
-        let keys = counted(plan.unsaved, "key stays that was", "keys stay that were");
-        say(&format!("{keys} written in the window and that the backup lacks{lists}"));
+        let keys = counted(plan.unsaved, "key is kept that was", "keys are kept that were");
+        say(&format!("{keys} written in the window but not found in the backup{lists}"));
     }
     if expired > 0 && args.key.is_none() {
-        say("expired values are left out; --bucket with --ttl restores them with another TTL, or with none");
+        say("expired values are left out; use --bucket with --ttl to restore them with another TTL, or with none");
     }
     if Policy::chosen(args) == Some(Policy::Missing) && written == 0 && spared.spared() > 0 {
-        say(&format!("no key of {} is missing; for keys that were deleted before it, add --at", plan.origin));
+        say(&format!("no key from {} is missing; for keys that were deleted earlier, add --at", plan.origin));
     }
 }
 
@@ -144,15 +146,15 @@ fn say_what_stays(args: &RestoreArgs, plan: &Plan, Left { written, expired, spar
 fn left_out(args: &RestoreArgs, Comparison { withheld, too_late, .. }: Comparison) -> impl Iterator<Item = String> {
     let no_trace = match args.undo_from {
         Some(_) => {
-            "the cluster no longer knows when such keys were deleted. --missing brings them back, even if that was \
-             outside the window; --bucket and --prefix narrow that"
+            "the cluster no longer knows when they were deleted. --missing restores such keys even if they were \
+             deleted outside the window; use --bucket and --prefix to narrow the selection"
         }
         None => {
-            "the cluster has no trace of such keys: they were lost, or were deleted since. --missing brings back both \
-             kinds; --bucket, --prefix and --written-after narrow that"
+            "the cluster has no trace of them: they were either lost or deleted later. --missing restores both \
+             kinds; use --bucket, --prefix and --written-after to narrow the selection"
         }
     };
-    let late = "the values in the backup are not from before the window; choose an earlier backup";
+    let late = "the values in the backup do not predate the window; choose an earlier backup";
     let causes = [(withheld, no_trace), (too_late, late)].into_iter().filter(|(keys, _)| *keys > 0);
     causes.map(|(keys, why)| format!("{} left out, because {why}", counted(keys, "key is", "keys are")))
 }
@@ -161,13 +163,13 @@ fn still_lost(plan: &Plan) -> impl Iterator<Item = String> {
     plan.buckets.values().filter(|bucket| bucket.is_lost).map(|BucketPlan { name, content, .. }| {
         if content.keys == 0 {
             return format!(
-                "bucket {name} still refuses its clients, and none of its keys was found: choose a backup from before the \
-                 loss with --at, or run `rondo bucket accept-loss {name}`"
+                "bucket {name} still rejects requests, and none of its keys was found: use --at to choose a backup \
+                 from before the loss, or run `rondo bucket accept-loss {name}`"
             );
         }
         format!(
-            "bucket {name} still refuses its clients, because it may lack the last numbers of its counters. Raise them with \
-             the header `Rondo-Restoring: true`, and then run `rondo bucket accept-loss {name}`"
+            "bucket {name} still rejects requests, because its counters may be behind their latest values. Raise \
+             them using the header `Rondo-Restoring: true`, then run `rondo bucket accept-loss {name}`"
         )
     })
 }
@@ -214,7 +216,9 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
             let known = if spared.equal > 0 { format!("; {} needed no write", spared.equal) } else { String::new() };
             let verb = if keys == 1 && !args.tokens { "is" } else { "are" };
             let keys = counted(keys, "key", "keys");
-            print(&format!("{keys} ({size}){tokens} of {origin} {verb} restored after {seconds:.1} s{known}{expired}"))
+            print(&format!(
+                "{keys} ({size}){tokens} from {origin} {verb} restored after {seconds:.1} s{known}{expired}"
+            ))
         }
         Output::Json => print_json(&json!({
             "name": name,
@@ -242,8 +246,8 @@ pub(super) fn done(args: &RestoreArgs, plan: &Plan, done: Done) -> Result<(), Fa
     problems.extend((refused > 0).then(|| {
         counted(
             refused,
-            "key is not restored, because the nodes refuse it",
-            "keys are not restored, because the nodes refuse them",
+            "key was not restored, because the nodes rejected it",
+            "keys were not restored, because the nodes rejected them",
         )
     }));
     verdict(plan, problems, left_out(args, spared).chain(still_lost(plan)).collect()).and(printed)

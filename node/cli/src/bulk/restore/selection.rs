@@ -194,7 +194,7 @@ impl Entry {
 
 /// The error for damage that the operator has not accepted.
 pub(super) fn refuse(lines: &[String]) -> Failure {
-    let advice = "--skip-damaged restores what is intact; or name another backup of `rondo backup ls`";
+    let advice = "use --skip-damaged to restore what is intact, or choose another backup from `rondo backup ls`";
     Failure::Failed(format!("{}\nnothing was written: {advice}", lines.join("\n")))
 }
 
@@ -239,23 +239,28 @@ async fn open_backup(args: &RestoreArgs, folder: &str) -> Result<(BackupReader, 
         checked => damage.note(checked)?,
     };
     if let Some(warning) = chain.first().and_then(Manifest::warning) {
-        let other =
-            catalogue.last_without_gaps(name).map(|other| format!("; the last one that lacks nothing is {other}"));
+        let other = catalogue
+            .last_without_gaps(name)
+            .map(|other| format!("; the latest backup with nothing missing is {other}"));
         say(&format!("warning: {warning}{}", other.unwrap_or_default()));
     }
     if chain.first().zip(args.undo_from).is_some_and(|(manifest, from)| manifest.finished_at() > from) {
         say(&format!(
-            "warning: the backup {name} ended after --undo-from, so it can lack keys that were deleted in the window"
+            "warning: the backup {name} ended after --undo-from, so it may be missing keys that were deleted in the \
+             window"
         ));
     }
     if let Some(before) = catalogue.last_before_recovery(name) {
-        say(&format!("warning: the backup {name} can lack what a recovery has given up; restore that from {before}"));
+        say(&format!(
+            "warning: the backup {name} may be missing data that was lost in a recovery; restore that data \
+             from {before}"
+        ));
     }
     if let Some(manifest) = chain.first()
         && let Some(sentence) = manifest.of_transactions()
     {
         let other = catalogue.last_with_whole_transactions(name).filter(|_| manifest.may_split_transactions());
-        let other = other.map(|other| format!("; the last one that cannot is {other}"));
+        let other = other.map(|other| format!("; the latest backup without this risk is {other}"));
         say(&format!("{sentence}{}", other.unwrap_or_default()));
     }
     Ok((BackupReader::new(target, chain).unlock(identities)?, damage))
@@ -267,9 +272,9 @@ fn last<'a>(catalogue: &'a Catalogue, folder: &str, args: &RestoreArgs) -> Resul
     let at = wanted.unwrap_or(Timestamp::MAX);
     for (name, state) in catalogue.backups().iter().rev().filter(|(name, _)| name.started() <= at) {
         match state {
-            State::Interrupted(_) => say(&format!("the backup {name} is passed over: it has no manifest")),
+            State::Interrupted(_) => say(&format!("the backup {name} is skipped: it has no manifest")),
             State::Complete(manifest) if manifest.finished_at() > at => {
-                say(&format!("the backup {name} is passed over: it can have writes until {}", manifest.finished));
+                say(&format!("the backup {name} is skipped: it may contain writes up to {}", manifest.finished));
             }
             State::Complete(_) | State::Unreadable(_) => return Ok(name),
         }

@@ -32,7 +32,8 @@ impl Tokens {
         let Some(saved) = damage.note(backup.tokens().await)? else {
             return Ok(Self { are_lost: true, ..Self::default() });
         };
-        let too_old = |what| Failure::Failed(format!("--tokens: {what} is of a release whose backups have no tokens"));
+        let too_old =
+            |what| Failure::Failed(format!("--tokens: {what} is from a release that does not back up tokens"));
         let saved = saved.ok_or_else(|| too_old("the backup"))?;
         let present = definitions(endpoints).await?.tokens.ok_or_else(|| too_old("the node"))?;
         let is_taken =
@@ -55,7 +56,7 @@ impl Tokens {
         for token in &self.new {
             match send(nodes, token).await {
                 Ok(()) => restored += 1,
-                Err(failure) => problems.push(format!("token {} is not restored: {}", token.name, failure.message())),
+                Err(failure) => problems.push(format!("token {} was not restored: {}", token.name, failure.message())),
             }
         }
         restored

@@ -23,7 +23,7 @@ pub(super) async fn announce(args: &RestoreArgs, selection: &Selection, plan: &P
         return None;
     }
     let cause = match &selection.origin {
-        Origin::Disks(_) => Some("old disks are not of one instant".to_owned()),
+        Origin::Disks(_) => Some("the old disks are not from a single point in time".to_owned()),
         Origin::Backup(_) if !selection.has_whole_buckets() => Some("it restores only some keys".to_owned()),
         Origin::Backup(_) if plan.damage != Damage::default() => Some("the backup is damaged".to_owned()),
         Origin::Backup(backup) => {

@@ -41,9 +41,7 @@ pub(super) async fn count(
         return Ok(0);
     }
     if room == 0 {
-        say(&format!(
-            "warning: of the keys that were written in the window, only {KEYS_MAX} are looked up in the backup"
-        ));
+        say(&format!("warning: only {KEYS_MAX} of the keys written in the window are looked up in the backup"));
     }
     let mut entries = selection.entries()?;
     while let Some(entry) = entries.next().await? {

@@ -29,7 +29,7 @@ pub(super) async fn plan(
         }
     }
     for (name, _) in later.tokens.iter().filter(|(name, token)| !token.revoked && !earlier.tokens.contains_key(*name)) {
-        say(&format!("token {name} stays, because a revocation could not be undone"));
+        say(&format!("token {name} is kept, because revoking it could not be undone"));
     }
     if !earlier.tokens.is_empty() {
         // The cluster remembers only some revoked texts. So any token that it lacks counts as revoked.
@@ -38,7 +38,7 @@ pub(super) async fn plan(
             let has_text = token.token_file.as_ref().is_none_or(|text| file.with_file_name(text).exists());
             let applies = token.revoked || has_text && present.iter().any(|token| token.name == *name);
             if !applies {
-                say(&format!("token {name} is left out: it was revoked, or its file is gone"));
+                say(&format!("token {name} is skipped: it was revoked, or its file is missing"));
             }
             applies
         });

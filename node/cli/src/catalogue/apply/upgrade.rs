@@ -22,9 +22,9 @@ const ATTEMPTS_MAX: usize = 120;
 pub(super) enum DuringUpgrade {
     /// Stop with an error
     Fail,
-    /// Leave it as it is, and apply the rest
+    /// Leave the bucket unchanged and apply the rest
     Skip,
-    /// Apply the rest, wait until the upgrade is finished, and apply the file again
+    /// Apply the rest, wait for the upgrade to finish, then apply the file again
     Wait,
 }
 
@@ -51,7 +51,7 @@ impl DuringUpgrade {
                     }
                     Err(Failure::Failed(why)) if stage == Stage::Mixed => {
                         if attempt == 0 {
-                            say(&format!("retrying {name} until an upgraded node answers: {why}"));
+                            say(&format!("retrying {name} until an upgraded node responds: {why}"));
                         }
                         tokio::time::sleep(PAUSE).await;
                     }
@@ -60,9 +60,11 @@ impl DuringUpgrade {
             }
         }
         match goal.clone().apply(name, target).await {
-            Err(Failure::Failed(why)) if matches!(stage(target).await, Ok(Stage::Mixed)) => Err(Failure::Failed(
-                format!("{why}\nthe node may run an earlier release: new features work once the upgrade is finished"),
-            )),
+            Err(Failure::Failed(why)) if matches!(stage(target).await, Ok(Stage::Mixed)) => {
+                Err(Failure::Failed(format!(
+                    "{why}\nthe node may be running an earlier release: new features work once the upgrade is finished"
+                )))
+            }
             result => result.map(Some),
         }
     }
@@ -75,7 +77,7 @@ fn needs_upgrade(refusal: &Failure) -> bool {
 
 /// Has no deadline, because an operator may hold an upgrade for days.
 pub(super) async fn finished(target: &Target) -> Result<(), Failure> {
-    say("waiting for the upgrade to finish; `rondo upgrade finish` ends the wait, and closes the way back");
+    say("waiting for the upgrade to finish; `rondo upgrade finish` finishes it now, after which you cannot roll back");
     loop {
         tokio::time::sleep(PAUSE).await;
         match stage(target).await {

@@ -15,9 +15,9 @@ use crate::terminal::failure::Failure;
 /// `rondo bucket accept-loss`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct AcceptLossArgs {
-    /// The bucket's name
+    /// Bucket name
     bucket: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -25,13 +25,14 @@ pub(crate) struct AcceptLossArgs {
 }
 
 pub(super) async fn run(AcceptLossArgs { bucket, yes, target }: &AcceptLossArgs) -> Result<(), Failure> {
-    let risk = format!("counters of {bucket} can go back, so fencing numbers can repeat, and lost locks are free");
+    let risk =
+        format!("counters in {bucket} can go backwards, so fencing numbers can repeat, and lost locks are released");
     if !yes && !agrees(&format!("After this, {risk}. Type \"yes\" to continue:"))? {
         return Err(Failure::Failed(format!("nothing has changed; with --yes, {risk}")));
     }
     let answer = send(&target.endpoint, bucket).await?;
     let AcceptedLoss { reopened, .. } = answer.json()?;
-    let state = if reopened { "takes requests again" } else { "takes requests already; nothing has changed" };
+    let state = if reopened { "accepts requests again" } else { "already accepts requests; nothing has changed" };
     show(target, &answer, || format!("bucket {bucket} {state}"))
 }
 

@@ -17,30 +17,32 @@ use crate::terminal::progress::Progress;
 /// `rondo bucket drop`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DropArgs {
-    /// The bucket's name
+    /// Bucket name
     bucket: String,
-    /// Delete only keys that begin with this text. A strict bucket refuses an empty one
+    /// Delete only keys with this prefix. A strict bucket rejects an empty prefix
     #[arg(long)]
     prefix: Option<String>,
     /// Delete all keys. This is the default without --prefix
     #[arg(long, conflicts_with = "prefix")]
     all: bool,
-    /// Delete only keys after this one
+    /// Delete only keys that sort after this key
     #[arg(long, value_name = "KEY")]
     after: Option<String>,
-    /// Delete only keys before this one
+    /// Delete only keys that sort before this key
     #[arg(long, value_name = "KEY")]
     end: Option<String>,
-    /// Owners of each partition that must list their keys [default: at least a majority, which a group only prefers]
+    /// Replicas of each partition that must list their keys [default: at least a majority; within a group, a majority
+    /// is preferred but not required]
     #[arg(long)]
     r: Option<String>,
-    /// strict: only owners count; sloppy: within a group, fallbacks replace owners that cannot be reached
+    /// strict: only a partition's own replicas count; sloppy: within a group, fallback nodes stand in for unreachable
+    /// replicas
     #[arg(long, value_name = "KIND")]
     quorum: Option<String>,
-    /// Do not ask. Needed without a terminal
+    /// Do not ask for confirmation. Required without a terminal
     #[arg(long)]
     yes: bool,
-    /// Replicas that must acknowledge each delete [default: the bucket's]
+    /// Replicas that must acknowledge each delete [default: the bucket's W]
     #[arg(long)]
     w: Option<String>,
     #[command(flatten)]
@@ -58,7 +60,7 @@ struct Line {
 
 pub(super) async fn run(args: &DropArgs) -> Result<(), Failure> {
     let what = described(args);
-    let is_agreed = args.yes || agrees(&format!("This deletes {what} for good. Type \"yes\" to continue:"))?;
+    let is_agreed = args.yes || agrees(&format!("This permanently deletes {what}. Type \"yes\" to continue:"))?;
     if !is_agreed {
         return Err(Failure::Failed(format!("nothing was deleted; --yes deletes {what}")));
     }
@@ -90,7 +92,7 @@ async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failu
     let mut deleted = 0;
     let stopped = |deleted, why: &str| {
         format!(
-            "stopped after {deleted} deleted: {why}\nrun the command again for the rest",
+            "stopped after {deleted} deleted: {why}\nrun the command again to delete the rest",
             deleted = counted(deleted, "key was", "keys were")
         )
     };
@@ -115,8 +117,8 @@ async fn follow(lines: &mut Lines, progress: &mut Progress) -> Result<u64, Failu
 
 fn described(args: &DropArgs) -> String {
     let keys = match args.prefix.as_deref().unwrap_or_default() {
-        "" => format!("all keys of the bucket {}", args.bucket),
-        prefix => format!("the keys of the bucket {} that begin with {prefix:?}", args.bucket),
+        "" => format!("all keys in the bucket {}", args.bucket),
+        prefix => format!("the keys in the bucket {} that start with {prefix:?}", args.bucket),
     };
     let bounds = [("after", &args.after), ("before", &args.end)];
     keys + &String::from_iter(bounds.iter().filter_map(|(word, key)| Some(format!(" {word} {:?}", key.as_ref()?))))
@@ -151,10 +153,10 @@ mod tests {
         let args = parsed("rondo bucket drop b --yes");
         assert_eq!(
             (request(&args).path, described(&args)),
-            ("/v1/kv/b?all=true".into(), "all keys of the bucket b".into())
+            ("/v1/kv/b?all=true".into(), "all keys in the bucket b".into())
         );
         let args = parsed("rondo bucket drop b --prefix a/é&");
         assert_eq!(request(&args).path, "/v1/kv/b?prefix=a%2F%C3%A9%26");
-        assert_eq!(described(&args), "the keys of the bucket b that begin with \"a/é&\"");
+        assert_eq!(described(&args), "the keys in the bucket b that start with \"a/é&\"");
     }
 }

@@ -21,25 +21,25 @@ const NAMING: &str = "If the first argument contains a slash, it is BUCKET/KEY: 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = format!("{NAMING}\n\n{EXIT_CODES}"))]
 pub(crate) struct ObjectArgs {
-    /// Bucket and key. Without a slash: only the bucket
+    /// BUCKET/KEY, or just the bucket if there is no slash
     #[arg(value_name = "BUCKET/KEY")]
     first: String,
     /// The key, if the first argument is only the bucket
     #[arg(value_name = "KEY", allow_negative_numbers = true)]
     second: Option<String>,
-    /// The bucket. The first argument is then the key, even if it contains a slash
+    /// Bucket name. The first argument is then the key, even if it contains a slash
     #[arg(long)]
     bucket: Option<String>,
-    /// Causal context from an earlier response. An empty one counts as absent
+    /// Causal context from an earlier response. An empty context is ignored
     #[arg(long)]
     pub(crate) context: Option<String>,
-    /// strict: only the key's owners count; sloppy: fallbacks replace owners that cannot be reached
+    /// strict: only the key's own replicas count; sloppy: fallback nodes stand in for unreachable replicas
     #[arg(long, value_name = "KIND")]
     pub(crate) quorum: Option<String>,
-    /// Deadline of the request, such as 250ms or 2s
+    /// Request timeout, such as 250ms or 2s
     #[arg(long, value_name = "DURATION")]
     pub(crate) timeout: Option<String>,
-    /// Send a further header of the API, such as "Range: bytes=0-99". May be repeated
+    /// Send an additional API header, such as "Range: bytes=0-99". Can be repeated
     #[arg(long, value_name = "NAME: VALUE", value_parser = header)]
     header: Vec<(String, String)>,
     #[command(flatten)]
@@ -49,14 +49,14 @@ pub(crate) struct ObjectArgs {
 /// What a write expects of the present value.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Condition {
-    /// Write only if the current value has this ETag; "*": only if there is a value
+    /// Write only if the current value has this ETag. "*" matches any existing value
     #[arg(long, value_name = "ETAG", value_parser = etags)]
     if_match: Option<String>,
-    /// Write only if there is a value
+    /// Write only if the key has a value
     #[arg(long, conflicts_with = "if_match")]
     if_exists: bool,
-    /// Write only if a field has this value, as in /status=held. A value that is not JSON is a text. May be repeated. The bucket
-    /// must be linearizable
+    /// Write only if a field has this value, as in /status=held. A value that is not valid JSON is treated as a string.
+    /// Can be repeated. Requires a linearizable bucket
     #[arg(long, value_name = "POINTER=VALUE", value_parser = field_test, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_field: Vec<FieldTest>,
 }
@@ -74,22 +74,22 @@ pub(crate) struct FieldTest {
 pub(crate) struct GetArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// Replicas that must answer: a number, one, quorum, all or local-quorum
+    /// Replicas that must respond: a number, one, quorum, all or local-quorum
     #[arg(long)]
     pub(crate) r: Option<String>,
-    /// Return the version with this ETag, if the key has several concurrent versions
+    /// If the key has siblings (concurrent versions), return the sibling with this ETag
     #[arg(long, value_name = "ETAG")]
     pub(crate) sibling: Option<String>,
     /// Return only this field of a JSON value, such as /items/tea
     #[arg(long, value_name = "POINTER", conflicts_with = "sibling")]
     pub(crate) field: Option<String>,
-    /// Return a document with the concurrent values that it does not show
+    /// Return a document together with the concurrent values that are normally hidden
     #[arg(long, conflicts_with = "sibling")]
     pub(crate) conflicts: bool,
-    /// Return nothing, with exit code 6, if the value still has this ETag
+    /// Print nothing and exit with code 6 if the value still has this ETag
     #[arg(long, value_name = "ETAG", value_parser = etags)]
     pub(crate) if_none_match: Option<String>,
-    /// Print as JSON what is stored with the value, and its size, but not the value
+    /// Print the value's metadata and size as JSON instead of the value
     #[arg(long)]
     pub(crate) head: bool,
 }
@@ -100,32 +100,32 @@ pub(crate) struct GetArgs {
 pub(crate) struct PutArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// The value. If it is "-" or missing, it is read from stdin
+    /// The value. If omitted or "-", it is read from stdin
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     third: Option<String>,
-    /// Make a key that no other client has, and print it. The first argument is then only the bucket
+    /// Generate a unique key and print it. The first argument is then just the bucket
     #[arg(long, conflicts_with_all = ["bucket", "third", "idempotency_key"])]
     pub(crate) new_key: bool,
     /// Read the value from a file
     #[arg(long)]
     pub(crate) file: Option<PathBuf>,
-    /// Media type of the value [default: text/plain for an argument, else application/octet-stream]
+    /// Media type of the value [default: text/plain for an argument, otherwise application/octet-stream]
     #[arg(long, value_name = "TYPE")]
     pub(crate) content_type: Option<String>,
-    /// Store this with the value, as the header Rondo-Meta-NAME. May be repeated
+    /// Metadata to store with the value, sent as the Rondo-Meta-NAME header. Can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = metadata)]
     pub(crate) meta: Vec<(String, String)>,
     /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
     #[arg(long)]
     pub(crate) w: Option<String>,
-    /// Lifetime of the value, in seconds or with a unit: 90s, 15m, 1h, 7d; or none [default: the bucket's]
+    /// TTL of the value: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: the bucket's TTL]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
     #[command(flatten)]
     pub(crate) condition: Condition,
     #[command(flatten)]
     pub(crate) idempotency: Idempotency,
-    /// Write only if there is no value
+    /// Write only if the key has no value
     #[arg(long, value_name = "*", num_args = 0..=1, require_equals = true, default_missing_value = "*")]
     #[arg(value_parser = ["*"], hide_possible_values = true, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_none_match: Option<String>,
@@ -137,26 +137,26 @@ pub(crate) struct PutArgs {
 pub(crate) struct PatchArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// The fields to set; null removes one. If it is "-" or missing, it is read from stdin
+    /// The fields to set; null removes a field. If omitted or "-", the JSON is read from stdin
     #[arg(value_name = "JSON")]
     pub(crate) third: Option<String>,
     /// Replicas that must acknowledge the write, in a bucket with conflict=merge
     #[arg(long)]
     pub(crate) w: Option<String>,
-    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d; or none [default: it stays]
+    /// New TTL: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: unchanged]
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: Option<String>,
-    /// Give --ttl only to a new key
+    /// Apply --ttl only if the key is new
     #[arg(long)]
     pub(crate) keep_ttl: bool,
     #[command(flatten)]
     pub(crate) condition: Condition,
     #[command(flatten)]
     pub(crate) idempotency: Idempotency,
-    /// Write only if there is no value
+    /// Write only if the key has no value
     #[arg(long, conflicts_with_all = ["if_match", "if_exists"])]
     pub(crate) if_none_match: bool,
-    /// The JSON is a list of steps (RFC 6902), of which all or none are applied. The bucket must be linearizable
+    /// Treat the JSON as a list of JSON Patch operations (RFC 6902), applied atomically. Requires a linearizable bucket
     #[arg(long)]
     pub(crate) json_patch: bool,
 }
@@ -184,7 +184,7 @@ pub(crate) struct DelArgs {
 pub(crate) struct RenewArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// New lifetime, in seconds or with a unit: 90s, 15m, 1h, 7d; or none
+    /// New TTL: seconds, a duration such as 90s, 15m, 1h or 7d, or none
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: String,
     /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
@@ -280,7 +280,7 @@ impl PutArgs {
 /// An empty ETag is most often a shell variable that is not set. Without this error, the write would have no condition.
 fn etags(given: &str) -> Result<String, String> {
     let quoted = |etag: &str| match etag.trim() {
-        "" => Err("an ETag is empty, so nothing was sent; is a shell variable not set?".to_owned()),
+        "" => Err("the ETag is empty, so nothing was sent; is a shell variable unset?".to_owned()),
         "*" => Ok("*".to_owned()),
         quoted if quoted.contains('"') => Ok(quoted.to_owned()),
         bare => Ok(format!("\"{bare}\"")),
@@ -307,7 +307,7 @@ fn metadata(given: &str) -> Result<(String, String), String> {
     let (name, value) = given.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected NAME=VALUE")?;
     let header = format!("Rondo-Meta-{name}");
     HeaderName::from_bytes(header.as_bytes())
-        .map_err(|_| format!("the name {name:?} is not part of a header name: use letters, digits, - and _"))?;
+        .map_err(|_| format!("the name {name:?} is not valid in a header name: use letters, digits, - and _"))?;
     HeaderValue::from_str(value).map_err(|_| "the value contains a control character, such as a line break")?;
     Ok((header, value.to_owned()))
 }

@@ -29,13 +29,13 @@ const PROPAGATION: Duration = Duration::from_secs(150);
 /// The certificate that the values ask for.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Wanted {
-    /// Host names for that certificate. It is reissued if they change
+    /// Host names for the TLS certificate. The certificate is reissued if they change
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', requires = "tls")]
     names: Vec<String>,
     /// Renew the certificate and its CA, unless the last renewal had this label
     #[arg(long, value_name = "LABEL", requires = "tls")]
     renewal: Option<String>,
-    /// Switch to a new CA if the key of the present one is missing. Clients must trust the new one
+    /// Switch to a new CA if the key of the current CA is missing. Clients must trust the new CA
     #[arg(long, requires = "tls")]
     replace_ca: bool,
 }

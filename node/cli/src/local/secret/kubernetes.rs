@@ -14,7 +14,7 @@ pub(crate) struct Secrets {
     /// Secret with the keys secret and admin-token
     #[arg(long, value_name = "SECRET", required_unless_present_any = ["tls", "token"])]
     cluster: Option<String>,
-    /// Secret with a certificate for ten years, its key, and the CA bundle. The CA key is kept in SECRET-ca
+    /// Secret with a ten-year certificate, its key and the CA bundle. The CA key is stored in SECRET-ca
     #[arg(long, value_name = "SECRET", requires = "names")]
     tls: Option<String>,
     #[command(flatten)]

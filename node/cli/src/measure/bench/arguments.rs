@@ -9,7 +9,7 @@ use super::mix::Mix;
 use super::values::Sizes;
 use crate::arguments::Target;
 
-const DURATION_ALLOWED: &str = "a whole number with ms, s, m or h is allowed, up to 24h";
+const DURATION_ALLOWED: &str = "expected an integer with ms, s, m or h, up to 24h";
 const DURATION_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// `rondo bench`.
@@ -27,26 +27,26 @@ pub(crate) struct BenchArgs {
     /// Number of requests to measure, instead of a duration
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) requests: Option<u64>,
-    /// Requests per second, sent on schedule even while earlier ones wait for a response. Latency counts from the
+    /// Requests per second, sent on schedule even while earlier requests are outstanding. Latency is measured from the
     /// scheduled time
     #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(crate) rate: Option<u32>,
-    /// How long to send requests before the measurement; 0s: no warm-up
+    /// How long to send requests before measuring; 0s skips the warm-up
     #[arg(long, default_value = "2s", value_parser = duration)]
     pub(crate) warmup: Duration,
     /// Operations to send: get, put, patch (one field of a document), add (?add=1 in a linearizable bucket), list (1,000 keys), or shares such as get=80,put=20
     #[arg(long, default_value = "get=80,put=20")]
     pub(crate) mix: Mix,
-    /// Number of different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     pub(crate) keys: u64,
-    /// Size of a key in bytes
+    /// Key size in bytes
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) key_size: u16,
     /// How often each key is used: uniform, sequential, zipf or zipf:EXPONENT
     #[arg(long, default_value = "uniform")]
     pub(crate) distribution: Popularity,
-    /// Size of a value: 100, 1KiB, uniform:100-2000 or zipf:100-2000
+    /// Value size: 100, 1KiB, uniform:100-2000 or zipf:100-2000
     #[arg(long, default_value = "1KiB")]
     pub(crate) value_size: Sizes,
     /// Store every key once before the warm-up, so that every GET finds a value
@@ -55,16 +55,17 @@ pub(crate) struct BenchArgs {
     /// Bucket for the keys
     #[arg(long, default_value = "bench")]
     pub(crate) bucket: String,
-    /// Replicas that must answer a GET [default: the bucket's]
+    /// Replicas that must respond to a GET [default: the bucket's R]
     #[arg(long)]
     pub(crate) r: Option<String>,
-    /// Replicas that must acknowledge a PUT [default: the bucket's]
+    /// Replicas that must acknowledge a PUT [default: the bucket's W]
     #[arg(long)]
     pub(crate) w: Option<String>,
     /// Give each write an Idempotency-Key, as the client libraries do
     #[arg(long)]
     pub(crate) idempotency_keys: bool,
-    /// Send each request to the first owner of its key, as the client libraries do. Each connection is then one to every member
+    /// Send each request to the first replica of its key, as the client libraries do. Each of the --connections then
+    /// connects to every member
     #[arg(long)]
     pub(crate) route: bool,
     /// How long to wait for a response
@@ -84,7 +85,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 fn timeout(text: &str) -> Result<Duration, String> {
     duration(text)
-        .and_then(|time| if time.is_zero() { Err("only a duration above 0 is allowed".into()) } else { Ok(time) })
+        .and_then(|time| if time.is_zero() { Err("the duration must be greater than 0".into()) } else { Ok(time) })
 }
 
 #[cfg(test)]
@@ -97,7 +98,7 @@ mod tests {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)));
         }
         for bad in ["", "10", "s", "1,5s", "-1s", "25h", "99999999999999999999s", "9999999999999999999h", "1M"] {
-            assert!(duration(bad).unwrap_err().contains("is allowed"), "{bad}");
+            assert!(duration(bad).unwrap_err().contains("expected an integer"), "{bad}");
         }
         assert!(timeout("0ms").is_err());
     }

@@ -152,11 +152,11 @@ impl Running {
 }
 
 fn gone() -> Failure {
-    Failure::Failed("a thread of the load generator has failed".into())
+    Failure::Failed("a load generator thread failed".into())
 }
 
 fn not_started(error: std::io::Error) -> Failure {
-    Failure::Failed(format!("a thread of the load generator cannot be started: {error}"))
+    Failure::Failed(format!("a load generator thread cannot be started: {error}"))
 }
 
 /// Opens all connections and starts the run.
@@ -324,7 +324,7 @@ impl Client {
         let Ok(taken) = done.result else { return };
         if tally.complaint.is_none() && !self.shared.run.expected.has(done.operation, taken.status) {
             let (operation, body) = (done.operation.name(), self.ways[way].connection.excerpt());
-            tally.complaint = Some(format!("{operation} was answered with {}: {body}", taken.status));
+            tally.complaint = Some(format!("{operation} returned {}: {body}", taken.status));
         }
     }
 }

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand_distr::{Distribution, Zipf};
 
-const ALLOWED: &str = "uniform, sequential, zipf or zipf:EXPONENT (0 to 10) is allowed";
+const ALLOWED: &str = "expected uniform, sequential, zipf or zipf:EXPONENT (0 to 10)";
 /// The exponent of YCSB's "zipfian" distribution.
 const EXPONENT: f64 = 0.99;
 const EXPONENT_MAX: f64 = 10.0;
@@ -63,7 +63,7 @@ impl Keys {
     pub(crate) fn new(count: u64, digits: usize, popularity: Popularity) -> Result<Self, String> {
         let needed = count.saturating_sub(1).to_string().len();
         if digits < needed {
-            return Err(format!("--key-size {digits}: {count} keys need {needed} bytes at least"));
+            return Err(format!("--key-size {digits}: {count} keys need at least {needed} bytes"));
         }
         let zipf = match popularity {
             Popularity::Zipf(exponent) => Some(Zipf::new(count as f64, exponent).map_err(|e| e.to_string())?),
@@ -154,14 +154,14 @@ mod tests {
         keys.write(0, &mut out);
         keys.write(907, &mut out);
         assert_eq!(out, b"/000000000907");
-        assert!(Keys::new(1_001, 3, Popularity::Uniform).unwrap_err().contains("4 bytes at least"));
+        assert!(Keys::new(1_001, 3, Popularity::Uniform).unwrap_err().contains("at least 4 bytes"));
         assert!(Keys::new(1_000, 3, Popularity::Uniform).is_ok());
     }
 
     #[test]
     fn what_is_no_distribution_is_refused_with_what_is() {
         for bad in ["", "zipf:", "zipf:-1", "zipf:11", "zipf:NaN", "uniform:1", "pareto"] {
-            assert!(bad.parse::<Popularity>().unwrap_err().contains("is allowed"), "{bad}");
+            assert!(bad.parse::<Popularity>().unwrap_err().contains("expected uniform"), "{bad}");
         }
     }
 }

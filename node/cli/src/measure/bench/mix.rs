@@ -6,8 +6,7 @@ use std::str::FromStr;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-const ALLOWED: &str =
-    "get, put, add, list, patch, or shares such as get=80,put=20 (whole numbers, not all 0) is allowed";
+const ALLOWED: &str = "expected get, put, add, list, patch, or shares such as get=80,put=20 (integers, not all 0)";
 
 /// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +111,7 @@ mod tests {
             assert_eq!(parsed(text).unwrap(), shown);
         }
         for bad in ["", "del", "get=0", "get=-1", "get=1,get=2", "get=1;put=2", "get=99999"] {
-            assert!(parsed(bad).unwrap_err().contains("allowed"), "{bad}");
+            assert!(parsed(bad).unwrap_err().contains("expected get"), "{bad}");
         }
     }
 

@@ -33,7 +33,7 @@ impl Routes {
         let first_owners: Option<Vec<_>> = owners.iter().map(first_up).collect();
         let partitions = owners.len().try_into().ok().and_then(|count| PartitionCount::new(count).ok());
         let Some((partitions, first_owners)) = partitions.zip(first_owners) else {
-            return Err(Failure::Failed(format!("--route: {endpoint} names no owner that is up for some keys")));
+            return Err(Failure::Failed(format!("--route: {endpoint} reports no live replica for some keys")));
         };
         Ok(Self { cluster_id: ring.cluster_id, targets: nodes::resolve(&endpoints).await?, partitions, first_owners })
     }

@@ -11,7 +11,7 @@ use rand_distr::{Distribution, Zipf};
 const BYTES_MAX: usize = 32 << 20;
 /// Number of different values of one size. Each starts at another offset in the same random bytes.
 const PLACES: usize = 4 << 10;
-const ALLOWED: &str = "a size such as 100, 1KiB or 2MiB (32 MiB at most), uniform:MIN-MAX or zipf:MIN-MAX is allowed";
+const ALLOWED: &str = "expected a size such as 100, 1KiB or 2MiB (at most 32 MiB), uniform:MIN-MAX or zipf:MIN-MAX";
 /// Exponent for the sizes: small values are the most common.
 const EXPONENT: f64 = 0.99;
 
@@ -110,7 +110,7 @@ mod tests {
         }
         for bad in ["", "1k", "-1", "33MiB", "uniform:5", "uniform:9-1", "gauss:1-2", "99999999999999999999", "1,5KiB"]
         {
-            assert!(bad.parse::<Sizes>().unwrap_err().contains("allowed"), "{bad}");
+            assert!(bad.parse::<Sizes>().unwrap_err().contains("expected a size"), "{bad}");
         }
     }
 

@@ -129,11 +129,11 @@ fn parse(text: Text) -> Result<Histories, String> {
     {
         let bad = |what: String| format!("{line}: {what}");
         if text.len() > LINE_BYTES_MAX {
-            return Err(bad(format!("the line is too long: {LINE_BYTES_MAX} bytes are allowed")));
+            return Err(bad(format!("the line is too long: the limit is {LINE_BYTES_MAX} bytes")));
         }
         operations.extend(operation(line, &text).map_err(bad)?);
         if operations.len() > OPERATIONS_MAX {
-            return Err(bad(format!("{OPERATIONS_MAX} operations are allowed")));
+            return Err(bad(format!("at most {OPERATIONS_MAX} operations are allowed")));
         }
     }
     if operations.is_empty() {
@@ -158,7 +158,7 @@ fn operation(number: u64, text: &[u8]) -> Result<Option<Parsed>, String> {
 }
 
 fn name(value: &Value, field: &str) -> Result<String, String> {
-    text_of(value, field)?.ok_or(format!("`{field}` is null: a text is allowed"))
+    text_of(value, field)?.ok_or(format!("`{field}` is null: expected a string"))
 }
 
 fn transaction(line: Line) -> Result<Request, String> {
@@ -175,7 +175,7 @@ fn transaction(line: Line) -> Result<Request, String> {
 fn request(line: Line, is_answered: bool) -> Result<Request, String> {
     let value = || match &line.value {
         Some(value) => text_of(value, "value"),
-        None => Err("`value` is missing: a text is allowed, or null for no value".to_owned()),
+        None => Err("`value` is missing: expected a string, or null for no value".to_owned()),
     };
     // What the answer would have said.
     let answered = || if is_answered { value() } else { Ok(None) };
@@ -190,9 +190,9 @@ fn request(line: Line, is_answered: bool) -> Result<Request, String> {
             answer: if line.result == LineResult::Refused { CasAnswer::Refused } else { CasAnswer::Done },
         },
         Op::Add => {
-            let amount = line.amount.ok_or("`amount` is missing: the number that was added")?;
+            let amount = line.amount.ok_or("`amount` is missing: expected the number that was added")?;
             let sum = answered()?.unwrap_or_default().parse();
-            let sum = if is_answered { sum.map_err(|_| "`value` of an add is the new number")? } else { 0 };
+            let sum = if is_answered { sum.map_err(|_| "`value` of an add must be the resulting number")? } else { 0 };
             Action::Add { amount, sum }
         }
     };
@@ -207,7 +207,7 @@ fn request(line: Line, is_answered: bool) -> Result<Request, String> {
 
 fn condition(expected: Option<&Value>) -> Result<Condition, String> {
     match expected {
-        None => Err("`expected` is missing: a text, null for no value, or true for any value".into()),
+        None => Err("`expected` is missing: give a string, null for no value, or true for any value".into()),
         Some(Value::Bool(true)) => Ok(Condition::Exists),
         Some(value) => text_of(value, "expected").map(Condition::Is),
     }
@@ -219,7 +219,7 @@ fn text_of(value: &Value, field: &str) -> Result<Option<String>, String> {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(text.clone())),
         Value::Number(number) if !number.is_f64() => Ok(Some(number.to_string())),
-        other => Err(format!("`{field}` is {other}: a text or a whole number is allowed")),
+        other => Err(format!("`{field}` is {other}: expected a string or an integer")),
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn steps(
         } else if let Ok(list) = Vec::<i64>::deserialize(&found) {
             transaction.lists.insert(key, list);
         } else {
-            return Err(format!("`read` has {found} for {key}: a whole number is allowed, or a list of them"));
+            return Err(format!("`read` has {found} for {key}: expected an integer or a list of integers"));
         }
     }
     Ok(transaction)

@@ -8,28 +8,28 @@ use crate::arguments::Target;
 /// A change of the members. `O` has the options of the command: `rondo plan` has fewer than the commands themselves.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ChangeCommand<O: Args> {
-    /// Let a member hand over its data and leave the cluster. Its process then ends
+    /// Have a member hand off its data and leave the cluster. Its process then exits
     Leave {
-        /// Name or id of the member [default: the node that answers]
+        /// Member name or id [default: the node you connect to]
         member: Option<String>,
         #[command(flatten)]
         options: O,
     },
-    /// Keep a member that is leaving
+    /// Cancel the departure of a member that is leaving
     Stay {
-        /// Name or id of the member
+        /// Member name or id
         member: String,
         #[command(flatten)]
         options: O,
     },
-    /// Give up a member that is down, with its data. The others restore its share from their copies
+    /// Remove a member that is down, and abandon its data. The other members rebuild its share from their replicas
     Remove {
-        /// Name or id of the member
+        /// Member name or id
         member: String,
         #[command(flatten)]
         options: O,
     },
-    /// Give up a member that is down, after a new one has joined in its place
+    /// Replace a member that is down with a new member that has already joined
     Replace {
         /// Name or id of the member that is down
         lost: String,
@@ -38,9 +38,9 @@ pub(crate) enum ChangeCommand<O: Args> {
         #[command(flatten)]
         options: O,
     },
-    /// Change a member's share of the data relative to the others
+    /// Change a member's weight, which sets its share of the data
     Weight {
-        /// Name or id of the member
+        /// Member name or id
         member: String,
         /// The new weight. A member of weight 2 gets twice the data of a member of weight 1
         #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
@@ -50,16 +50,16 @@ pub(crate) enum ChangeCommand<O: Args> {
     },
     /// Change the zone (failure domain) of a member
     Zone {
-        /// Name or id of the member
+        /// Member name or id
         member: String,
         /// The new zone
         zone: String,
         #[command(flatten)]
         options: O,
     },
-    /// Show the regions, or set how many owners of a key each has. A bucket has the first N of these places
+    /// Show the regions, or set the number of replicas per region. A bucket uses the first N of these replica slots
     Regions {
-        /// All regions in order, such as eu=3 us=3. A region with 0 places hands over its data
+        /// All regions in order, such as eu=3 us=3. A region set to 0 hands off its data
         #[arg(value_name = "REGION=PLACES")]
         regions: Vec<RegionPlaces>,
         #[command(flatten)]
@@ -70,17 +70,17 @@ pub(crate) enum ChangeCommand<O: Args> {
 /// `rondo plan`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum PlanCommand {
-    /// Let a new node join
+    /// Add a new node
     Join {
         /// Name of the new node
         name: String,
-        /// Its region [default: that of the node that answers]
+        /// Region of the new node [default: the region of the node you connect to]
         #[arg(long)]
         region: Option<String>,
-        /// Its zone [default: that of the node that answers]
+        /// Zone of the new node [default: the zone of the node you connect to]
         #[arg(long)]
         zone: Option<String>,
-        /// Its weight
+        /// Weight of the new node
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000))]
         weight: u32,
         #[command(flatten)]
@@ -95,7 +95,7 @@ pub(crate) enum PlanCommand {
 pub(crate) struct ChangeOptions {
     #[command(flatten)]
     pub(crate) target: Target,
-    /// Show the progress, and wait until the change is complete
+    /// Show progress and wait until the change is complete
     #[arg(long)]
     pub(crate) wait: bool,
 }
@@ -103,10 +103,10 @@ pub(crate) struct ChangeOptions {
 /// `rondo recover`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// Names or ids of the members that are lost for good, or names of whole regions, separated by commas
+    /// Comma-separated names or ids of the permanently lost members, or names of whole regions
     #[arg(long, value_name = "MEMBER,…", value_delimiter = ',', required = true)]
     pub(crate) lost: Vec<String>,
-    /// Continue without them at once. Otherwise the command shows what would be lost, and asks
+    /// Do not ask for confirmation. By default, the command first shows what would be lost
     #[arg(long)]
     pub(crate) yes: bool,
     #[command(flatten)]
@@ -118,7 +118,7 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct TransfersArgs {
     #[command(flatten)]
     pub(crate) target: Target,
-    /// Show the progress, and wait until nothing moves and no member joins or leaves
+    /// Show progress and wait until all transfers have finished and no member is joining or leaving
     #[arg(long)]
     pub(crate) wait: bool,
 }

@@ -21,15 +21,16 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// `rondo drain`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Name or id of the member [default: the node that answers]
+    /// Member name or id [default: the node you connect to]
     member: Option<String>,
-    /// Let the member take clients again
+    /// Let the member serve clients again
     #[arg(long)]
     undo: bool,
-    /// First wait until the member can stop without costing any key its quorum. Members that wait together take turns
+    /// First wait until the member can stop without any key losing its quorum. If several members are waiting, they
+    /// take turns
     #[arg(long, conflicts_with = "undo")]
     wait: bool,
-    /// Give up waiting after this time, such as 90s or 30m, and exit with 7 [default: no limit]
+    /// Stop waiting after this long, such as 90s or 30m, and exit with code 7 [default: no limit]
     #[arg(long, value_name = "DURATION", requires = "wait", value_parser = typed::seconds)]
     timeout: Option<Duration>,
     #[command(flatten)]
@@ -43,14 +44,15 @@ pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
     };
     let Drained { node, drained, if_stopped, .. } = answer.json()?;
     show(&args.target, &answer, || match (drained, if_stopped.below_quorum) {
-        (false, _) => format!("{node} takes clients again"),
+        (false, _) => format!("{node} is serving clients again"),
         (true, 0) => format!("{node} is drained. Every partition keeps its quorum if you stop it"),
         (true, lost) if args.wait => format!(
-            "{node} is drained. While it is stopped, {lost} will have no quorum in some bucket. Waiting would not change that",
+            "{node} is drained. While it is stopped, {lost} will have no quorum in at least one bucket. Waiting \
+             would not change that",
             lost = counted(lost, "partition", "partitions")
         ),
         (true, lost) => format!(
-            "{node} is drained. Do not stop it: {lost} would be without a quorum",
+            "{node} is drained. Do not stop it: {lost} would be left without a quorum",
             lost = counted(lost, "partition", "partitions")
         ),
     })
@@ -59,7 +61,7 @@ pub(crate) async fn run(args: &DrainArgs) -> Result<(), Failure> {
 async fn drain_when_safe(args: &DrainArgs) -> Result<Answer, Failure> {
     // Any of them might answer, and the caller would then stop another node than the drained one.
     if args.member.is_none() && args.target.endpoint.len() > 1 {
-        return Err(Failure::Usage("with several endpoints, name the member: rondo drain NAME --wait".into()));
+        return Err(Failure::Usage("with several endpoints, you must name the member: rondo drain NAME --wait".into()));
     }
     let began = Instant::now();
     let mut last_reason = String::new();

@@ -46,7 +46,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     say(match follow(&args.target.endpoint, before).await {
         true => "new nodes can join now; `rondo transfers --wait` waits until they have their data",
         false => {
-            "requests for a key can fail until its partition has new owners; `rondo transfers --wait` waits for that"
+            "requests for a key can fail until its partition has new replicas; `rondo transfers --wait` waits for that"
         }
     });
     Ok(())
@@ -68,7 +68,7 @@ async fn follow(endpoints: &[Endpoint], before: u64) -> bool {
             let (total, seconds) = (owners.len(), began.elapsed().as_secs_f64());
             say(&format!(
                 "{} after {seconds:.1} s",
-                share(total - left, total, "has its new owners", "have their new owners")
+                share(total - left, total, "has new replicas", "have new replicas")
             ));
             if left == 0 {
                 return true;
@@ -92,14 +92,13 @@ fn share(some: impl Display, total: impl Display, one: &str, many: &str) -> Stri
 fn in_words(losses: &RecoveryLosses) -> String {
     let LostPartitions { total, without_survivor, without_quorum } = losses.partitions;
     let without_survivor = share(without_survivor, total, "has", "have");
-    let without_quorum = share(without_quorum, total, "has lost most of its", "have lost most of their");
+    let without_quorum = share(without_quorum, total, "has lost a majority of its", "have lost a majority of their");
     format!(
-        "lost for good: {}\ncontinuing:    {}\n\
-         {without_survivor} no copy left of at least one bucket: those keys are lost\n\
-         {without_quorum} copies, or W of them: writes that only the \
-         lost members acknowledged are lost\n\
-         {}\
-         changes of buckets and tokens that only the lost members knew are lost: revoke recently revoked tokens again",
+        "permanently lost: {}\n\
+         continuing:       {}\n\
+         {without_survivor} no replica left for at least one bucket: those keys are lost\n\
+         {without_quorum} replicas, or W of them: writes that only the lost members acknowledged are lost\n\
+         {}bucket and token changes known only to the lost members are lost: revoke recently revoked tokens again",
         losses.lost.join(", "),
         losses.survivors.join(", "),
         buckets_in_words(losses),
@@ -118,12 +117,13 @@ fn buckets_in_words(losses: &RecoveryLosses) -> String {
     };
     [
         of("buckets that lose all their keys", &|it| it.without_survivor == total),
-        of("buckets that lose a part of their keys", &|it| (1..total).contains(&it.without_survivor)),
-        of("buckets that keep their keys, but may lose the last writes", &|it| it.without_survivor == 0),
-        of("linearizable buckets that refuse requests until `rondo restore` or `rondo bucket accept-loss`", &|it| {
-            it.closes
-        }),
-        of("linearizable buckets that go on, and can repeat fencing numbers unless you raise them", &|it| {
+        of("buckets that lose some of their keys", &|it| (1..total).contains(&it.without_survivor)),
+        of("buckets that keep their keys, but may lose recent writes", &|it| it.without_survivor == 0),
+        of(
+            "linearizable buckets that reject requests until you run `rondo restore` or `rondo bucket accept-loss`",
+            &|it| it.closes,
+        ),
+        of("linearizable buckets that stay available, but can repeat fencing numbers unless you raise them", &|it| {
             it.linearizable && !it.closes
         }),
     ]
@@ -131,7 +131,7 @@ fn buckets_in_words(losses: &RecoveryLosses) -> String {
 }
 
 fn line<'a>(what: &str, buckets: impl Iterator<Item = &'a String>) -> String {
-    let names = Vec::from_iter(buckets.map(|name| if name == "*" { "all without properties" } else { name }));
+    let names = Vec::from_iter(buckets.map(|name| if name == "*" { "all buckets without properties" } else { name }));
     if names.is_empty() { String::new() } else { format!("{what}: {}\n", names.join(", ")) }
 }
 
@@ -145,10 +145,10 @@ mod tests {
             "partitions": {"total": 256, "without_survivor": 3, "without_quorum": 200}, "buckets": ["*", "carts"]});
         let text = in_words(&serde_json::from_value(losses).unwrap());
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[..2], ["lost for good: n1, n2", "continuing:    n3"]);
-        assert!(lines[2].starts_with("3 of 256 partitions have no copy left"), "{text}");
-        assert!(lines[3].starts_with("200 of 256 partitions have lost most"), "{text}");
-        assert_eq!(lines[4], "buckets that may lose keys or writes: all without properties, carts");
+        assert_eq!(lines[..2], ["permanently lost: n1, n2", "continuing:       n3"]);
+        assert!(lines[2].starts_with("3 of 256 partitions have no replica left"), "{text}");
+        assert!(lines[3].starts_with("200 of 256 partitions have lost a majority"), "{text}");
+        assert_eq!(lines[4], "buckets that may lose keys or writes: all buckets without properties, carts");
     }
 
     #[test]
@@ -162,8 +162,8 @@ mod tests {
             "partitions": {"total": 16, "without_survivor": 16, "without_quorum": 16}, "bucket_losses": buckets});
         let text = buckets_in_words(&serde_json::from_value(losses).unwrap());
         let (whats, names): (Vec<_>, Vec<_>) = text.lines().filter_map(|line| line.split_once(": ")).unzip();
-        assert_eq!(names, ["all without properties", "locks", "carts, jobs", "locks", "jobs"]);
-        let words = ["all their keys", "a part", "last writes", "refuse requests", "repeat fencing numbers"];
+        assert_eq!(names, ["all buckets without properties", "locks", "carts, jobs", "locks", "jobs"]);
+        let words = ["all their keys", "some of", "recent writes", "reject requests", "repeat fencing numbers"];
         assert!(whats.iter().zip(words).all(|(what, words)| what.contains(words)), "{text}");
     }
 }

@@ -24,7 +24,7 @@ impl FromStr for RegionPlaces {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parts = text.split_once('=').filter(|(name, _)| rondo_config::is_name(name));
         let read = parts.and_then(|(name, places)| Some(Self { name: name.into(), places: places.parse().ok()? }));
-        read.ok_or("the name of a region and its number of places are needed, such as eu=3")
+        read.ok_or("expected a region name and its number of replicas, such as eu=3")
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn text(regions: &[Region]) -> Option<String> {
         vec![name.clone(), places.to_string(), format!("{up} of {members}"), format!("{lag_seconds} s")]
     };
     let rows = Vec::from_iter(regions.iter().map(row));
-    (!rows.is_empty()).then(|| table(&["region", "places", "members up", "lag"], &rows))
+    (!rows.is_empty()).then(|| table(&["region", "replicas", "members up", "lag"], &rows))
 }
 
 /// Refuses a list that leaves out a region with places. `rondo regions us=3` reads like an addition, but would give up all
@@ -62,11 +62,11 @@ pub(super) async fn check_all_named(target: &Target, wanted: &[RegionPlaces]) ->
     let regions = cluster(target).await?.regions;
     let omitted = regions.iter().filter(|region| region.places > 0 && wanted.iter().all(|it| it.name != region.name));
     let choices = Vec::from_iter(omitted.map(|Region { name, places, .. }| {
-        format!("{name}={places} keeps the data in {name}, and {name}=0 moves all of it away")
+        format!("{name}={places} keeps the data in {name}, and {name}=0 moves all of it out")
     }));
     match choices.is_empty() {
         true => Ok(()),
-        false => Err(Failure::Failed(format!("name every region that has places: {}", choices.join("; ")))),
+        false => Err(Failure::Failed(format!("list every region that has replicas: {}", choices.join("; ")))),
     }
 }
 

@@ -19,9 +19,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// `rondo upgrade`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
-    /// Keep the way back to the previous release open, until `rondo upgrade finish`
+    /// Keep rollback to the previous release possible until you run `rondo upgrade finish`
     Hold(Target),
-    /// Begin to use the formats and features of the new release now. There is no way back after it
+    /// Start using the formats and features of the new release now. You cannot roll back afterwards
     Finish(Target),
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn run(command: &UpgradeCommand) -> Result<(), Failure> {
     };
     let answer = call(&target.endpoint, admin("upgrade", &json!({"action": action})), PATIENCE).await?;
     if answer.status == StatusCode::NOT_FOUND {
-        return Err(Failure::Failed("this node runs an earlier release: name an upgraded one with --endpoint".into()));
+        return Err(Failure::Failed("this node runs an earlier release: point --endpoint at an upgraded node".into()));
     }
     let answer = answer.successful()?;
     let upgrade: Upgrade = answer.json()?;
@@ -42,13 +42,15 @@ pub(crate) async fn run(command: &UpgradeCommand) -> Result<(), Failure> {
 /// The cluster version, and what happens to it next.
 pub(crate) fn in_words(upgrade: &Upgrade) -> String {
     let Upgrade { cluster_version, highest_version, state, held, waiting_for, finishes_in_s } = upgrade;
-    let open = if *held { "The way back is held open until `rondo upgrade finish`" } else { "The way back is open" };
+    let open = if *held { "You can roll back until you run `rondo upgrade finish`" } else { "You can still roll back" };
     let next = match (&**state, finishes_in_s) {
         ("finished", _) if *held => return format!("cluster version {cluster_version}; the next upgrade is held"),
         ("finished", _) => return format!("cluster version {cluster_version}"),
-        ("waiting", _) => format!("waits: {}. {open}", waiting_for.join(", ")),
+        ("waiting", _) => format!("is waiting: {}. {open}", waiting_for.join(", ")),
         ("held", _) => format!("is ready. {open}"),
-        (_, Some(seconds)) => format!("finishes in {seconds} s. {open} until then; `rondo upgrade hold` keeps it so"),
+        (_, Some(seconds)) => {
+            format!("finishes in {seconds} s. {open} until then; `rondo upgrade hold` postpones this")
+        }
         (state, None) => format!("is {state}"),
     };
     format!("cluster version {cluster_version}; the upgrade to {highest_version} {next}")

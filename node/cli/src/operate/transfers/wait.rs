@@ -107,8 +107,8 @@ impl Waiting<'_> {
         if elapsed < self.last_as_requested + DECIDED_WITHIN {
             return Ok(false);
         }
-        let why =
-            "the cluster has not made the change: most of its voters may be down, or another change has replaced it";
+        let why = "the cluster has not applied the change: a majority of its voters may be down, or another change has \
+             superseded it";
         Err(Failure::Failed(why.into()))
     }
 }
