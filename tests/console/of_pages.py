@@ -154,20 +154,21 @@ def live_numbers(tab, cluster):
     with cluster.traffic():
         tab.visit("home")
         tile = lambda title: tab.page.locator(".tile", has_text=title)
-        expect(tile("Requests per second").locator(".value")).to_have_text(re.compile(r"^[1-9]"))
+        requests = tile("Requests per second")
+        expect(requests.locator(".value")).to_have_text(re.compile(r"^[1-9]"))
         expect(tile("Latency")).to_contain_text(re.compile(r"[\d.]+ msp99: [\d.]+ m?s"))
         expect(tab.page.locator(".hot a").first).to_have_text("sessions")
         expect(tab.page.get_by_role("row", name="backup")).to_contain_text("the console")
         tab.check_access("home")
         # The chart gets a point each second.
-        expect(tile("Requests").locator(".area")).to_have_attribute("d", re.compile(r"(L[^L]+){12}"))
+        expect(requests.locator(".area")).to_have_attribute("d", re.compile(r"(L[^L]+){12}"))
         tab.picture("home")
         # A page that was just opened has the requests from before.
         eventually("a step", lambda: any(at["per_second"] for at in cluster.get("/v1/nodes?history")["history"][:-1]))
         tab.visit("home")
-        first_x = tile("Requests").locator(".area").get_attribute("d").split()[0]
+        first_x = requests.locator(".area").get_attribute("d").split()[0]
         assert float(first_x[1:]) < 99, first_x
-        expect(tile("Requests").locator(".x-axis")).to_contain_text(re.compile(r"−\d+ min.*now"))
+        expect(requests.locator(".x-axis")).to_contain_text(re.compile(r"−\d+ min.*now"))
         tab.visit("nodes")
         for part in ["seen up by all 4 peers", "west", "% CPU", "MiB memory", "p99", cluster.member("n2")["version"]]:
             expect(tab.page.get_by_role("row", name="Drain n2")).to_contain_text(part)

@@ -25,7 +25,7 @@ export function waits({ r, w }, staleness, { reads, writes }) {
   const row =
     (letter, chosen, kind) =>
     ({ replicas, [kind]: wait }) => {
-      const text = wait?.p99_ms === 0 ? "local replica, no network" : both(wait ?? {});
+      const text = wait?.p99_ms === 0 ? "local, no network" : both(wait ?? {});
       return el(
         "li",
         { "aria-current": replicas === chosen && "true", class: kind },

@@ -110,7 +110,11 @@ function promises({ n, r, w }) {
         ? "R + W > N, so strict read and write quorums always overlap."
         : "R + W ≤ N, so a read can miss the latest write.",
     ),
-    promise(w > 1, "A write survives the loss of a disk", `With fsync, each write is stored on ${count(w, "disk")}.`),
+    promise(
+      w > 1,
+      "A write survives the loss of a disk",
+      `With fsync, a write reaches ${count(w, "disk")} before it is acknowledged.`,
+    ),
     promise(w < n, "Writes stay available when a replica is down", down(n - w)),
     promise(r < n, "Reads stay available when a replica is down", down(n - r)),
   );
