@@ -93,7 +93,7 @@ def under_a_path(tab, cluster):
         tab.field("Key").fill("c//d")
         with tab.refused(400):
             tab.click("Save")
-            tab.shows("a proxy has changed the path")
+            tab.shows("a proxy rewrote the path")
         tab.page.goto("about:blank")
 
 

@@ -42,7 +42,7 @@ pub(crate) const SECOND_ROUND: Exclusion = Exclusion("excused: an overwrite was 
 pub(crate) const CIRCLE: Exclusion = Exclusion("excused: two attempts came before and after a write");
 /// A write without a majority replaces no value of a document that it takes for expired (docs/reference/corner-cases.md, "A missed renewal").
 pub(crate) const RENEWED_FIELD: Exclusion = Exclusion("excused: a renewed document kept a field that a minority set");
-/// A read that a fallback has answered need not know acknowledged writes (docs/start/consistency.md, "Unavailable owners").
+/// A read that a fallback has answered need not know acknowledged writes (docs/start/consistency.md, "Unavailable replicas").
 pub(crate) const SLOPPY_READ: Exclusion = Exclusion("excused: a fallback answered a read");
 /// Nor need one with R=1 at a node that cannot know yet that its disk is old, or that an owner was removed
 /// (docs/reference/corner-cases.md, "If disks are lost or put back").

@@ -43,7 +43,7 @@ fn is_refused_behind(waiting: usize, method: &str, target: &str) {
     eventually(SOON, "a refusal", || {
         let answer = ask("50ms");
         // While the backlog still admits a burst, the memory budget may refuse it.
-        holds(answer.status == 429 && answer.text().contains("too many requests wait"), || answer.text())
+        holds(answer.status == 429 && answer.text().contains("too many requests are waiting"), || answer.text())
     });
     assert!(reasons(&cluster[0]).contains(&"backlog".into()));
     cluster.nodes()[1..].iter().for_each(|node| node.resume());

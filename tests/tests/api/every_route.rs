@@ -68,7 +68,7 @@ fn a_body_is_refused_where_it_would_be_meant_to_change_the_request() {
         let send = || request(&route.method, &node.url(&route.path));
         for request in [send().body(r#"{"buyer":"ann","keys":["a"]}"#), send().chunked(&b"1"[..])] {
             let problem = request.send().problem(400);
-            assert!(problem["detail"].as_str().unwrap().contains("takes no body"), "{route:?}: {problem}");
+            assert!(problem["detail"].as_str().unwrap().contains("not a body"), "{route:?}: {problem}");
         }
     }
     for nothing in ["", "{}", "null\n"] {

@@ -94,7 +94,7 @@ fn one_worker_claims_a_job_which_keeps_its_lifetime_and_metadata() {
     let winner = cluster[statuses.iter().position(|status| *status == 204).unwrap()].name();
     for node in cluster.nodes() {
         claims(node, winner).header("Idempotency-Age", 9).send().expect(204);
-        check_refused(claims(node, "late"), 409, "index 1: its `path` has another value");
+        check_refused(claims(node, "late"), 409, "index 1: its `path` does not have the value");
         json_patch(node, path, &json!([])).context(&before.context()).send().expect(412);
     }
     let after = get(&cluster[1], path);
@@ -112,7 +112,7 @@ fn the_limit_of_a_bucket_holds_for_the_result_of_a_json_patch() {
     cluster[0].set_bucket("tight", &json!({"mode": "linearizable", "limits": {"value_bytes": 1_000}})).expect(200);
     let value = json!(["x".repeat(600)]);
     at(&cluster[0], "PUT", "tight/k").body(value.to_string()).send().expect(204);
-    for (copies, cause) in [(1, "more bytes than a value"), (20, "twice as many bytes")] {
+    for (copies, cause) in [(1, "exceed the maximum value size"), (20, "twice the maximum value size")] {
         let patch = json!(vec![json!({"op": "copy", "from": "", "path": "/-"}); copies]);
         cluster.nodes().iter().for_each(|node| check_refused(json_patch(node, "tight/k", &patch), 413, cause));
     }

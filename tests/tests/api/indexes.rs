@@ -132,7 +132,7 @@ fn a_mistake_is_refused_with_its_cause() {
         (json!({"a": []}), "1 to 3"),
         (json!({"a": ["/a", "/b", "/c", "/d"]}), "1 to 3"),
         (json!({"a": null}), "leave it out"),
-        (json!({"a b": ["/a"]}), "names of indexes"),
+        (json!({"a b": ["/a"]}), "index names"),
         (Value::from_iter((0..9).map(|n| (n.to_string(), json!(["/a"])))), "up to 8"),
     ] {
         let problem = node.set_bucket("mistakes", &json!({ "indexes": indexes })).problem(400);

@@ -118,7 +118,7 @@ fn what_cannot_get_a_lifetime_says_why() {
         assert!(problem["allowed"].as_str().is_some_and(|allowed| !allowed.is_empty()), "{problem}");
     }
     let problem = patch(node, "some", "1h").body("3").send().problem(400);
-    assert!(problem["detail"].as_str().unwrap().contains("no body"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("cannot have a body"), "{problem}");
     patch(node, "some", "1h").chunked(&b"3"[..]).send().problem(400);
     patch(node, "some", "1h").chunked(&b""[..]).send().expect(204);
 

@@ -48,7 +48,7 @@ fn an_addition_inside_an_array_is_refused_as_such() {
             assert!(answer["error"]["detail"].to_string().contains("inside an array"), "{answer}");
         }
         for field in ["/sizes", "/by/7", "/by/8"] {
-            check_refused(add(field), 409, "not a whole number");
+            check_refused(add(field), 409, "not an integer");
         }
     }
 }

@@ -149,5 +149,5 @@ fn the_command_line_reports_mistakes_on_stderr() {
 #[test]
 fn a_put_without_a_bucket_explains_buckets() {
     let problem = send(&cluster()[0], "PUT foo").problem(405);
-    assert!(problem["detail"].as_str().unwrap().contains("Every key is in a bucket"), "{problem}");
+    assert!(problem["detail"].as_str().unwrap().contains("Every key belongs to a bucket"), "{problem}");
 }

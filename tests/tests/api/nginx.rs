@@ -143,7 +143,7 @@ fn under_a_path_with_everything_compressed() {
     let proxy = Proxy::start(&format!("gzip_types *; {UNDER_A_PATH}"), "/rondo");
     proxy.check_everything();
     for key in ODD_KEYS {
-        proxy.run(&["put", &format!("b/{key}"), "v"]).expect(1).says(&["a proxy has changed the path"]);
+        proxy.run(&["put", &format!("b/{key}"), "v"]).expect(1).says(&["a proxy rewrote the path"]);
     }
     proxy.run(&["get", "b/a/b"]).expect(5);
     let load = rondo(["load", "-", "--bucket", "b", "--endpoint", &proxy.url("")]);

@@ -121,7 +121,7 @@ fn a_drained_member_sends_its_clients_away_and_still_serves() {
     assert!(cluster[1].get("/readyz").problem(503)["detail"].as_str().unwrap().contains("drained"));
     let written = cluster[1].object("PUT", "fruit", "apple").w(2).body("red").send().expect(204);
     assert_eq!(written.header("Connection"), Some("close"));
-    drain(&[]).expect(6).says(&["n1 is the last member that takes clients"]);
+    drain(&[]).expect(6).says(&["n1 is the last member that serves clients"]);
 
     drain(&["n2", "--undo"]).expect(0);
     cluster[1].get("/readyz").expect(200);
@@ -176,7 +176,7 @@ fn a_backup_that_a_node_writes_can_be_restored() {
         })
     };
     begin().expect(202);
-    assert!(ended()["failure"].as_str().unwrap().contains("the folder cannot be created"));
+    assert!(ended()["failure"].as_str().unwrap().contains("the directory cannot be created"));
 
     std::fs::create_dir(folder.path().join("mount")).unwrap();
     post(&cluster[0], "/v1/admin/backups", &json!({"target": "elsewhere"})).problem(400);

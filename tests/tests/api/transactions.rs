@@ -186,7 +186,7 @@ fn what_no_transaction_can_do_is_refused_before_it_begins() {
         assert!(problem["detail"].as_str().unwrap().contains(cause), "{problem}");
     }
     let mixed = transaction(node, &[put("first", "x"), line("get", "exact/bad", json!({}))]).send().problem(400);
-    assert!(mixed["detail"].as_str().unwrap().contains("all must be"), "{mixed}");
+    assert!(mixed["detail"].as_str().unwrap().contains("cannot mix get"), "{mixed}");
     refused(transaction(node, &[]), 400, "bad-request", None);
     refused(transaction(node, &[put("first", "x")]).w(1), 400, "bad-parameter", None);
     refused(transaction(node, &[put("first", "x")]).header("Content-Type", "text/csv"), 415, "media-type", None);

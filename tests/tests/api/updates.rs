@@ -38,7 +38,7 @@ fn buyers_take_from_the_stock_and_append_their_orders_without_a_conflict() {
         assert_eq!(problem(json_patch(node, "exact/shelf", &order(9)), 409), "out-of-bounds");
         assert_eq!(line(node, "exact/shelf", json!({"op": "patch", "json_patch": order(9)}))["status"], 409);
         let no_number = json!([{"op": "rondo-max", "path": "/orders", "value": 1}]);
-        check_refused(json_patch(node, "exact/shelf", &no_number), 409, "has no number");
+        check_refused(json_patch(node, "exact/shelf", &no_number), 409, "is not a number");
     }
     let shelf = get(&cluster[1], "exact/shelf").json();
     assert_eq!([&shelf["stock"], &shelf["paid"], &shelf["highest"]], [&json!(0), &json!(2.4), &json!(7)]);
@@ -80,7 +80,7 @@ fn a_condition_on_fields_is_never_ignored() {
     for (request, cause) in [
         (delete("docs/k?if_field=/a&eq=1"), "linearizable"),
         (delete("plain/k?if_field=/a&eq=1"), "linearizable"),
-        (delete("exact/k?if_field=/a"), "with an eq"),
+        (delete("exact/k?if_field=/a"), "together with eq"),
         (delete("exact/k?eq=1"), "for each if_field"),
         (delete("exact/k?if_field=a&eq=1"), "JSON Pointer"),
         (delete("exact/k?if_field=/a&eq=held&typed"), "JSON"),

@@ -46,7 +46,7 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
         ("tokens:\n  app:\n    token_file: first\n    buckets:\n", 1, "buckets"),
         ("tokens:\n  app:\n    token_file: first\n    scopes:\n", 1, "scopes"),
         ("buckets: {a: {}}\n---\nbuckets: {b: {}}", 1, "several documents"),
-        ("tokens: {twin: {token_file: second}}", 6, "app has this text"),
+        ("tokens: {twin: {token_file: second}}", 6, "app already uses this secret"),
     ] {
         apply(wrong).expect(code).says(&[says]);
     }
@@ -92,7 +92,7 @@ tokens: {app: {token_file: p}, leaked: {revoked: true}, renewed: {token_file: s}
     run(&["apply", &file("later")]).expect(0);
 
     let undo = |earlier, later| run(&["apply", &file(earlier), "--undo", &file(later)]).expect(0);
-    undo("earlier", "later").says(&["leaked is left out", "renewed stays as it is", "b keeps its mode"]);
+    undo("earlier", "later").says(&["leaked is skipped", "renewed is unchanged", "b keeps its mode"]);
     undo("earlier", "typo");
     undo("none", "none");
     assert_eq!(bucket("a"), before);

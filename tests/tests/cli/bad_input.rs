@@ -129,7 +129,7 @@ fn exit_codes_are_those_of_the_documentation() {
     assert_eq!(json["health"], "degraded");
     at(&["members"]).expect(0);
     for command in [&["put", "b/k", "w", "--w", "all"][..], &["get", "b/k", "--r", "all"], &["ls", "b", "--r", "all"]] {
-        at(command).expect(7).says(&["owners"]);
+        at(command).expect(7).says(&["replicas"]);
     }
 }
 
@@ -140,7 +140,7 @@ fn a_wrong_setting_is_named_with_its_place_and_a_suggestion() {
     let path = bad.to_str().unwrap();
     for command in [&["config", "check", "--config", path][..], &["server", "--config", path]] {
         rondo(command).run().expect(1).says(&[
-            "bad.toml:1: weight = \"heavy\": a whole number",
+            "bad.toml:1: weight = \"heavy\": expected an integer",
             "bad.toml:3: there is no setting \"storage.cache_byte\"; did you mean \"storage.cache_bytes\"?",
         ]);
     }
@@ -228,7 +228,7 @@ fn a_directory_that_is_not_this_nodes_is_refused_and_left_as_it_is() {
 
     let home = tempfile::tempdir().unwrap();
     let letter = file(&home, "letter.txt", "dear");
-    refused(home.path(), &[]).says(&["holds other files", home.path().to_str().unwrap()]);
+    refused(home.path(), &[]).says(&["contains other files", home.path().to_str().unwrap()]);
     assert_eq!(fs::read_to_string(letter).unwrap(), "dear");
     let a_file = file(&home, "file", "");
     refused(&a_file, &[]).says(&[a_file.to_str().unwrap()]);

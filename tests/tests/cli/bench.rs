@@ -74,7 +74,7 @@ fn a_run_without_the_right_answers_fails() {
     let refused = bench(&one, "--requests 20 --mix put --w 2").expect(1);
     assert_eq!(report(&refused)["unexpected"], 20);
     assert_eq!(report(&refused)["statuses"]["put"]["503"], 20);
-    refused.says(&["20 requests had no response or an unexpected one; the first: put was answered with 503"]);
+    refused.says(&["20 requests had no response or an unexpected one; the first: put returned 503"]);
     bench(&one, "--requests 20 --w 2 --preload").expect(1).says(&["--preload stored 0 of 10000 keys", "503"]);
 
     // A key that was never written counts as a failure only with `--preload`.

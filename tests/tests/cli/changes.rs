@@ -157,12 +157,12 @@ fn a_watch_with_a_state_saves_its_place_only_after_the_work() {
         let age = shell.run(&format!("echo {id} >old; rondo watch kept --state old --age"));
         assert!(age.ends_with(" days behind, at 2023-11-14T22:13:20Z\n"), "{age}");
     }
-    assert!(shell.fails(5, "rondo watch kept --state none --age").contains("has no place yet"));
+    assert!(shell.fails(5, "rondo watch kept --state none --age").contains("has no position yet"));
 
     // As an editor of Windows saves it.
     shell.run(r"rondo put kept/c 3 >/dev/null; printf '\357\273\277%s\r\n' $(cut -d' ' -f1 place) >id; mv id place");
     assert!(shell.run(&watch("")).contains("put\tc\n"));
     shell.run("echo 5.77E+15 >place");
-    assert!(shell.fails(2, &watch("")).contains("the state file place must have one line"));
+    assert!(shell.fails(2, &watch("")).contains("the state file place must contain one line"));
     assert!(shell.fails(2, "rondo watch kept --state missing/place").contains("cannot be written"));
 }

@@ -70,12 +70,12 @@ fn a_bad_line_is_named_with_what_is_allowed() {
     for (fields, parts) in [
         (r#""op":"put","value":"a""#, &["unknown variant `put`", "`write`"][..]),
         (r#""op":"read""#, &["`value` is missing", "null"]),
-        (r#""op":"write","value":[1]"#, &["`value` is [1]", "a text or a whole number"]),
+        (r#""op":"write","value":[1]"#, &["`value` is [1]", "a string or an integer"]),
         (r#""op":"write","value":"a","result":"refused""#, &["only a cas"]),
         (r#""op":"write","value":"a","result":"failed""#, &["unknown variant `failed`", "`not-applied`"]),
         (r#""op":"cas","value":"a""#, &["`expected` is missing", "true for any value"]),
         (r#""op":"add","value":"1""#, &["`amount` is missing"]),
-        (r#""op":"add","amount":1,"value":"x""#, &["the new number"]),
+        (r#""op":"add","amount":1,"value":"x""#, &["the resulting number"]),
         (r#""op":"delete","ttl":1"#, &["unknown field `ttl`"]),
     ] {
         let refused = check(&line(fields), &[]).expect(2).says(&["-:2: "]).says(parts);

@@ -100,7 +100,7 @@ fn commands_outlast_a_new_token_and_a_new_ca() {
     // The first report can be from the time when the node was down. The next one comes 30 s later.
     eventually(2 * SOON, "a report of the certificate", || {
         let errors = secured.shell.file("errors-0");
-        let is_report = |line: &str| line.contains("no changes arrive") && line.contains("certificate");
+        let is_report = |line: &str| line.contains("no changes will arrive") && line.contains("certificate");
         holds(errors.lines().any(is_report), || errors.clone())
     });
     secured.administer("cp $NODE/ca.pem ca.pem");

@@ -125,7 +125,7 @@ fn nodes_come_and_go_while_it_runs() {
     let status = rondo(["status", "--endpoint", &endpoint]).run().expect(0).text();
     assert!(status.contains("healthy") && status.contains("n4") && !status.contains("n2 "), "{status}");
     let transfers = rondo(["transfers", "--endpoint", &endpoint]).run().expect(0).text();
-    assert_eq!(transfers.trim(), "nothing moves");
+    assert_eq!(transfers.trim(), "no transfers in progress");
     let events = rondo(["events", "--endpoint", &endpoint]).run().expect(0).text();
     for event in ["joined", "leaving", "left"] {
         assert!(events.contains(event), "{event} is not in\n{events}");

@@ -58,7 +58,7 @@ fn a_node_logs_more_when_asked_and_shows_its_last_lines() {
         cluster[0].object("PUT", "fruit", "apple").header("X-Request-Id", id).body("red").send().expect(204);
     };
     put("unseen-1");
-    assert_eq!(log(&["--level", "debug"]).expect(0).text().trim(), "the level is debug");
+    assert_eq!(log(&["--level", "debug"]).expect(0).text().trim(), "the log level is debug");
     put("seen-2");
     log(&["--level", "info"]).expect(0);
     put("unseen-3");

@@ -140,7 +140,7 @@ fn a_dump_goes_on_after_the_death_of_its_node_and_in_a_torn_file() {
     let cut: String = whole.split_inclusive('\n').skip(1_700).take(300).collect();
     fs::write(&path, cut).unwrap();
     let load = rondo(args(&["load", path.to_str().unwrap(), "--bucket", "cut"], &cluster[1].url(""))).run().expect(1);
-    load.says(&["incomplete", "everything in it is loaded"]);
+    load.says(&["incomplete", "everything in it was loaded"]);
     rondo(["load", "--check", path.to_str().unwrap()]).run().expect(1).says(&["incomplete"]);
     // The command in front of the pipe has failed before its first line.
     rondo(args(&["load", "-"], &cluster[1].url(""))).stdin("").run().expect(1).says(&["there are no lines"]);

@@ -201,7 +201,7 @@ fn a_configuration_follows_its_key_and_outlasts_the_cluster() {
     // The last node still takes watches, but has no majority for a read.
     recipes.cluster[1].pause();
     let _late = recipes.start(2, "echo old > late.conf; exec rondo follow settings/shop late.conf");
-    recipes.shows("errors-2", "late.conf stays as it is");
+    recipes.shows("errors-2", "late.conf is unchanged");
     assert_eq!((&*recipes.file("shop.conf"), &*recipes.file("late.conf")), ("theme=dark", "old\n"));
     recipes.cluster[1].resume();
     recipes.shows("late.conf", "theme=dark");

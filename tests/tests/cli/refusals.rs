@@ -100,7 +100,7 @@ fn the_result_names_the_format_and_what_was_assumed() {
     let consul = r#"[{"key":"a","value":"ZGIx"}]"#;
     for (text, flags, parts) in [
         (consul, "", &["--format consul", "read as plain JSON"][..]),
-        (consul, "--format consul", &["read as an export of Consul"]),
+        (consul, "--format consul", &["read as a Consul export"]),
         (r#"[{"key":"a","value":"db1"}]"#, "", &["read as plain JSON"]),
         ("\tid\n0\ta\n", "--key id", &["row numbers", "read as TSV"]),
         ("id,amount\na,7\n", "--key id", &["--types 'amount=number'", "read as CSV"]),

@@ -79,7 +79,7 @@ fn a_certificate_without_its_key_is_refused() {
     };
     start(&["--tls-cert-file", &file("n1.pem")]).expect(1).says(&["tls_key_file", "both"]);
     let other = ["--tls-cert-file", &file("n1.pem"), "--tls-key-file", &file("n2-key.pem")];
-    start(&other).expect(1).says(&["n1.pem", "does not fit the key"]);
+    start(&other).expect(1).says(&["n1.pem", "does not match the key"]);
 }
 
 #[test]
@@ -92,15 +92,15 @@ fn an_authority_is_never_replaced() {
     cert("[::1]").expect(0);
     assert!(file("::1.pem").exists(), "brackets are no part of an address");
     for name in ["ca", "ca-key"] {
-        cert(name).expect(2).says(&["belongs to the authority"]);
+        cert(name).expect(2).says(&["is reserved for the CA"]);
     }
     std::fs::remove_file(file("ca-key.pem")).unwrap();
-    cert("n2").expect(1).says(&["lacks its key"]);
+    cert("n2").expect(1).says(&["is missing its key"]);
     std::fs::copy(file("n1-key.pem"), file("ca-key.pem")).unwrap();
-    cert("n2").expect(1).says(&["does not fit the key"]);
+    cert("n2").expect(1).says(&["does not match the key"]);
     assert!(std::fs::read(file("ca.pem")).unwrap() == before && !file("n2.pem").exists());
     std::fs::copy(file("n1.pem"), file("ca.pem")).unwrap();
-    cert("n2").expect(1).says(&["may not sign"]);
+    cert("n2").expect(1).says(&["cannot sign others"]);
 }
 
 #[track_caller]
@@ -147,7 +147,7 @@ fn unsupported_certificates_are_named_as_such() {
     refused(&file("ca.pem"), "ca.key", "kind of key is not supported");
     let signed = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE";
     openssl(folder.path(), &format!("{new}:P-256 -subj /CN=n -keyout n.key -out n.pem {signed}"));
-    refused(&file("n.pem"), "n.key", "kind of signature is not supported");
+    refused(&file("n.pem"), "n.key", "signature algorithm is not supported");
     refused(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cli/version-1.crt"), "n.key", "X.509 version 1");
 }
 

@@ -128,7 +128,7 @@ fn a_put_that_a_busy_key_has_forgotten_is_not_repeated() {
             )
         };
         let error = with_proxy(losing(&cluster[1], crowd), put).0.unwrap_err();
-        assert!(error.maybe_applied() && error.message().contains("may have forgotten"), "{bucket}: {error}");
+        assert!(error.maybe_applied() && error.message().contains("may have been discarded"), "{bucket}: {error}");
         assert_eq!(ok(db.get(bucket, "crowded")).json().unwrap(), Some(2), "{bucket}");
     }
 }

@@ -48,7 +48,7 @@ fn a_node_outlives_sighup_and_a_stalled_reader_of_its_log() {
         let log = node.get("/v1/admin/log").text();
         holds(log.contains("SIGHUP"), || log)
     });
-    says(node, "the reader of the log of n1 has stalled");
+    says(node, "the program that reads the log of n1 has stalled");
     node.object("PUT", "b", "k").body("v").send().expect(204);
     assert!(node.terminate().success());
 }
@@ -68,7 +68,7 @@ fn idle_clients_leave_descriptors_for_the_engine() {
         holds(rondo_tests::metric_in(&page.text(), "rondo_engine_flushes_total") >= 2.0, || "no flush".into())
     });
     let log = node.log_text();
-    assert!(log.contains("clients get 78 connections") && !log.contains("Too many open files"), "{log}");
+    assert!(log.contains("clients are limited to 78 connections") && !log.contains("Too many open files"), "{log}");
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_removed_node_begins_again_although_its_binary_is_gone() {
     });
     cluster[3].resume();
     eventually(SOON, "a new node", || {
-        holds(cluster[3].log_text().contains("a new node begins here"), || cluster[3].log_tail())
+        holds(cluster[3].log_text().contains("declared lost: starting as a new node"), || cluster[3].log_tail())
     });
     assert!(cluster[3].is_running());
 }

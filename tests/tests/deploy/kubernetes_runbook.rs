@@ -195,7 +195,7 @@ fn run(command: &mut Command) -> String {
 fn manual_the_commands_of_the_page_run_and_no_client_notices() {
     let kubernetes = Kubernetes::start();
     let installed = kubernetes.section("Installing");
-    assert!(installed.contains("1024 with all owners") && !installed.contains("insecure"), "{installed}");
+    assert!(installed.contains("1024 fully replicated") && !installed.contains("insecure"), "{installed}");
     // The API server accepts the manifests without Helm as well.
     kubernetes.shell("kubectl apply -n default -k config/k8s --dry-run=server");
 

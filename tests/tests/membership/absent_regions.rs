@@ -99,7 +99,7 @@ fn the_status_and_backups_tell_what_an_absent_region_takes_along() {
     );
     heal(&cluster);
     let restore = ["restore", folder, "--bucket", "carts", "--as", "copy"];
-    run(&cluster[0], &restore).expect(0).says(&["lacks the bucket home", "the last one that lacks nothing is"]);
+    run(&cluster[0], &restore).expect(0).says(&["lacks the bucket home", "the latest backup with nothing missing is"]);
     assert_eq!(cluster[0].object("GET", "copy", "ann").send().expect(200).text(), "tea");
 }
 
@@ -110,7 +110,7 @@ fn errors_name_what_needs_the_absent_region_and_their_advice_works() {
     let cart = |method, key| eu.object(method, "carts", key);
     let line = |line: &Value| request("POST", &eu.url("/v1/batch")).body(line.to_string()).send().expect(200).text();
     let names = |answer: String, parts: &[&str]| {
-        let is_explained = answer.contains("quorum-unavailable") && answer.contains("3 of the key's 4 owners");
+        let is_explained = answer.contains("quorum-unavailable") && answer.contains("3 of the key's 4 replicas");
         assert!(is_explained && parts.iter().all(|part| answer.contains(part)), "{answer}");
     };
     let etags = ["ann", "bob"].map(|key| format!("{:?}", cart("PUT", key).body("tea").send().expect(204).etag()));

@@ -60,7 +60,7 @@ fn members_with_full_disks_hold_up_hints_and_a_move() {
     cluster[2].variable(RESERVE, &more_than_any_disk);
     cluster[2].start();
     cluster.add_with(|node| node.variable(RESERVE, &more_than_any_disk));
-    for problem in ["the disk of n3 has a problem", "hints of n1 are stuck: n3 is up", "a move is stuck"] {
+    for problem in ["the disk of n3 has a problem", "hints on n1 are stuck: n3 is up", "a move is stuck"] {
         says(&cluster[1], problem);
     }
     for node in &mut cluster.nodes_mut()[2..] {

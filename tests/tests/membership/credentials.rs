@@ -150,7 +150,7 @@ fn strangers_are_refused_and_each_is_logged_once() {
     let seeds = cluster[0].peer_addr().to_string();
     let strangers = [
         (with_tls(Cluster::for_faults(1), &other), "the certificate of the other node is not accepted"),
-        (Cluster::for_faults(1), "does not speak TLS"),
+        (Cluster::for_faults(1), "does not use TLS"),
     ];
     for (stranger, reason) in strangers {
         let mut stranger = stranger.expect(2).arguments(&["--seeds", &seeds]).bind();

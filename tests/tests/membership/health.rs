@@ -32,7 +32,7 @@ fn health_follows_the_nodes_that_are_lost_and_readiness_does_not() {
     cluster.settled(&[0, 1, 2], "healthy");
     let whole = json!({"total": 1024, "all_owners": 1024, "quorum": 0, "below_quorum": 0});
     assert_eq!(in_short(&shown(&cluster[0])), (whole.clone(), vec!["up".to_string(); 3]));
-    status_says(&cluster[0], 0, ["healthy", "1024 with all owners"]);
+    status_says(&cluster[0], 0, ["healthy", "1024 fully replicated"]);
 
     cluster[2].kill();
     cluster.settled(&[0, 1], "degraded");
@@ -47,7 +47,7 @@ fn health_follows_the_nodes_that_are_lost_and_readiness_does_not() {
     let (partitions, states) = in_short(&shown(&cluster[0]));
     assert_eq!(partitions, json!({"total": 1024, "all_owners": 0, "quorum": 0, "below_quorum": 1024}));
     assert_eq!(states, ["up", "down", "down"]);
-    status_says(&cluster[0], 4, ["unavailable", "1024 below their quorum"]);
+    status_says(&cluster[0], 4, ["unavailable", "1024 below quorum"]);
     cluster[0].get("/readyz").expect(200);
     let verbose = cluster[0].get("/readyz?verbose").expect(200).json();
     assert_eq!((&verbose["ready"], &verbose["members"]), (&true.into(), &3.into()), "{verbose}");

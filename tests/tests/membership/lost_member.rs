@@ -120,7 +120,7 @@ fn killed_on_its_way_back_it_comes_back_all_the_same() {
     load(&cluster, &[0, 1, 2], "first", &mut written);
     lose_directory(&mut cluster[1]);
     let asks = "waiting for admission";
-    for moment in [asks, asks, "the other members' records", "serving cluster", "partitions begin to move"] {
+    for moment in [asks, asks, "the other members' records", "serving cluster", "partitions have started to move"] {
         let count_in_log = |node: &Node| node.log_text().matches(moment).count();
         let so_far = count_in_log(&cluster[1]);
         cluster[1].start();
@@ -175,7 +175,7 @@ fn two_of_three_members_are_lost_for_good() {
         rondo(command.into_iter().chain(more.iter().copied())).run()
     };
     let losses = recover(&[]).expect(1).says(&["nothing has changed"]).text();
-    assert!(losses.contains("0 of 16 partitions have no copy left"), "{losses}");
+    assert!(losses.contains("0 of 16 partitions have no replica left"), "{losses}");
     recover(&["--yes"]).expect(0).says(&["rondo transfers --wait"]);
     // The survivor gives up the places of the others within seconds. Then its copies are enough for a write.
     eventually(SOON, "a cluster of one node that takes writes", || {
@@ -211,7 +211,7 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
     let (n1, n2) = (cluster[0].peer_addr().to_string(), cluster[1].peer_addr().to_string());
     let mut others = Cluster::for_faults(1).expect(3).arguments(&["--seeds", &n2]).bind();
     let twin = &mut others[0];
-    let refusal = format!("the name n1 belongs to a member that is alive at {n1}");
+    let refusal = format!("the name n1 belongs to a member at {n1} that is alive");
     eventually(SOON, "a refusal with its reason", || {
         let reasons = reasons(twin)?;
         holds(reasons.contains(&refusal), || reasons)
@@ -229,7 +229,7 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
     cluster[0].start();
     eventually(BACK, "a refusal with its reason", || {
         let reasons = reasons(&cluster[0])?;
-        holds(reasons.contains("the name n1 belongs to a member that is alive"), || reasons)
+        holds(reasons.contains("the name n1 belongs to a member at") && reasons.contains("that is alive"), || reasons)
     });
     assert!(cluster[0].log_text().contains("was removed from its cluster"), "{}", cluster[0].log_tail());
     twin.kill();

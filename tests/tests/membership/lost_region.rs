@@ -98,10 +98,10 @@ fn lose_the_first_region(cluster: &mut Cluster, backups: &str) -> [String; 2] {
         let is_away = |index: usize| cluster[index].get("/v1/cluster").json()["regions"][0]["up"] == 0;
         holds((3..6).all(is_away), String::new)
     });
-    let said = run(&cluster[3], "recover --lost eu --yes").expect(0).says(&["partitions have their new owners"]).text();
+    let said = run(&cluster[3], "recover --lost eu --yes").expect(0).says(&["partitions have new replicas"]).text();
     for line in [
-        "lose all their keys: all without properties, accepted, restored, salvaged",
-        "may lose the last writes: carts, profiles",
+        "lose all their keys: all buckets without properties, accepted, restored, salvaged",
+        "may lose recent writes: carts, profiles",
         "`rondo bucket accept-loss`: accepted, restored, salvaged",
     ] {
         assert!(said.contains(line), "{said}");
@@ -144,10 +144,10 @@ fn lost_counters_wait_for_the_operator(us: &Node, backups: &str) {
         .says(&["lacks the buckets restored, salvaged"]);
     run(us, &format!("restore {backups} --bucket restored --overwrite-registers"))
         .expect(5)
-        .says(&[&format!("the last one that lacks nothing is {whole}")]);
+        .says(&[&format!("the latest backup with nothing missing is {whole}")]);
 
     let restore = format!("restore {backups} {whole} --bucket restored");
-    run(us, &restore).expect(6).says(&["still refuses its clients"]);
+    run(us, &restore).expect(6).says(&["still rejects requests"]);
     next_number(us, "restored").expect(503);
     at(us, "POST", "restored/fence?add=1000").header("Rondo-Restoring", "true").send().expect(200);
     run(us, &format!("{restore} --overwrite-registers")).expect(0);
@@ -160,7 +160,7 @@ fn return_with_the_disks(cluster: &mut Cluster) -> Vec<PathBuf> {
     (0..2).for_each(|index| cluster[index].begin_start());
     eventually(SOON, "the status to mention the folders", || {
         let said = run(&cluster[3], "status").text();
-        holds(said.matches("has the folder left-").count() == 2, || said)
+        holds(said.matches("contains left-").count() == 2, || said)
     });
     let entries = (0..2).flat_map(|index| std::fs::read_dir(cluster[index].data_dir()).unwrap()).map(Result::unwrap);
     entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("left-")).map(|entry| entry.path()).collect()

@@ -215,7 +215,7 @@ fn an_operator_plans_a_join_sees_what_holds_it_up_and_finds_it_in_the_history() 
     }
     cluster[2].start();
     settled(&cluster, 0, &["n1", "n2", "n3", "n4"]);
-    says(&cluster[0], "transfers", &["nothing moves"]);
+    says(&cluster[0], "transfers", &["no transfers in progress"]);
 
     // The new member knows what happened before it joined.
     eventually(CHANGED, "the older events", || {

@@ -70,14 +70,14 @@ fn copies_start_only_as_a_cluster_of_their_own() {
             ["server", "--name", &format!("n{}", copy + 1), "--data-dir", &directories[copy], "--seeds", &seed];
         rondo(server.into_iter().chain(ports)).run().expect(1).says(&[why, "rondo fork"]);
     };
-    refused(0, "a copy of that of n1, which runs at");
+    refused(0, "a copy of the directory of n1, which is running at");
     production[2].terminate();
     refused(2, "no seed leads to its cluster");
     production[2].move_away();
     production[2].rename("db3");
     production.start_missing();
     production.still();
-    refused(2, &format!("which runs at {}", production[2].peer_addr()));
+    refused(2, &format!("which is running at {}", production[2].peer_addr()));
     for node in production.nodes() {
         assert_eq!(node.get("/v1/cluster").json()["members"][2]["name"], "n3", "a member keeps its name");
     }

@@ -79,7 +79,7 @@ impl Guide {
         self.cluster.add_at("us", &["--region", "us"]);
         eventually(SOON, "the refusal of a node that comes too early", || {
             let why = self.cluster[3].get("/readyz?verbose").text();
-            holds(why.contains("name theirs first"), || why)
+            holds(why.contains("name their region first"), || why)
         });
         self.follow(0);
         (4..6).for_each(|_| _ = self.cluster.add_at("us", &["--region", "us"]));
@@ -88,7 +88,7 @@ impl Guide {
         for (line, why) in [
             ("rondo regions us=3", "eu=0 moves all"),
             ("rondo spread", "--yes"),
-            ("rondo regions eu=3 us=4", "fewer members (3) than places (4)"),
+            ("rondo regions eu=3 us=4", "fewer members (3) than replica slots (4)"),
         ] {
             assert_ne!(run(&self.cluster[0], line).says(&[why]).code, 0);
         }
@@ -122,8 +122,8 @@ impl Guide {
         self.write(0, "cut-eu");
         self.write(3, "cut-us");
         self.until_region(0, 1, |us| us["up"] == 0 && us["lag_seconds"].as_u64() > Some(0));
-        assert!(self.follow(0).contains("us      3       0 of 3"));
-        assert!(run(&self.cluster[0], "rondo status").text().contains("region us is out of reach"));
+        assert!(self.follow(0).contains("us      3         0 of 3"));
+        assert!(run(&self.cluster[0], "rondo status").text().contains("region us is unreachable"));
         assert!(self.cluster[0].metric("rondo_region_lag_seconds{region=\"us\"}") > 0.0);
 
         // The first region outlives a failure of its own, as it did alone.
@@ -176,7 +176,7 @@ impl Guide {
         self.write(3, "last");
         self.cluster[0].set_bucket("carts", &json!({"w": 4})).expect(200);
         assert_ne!(
-            run(&self.cluster[0], "rondo regions eu=3 us=0").says(&["bucket carts needs more than 3 owners"]).code,
+            run(&self.cluster[0], "rondo regions eu=3 us=0").says(&["bucket carts needs more than 3 replicas"]).code,
             0
         );
         self.cluster[0].set_bucket("carts", &json!({"n": null, "w": null})).expect(200);
@@ -235,7 +235,7 @@ fn status_names_the_buckets_in_one_region_until_the_operator_has_chosen() {
     cluster[0].set_bucket("sessions", &json!({"ttl": "1d"})).expect(200);
     cluster[0].set_bucket("empty", &json!({"ttl": "1d"})).expect(200);
     ["locks", "orders", "sessions"].into_iter().for_each(|bucket| put(&cluster[3], bucket, "k"));
-    until_finding(&cluster[3], "only region eu has copies of locks, orders, sessions\"");
+    until_finding(&cluster[3], "only region eu has replicas of locks, orders, sessions\"");
     run(&cluster[3], "rondo bucket defaults n=3 --yes").expect(0);
     assert!(!status(&cluster[3])["advice"].to_string().contains("only region"));
 
@@ -259,7 +259,7 @@ fn three_regions_of_three_outlive_the_stop_of_a_node() {
     put(&cluster[0], "carts", "k");
     let plan = run(&cluster[0], "rondo spread --yes --wait").expect(0).text();
     assert!(
-        plan.contains("ap=3 eu=3 us=3") && plan.contains("locks keeps n=3, so it loses its copies in eu, us"),
+        plan.contains("ap=3 eu=3 us=3") && plan.contains("locks keeps n=3, so it loses its replicas in eu, us"),
         "{plan}"
     );
     cluster[8].kill();

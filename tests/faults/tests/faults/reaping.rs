@@ -192,7 +192,7 @@ fn a_member_that_stays_away_delays_it_and_is_named() {
     eventually(SOON, "a status that names the member", || {
         let status = status();
         let text = status.text();
-        holds(text.contains("deleted objects stay on disk: n3 does not answer"), || text)
+        holds(text.contains("deleted objects stay on disk: n3 is not responding"), || text)
     });
     for_a_while(SOME_ATTEMPTS, "the tombstones must stay while a member is away");
     assert!(is_here(&cluster[0], "k") && is_here(&cluster[1], "k"));

@@ -245,6 +245,6 @@ fn a_disk_that_is_declared_as_restored_is_no_vote_until_it_is_refilled() {
     everything_is(&cluster, "newest");
     take(&cluster[0]).expect(412);
     cluster[2].restart();
-    let times = cluster.nodes().iter().map(|node| node.log_text().matches("this disk was restored").count());
+    let times = cluster.nodes().iter().map(|node| node.log_text().matches("mark this disk as restored").count());
     assert_eq!(Vec::from_iter(times), [0, 0, 1]);
 }

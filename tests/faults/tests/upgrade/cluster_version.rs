@@ -74,7 +74,7 @@ fn an_operator_finishes_once_all_members_are_there_and_no_request_fails() {
     cluster.settled(&[0], "degraded");
     run(&cluster[0], "upgrade finish").expect(6).says(&["n3 is down"]);
     let status = run(&cluster[0], "status").text();
-    let waits = "cluster version 9; the upgrade to 10 waits: n3 is down. The way back is held";
+    let waits = "cluster version 9; the upgrade to 10 is waiting: n3 is down. You can roll back until you run";
     assert!(status.contains(waits), "{status}");
     cluster[2].restart();
     cluster.settled(&[0, 1, 2], "healthy");

@@ -31,7 +31,7 @@ fn a_token_for_backups_does_nothing_else_and_tokens_come_back_on_request() {
     run(&new, &admin, &["restore", &folder]).expect(0);
     read(&app).problem(401);
     for count in ["2 tokens", "0 tokens"] {
-        let restored = run(&new, &admin, &["restore", &folder, "--tokens"]).expect(0).says(&["token root is left out"]);
+        let restored = run(&new, &admin, &["restore", &folder, "--tokens"]).expect(0).says(&["token root is skipped"]);
         assert!(restored.text().contains(count), "{restored:?}");
     }
     assert_eq!(read(&app).expect(200).text(), "v");

@@ -19,7 +19,7 @@ fn an_insecure_node_says_what_it_has_given_up() {
     let arguments = [&["--cluster-secret-file", &secret, "--insecure"][..], &advertised].concat();
     let cluster = Cluster::builder(1).at(Ipv4Addr::UNSPECIFIED.into()).arguments(&arguments).start();
 
-    let notice = "insecure: other machines reach this node without TLS, access tokens";
+    let notice = "insecure: other machines can reach this node without TLS, access tokens";
     assert!(cluster[0].log_text().contains(notice), "{}", cluster[0].log_text());
     let status = rondo(["status", "--endpoint", &cluster[0].url("")]).run().text();
     assert!(status.contains(notice), "{status}");

@@ -153,7 +153,7 @@ fn the_status_of_a_full_disk_names_the_largest_buckets() {
     eventually(PATIENCE, "the names", || {
         let status = rondo(["status", "--endpoint", &node.url("")]).run().text();
         let named =
-            status.contains("The largest buckets, with all replicas: keys (2.") && status.contains(", values (");
+            status.contains("Largest buckets, counting all replicas: keys (2.") && status.contains(", values (");
         holds(named, || status)
     });
 }

@@ -61,7 +61,7 @@ fn the_rest_of_a_damaged_backup_is_restored_on_request() {
     let lost_in = |bucket: &str| {
         let restored = restore(&cluster, &folder, &["--skip-damaged", "--bucket", "b", "--as", bucket]).expect(1);
         let lost = dump(&cluster[0], "b").len() - dump(&cluster[0], bucket).len();
-        restored.says(&[rows.to_str().unwrap(), &format!("bucket {bucket} lacks up to {lost} key")]);
+        restored.says(&[rows.to_str().unwrap(), &format!("bucket {bucket} is missing up to {lost} key")]);
         lost
     };
     spoil(&rows);

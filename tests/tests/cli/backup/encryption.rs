@@ -19,7 +19,7 @@ fn encrypted_backups_are_continued_checked_and_pruned_without_the_private_key() 
     backup(&cluster, &folder, &[]).expect(0);
     let increment =
         || backup(&cluster, &folder, &["--since", "latest", "--keep", "1", "--encrypt-to", &public]).expect(0);
-    increment().says(&["differs in its encryption"]);
+    increment().says(&["has different encryption settings"]);
     backup_by(&cluster[0]);
     put(&cluster, "b/private", "private");
     increment();

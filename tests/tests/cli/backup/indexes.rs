@@ -29,7 +29,7 @@ fn indexes_are_set_applied_undone_and_restored() {
     let (one, both) = (json!({"status": ["/status"]}), json!({"status": ["/status"], "mail": ["/mail"]}));
 
     run(&cluster, &["bucket", "set", "orders", &format!("indexes={both}")]).expect(0);
-    run(&cluster, &["bucket", "set", "orders", "indexes.mail=null"]).expect(2).says(&["all indexes at once"]);
+    run(&cluster, &["bucket", "set", "orders", "indexes.mail=null"]).expect(2).says(&["all indexes together"]);
     assert!(run(&cluster, &["bucket", "ls"]).expect(0).text().contains(r#""mail":["/mail"]"#));
     assert_eq!(found(&cluster, "orders", "mail", "ann@example.org"), "1\n");
     assert_eq!(apply("later", "{status: [/status], mail: [/mail]}"), "bucket orders: unchanged\n");

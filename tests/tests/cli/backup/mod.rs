@@ -188,7 +188,7 @@ fn a_backup_of_three_nodes_comes_back_in_one() {
 
     // A key that the nodes refuse does not keep the others from coming back.
     let small = Cluster::builder(1).env("RONDO_LIMITS__VALUE_BYTES", 1 << 20).start();
-    restore(&small, &folder, &[]).expect(1).says(&["key \"large\" in bucket full: 413", "1 key is not restored"]);
+    restore(&small, &folder, &[]).expect(1).says(&["key \"large\" in bucket full: 413", "1 key was not restored"]);
     let restored: Vec<_> =
         dump(&small[0], "full").iter().filter_map(|line| line["key"].as_str().map(str::to_owned)).collect();
     assert_eq!(restored, ["all", "binary", "json", "siblings"].map(String::from).to_vec());
@@ -253,7 +253,7 @@ fn an_interrupted_backup_does_not_look_whole_and_is_continued() {
     assert_eq!(listed(&folder)[0]["state"], "interrupted");
     restore(&cluster, &folder, &[]).expect(5).says(&["no complete backup"]);
     let name = interrupted.file_name().unwrap().to_str().unwrap();
-    restore(&cluster, &folder, &[name]).expect(1).says(&["was interrupted", "never restored"]);
+    restore(&cluster, &folder, &[name]).expect(1).says(&["was interrupted", "cannot be restored"]);
 
     backup(&cluster, &folder, &[]).expect(0).says(&["continuing the backup", name]);
     let all = listed(&folder);
@@ -292,14 +292,14 @@ fn damage_and_wrong_folders_are_named() {
     verify().expect(1).says(&["manifest.json is damaged"]);
     fs::write(&manifest, text).unwrap();
 
-    restore(&cluster, &whole, &[]).expect(5).says(&["this is one backup", "give the folder around it"]);
+    restore(&cluster, &whole, &[]).expect(5).says(&["this is a single backup", "give its parent directory"]);
     restore(&cluster, &rows, &[]).expect(1).says(&["this is a file"]);
-    restore(&cluster, &folder.join("gone"), &[]).expect(1).says(&["no such folder"]);
+    restore(&cluster, &folder.join("gone"), &[]).expect(1).says(&["no such directory"]);
     backup(&cluster, &folder.join("gone/deeper"), &[]).expect(1).says(&["cannot be created"]);
     let photos = cluster.directory().join("photos");
     fs::create_dir(&photos).unwrap();
     fs::write(photos.join("a.png"), "x").unwrap();
-    backup(&cluster, &photos, &[]).expect(1).says(&["other files (a.png)", "choose an empty place"]);
+    backup(&cluster, &photos, &[]).expect(1).says(&["other files (a.png)", "choose an empty location"]);
     backup(&Cluster::start(1), &folder, &[]).expect(1).says(&["another cluster's backups"]);
 }
 
@@ -367,7 +367,7 @@ fn too_few_owners_are_an_error_that_names_the_others() {
     cluster[2].kill();
     cluster.settled(&[0], "unavailable");
     let detail = page(&cluster).problem(503)["detail"].as_str().unwrap().to_owned();
-    let parts = ["partition 3 ", "2 of its owners must answer", "n2", "n3"];
+    let parts = ["partition 3 ", "2 of its replicas must respond", "n2", "n3"];
     assert!(parts.iter().all(|part| detail.contains(part)), "{detail}");
 }
 

@@ -158,7 +158,7 @@ fn an_undo_passes_a_full_quota_and_lifts_no_limit() {
     eventually(SOON, "a full bucket", || holds(status_of_put() == 403, String::new));
 
     let undo =
-        || restore(&cluster, &folder, &["--bucket", "b", "--missing"]).expect(1).says(&["1 key is not restored"]);
+        || restore(&cluster, &folder, &["--bucket", "b", "--missing"]).expect(1).says(&["1 key was not restored"]);
     undo();
     assert_eq!((value(&cluster, "b/small"), value(&cluster, "b/large")), (Some("good".into()), None));
     assert!(!undo().stderr.contains("is missing"), "the large key still is");

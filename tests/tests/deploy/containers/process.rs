@@ -92,7 +92,7 @@ fn a_volume_or_a_secret_that_is_not_as_it_must_be_is_named() {
         "this process is user 65532 and group 65532, and /var/lib/rondo belongs to user 0 and group 0 with mode 0755";
     assert!(roots.contains("/var/lib/rondo") && roots.contains(who), "{roots}");
     let strange = refused("chown 65532:65532 /volume; echo text > /volume/letter", good_secret);
-    assert!(strange.contains("/var/lib/rondo holds other files"), "{strange}");
+    assert!(strange.contains("/var/lib/rondo contains other files"), "{strange}");
     let open = refused(good_volume, "echo 0123456789abcdef > /volume/secret; chmod 0644 /volume/secret");
     assert!(open.contains("/etc/rondo/secret") && open.contains("mode 0644"), "{open}");
     let foreign = refused(good_volume, "echo 0123456789abcdef > /volume/secret; chmod 0400 /volume/secret");

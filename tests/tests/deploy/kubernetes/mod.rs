@@ -91,7 +91,7 @@ async fn a_silent_server_is_an_error() {
     let mut pod = server.pod(3);
     (pod.api.port, pod.api.timeout) = (port, Duration::from_millis(20));
     let error = pod.stateful_set().await.unwrap_err().to_string();
-    assert!(error.contains(&format!("no answer from the API server at 127.0.0.1, port {port}")), "{error}");
+    assert!(error.contains(&format!("no response from the API server at 127.0.0.1, port {port}")), "{error}");
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ async fn a_pod_that_does_not_come_back_gives_its_data_to_the_others() {
         // Each key has three owners, so this node cannot leave. It comes back with its data.
         scale(&server, 2);
         assert_eq!(cluster[2].terminate().code(), Some(0));
-        assert!(cluster[2].log_text().contains("this node stays a member"), "{}", cluster[2].log_tail());
+        assert!(cluster[2].log_text().contains("this node remains a member"), "{}", cluster[2].log_tail());
         cluster[2].start();
         cluster[2].wait_ready();
         for number in 0..50 {
@@ -131,7 +131,7 @@ async fn the_members_follow_the_set_whatever_the_order_of_events() {
         // If it shares a partition with the pod that is down, its restart then waits for a second signal.
         eventually(CHANGED, "the pod to turn to its restart", || {
             let log = cluster[4].log_text();
-            holds(log.contains("is waiting to stop") || log.contains("is not scaled down"), || log)
+            holds(log.contains("is waiting to stop") || log.contains("is not being scaled down"), || log)
         });
         assert_eq!(cluster[4].terminate().code(), Some(0));
         scale(&server, 4);

@@ -47,7 +47,7 @@ mod tests {
             |view: &View, of| of_owners(view, Token(0), n(of).into(), RequestKind::Write, |node| node == NodeId(3));
         let all = missing(&view(3, 3, &[2]), 3);
         assert!(all.contains(&format!("{} is down", name(2))), "{all}");
-        assert!(all.contains(&format!("{} does not answer", name(3))) && !all.contains(&name(1)), "{all}");
+        assert!(all.contains(&format!("{} is not responding", name(3))) && !all.contains(&name(1)), "{all}");
         assert_eq!(missing(&view(1, 3, &[]), 3), "n is 3, but the key has only 1 replica so far");
         assert_eq!(missing(&view(2, 2, &[]), 2), "");
     }

@@ -226,6 +226,6 @@ pub(super) fn check_cluster(cluster: &mut Cluster, seen: &Value) {
         version_7::check_tokens(&cluster[0], seen);
     }
     for log in cluster.nodes().iter().map(Node::log_text) {
-        assert!(!["damaged", "may lack", "Stale"].iter().any(|alarm| log.contains(alarm)), "{log}");
+        assert!(!["damaged", "may lack", "may be missing", "Stale"].iter().any(|alarm| log.contains(alarm)), "{log}");
     }
 }

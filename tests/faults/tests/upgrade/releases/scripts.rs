@@ -20,7 +20,7 @@ fn with_a_flag_for_the_bucket_the_first_argument_is_the_whole_key() {
 
 #[test]
 fn a_retired_setting_is_accepted_with_a_notice() {
-    const NOTICE: &str = "storage.open_tables has no effect any more";
+    const NOTICE: &str = "storage.open_tables no longer has any effect";
     let check = || rondo(["config", "check"]);
     check().env("RONDO_CONFIG", folder(FIRST).join("rondo.toml")).run().expect(0).says(&["rondo.toml:", NOTICE]);
     check().env("RONDO_STORAGE__OPEN_TABLE", "64").run().expect(1);
