@@ -251,7 +251,7 @@ impl Inner {
         match queued_write {
             Some((_, Durability::Interval)) if needs_fsync => Err(done),
             Some((id, _)) => match access.stripe.join(id, done) {
-                Ok(()) => Ok(MergeOutcome::Queued),
+                Ok(()) => Ok(MergeOutcome::Pending),
                 // The write has left the queue without a failure (E6).
                 Err(done) if self.engine.generation() == access.session.generation => {
                     self.wait_for(access, None, durability, done)

@@ -228,7 +228,8 @@ fn a_merge_of_what_is_in_the_queue_is_acknowledged_with_it() {
         let queued = store.update(&key("a"), &put("1"), &[], ANY, IoMode::Blocking, || Some(own.done())).unwrap();
         assert_eq!(
             store.merge(&key("a"), &queued.object, Durability::Fsync, ANY, IoMode::Blocking, |_| Some(merged.done())),
-            Ok(MergeOutcome::Queued)
+            Ok(MergeOutcome::Pending),
+            "a repair that gets the row from two replicas counts it once"
         );
         assert_eq!((engine.waiting(), merged.take()), (1, vec![]));
         if fails {

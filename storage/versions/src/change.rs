@@ -198,6 +198,8 @@ impl Updated {
 pub enum MergeOutcome {
     /// The write is queued, and `done` will be called.
     Queued,
+    /// An earlier write that is still queued has everything. `done` will be called when that write is durable.
+    Pending,
     /// Everything was already stored durably, and `done` was called.
     Unchanged,
 }

@@ -118,7 +118,7 @@ impl Countdown {
             Ok(MergeOutcome::Queued) => {
                 self.changed.fetch_add(1, Ordering::AcqRel);
             }
-            Ok(MergeOutcome::Unchanged) => {}
+            Ok(MergeOutcome::Pending | MergeOutcome::Unchanged) => {}
             // If the object was not replaced, the copy that is under way brings it.
             Err(StoreError::Late) => self.count(true),
             Err(StoreError::Undecided) => {
