@@ -14,6 +14,7 @@ mod demo;
 mod dev_regions;
 mod diagnosis;
 mod dump;
+mod experiments;
 mod imports;
 pub(crate) mod load;
 mod lock;

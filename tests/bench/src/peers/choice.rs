@@ -5,7 +5,7 @@
 //! | group | rows |
 //! |---|---|
 //! | `requests` | all of `requests.rs`, such as `get` and `linearizable-library-put` |
-//! | `headline` | the four of them that the README shows |
+//! | `headline` | the four main ones |
 //! | `transfers` | `accounts`, `shared-check`, `hot-accounts`, `one-client` |
 //! | none | `hot-key`, `sustained` |
 //!
