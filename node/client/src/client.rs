@@ -299,7 +299,7 @@ impl Builder {
     pub fn build(self) -> Result<Client> {
         let Self { endpoints, authorities, on_warning, tokens, routing, is_hedging } = self;
         if endpoints.is_empty() {
-            return Err(Error::invalid("there is no endpoint"));
+            return Err(Error::invalid("at least one endpoint is required"));
         }
         let of_system = || endpoints.iter().any(Endpoint::is_tls).then(Authorities::of_system);
         let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;

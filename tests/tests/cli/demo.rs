@@ -114,6 +114,19 @@ fn nodes_come_and_go_while_it_runs() {
     assert_eq!(start("n3").expect(0).text(), "n3 is ready\n");
     request("GET", &format!("http://127.0.0.1:{}/readyz", base + 20)).send().expect(200);
 
+    let dev_command =
+        |line: &str| rondo(["dev"].into_iter().chain(line.split(' ')).chain(["--base-port", &port])).run();
+    dev_command("cut n9").expect(1).says(&["n9", "n1, n2, n3"]);
+    dev_command("cut n1 n2 n3").expect(1).says(&["the whole cluster"]);
+    dev_command("cut n1 n2").expect(0);
+    request("PUT", &url("/v1/kv/b/cut")).body("value").send().expect(204);
+    request("GET", &format!("http://127.0.0.1:{}/v1/kv/b/cut?r=1", base + 20)).send().expect(404);
+    dev_command("kill n2").expect(0);
+    dev_command("kill n2").expect(1).says(&["n2 is not running"]);
+    start("n2").expect(1).says(&["rondo dev heal"]);
+    dev_command("heal").expect(0);
+    start("n2").expect(0);
+
     let added = rondo(["dev", "add", "--base-port", &port]).run().expect(0).text();
     assert!(added.contains("n4 has its share of the data"), "{added}");
     let plan = rondo(["plan", "leave", "n2", "--endpoint", &endpoint]).run().expect(0).text();

@@ -52,6 +52,7 @@ fn bad_arguments_start_nothing() {
         ("--regions eu,u/s", "is not a valid name"),
         ("--regions eu,us --delay 1s", "0ms to 300ms"),
         ("--regions eu,us --nodes 1", "needs a node"),
+        ("--regions eu,us --direct", "--direct cannot simulate"),
         ("--delay 150ms", "needs --regions"),
     ] {
         rondo(["dev"].into_iter().chain(line.split(' '))).run().expect(2).says(&[why]);

@@ -109,6 +109,28 @@ fn the_copies_of_a_key_stand_side_by_side() {
 }
 
 #[test]
+fn a_merged_document_descends_from_the_writes_of_both_sides() {
+    let cluster = Cluster::start(2);
+    let endpoint = cluster[0].url("");
+    rondo(["bucket", "set", "carts", "conflict=merge", "--endpoint", &endpoint]).run().expect(0);
+    let context = cluster[0].object("GET", "carts", "ann").send().expect(404).context();
+    for (node, cart) in [(0, r#"{"tea":1}"#), (1, r#"{"jam":1}"#)] {
+        cluster[node]
+            .object("PUT", "carts", "ann")
+            .w(2)
+            .header("Rondo-Context", &context)
+            .body(cart)
+            .send()
+            .expect(204);
+    }
+    let shown = rondo(["inspect", "carts/ann", "--endpoint", &endpoint]).run().expect(0).text();
+    let descent = shown.lines().find(|line| line.contains("descends from")).unwrap_or_else(|| panic!("{shown}"));
+    let names: Vec<_> = descent.split(' ').filter_map(|word| Some(word.split_once('@')?.0)).collect();
+    assert!(names == ["merged", "n1", "n2"] || names == ["n2", "n1"], "{shown}");
+    assert!(!shown.contains("concurrent"), "{shown}");
+}
+
+#[test]
 fn a_vector_clock_names_a_node_that_has_crashed_and_is_down() {
     let mut cluster = Cluster::for_faults(3).start();
     let entries = |node: &rondo_tests::Node| {

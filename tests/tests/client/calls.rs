@@ -205,7 +205,7 @@ fn conditions_and_mistakes_change_nothing() {
         (ErrorKind::Invalid, "ASCII", wait(spoilt.get("strict", "k")).err()),
         (ErrorKind::Invalid, "http://", Client::new("ftp://127.0.0.1:1").err()),
         (ErrorKind::Invalid, "HOST:PORT", Client::new("127.0.0.1:x").err()),
-        (ErrorKind::Invalid, "no endpoint", Client::new(" ").err()),
+        (ErrorKind::Invalid, "at least one endpoint", Client::new(" ").err()),
     ] {
         let error = error.expect(cause);
         assert!(error.kind() == kind && error.message().contains(cause) && !error.maybe_applied(), "{error:?}");

@@ -5,7 +5,7 @@
 use std::fs;
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Node, copy_directory, eventually, holds, request, rondo};
+use rondo_tests::{Child, Cluster, Node, binary, command, copy_directory, eventually, holds, request, rondo};
 use serde_json::Value;
 
 fn cluster_id(node: &Node) -> Value {
@@ -93,4 +93,18 @@ fn copies_start_only_as_a_cluster_of_their_own() {
     staging[1].object("DELETE", "b", "k").context(&read.context()).send().expect(204);
     production.settled(&[0, 1, 2], "healthy");
     production[1].object("GET", "b", "k").r(3).send().expect(200);
+}
+
+#[test]
+fn a_node_whose_seed_is_a_client_port_says_so() {
+    let cluster = Cluster::start(1);
+    let (seed, log) = (cluster[0].client_addr().to_string(), cluster.directory().join("misled.log"));
+    let mut server = command(binary());
+    server.args(["server", "--client-addr", "127.0.0.1:0", "--peer-addr", "127.0.0.1:0", "--seeds", &seed]);
+    server.arg("--data-dir").arg(cluster.directory().join("misled"));
+    let _server = Child::spawn(server, &log);
+    eventually(Duration::from_secs(60), "advice about the seed", || {
+        let log = fs::read_to_string(&log).unwrap();
+        holds(log.contains(&format!("{seed} responds to HTTP, but is not a peer port")), || log)
+    });
 }

@@ -57,7 +57,7 @@ impl Listing {
         Self { is_query: true, ..self.with("index", name).with("typed", "true") }
     }
 
-    /// Finds only keys of this group. Exactly the indexes whose fields begin with `"group"` need it.
+    /// Finds only keys of this group. It is required if the index's first field is `"group"`, and rejected otherwise.
     pub fn group(self, name: &str) -> Self {
         let request = self.request.within(KeyGroup::of_key(&self.bucket, name));
         Self { request, ..self }.with("group", name)

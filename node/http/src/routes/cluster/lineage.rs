@@ -21,7 +21,7 @@ pub(super) fn of(objects: &[&Object], writers: &BTreeMap<ActorId, String>) -> Li
     let mut ancestors_of: BTreeMap<BTreeSet<Dot>, BTreeSet<Dot>> = BTreeMap::new();
     for object in objects {
         // A replica that has seen a write and no longer stores it has replaced it.
-        let seen = stored.iter().copied().filter(|dot| object.context.contains(*dot)).chain(clock(object));
+        let seen = objects.iter().flat_map(|other| seen_by(object, other)).chain(clock(object));
         let own = dots(object);
         let replaced: Vec<Dot> = seen.filter(|dot| !own.contains(dot)).collect();
         ancestors_of.entry(own).or_default().extend(replaced);
@@ -29,14 +29,16 @@ pub(super) fn of(objects: &[&Object], writers: &BTreeMap<ActorId, String>) -> Li
     let replaced: BTreeSet<Dot> = ancestors_of.values().flatten().copied().collect();
     let current = &stored - &replaced;
 
+    let written = instances(objects);
+    let label = |dot: Dot| if written.contains(&dot.actor) { label(dot, writers) } else { at_time("merged", dot) };
     let labels = |dots: &BTreeSet<Dot>| {
         let mut oldest_first = Vec::from_iter(dots);
         oldest_first.sort_by_key(|dot| dot.counter);
-        oldest_first.into_iter().map(|dot| label(*dot, writers)).collect()
+        oldest_first.into_iter().map(|dot| label(*dot)).collect()
     };
     let labelled = |dot: &Dot| Label {
         dot: versions::Dot { actor: dot.actor.to_string(), counter: dot.counter },
-        label: label(*dot, writers),
+        label: label(*dot),
     };
     ancestors_of.retain(|versions, ancestors| !versions.is_empty() && !ancestors.is_empty());
     let descent = |(versions, ancestors)| Descent { versions: labels(versions), ancestors: labels(ancestors) };
@@ -47,6 +49,13 @@ pub(super) fn of(objects: &[&Object], writers: &BTreeMap<ActorId, String>) -> Li
     }
 }
 
+/// The versions of `other` that `object` has seen.
+fn seen_by(object: &Object, other: &Object) -> impl Iterator<Item = Dot> {
+    // The version of a merged document is not a write, so no vector clock contains it.
+    let has_document = other.is_document() && object.context.covers(&other.context);
+    dots(other).into_iter().filter(move |dot| has_document || object.context.contains(*dot))
+}
+
 fn clock(object: &Object) -> impl Iterator<Item = Dot> {
     object.context.actors().map(|(actor, counter)| Dot { actor, counter })
 }
@@ -55,13 +64,16 @@ fn dots(object: &Object) -> BTreeSet<Dot> {
     object.siblings.iter().map(|sibling| sibling.dot).collect()
 }
 
-/// A node's counter follows its clock in µs, so it is easiest to read as a time.
 fn label(dot: Dot, writers: &BTreeMap<ActorId, String>) -> String {
     if dot.actor == ActorId::REGISTER {
         return format!("round {} write {}", Round::of(dot).0, dot.counter as u32);
     }
     let instance = dot.actor.to_string();
-    let writer = writers.get(&dot.actor).map_or(&instance[..INSTANCE_DIGITS], String::as_str);
+    at_time(writers.get(&dot.actor).map_or(&instance[..INSTANCE_DIGITS], String::as_str), dot)
+}
+
+/// A node's counter follows its clock in µs, so it is easiest to read as a time.
+fn at_time(writer: &str, dot: Dot) -> String {
     format!("{writer}@{}", timestamp(dot.counter).strftime("%H:%M:%S.%6f"))
 }
 

@@ -160,6 +160,7 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             reports::Question::History => _ = recode::<Vec<(u64, reports::RequestCounts)>>(answer),
             reports::Question::Machine => _ = recode::<Option<String>>(answer),
             reports::Question::Hot => _ = recode::<reports::Hot>(answer),
+            reports::Question::Writers(_) => _ = recode::<std::collections::BTreeMap<u64, String>>(answer),
             reports::Question::Lags => _ = recode::<reports::Lags>(answer),
             reports::Question::Holdings => _ = recode::<Option<reports::Holdings>>(answer),
             reports::Question::Reach => _ = recode::<reports::Reach>(answer),
