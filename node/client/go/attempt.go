@@ -46,7 +46,7 @@ func (r result) retryAfter() time.Duration {
 
 func (c *call) attempt(endpoint string) (r result) {
 	ctx, cancel := context.WithCancelCause(c.request.Context())
-	silence := time.AfterFunc(c.AttemptTimeout, func() { cancel(fmt.Errorf("no answer for %v", c.AttemptTimeout)) })
+	silence := time.AfterFunc(c.AttemptTimeout, func() { cancel(fmt.Errorf("no response for %v", c.AttemptTimeout)) })
 	defer silence.Stop()
 	var hasConnected atomic.Bool
 	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { hasConnected.Store(true) }}

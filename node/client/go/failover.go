@@ -56,12 +56,12 @@ func New(endpoints ...string) (*Transport, error) {
 	for _, endpoint := range endpoints {
 		u, err := url.Parse(endpoint)
 		if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || u.User != nil || u.RawQuery != "" {
-			return nil, errors.New("an endpoint is a URL such as http://127.0.0.1:7700, without a login or a query")
+			return nil, errors.New("expected an endpoint like http://127.0.0.1:7700, without credentials or a query")
 		}
 		t.endpoints = append(t.endpoints, strings.TrimRight(endpoint, "/"))
 	}
 	if len(t.endpoints) == 0 {
-		return nil, errors.New("there is no endpoint")
+		return nil, errors.New("at least one endpoint is required")
 	}
 	return t, nil
 }

@@ -89,7 +89,7 @@ def test_a_refusal_counts_only_if_the_function_has_seen_the_present_values(clust
     assert read(db, f"{name}/0", f"{name}/1") == [1, 7]
     with pytest.raises(ConditionFailed):
         db.transact([(BUCKET, name)], take_next)
-    with pytest.raises(ValueError, match="no further condition"):
+    with pytest.raises(ValueError, match="cannot have another condition"):
         db.transact([(BUCKET, name)], lambda _: Batch().put(BUCKET, name, 1, if_exists=True))
     with pytest.raises(TypeError, match="pair"):
         db.transact((BUCKET, name), lambda _: None)

@@ -54,7 +54,7 @@ export class Nodes {
   constructor(endpoints: string | readonly string[], settings: Settings) {
     checkNames(settings, ["token", "timeoutMs", "attemptTimeoutMs", "fetch"]);
     this.endpoints = (typeof endpoints === "string" ? endpoints.split(",") : endpoints).map(baseUrl);
-    if (this.endpoints.length === 0) throw new TypeError("there is no endpoint");
+    if (this.endpoints.length === 0) throw new TypeError("at least one endpoint is required");
     this.timeoutMs = duration(settings.timeoutMs ?? 30_000, "timeoutMs");
     this.attemptTimeoutMs = duration(settings.attemptTimeoutMs ?? 6_000, "attemptTimeoutMs");
     this.fetch = settings.fetch ?? ((url, init) => fetch(url, init));
@@ -67,14 +67,14 @@ export class Nodes {
 
   async authorization(): Promise<string | undefined> {
     const token = (typeof this.#token === "function" ? await this.#token() : this.#token)?.trim();
-    if (token && !VISIBLE_ASCII.test(token)) throw new TypeError("it has characters other than visible ASCII");
+    if (token && !VISIBLE_ASCII.test(token)) throw new TypeError("it may contain only visible ASCII characters");
     return token ? `Bearer ${token}` : undefined;
   }
 }
 
 function baseUrl(endpoint: string): string {
   const isPlain = /^\s*https?:\/\/[^/?#@]+(\/[^?#]*)?$/i.test(endpoint);
-  if (!isPlain) throw new TypeError("an endpoint is a URL such as http://127.0.0.1:7700, without a login or a query");
+  if (!isPlain) throw new TypeError("expected an endpoint like http://127.0.0.1:7700, without credentials or a query");
   return new URL(endpoint).href.replace(/\/+$/, "");
 }
 

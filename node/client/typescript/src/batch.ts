@@ -26,7 +26,7 @@ export class BatchFailed extends RondoError {
 
   constructor(results: (Entry | RondoError)[], errors: RondoError[], maybeApplied: boolean) {
     const [cause] = errors;
-    super(`${errors.length} of ${results.length} calls have failed`, { problem: cause?.problem, maybeApplied, cause });
+    super(`${errors.length} of ${results.length} calls failed`, { problem: cause?.problem, maybeApplied, cause });
     this.results = results;
   }
 }
@@ -36,7 +36,7 @@ class Pending {
   readonly text: string;
   isOpen = true;
   maybeApplied = false;
-  result: Result = new Unavailable("the call was not sent, because earlier ones have failed");
+  result: Result = new Unavailable("the call was not sent, because earlier calls failed");
 
   constructor(readonly line: Line) {
     this.text = textOf(line);
@@ -80,7 +80,7 @@ function divided(all: Pending[], { idempotencyKey }: Options): Pending[][] {
     const size = toUtf8(pending.text).length + 1;
     bytes += size;
     // A node knows a line by its place in the request, so a batch with the caller's key must stay whole.
-    if (idempotencyKey && names.has(name)) throw new TypeError(`a batch with an idempotencyKey has ${name} twice`);
+    if (idempotencyKey && names.has(name)) throw new TypeError(`a batch with an idempotencyKey cannot repeat ${name}`);
     const isFull = !idempotencyKey && (names.size === REQUEST_LINES_MAX || bytes > REQUEST_BYTES_MAX);
     if (requests.length === 0 || isFull || names.has(name)) {
       requests.push([]);

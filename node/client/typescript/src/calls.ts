@@ -152,10 +152,10 @@ function conditionOf(op: string, options: Conditions): Partial<Line> {
   }
   const wanted = Object.values(ifFields ?? {});
   if ("ifFields" in options && (wanted.length === 0 || wanted.includes(undefined))) {
-    throw new TypeError("ifFields needs JSON Pointers with their values");
+    throw new TypeError("ifFields must map at least one JSON Pointer to a value");
   }
   if ([seen, ifExists, ifAbsent, ifFields].filter(Boolean).length > 1) {
-    throw new TypeError("ifUnchanged, ifExists, ifAbsent and ifFields exclude each other");
+    throw new TypeError("ifUnchanged, ifExists, ifAbsent and ifFields are mutually exclusive");
   }
   if (ifExists) return { if_match: "*" };
   if (seen?.etag) return { if_match: seen.etag };

@@ -108,7 +108,7 @@ export class Client {
       }
       await pause(backoffMs(failures), signal);
     }
-    throw new Unavailable("the key has changed before each attempt to update it");
+    throw new Unavailable("a concurrent write changed the key before each attempt to update it");
   }
 
   /** Lists keys in byte order, or those that an index finds. */

@@ -49,7 +49,7 @@ export class Connection {
       throw Failure.refused(problem, this.headers.get("retry-after"));
     }
     if (this.headers.get("content-type")?.startsWith("text/html")) {
-      throw new Failure("the response is a web page, not an answer from Rondo", true, false);
+      throw new Failure("the response is a web page, not a Rondo API response", true, false);
     }
   }
 
@@ -66,7 +66,7 @@ export class Connection {
       const lines = piece.split("\n");
       lines[0] = rest + lines[0];
       rest = lines.pop() ?? "";
-      if (rest.length > LINE_CHARACTERS_MAX) throw new Failure("the response has too long a line", true, false);
+      if (rest.length > LINE_CHARACTERS_MAX) throw new Failure("a line of the response is too long", true, false);
       yield* lines;
     }
   }
@@ -86,7 +86,7 @@ export class Connection {
     try {
       return await step();
     } catch (error) {
-      if (this.#controller.signal.aborted) throw Failure.lost(`no answer for ${Math.round(this.silenceMs)} ms`);
+      if (this.#controller.signal.aborted) throw Failure.lost(`no response for ${Math.round(this.silenceMs)} ms`);
       const cause = (error as { cause?: { code?: string; message?: string } }).cause;
       throw new Failure(cause?.message || cause?.code || String(error), !NOT_SENT.test(cause?.code ?? ""), true);
     } finally {

@@ -85,7 +85,7 @@ export class Failure extends Error {
     const isUnknown = problem.outcome ? problem.outcome === "unknown" : status >= 500;
     const isRetryable = RETRYABLE.includes(status) && kindOf(problem) !== "outcome-forgotten";
     const seconds = Number(retryAfter) || (status === 429 ? 1 : 0);
-    const message = `${status} ${problem.detail ?? "(not an answer from Rondo)"}`;
+    const message = `${status} ${problem.detail ?? "(not a response from Rondo)"}`;
     return new Failure(message, isUnknown, isRetryable, problem, seconds * 1000);
   }
 

@@ -107,7 +107,7 @@ export class Listing<T> implements AsyncIterable<T> {
 
 function parametersOf(options: ListOptions): Parameter[] {
   // An unset variable must not widen a query to all keys.
-  if ("eq" in options && options.eq === undefined) throw new TypeError("eq is undefined; null finds JSON's null");
+  if ("eq" in options && options.eq === undefined) throw new TypeError("eq is undefined; use null to match JSON null");
   const given = COMPARED.filter((name) => options[name] !== undefined);
   const compared = given.flatMap((name) => [options[name]].flat().map((value): Parameter => [name, stringify(value)]));
   return [...PLAIN.map((name): Parameter => [name, options[name]]), ...compared, ["typed", compared.length > 0]];

@@ -19,7 +19,7 @@ const HEADER_TEXT = /^[!-~]([ -~]*[!-~])?$/;
  */
 export async function single(nodes: Nodes, line: Line, options: Interruptible & Idempotency): Promise<Entry> {
   if (!fitsRequest(line)) {
-    if (line.op === "renew") throw new TypeError(`fetch cannot send a renewal of the key "${line.key}"`);
+    if (line.op === "renew") throw new TypeError(`fetch cannot renew the key "${line.key}"`);
     const [result] = await exchange(nodes, [line], options);
     if (result instanceof Entry) return result;
     throw result;
@@ -84,12 +84,12 @@ function contentOf({ stored, value, json_patch }: Line): Pick<Request, "headers"
 async function entryIn(connection: Connection, { op }: Line): Promise<Entry> {
   const body = await connection.text();
   const context = connection.headers.get("rondo-context");
-  if (context === null) throw new Error("it has no Rondo-Context");
+  if (context === null) throw new Error("it has no Rondo-Context header");
   // A proxy that compresses makes the ETag weak.
   const etag = connection.headers.get("etag")?.replace(/^(W\/)?"|"$/g, "");
   if (op === "get") return new Entry({ ...parseAnswer<Answer>(body), etag });
   if (op !== "add") return new Entry({ etag, context });
   // Without its line end, the sum may lack digits too.
-  if (!/^-?\d+\n$/.test(body)) throw new Error("it has no sum");
+  if (!/^-?\d+\n$/.test(body)) throw new Error("the body is not an integer");
   return new Entry({ etag, context, value: body });
 }

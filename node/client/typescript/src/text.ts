@@ -40,7 +40,7 @@ export function randomName(): string {
 
 /** A bucket as a segment of a path. `fetch` would resolve `.` and `..`, which are not valid names anyway. */
 export function bucketSegment(bucket: string): string {
-  if (/^\.{0,2}$/.test(wellFormed(bucket, "the bucket"))) throw new TypeError(`"${bucket}" is not a bucket name`);
+  if (/^\.{0,2}$/.test(wellFormed(bucket, "the bucket"))) throw new TypeError(`"${bucket}" is not a valid bucket name`);
   return encodeURIComponent(bucket);
 }
 
@@ -56,5 +56,5 @@ export function query(parameters: Parameter[]): string {
 /** Without this check, a misspelled condition would make a write unconditional in plain JavaScript. */
 export function checkNames(options: object, allowed: readonly string[]): void {
   const unknown = Object.keys(options).find((name) => !allowed.includes(name));
-  if (unknown !== undefined) throw new TypeError(`unknown option ${unknown}; this call takes ${allowed.join(", ")}`);
+  if (unknown !== undefined) throw new TypeError(`unknown option ${unknown}; this call accepts ${allowed.join(", ")}`);
 }

@@ -42,7 +42,7 @@ export function unlessLate<T>(promise: Promise<T>, ms: number, signal: AbortSign
   return new Promise((resolve, reject) => {
     const fail = (): void => {
       end();
-      reject(new Error("no result in time"));
+      reject(new Error("timed out"));
     };
     const end = (): void => {
       clearTimeout(timer);

@@ -59,7 +59,7 @@ export async function* watch(nodes: Nodes, bucket: string, options: WatchOptions
         if (!once) attempts.extend(Number.POSITIVE_INFINITY);
         else if (id !== before) attempts.extend(silenceMs + nodes.timeoutMs);
       }
-      throw Failure.lost("the node has ended the watch");
+      throw Failure.lost("the node closed the stream");
     } catch (error) {
       await attempts.retryAfter(error);
     } finally {

@@ -62,14 +62,14 @@ class Batch:
     def raw(self, line: Mapping[str, object]) -> Self:
         """Takes the fields of any line of `POST /v1/batch`, such as one with `siblings`."""
         if not all(isinstance(line.get(name), str) for name in ("op", "bucket", "key")):
-            raise ValueError("a line of a batch has op, bucket and key")
+            raise ValueError("each line of a batch must have op, bucket and key")
         return self._with(Line({**line, "op": str(line["op"]).strip().lower()}))
 
     def _with(self, line: Line) -> Self:
         if KEY in line.headers:
-            raise ValueError("a call in a batch has no idempotency key of its own; give one to the client's `batch`")
+            raise ValueError("a call in a batch cannot have its own idempotency key; pass one to the client's `batch`")
         if line.headers:
-            raise ValueError("a call in a batch takes neither `quorum` nor `headers`")
+            raise ValueError("`quorum` and `headers` cannot be used for a call in a batch")
         # The call has its arguments as they are now.
         line.text()
         self._lines.append(line)
@@ -108,7 +108,7 @@ def carry_out(nodes: Nodes, batch: Batch, options: IdempotencyOptions) -> Plan[l
     entries = [result for result in results if isinstance(result, Entry)]
     if not (errors := [result for result in results if isinstance(result, RondoError)]):
         return entries
-    failed = BatchFailed(f"{len(errors)} of {len(lines)} calls have failed, first: {errors[0]}", errors[0].problem)
+    failed = BatchFailed(f"{len(errors)} of {len(lines)} calls failed; first error: {errors[0]}", errors[0].problem)
     failed.results = results
     failed.maybe_applied = any(
         line.op != "get" and (line.maybe_applied or isinstance(line.result, Entry)) for line in lines

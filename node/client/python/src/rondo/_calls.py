@@ -97,7 +97,7 @@ def write_headers(options: WriteOptions) -> dict[str, str]:
     headers, marks = own_headers(options), marks_of(options)
     for name, text in marks_among(headers).items():
         if marks.get(name, text) != text:
-            raise ValueError(f"the header {name} contradicts the argument")
+            raise ValueError(f"the {name} header conflicts with an argument of the call")
     return headers | marks
 
 
@@ -165,7 +165,7 @@ def read(
             if known and error.problem.get("status") == 304:
                 return known
             if query and kind_of(error) == "siblings":
-                raise Conflict("the key has several values, so none of them is read by field", error.problem) from None
+                raise Conflict("cannot read individual fields, because the key has siblings", error.problem) from None
             if kind_of(error) not in ("no-such-key", "no-such-field", "deleted", "siblings"):
                 raise
             problem = error.problem
@@ -186,7 +186,7 @@ def read(
             if error.problem.get("status") != 404:
                 raise
         yield backoff(0)
-    raise Unavailable("the values of the key change faster than they can be read")
+    raise Unavailable("the key's values are changing faster than they can be read")
 
 
 def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Version]:
@@ -199,7 +199,7 @@ def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Ve
     if line.headers and "expires" not in line.fields:
         return (yield from write_plainly(attempts, line))
     if line.headers.keys() - marks_among(line.headers).keys():
-        raise ValueError("a value with `expires` takes neither `quorum` nor `headers`; give it a `ttl`")
+        raise ValueError("`quorum` and `headers` cannot be used with `expires`; use `ttl` instead")
     if not is_plain(line.fields):
         return (yield from write_line(attempts, line))
     try:
@@ -257,7 +257,7 @@ def condition(op: object, options: Conditions) -> dict[str, object]:
     if "if_fields" in options:
         # Without this error, a request would have no condition.
         if not options["if_fields"]:
-            raise ValueError("`if_fields` needs a JSON Pointer with its value, such as {'/status': 'held'}")
+            raise ValueError("`if_fields` must map at least one JSON Pointer to a value, as in {'/status': 'held'}")
         fields["if_fields"] = dict(options["if_fields"])
     if options.get("if_absent"):
         fields["if_none_match"] = "*"
@@ -305,13 +305,13 @@ def check(bucket: str, key: str, options: CheckOptions) -> Line:
 def patch(bucket: str, key: str, changes: Mapping[str, object], options: PatchOptions) -> Line:
     # Any other JSON would replace the whole document.
     if not isinstance(changes, Mapping):
-        raise TypeError(f"a patch is a dict, not {type(changes).__name__}")
+        raise TypeError(f"a patch must be a dict, not {type(changes).__name__}")
     return edit({"op": "patch", "bucket": bucket, "key": key, "value": dict(changes)}, options)
 
 
 def json_patch(bucket: str, key: str, steps: Sequence[Mapping[str, object]], options: PatchOptions) -> Line:
     if not isinstance(steps, Sequence) or not all(isinstance(step, Mapping) for step in steps):
-        raise TypeError("a JSON Patch is a list of dicts")
+        raise TypeError("a JSON Patch must be a list of dicts")
     return edit({"op": "patch", "bucket": bucket, "key": key, "json_patch": list(map(dict, steps))}, options)
 
 
@@ -331,14 +331,14 @@ def update(
     began, failures, marks = time.monotonic(), 0, marks_of(options)
     # A repetition writes another value than the first call. Only a register then knows the key after later writes.
     if marks and (yield from properties(nodes, bucket)).get("mode") != "linearizable":
-        raise RondoError(f"an update with an idempotency key needs the bucket {bucket} to be linearizable")
+        raise RondoError(f"an update with an idempotency key requires the bucket {bucket} to be linearizable")
     while True:
         old = yield from get(nodes, bucket, key)
         changed = change(old)
         if inspect.isawaitable(changed):
             changed = yield changed
         if changed is None:
-            raise TypeError("the function has returned None, and not the new value")
+            raise TypeError("the function returned None instead of the new value")
         new = Value.of(changed)
         line = put(bucket, key, new, {"if_unchanged": old})
         if old and not isinstance(changed, Value):
@@ -364,7 +364,7 @@ def update(
                 raise
             return (yield from get(nodes, bucket, key))
         if time.monotonic() >= began + nodes.timeout:
-            raise Unavailable("the key has changed or expired before each attempt to update it")
+            raise Unavailable("the key changed or expired before each attempt to update it")
         yield backoff(failures)
         failures += 1
 
@@ -443,7 +443,7 @@ def renew(nodes: Nodes, bucket: str, key: str, ttl: Lifetime, options: WriteOpti
         renewed = yield from write_plainly(Attempts(nodes, is_write=True, name=line.name), line)
     except RondoError as error:
         if kind_of(error) == "siblings":
-            raise Conflict("the key has several values", error.problem, error.maybe_applied) from None
+            raise Conflict("the key has siblings", error.problem, error.maybe_applied) from None
         if kind_of(error) not in ("no-such-key", "deleted"):
             raise
         return None
@@ -453,7 +453,7 @@ def renew(nodes: Nodes, bucket: str, key: str, ttl: Lifetime, options: WriteOpti
 def request(nodes: Nodes, method: str, path: str, body: object, headers: Mapping[str, str] | None) -> Plan[Reply]:
     # Anything else would become a part of the endpoint's address.
     if not path.startswith("/"):
-        raise ValueError(f"a path begins with a slash: {path!r}")
+        raise ValueError(f"a path must start with a slash: {path!r}")
     value, method = None if body is None else Value.of(body), method.upper()
     attempts = Attempts(nodes, is_write=method not in READS)
     # The path is read as that of a URL, so it may have spaces and characters beyond ASCII.

@@ -25,7 +25,7 @@ class Abandoned(httpx.ReadTimeout):
     """The client has stopped waiting for an attempt."""
 
     def __init__(self) -> None:
-        super().__init__("another node has answered first, or the client is closed")
+        super().__init__("another node responded first, or the client is closed")
 
 
 class Unchecked(httpx.ConnectError):
@@ -57,14 +57,14 @@ class BaseConnection:
 
     def confirm(self, response: Response) -> None:
         if response.status != 200 or not self.address.is_confirmed_by(response):
-            raise httpx.ConnectError("there is no ready member of the cluster")
+            raise httpx.ConnectError("no member of the cluster is ready")
         self.is_checked = True
 
     def admit(self, step: str) -> None:
         """Runs at each step of a request, as the `trace` extension of httpx, and stops what must not be sent."""
         if step == "connection.connect_tcp.started" and self.is_checked:
             self.is_checked = False
-            raise Unchecked("the member has closed the connection")
+            raise Unchecked("the member closed the connection")
         if step == "http11.send_request_headers.started" and self.is_interrupted:
             raise Abandoned
 

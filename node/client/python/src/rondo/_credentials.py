@@ -49,7 +49,7 @@ class Reloaded(Generic[T]):
 def authorization_of(token: str) -> str | None:
     token = token.strip()
     if not (token.isascii() and token.isprintable()):
-        raise ValueError("the access token has characters other than visible ASCII")
+        raise ValueError("an access token may contain only visible ASCII characters")
     return f"Bearer {token}" if token else None
 
 
@@ -68,7 +68,7 @@ class Credentials:
     def __init__(self, token: str | None, token_file: str | None, ca_file: str | None) -> None:
         """An argument has precedence over the environment."""
         if token is not None and token_file:
-            raise ValueError("give either `token` or `token_file`")
+            raise ValueError("pass either `token` or `token_file`, not both")
         if token is None:
             token, token_file = os.environ.get("RONDO_TOKEN", ""), token_file or os.environ.get("RONDO_TOKEN_FILE")
         ca_file = ca_file or os.environ.get("RONDO_CA_FILE")

@@ -10,7 +10,7 @@ class RondoError(Exception):
     """
 
     def __init__(self, message: str, problem: dict[str, Any] | None = None, maybe_applied: bool = False) -> None:
-        super().__init__(message + ("; the write may have happened" if maybe_applied else ""))
+        super().__init__(message + ("; the write may have been applied" if maybe_applied else ""))
         self.problem = problem or {}
         self.maybe_applied = maybe_applied
 

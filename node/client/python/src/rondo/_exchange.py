@@ -42,7 +42,7 @@ class Line:
         self.is_open, self.maybe_applied = True, False
         # Whether the node has marked its result as that of an earlier attempt.
         self.is_replayed = False
-        self.result: Entry | RondoError = Unavailable("the call was not sent, because earlier ones have failed")
+        self.result: Entry | RondoError = Unavailable("the call was not sent, because earlier calls failed")
 
     def text(self) -> bytes:
         """The line as JSON. After the first call, it no longer follows changes of the caller's objects."""

@@ -33,7 +33,7 @@ class Address:
         with contextlib.suppress(httpx.InvalidURL):
             url = httpx.URL(self.url)
         if url.scheme not in ("http", "https") or not url.host or (url.port or 0) >= 1 << 16:
-            raise ValueError(f"an endpoint is HOST:PORT, or a URL with http:// or https://: {text!r}")
+            raise ValueError(f"an endpoint must be HOST:PORT, or a URL that starts with http:// or https://: {text!r}")
         self.is_tls = url.scheme == "https"
         self.host, self.port = url.raw_host.decode(), url.port or (443 if self.is_tls else 80)
         self.authority, self.prefix = url.netloc.decode(), url.raw_path.decode().rstrip("/")
@@ -72,7 +72,7 @@ class Request:
         self.address, self.seconds = address, seconds
         length = str(len(body)) if body or method in METHODS_WITH_BODY else None
         if str(headers.get("Content-Length", len(body))) != str(len(body)):
-            raise httpx.LocalProtocolError("the header Content-Length is not the length of the body")
+            raise httpx.LocalProtocolError("the Content-Length header does not match the length of the body")
         fields = {"Host": address.authority, CLUSTER: address.cluster, SENT_PATH: guard_of(path), **headers}
         fields |= {"Content-Length": length, "Transfer-Encoding": None}
         if address.login:
@@ -94,7 +94,7 @@ def guard_of(path: str) -> str | None:
 def field(name: str, text: str) -> tuple[bytes, bytes]:
     """Refuses an illegal header. Unlike that of httpx, the error leaves out the text, which may be a secret."""
     if not NAME.fullmatch(name) or NOT_IN_A_VALUE.search(text) or text != text.strip(" \t"):
-        raise httpx.LocalProtocolError(f"illegal name or value of the header {name!r}")
+        raise httpx.LocalProtocolError(f"the header {name!r} has an invalid name or value")
     # A stored header need be neither ASCII nor UTF-8.
     return name.encode(), text.encode(errors="surrogateescape")
 

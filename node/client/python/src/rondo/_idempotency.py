@@ -18,16 +18,16 @@ def marks_of(options: IdempotencyOptions) -> dict[str, str]:
     key, age = options.get("idempotency_key"), options.get("idempotency_age")
     if key is None:
         if age is not None:
-            raise ValueError("an `idempotency_age` needs an `idempotency_key`")
+            raise ValueError("`idempotency_age` requires `idempotency_key`")
         return {}
     # A node would take an empty key for none, and a variable that is not set would go unnoticed.
     if not (isinstance(key, str) and key and all("!" <= character <= "~" for character in key)):
-        raise ValueError(f"an idempotency key is a text of visible ASCII characters: {key!r}")
+        raise ValueError(f"an idempotency key must consist of visible ASCII characters: {key!r}")
     if age is None:
         return {KEY: key}
     seconds = age.total_seconds() if isinstance(age, timedelta) else age
     if not 0 <= seconds < math.inf:
-        raise ValueError(f"an `idempotency_age` is the time since the first attempt: {age!r}")
+        raise ValueError(f"`idempotency_age` must be the time since the first attempt: {age!r}")
     return {KEY: key, AGE: str(math.ceil(seconds * 1000))}
 
 

@@ -34,7 +34,7 @@ def index_of(shown: dict[str, Any]) -> Index:
 
 def path_of(bucket: str, *name: str) -> str:
     if not bucket or not all(name):
-        raise ValueError("neither the bucket nor the name of an index may be empty")
+        raise ValueError("the bucket name and the index name must not be empty")
     return "/".join(["/v1/buckets", escaped_bucket(bucket), "indexes", *map(escaped, name)])
 
 

@@ -56,7 +56,7 @@ def end_of(text: str, start: int) -> int:
         depth += bool(token[1]) - bool(token[2])
         if not depth:
             return token.end()
-    raise ValueError("a JSON value has no end")
+    raise ValueError("unterminated JSON value")
 
 
 def parts(text: str) -> Iterator[str]:

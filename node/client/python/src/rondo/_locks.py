@@ -38,11 +38,11 @@ class Holder:
 
     def __init__(self, nodes: Nodes, name: str, ttl: int, hold: float, bucket: str) -> None:
         if ttl < TTL_SECONDS_MIN:
-            raise ValueError(f"the ttl of a lock is at least {TTL_SECONDS_MIN} s")
+            raise ValueError(f"a lock's ttl must be at least {TTL_SECONDS_MIN} s")
         if not 0 <= hold <= HOLD_SECONDS_MAX:
-            raise ValueError(f"the time to hold a lock is 0 to {HOLD_SECONDS_MAX} s")
+            raise ValueError(f"a lock's minimum hold time must be between 0 and {HOLD_SECONDS_MAX} s")
         if name.startswith(FENCES):
-            raise ValueError(f"the name of a lock cannot begin with {FENCES}, where the fencing numbers are")
+            raise ValueError(f"a lock name cannot start with {FENCES}, which is reserved for fencing numbers")
         self.nodes, self.name, self.ttl, self.bucket = nodes, name, ttl, bucket
         self.lock, self.version = Lock(), Version(None, None)
         self.interval = (ttl - CLOCK_SECONDS) / 4
@@ -58,13 +58,13 @@ class Holder:
         # With a ttl, the fencing numbers would expire and begin again.
         if bucket.get("mode") != "linearizable" or bucket.get("ttl"):
             command = f"rondo bucket set {self.bucket} mode=linearizable"
-            raise RondoError(f"a lock needs the bucket {self.bucket} to be linearizable ({command}) and without a ttl")
+            raise RondoError(f"for locks, the bucket {self.bucket} must be linearizable ({command}) and have no TTL")
         while True:
             if (yield from self.place.is_first()):
                 with contextlib.suppress(ConditionFailed):
                     return (yield from self.attempt())
             if (left := deadline - time.monotonic()) <= 0:
-                raise Locked(f"another client has the lock {self.name!r}, or waits for it")
+                raise Locked(f"another client holds the lock {self.name!r}, or is waiting for it")
             yield from self.place.join()
             yield min(left, self.place.pause())
 

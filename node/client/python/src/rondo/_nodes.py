@@ -78,7 +78,7 @@ def confirmed(node: Address, result: Result) -> Result:
     if node.is_confirmed_by(result) and result.status != 401:
         return result
     kind = httpx.ConnectError if 400 <= result.status < 500 else httpx.RemoteProtocolError
-    return kind(f"{result.status} is no answer of a member")
+    return kind(f"{result.status} is not a response from a member")
 
 
 def statuses_of(path: str, result: Result) -> list[int]:
@@ -134,7 +134,7 @@ class Nodes:
         listed = endpoints.split(",") if isinstance(endpoints, str) else endpoints
         self.endpoints = [Address(endpoint.strip()) for endpoint in listed if endpoint.strip()]
         if not self.endpoints:
-            raise ValueError("there is no endpoint")
+            raise ValueError("at least one endpoint is required")
         self.current = self.endpoints[0]
         self.series = IdleSeries()
         self.hedging = Hedging()

@@ -30,7 +30,7 @@ def escaped(name: str) -> str:
 def escaped_bucket(bucket: str) -> str:
     """A proxy decodes `%2F`, and the rest of such a name would become a part of the key. No node could notice that."""
     if "/" in bucket:
-        detail = f"the name of a bucket has no slash: {bucket!r}"
+        detail = f"a bucket name cannot contain a slash: {bucket!r}"
         problem = {"type": "urn:rondo:problem:bad-request", "status": 400, "detail": detail, "parameter": "bucket"}
         raise RondoError(f"400 {detail}", problem | {"etag": None, "context": None})
     return escaped(bucket)
@@ -38,5 +38,5 @@ def escaped_bucket(bucket: str) -> str:
 
 def path_of(bucket: str, key: str) -> str:
     if not bucket or not key:
-        raise ValueError("neither bucket nor key may be empty")
+        raise ValueError("the bucket and the key must not be empty")
     return f"/v1/kv/{escaped_bucket(bucket)}/{escaped(key)}"

@@ -40,7 +40,7 @@ C = TypeVar("C", bound=BaseConnection)
 
 
 def exhausted(use: Use) -> httpx.PoolTimeout:
-    return httpx.PoolTimeout(f"the client's {CONNECTIONS_MAX[use]} connections for {use.name.lower()} are in use")
+    return httpx.PoolTimeout(f"all {CONNECTIONS_MAX[use]} connections for {use.name.lower()} are in use")
 
 
 class BasePool(Generic[C]):

@@ -26,7 +26,7 @@ def literal(value: object) -> str:
     if isinstance(value, Decimal):
         return str(value)
     if not isinstance(value, str | int | float | None):
-        raise TypeError(f"a field is compared with a text, a number, a bool or None, and several with a tuple, not with {value!r}")
+        raise TypeError(f"a query value must be a string, number, bool or None, or a tuple for several fields, not {value!r}")
     return json.dumps(value, ensure_ascii=False, allow_nan=False)
 
 

@@ -81,7 +81,7 @@ class Listing:
         self.parameters: dict[str, object] = {**options, "prefix": prefix, **compared}
         self.left = sys.maxsize if (limit := options.get("limit")) is None else operator.index(limit)
         if self.left < 1:
-            raise ValueError("a limit is at least 1")
+            raise ValueError("the limit must be at least 1")
 
     def page(self) -> Plan[Page]:
         page, cursor = yield from (self.values() if self.parameters.get("values") else self.keys())
@@ -146,7 +146,7 @@ def names_in(page: Page, options: ListOptions) -> list[str]:
 def delete_many(nodes: Nodes, bucket: str, prefix: str, options: DeleteManyOptions) -> Plan[int]:
     if not isinstance(prefix, str):
         # Programs may catch this type.
-        raise ValueError("the prefix must be a text; use delete_all to empty a bucket")  # noqa: TRY004
+        raise ValueError("the prefix must be a string; use delete_all to empty a bucket")  # noqa: TRY004
     return (yield from delete_range(nodes, bucket, prefix, options))
 
 
@@ -164,7 +164,7 @@ def delete_range(nodes: Nodes, bucket: str, prefix: str | None, options: DeleteM
     check_names(options, DeleteManyOptions)
     # An empty variable must not widen the range.
     if not options.get("after", True) or not options.get("end", True):
-        raise ValueError("neither `after` nor `end` may be empty")
+        raise ValueError("`after` and `end` must not be empty")
     group = group_of_prefix(bucket, prefix or "")
     keys = "?all=true" if prefix is None else f"?prefix={escaped(prefix)}"
     query = keys + query_of(options).replace("?", "&")

@@ -75,7 +75,7 @@ def transact(nodes: Nodes, keys: Iterable[Name], decide: Decide) -> Plan[list[En
         if calls is None or (isinstance(calls, Batch) and not calls):
             return []
         if not isinstance(calls, Batch):
-            raise TypeError(f"the function returns a Batch or None, not {type(calls).__name__}")
+            raise TypeError(f"the function must return a Batch or None, not {type(calls).__name__}")
         read = dict(zip(names, seen, strict=True))
         lacks_etag = any(entry.etag is None for entry in seen)
         try:
@@ -86,7 +86,7 @@ def transact(nodes: Nodes, keys: Iterable[Name], decide: Decide) -> Plan[list[En
             refusal, changed = error, changed_entry(error, read)
         # An attempt without an answer may still be on its way. Only an ETag that has gone rules it out: that never returns.
         if refusal.maybe_applied and (changed is None or changed.etag is None):
-            raise Unavailable("a repetition of the transaction was refused", refusal.problem, maybe_applied=True)
+            raise Unavailable("a retry of the transaction was rejected", refusal.problem, maybe_applied=True)
         yield backoff(failures)
         failures += 1
         before, seen = seen, (yield from commit(nodes, reads, {}))
@@ -94,20 +94,20 @@ def transact(nodes: Nodes, keys: Iterable[Name], decide: Decide) -> Plan[list[En
         if changed is None and [entry.etag for entry in before] == [entry.etag for entry in seen]:
             raise refusal
         if time.monotonic() >= began + nodes.timeout:
-            raise Unavailable("a key has changed before each attempt of the transaction")
+            raise Unavailable("a concurrent write changed a key before each attempt to commit the transaction")
 
 
 def name_of(key: object) -> Name:
     match key:
         case (str(bucket), str(name)):
             return bucket, name
-    raise TypeError(f"each key to read is a pair of a bucket and a key: {key!r}")
+    raise TypeError(f"each key to read must be a (bucket, key) pair: {key!r}")
 
 
 def guarded(calls: Sequence[Line], read: Mapping[Name, Entry]) -> list[Line]:
     """Gives each key that was read the condition that it is unchanged: in the call that writes it, or in a check."""
     if any(call.op == "get" for call in calls):
-        raise ValueError("the function of `transact` returns no `get`; name its key among those to read")
+        raise ValueError("the function passed to `transact` must not return a `get`; add the key to the keys to read")
     written = {call.name for call in calls}
     checks = [Line({"op": "check", "bucket": name[0], "key": name[1]}) for name in read if name not in written]
     return [unchanged(line, read[line.name]) if line.name in read else line for line in (*calls, *checks)]
@@ -115,7 +115,7 @@ def guarded(calls: Sequence[Line], read: Mapping[Name, Entry]) -> list[Line]:
 
 def unchanged(line: Line, entry: Entry) -> Line:
     if any(line.fields.get(name) is not None for name in CONDITIONS):
-        raise ValueError(f"{'/'.join(line.name)} was read, so its call takes no further condition")
+        raise ValueError(f"{'/'.join(line.name)} was read, so its call cannot have another condition")
     if entry.etag:
         return Line({**line.fields, "if_match": entry.etag})
     # A node refuses this condition on a delete, which would have no effect under it.

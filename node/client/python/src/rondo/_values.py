@@ -103,7 +103,7 @@ def only(values: tuple[Value, ...]) -> Value:
     if not values:
         raise KeyError("the key has no value")
     if len(values) > 1:
-        raise Conflict(f"the key has {len(values)} values; merge `values` into one")
+        raise Conflict(f"the key has {len(values)} siblings; merge `values` into one")
     return values[0]
 
 

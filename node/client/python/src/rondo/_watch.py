@@ -92,7 +92,7 @@ class Watch:
         if self.rest.find(b"\n\n", searched) >= 0:
             *blocks, self.rest = self.rest.split(b"\n\n")
         if len(self.rest) > EVENT_BYTES_MAX:
-            raise RondoError("the response is not a stream of events")
+            raise RondoError("the response is not an event stream")
         for block in blocks:
             fields = dict(line.partition(": ")[::2] for line in block.decode().split("\n"))
             event_id, resume = fields.get("id", self.id), fields.get("resume")

@@ -29,7 +29,7 @@ class WatchState:
         if not words:
             return None
         if words[2:] or not re.fullmatch("[0-9]{1,19}(-[0-9]{1,20})*", words[0]):
-            raise RondoError(f"the state file {self.path} must have one line, which begins with the id of an event")
+            raise RondoError(f"the state file {self.path} must contain one line that starts with an event id")
         if words[1:] and unquote(words[1]) != unquote(self.watched):
             raise RondoError(f"the state file {self.path} is for {words[1]!r}, not for {self.watched!r}")
         return words[0]
