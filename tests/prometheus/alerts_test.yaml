@@ -19,7 +19,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: "1 member is down"
-              description: "The other nodes do not reach a member. With three owners, every request still works, and writes for it are kept as hints."
+              description: "A member is unreachable. With N=3, quorum requests still work, and other nodes store the writes it misses as hints."
               runbook: docs/guides/alerts.md#rondonodedown
   - name: a disk fails, another one is full, and a third returns damaged data
     interval: 30s

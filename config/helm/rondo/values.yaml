@@ -1,63 +1,65 @@
-# What `helm install` renders without changes is config/k8s with its component tls. docs/guides/kubernetes.md explains both.
+# With the default values, the chart renders config/k8s with its tls component. See docs/guides/kubernetes.md for both.
+# Below, <full name> is the release's full name, which is also the name of the StatefulSet.
 
-# Number of nodes. To change it later is to scale: nodes join the cluster, or leave it and give their data back.
+# Number of nodes. Change it to scale the cluster: new nodes join, and departing nodes hand over their data.
 replicaCount: 3
-# Number of nodes that found the cluster. The default is replicaCount, at most 3, when the chart is installed. It stays when
-# you scale, and so does the number of owners of each key. With `helm template`, set it yourself.
+# Number of nodes that bootstrap the cluster. Defaults to replicaCount at installation, up to 3. Scaling changes neither
+# this value nor the replication factor. With `helm template`, set it explicitly.
 founders:
 
-# For one cluster in several data centres, with a release in each (docs/guides/kubernetes.md#regions): the region of these nodes.
+# The region of these nodes, if the cluster spans data centres with one release in each (docs/guides/kubernetes.md#regions).
 region: ""
-# Peer addresses (host:port) of another release. With any, this one founds no cluster, and needs the other's secrets.
+# Peer addresses (host:port) of another release. If set, this release joins that cluster instead of bootstrapping one,
+# and needs the other release's secrets.
 join: []
-# The DNS domain of this Kubernetes cluster, if nodes in another one must resolve the names of these pods.
+# The DNS domain of this Kubernetes cluster. Set it if nodes in another Kubernetes cluster must resolve these pods' names.
 clusterDomain: ""
 
-# Lets a HorizontalPodAutoscaler choose the number of nodes, in place of replicaCount.
+# Lets a HorizontalPodAutoscaler set the number of nodes instead of replicaCount.
 autoscaling:
   enabled: false
-  # It never goes below the N of a bucket either.
+  # The cluster also never shrinks below any bucket's replication factor (N).
   minReplicas: 3
   maxReplicas: 9
-  # Percent of resources.requests.cpu. Without any target: 60.
+  # Percentage of resources.requests.cpu. Defaults to 60 if neither target is set.
   targetCPUUtilizationPercentage:
-  # For each pod. It needs an adapter for the metric rondo_http_requests_per_second.
+  # Per pod. Requires a metrics adapter that provides rondo_http_requests_per_second.
   targetRequestsPerSecond:
-  # How long the load must be high, or low. Each step moves data.
+  # How long the load must stay high or low before the cluster scales. Every scaling step moves data.
   scaleUpAfterSeconds: 60
   scaleDownAfterSeconds: 600
 
-# Properties of buckets, set after each installation, upgrade and rollback. Example: {locks: {mode: linearizable}, sessions: {ttl: 3600}}
+# Bucket properties, applied after every install, upgrade and rollback. Example: {locks: {mode: linearizable}, sessions: {ttl: 3600}}
 buckets: {}
-# Access tokens. Example: {app: {scopes: [read, write], buckets: ["app-*"]}}. The text of this one is the key "token" of the
-# secret with the release's full name and "-token-app", or of its existingSecret. To end a token, set `revoked: true`.
+# Access tokens. Example: {app: {scopes: [read, write], buckets: ["app-*"]}}. This token is stored under the key "token" in
+# the Secret <full name>-token-app, or in the token's existingSecret. To revoke a token, set `revoked: true`.
 tokens: {}
 
 image:
   repository: rondo
-  # The default is the chart's appVersion. In a file, quote a tag such as 1.10 or 007, which YAML reads as another number.
+  # Defaults to the chart's appVersion. In a values file, quote tags such as 1.10 or 007, or YAML parses them as numbers.
   tag: ""
-  # Pins the image, as in sha256:…. It takes precedence over the tag, so change both in an upgrade.
+  # Pins the image by digest (sha256:…). The digest takes precedence over the tag, so change both when you upgrade.
   digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# Settings of the nodes, as in rondo.toml: docs/reference/settings.md lists them. Example: {n: 5, disk: {hint_bytes: 1073741824}}
-# Before a pod starts on a snapshot of its volume, name it with a new label: {restored: ["rondo-1:2026-05-17"]}
+# Node settings, as in rondo.toml (docs/reference/settings.md). Example: {n: 5, disk: {hint_bytes: 1073741824}}
+# Before you start a pod from a volume snapshot, list the pod here with a new label: {restored: ["rondo-1:2026-05-17"]}
 config:
   log: {format: json}
-  # The network policy below limits who can connect. Clients need tokens in any case, but Prometheus does not.
+  # The network policy below limits who can connect. Clients also need a token, but Prometheus does not.
   require_tokens: true
   public_metrics: true
 
-# Name of a secret with the keys "secret" (all nodes share it) and "admin-token" (an access token that allows everything),
-# at least 16 bytes each. Without one, a job makes both, once.
+# Name of a Secret with the keys "secret" (shared by all nodes) and "admin-token" (an access token with full access),
+# each at least 16 bytes long. If unset, a job generates both once.
 existingSecret: ""
 
 persistence:
-  # Raising it expands the existing volumes. They never shrink.
+  # Increasing the size expands existing volumes. Volumes never shrink.
   size: 10Gi
-  # The default is the cluster's own.
+  # Defaults to the Kubernetes cluster's default storage class.
   storageClass: ""
 
 resources:
@@ -65,18 +67,18 @@ resources:
   limits: {memory: 2Gi}
 
 tls:
-  # With false, the nodes run with `insecure`: use it in a service mesh. Clients still need tokens.
+  # If false, the nodes run with `insecure`, for use in a service mesh. Clients still need tokens.
   enabled: true
-  # Secret with tls.crt, tls.key and ca.crt. Without one, a job makes an authority and a certificate for ten years, under the
-  # release's full name with "-tls".
+  # Secret with tls.crt, tls.key and ca.crt. If unset, a job creates a CA and a certificate, valid for ten years,
+  # in the Secret <full name>-tls.
   existingSecret: ""
-  # Further DNS names for the certificate, such as that of a load balancer. A change reissues it.
+  # Additional DNS names for the certificate, such as a load balancer's. Changing them reissues the certificate.
   names: []
-  # Any new text, such as today's date, renews the chart's own certificate and CA for ten years.
+  # Set this to any new value, such as today's date, to renew the chart-generated certificate and CA for ten years.
   renewal: ""
-  # Confirms that clients trust the new CA, if the key of the old one is not there (docs/guides/kubernetes.md#replacing-the-ca).
+  # Confirms that clients trust the new CA. Needed if the old CA's key is missing (docs/guides/kubernetes.md#replacing-the-ca).
   replaceCA: false
-  # Lets cert-manager make and renew the secret. Nodes trust every certificate of the issuer, so it must have its own authority.
+  # Lets cert-manager create and renew the Secret. Nodes trust every certificate from the issuer, so give it a dedicated CA.
   certManager:
     enabled: false
     issuerRef: {kind: Issuer, name: rondo-authority}
@@ -94,89 +96,90 @@ ingress:
   # With tls.enabled, the controller must speak HTTPS to the pods. See docs/guides/kubernetes.md#ingress.
   annotations: {}
 
-# The account of the nodes. The default name is the release's full name.
+# The nodes' service account. Its name defaults to the release's full name.
 serviceAccount: {create: true, name: "", annotations: {}}
 
-# For the Prometheus operator: scrapes every node, and loads the alert rules of docs/guides/alerts.md.
+# For the Prometheus operator: scrapes every node and loads the alert rules (docs/guides/alerts.md).
 serviceMonitor:
   enabled: false
   interval: 15s
   labels: {}
 
-# For Grafana's sidecar: the dashboard as a ConfigMap.
+# Publishes the dashboard as a ConfigMap for Grafana's sidecar.
 dashboard:
   enabled: false
   labels: {grafana_dashboard: "1"}
 
 podDisruptionBudget:
   enabled: true
-  # Pods that may be stopped on purpose at a time. The default is what a quorum of N owners can spare: 1 with three owners,
-  # 0 with one or two. With 0, `kubectl drain` waits until you set 1 and accept that requests fail.
+  # How many pods may be evicted at a time. The default preserves a quorum: 1 with three replicas per key,
+  # 0 with one or two. With 0, `kubectl drain` blocks until you set this to 1 and accept that requests will fail.
   maxUnavailable:
 
 networkPolicy:
   enabled: true
-  # Who may use the client port. The default is every pod of the Kubernetes cluster, such as an ingress or Prometheus.
-  # With a service of the type LoadBalancer or NodePort, the default admits every address. Add an ipBlock to limit that.
+  # Who may connect to the client port. Defaults to every pod in the Kubernetes cluster, including an ingress and Prometheus.
+  # With a LoadBalancer or NodePort service, the default allows every address. Add an ipBlock to restrict access.
   clients:
     - namespaceSelector: {}
-  # Who else may use the peer port: the nodes of other regions.
+  # Who else may connect to the peer port, such as the nodes in other regions.
   peers: []
 
-# The default spreads the pods over machines and zones.
+# By default, pods are spread across machines and zones.
 topologySpreadConstraints: []
 nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
-# Replaces fields in the securityContext of all pods. By default, runAsUser, runAsGroup and fsGroup are 65532, and OpenShift
-# assigns its own. Choose the user before you install: a node refuses the volume of another one.
+# Overrides fields in the securityContext of all pods. runAsUser, runAsGroup and fsGroup default to 65532; OpenShift
+# assigns its own IDs. Choose the user before you install, because a node rejects a volume that another user owns.
 podSecurityContext: {}
 podAnnotations: {}
 podLabels: {}
-# For all objects and pods.
+# Labels added to all objects and pods.
 commonLabels: {}
 extraEnv: []
 extraEnvFrom: []
 extraVolumes: []
 extraVolumeMounts: []
 initContainers: []
-# The time in which a pod that is scaled down must hand over its data, and the longest that a restart waits for other pods.
+# How long a pod has to hand over its data on scale-down. Also limits how long a restarting pod waits for other pods.
 terminationGracePeriodSeconds: 3600
-# For the pods of the hooks and of the backup, for example to keep a sidecar out.
+# Annotations and labels for the hook and backup pods, for example to disable sidecar injection.
 jobs: {podAnnotations: {}, podLabels: {}}
 
-# The namespace of all objects, if it is not the release's. It must exist, and cannot be changed after the installation.
+# Namespace for all objects, if different from the release's. It must already exist and cannot be changed after installation.
 namespaceOverride: ""
-# Changes to any rendered object, by "Kind" or "Kind/name" (docs/guides/kubernetes.md#patching-objects). Example:
+# Patches for any rendered object, keyed by "Kind" or "Kind/name" (docs/guides/kubernetes.md#patching-objects). Example:
 # {Service/rondo: {spec: {ports: [{name: client, nodePort: 30700}]}}}
 patches: {}
 
-# Copies the cluster to S3 or to a volume (docs/guides/backup.md).
+# Backs up the cluster to S3 or to a volume (docs/guides/backup.md).
 backup:
   enabled: false
   schedule: "30 * * * *"
   destination: s3://my-bucket/rondo
-  # A PersistentVolumeClaim to use instead of the destination. It is mounted at /backups, with a folder for each release's full name.
+  # A PersistentVolumeClaim to use instead of the destination. It is mounted at /backups, and backups go to /backups/<full name>.
   existingClaim: ""
   keep: 48
-  # Whether the Job fails if its backup is not consistent. Backups are consistent without this, unless nodes fail.
+  # If true, the Job fails when its backup is not consistent. Even without this, backups are consistent unless nodes fail.
   holdTransactions: false
-  # Public keys of age to which the backups are encrypted.
+  # The age public keys to encrypt backups to.
   encryptTo: []
-  # Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and for other stores AWS_ENDPOINT_URL. The default is the
-  # release's full name with "-backup". It also needs RONDO_TOKEN, unless `tokens` has {backup: {scopes: [backup]}}.
+  # Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, for other S3 providers, AWS_ENDPOINT_URL. Defaults to
+  # <full name>-backup. It must also contain RONDO_TOKEN, unless `tokens` includes {backup: {scopes: [backup]}}.
   existingSecret: ""
-  # An account of its own, for example for a role at a cloud.
+  # A separate service account for backups, for example to assume a cloud IAM role.
   serviceAccount: {create: false, name: "", annotations: {}}
 
-# For `kubectl create job --from=cronjob/rondo-restore`. These values start no restore. The job has the backup's credentials and volume.
+# Used by `kubectl create job --from=cronjob/rondo-restore`. Setting these values does not start a restore.
+# The job uses the same credentials and volume as the backup.
 restore:
-  # The default is where this release's backups go.
+  # Defaults to this release's backup location.
   source: ""
-  # Further arguments of `rondo restore`. Example: [--bucket, carts, --at, 2h ago]
+  # Additional arguments for `rondo restore`. Example: [--bucket, carts, --at, 2h ago]
   args: []
-  # For encrypted backups: a secret whose key "identity" is the private key.
+  # For encrypted backups: a Secret that holds the private key under "identity".
   identitySecret: ""
-  # After the loss of a cluster: follows the restore with `rondo backup --take-over`.
+  # Runs `rondo backup --take-over` after the restore. Use it when you replace a lost cluster.
   takeOver: false

@@ -240,7 +240,7 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 {{- include "rondo.checkPatches" . }}
 {{- if and .Release.IsUpgrade (ne (include "rondo.namespace" .) .Release.Namespace) }}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace (include "rondo.name" .) }}
-{{- fail "namespaceOverride: volumes cannot move to another namespace; install a new release there, and restore a backup" }}
+{{- fail "namespaceOverride: volumes cannot move to another namespace; install a new release there and restore a backup" }}
 {{- end }}
 {{- end }}
 {{- $own := dict "name" "" "zone" "" "region" "region" "seeds" "founders" "bootstrap_expect" "founders" "advertise" "" "advertise_client" ""
@@ -248,17 +248,17 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
   "peer_addr" "" "insecure" "tls" "tls_cert_file" "tls" "tls_key_file" "tls" "tls_ca_file" "tls" }}
 {{- range $key, $instead := $own }}
 {{- if hasKey $.Values.config $key }}
-{{- fail (printf "config.%s: the chart sets it%s" $key ($instead | empty | ternary "" (printf "; use %s" $instead))) }}
+{{- fail (printf "config.%s: this setting is managed by the chart%s" $key ($instead | empty | ternary "" (printf "; use %s" $instead))) }}
 {{- end }}
 {{- end }}
 {{- $running := include "rondo.running" . | fromJson }}
 {{- $hasAuthority := or (not .Values.tls.enabled) .Values.tls.existingSecret .Values.tls.certManager.enabled }}
 {{- if and .Release.IsInstall .Values.join (not (and .Values.existingSecret $hasAuthority)) }}
-{{- fail "join: it needs the other release's secret and authority, in existingSecret and in tls.existingSecret or tls.certManager" }}
+{{- fail "join: requires the other release's cluster secret (existingSecret) and CA (tls.existingSecret or tls.certManager)" }}
 {{- end }}
 {{- $optional := eq (toString .Values.config.peer_tls_optional) "true" }}
 {{- if and $optional (not .Values.tls.enabled) }}
-{{- fail "config.peer_tls_optional: it needs tls.enabled=true; set both to false to turn TLS off" }}
+{{- fail "config.peer_tls_optional: requires tls.enabled=true; set both to false to turn TLS off" }}
 {{- end }}
 {{- $hasTls := hasKey $running "RONDO_TLS_CA_FILE" }}
 {{- if and $running (ne $hasTls .Values.tls.enabled) (not $optional) (ne (toString $running.RONDO_PEER_TLS_OPTIONAL) "true") }}
@@ -266,6 +266,6 @@ its owner removes for 1. So unless a hook takes it from Helm, a set that had the
 {{- fail (printf "tls.enabled: old and new pods would refuse each other; set tls.enabled=%t, %s" $hasTls $advice) }}
 {{- end }}
 {{- if and .Release.IsInstall (lt (int (include "rondo.fewest" .)) (int (include "rondo.founders" .))) }}
-{{- fail "founders: at most replicaCount, or the first pods wait for ever" }}
+{{- fail "founders: must be at most replicaCount, or the cluster can never bootstrap" }}
 {{- end }}
 {{- end }}

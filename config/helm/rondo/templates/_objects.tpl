@@ -27,7 +27,7 @@ Null changes nothing, because Helm uses it to unset a value, and does not always
 {{- range $field, $new := index . 1 }}
 {{- $old := get $object $field }}
 {{- $path := printf "%s.%s" (last $) $field }}
-{{- if hasPrefix "$" $field }}{{ fail (printf "%s: the only directive is `$patch: delete`, for a field or a list item" $path) }}
+{{- if hasPrefix "$" $field }}{{ fail (printf "%s: the only supported directive is `$patch: delete`, on a field or a list item" $path) }}
 {{- else if kindIs "invalid" $new }}
 {{- else if include "rondo.isDeletion" $new }}{{ $_ := unset $object $field }}
 {{- else if kindIs "map" $new }}

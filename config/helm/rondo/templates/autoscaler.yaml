@@ -4,10 +4,10 @@
 {{- $scaling := .Values.autoscaling }}
 {{- $fewest := include "rondo.fewest" . | int }}
 {{- $most := $scaling.maxReplicas | default 9 | int }}
-{{- if lt $most $fewest }}{{ fail (printf "autoscaling.maxReplicas: at least %d, for minReplicas and the owners of a key" $fewest) }}{{ end }}
+{{- if lt $most $fewest }}{{ fail (printf "autoscaling.maxReplicas: must be at least %d, to cover minReplicas and the replication factor" $fewest) }}{{ end }}
 {{- $cpu := $scaling.targetCPUUtilizationPercentage | default ($scaling.targetRequestsPerSecond | empty | ternary 60 0) }}
 {{- if and $cpu (not (or ((.Values.resources).requests).cpu ((.Values.resources).limits).cpu)) }}
-{{- fail "autoscaling: a target for the CPU needs resources.requests.cpu" }}
+{{- fail "autoscaling: a CPU target requires resources.requests.cpu" }}
 {{- end }}
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler

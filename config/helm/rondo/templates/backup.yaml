@@ -2,7 +2,7 @@
 {{- define "rondo.backup.yaml" }}
 {{- $name := include "rondo.name" . }}
 {{- $account := .Values.backup.serviceAccount | default dict }}
-{{- if and $account.annotations (not $account.create) }}{{ fail "backup.serviceAccount.annotations: they need create=true" }}{{ end }}
+{{- if and $account.annotations (not $account.create) }}{{ fail "backup.serviceAccount.annotations: requires backup.serviceAccount.create=true" }}{{ end }}
 {{- if $account.create }}
 apiVersion: v1
 kind: ServiceAccount
@@ -46,7 +46,7 @@ spec:
 {{- if $wanted.identitySecret }}{{ $args = concat $args (list "--identity" "/etc/rondo-identity/identity") }}{{ end }}
 {{- $restore := dict "root" . "args" $args "identity" $wanted.identitySecret "token" (dict "name" (include "rondo.secret" .) "key" "admin-token") }}
 {{- if $wanted.takeOver }}
-{{- if has "--dry-run" $args }}{{ fail "restore.takeOver: after --dry-run it would back up a cluster that lacks the data" }}{{ end }}
+{{- if has "--dry-run" $args }}{{ fail "restore.takeOver: cannot be used with --dry-run, because it would back up a cluster without the restored data" }}{{ end }}
 {{- $_ := set $restore "then" (concat (list "backup" $place "--take-over") $options) }}
 {{- end }}
 # A template for `kubectl create job --from`. A Job in the release would run again after a rollback.

@@ -2,7 +2,7 @@
 {{- define "rondo.ingress.yaml" }}
 {{- if (.Values.ingress).enabled }}
 {{- $ingress := .Values.ingress }}
-{{- if not $ingress.hosts }}{{ fail "ingress.hosts: name at least one" }}{{ end }}
+{{- if not $ingress.hosts }}{{ fail "ingress.hosts: at least one host is required" }}{{ end }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
