@@ -1,6 +1,7 @@
 """Buckets, keys, values and siblings."""
 
 import base64
+import re
 from datetime import datetime
 
 from playwright.sync_api import expect
@@ -51,7 +52,10 @@ def browsing(tab, cluster):
     owners = [owner["name"] for owner in cluster.get("/v1/ring?bucket=fruit&key=apple-10")["owners"]]
     expect(tab.page.locator(".replica .name-tag")).to_have_text(owners)
     [clock] = cluster.send("GET", "/v1/local/fruit/apple-10", node=owners[2]).json()["clock"]
-    expect(tab.page.locator(".replica").last).to_contain_text(f"Clock{clock['actor'][:6]}:{clock['counter']}")
+    labels = cluster.get("/v1/replicas/fruit/apple-10")["lineage"]["labels"]
+    [label] = [each["label"] for each in labels if each["dot"] == clock]
+    assert re.fullmatch(r"n\d@\d\d:\d\d:\d\d\.\d{6}", label), label
+    expect(tab.page.locator(".replica").last).to_contain_text(f"Vector clock{label}")
     tab.page.get_by_role("link", name="Show on the ring").click()
     expect(tab.field("Key")).to_have_value("apple-10")
 
@@ -145,6 +149,8 @@ def hostile_pages(tab, cluster):
 
 def siblings(tab, cluster):
     tab.visit("data?bucket=fruit&key=plum")
+    one, other = cluster.get("/v1/replicas/fruit/plum")["lineage"]["concurrent"]
+    tab.shows(f"{one} and {other} are concurrent")
     tab.page.locator(".sibling", has_text="three").get_by_role("button", name="Keep this one").click()
     expect(tab.page.locator(".value-view")).to_have_text(["three"])
     assert cluster.send("GET", "/v1/kv/fruit/plum").body == b"three"

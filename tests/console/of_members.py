@@ -145,6 +145,6 @@ def lost_quorum(tab, cluster):
     with tab.refused(503, 504):
         tab.visit("data?bucket=fruit&key=apple-07")
         tab.shows("The value cannot be read")
-    tab.shows("Only one owner answers")
+    tab.shows("Only one replica responded")
     expect(tab.page.locator(".replica", has_text="n1")).to_contain_text('"ripe": 7')
     tab.check_access("a key without a quorum")

@@ -41,7 +41,7 @@ def tokens(tab, cluster):
     tab.visit("admin?part=backups")
     expect(tab.page.get_by_role("button", name="Back up now")).to_be_disabled()
     tab.visit("data?bucket=fruit&key=exact")
-    tab.shows("The 3 owners that answer agree")
+    tab.shows("The 3 replicas that responded agree")
 
     with tab.refused(401, 403):
         tab.click("Sign out")
