@@ -15,31 +15,31 @@ operations:
     summary: Progress of anti-entropy and scrub on this node
     responses:
       200:
-        description: What was done since the node started, and the sync status with each node that shares keys with it.
+        description: Totals since the node started, and its sync status with each peer that shares keys with it.
         json: $Repair
   beginRepair:
     tags: [Cluster]
     summary: Compares this node's data with all its peers now
-    description: Nodes also compare their data on their own every few seconds, so this request is never necessary.
+    description: Nodes also compare their data automatically every few seconds, so this request is never necessary.
     requestBody: {required: false, json: $RepairWanted}
-    responses: {202: {description: The names of the nodes that this one is compared with., json: $RepairBegun}}
+    responses: {202: {description: The names of the peers being compared., json: $RepairBegun}}
     errors: [MediaType, TimedOut]
   getLastBackup:
     tags: [Backups]
     summary: The last complete backup
-    responses: {200: {description: The last complete backup that any member knows of., json: $LastBackup}}
+    responses: {200: {description: The last complete backup known to any member., json: $LastBackup}}
   noteBackup:
     tags: [Backups]
-    summary: Notes a complete backup on all members
-    description: '`rondo backup` sends this request. A backup that began before the last one is not noted.'
+    summary: Records a complete backup on all members
+    description: '`rondo backup` sends this request. A backup that began before the last one is ignored.'
     parameters: [$RondoBy]
     requestBody: {required: true, json: $FinishedBackup}
     responses: {200: {description: The last complete backup., json: $LastBackup}}
     errors: [MediaType, TimedOut]
   reportBackupFinding:
     tags: [Backups]
-    summary: Lets the status show what `rondo backup` or `rondo restore` has found
-    description: The node keeps the finding until the next backup is noted, or until it restarts.
+    summary: Reports a finding of `rondo backup` or `rondo restore` in the status
+    description: The node keeps the finding until the next backup is recorded, or until it restarts.
     parameters: [$RondoBy]
     requestBody: {required: true, json: $BackupFinding}
     responses: {200: {description: The finding., json: $BackupFinding}}
@@ -47,37 +47,37 @@ operations:
   askForSnapshot:
     tags: [Backups]
     summary: Takes, renews or releases a snapshot of the linearizable buckets, for `rondo backup`
-    description: Body and response have a binary format that may change with each release.
+    description: Request and response use a binary format that may change between releases.
     requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
     responses:
       200:
-        description: The snapshot, or the reason why there is none.
+        description: The snapshot, or why there is none.
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
     errors: [MediaType, TimedOut]
   surveyPartitions:
     tags: [Backups]
-    summary: Lets owners catch up in a range of partitions, for `rondo backup`
-    description: Body and response have a binary format that may change with each release.
+    summary: Syncs the replicas of a range of partitions, for `rondo backup`
+    description: Request and response use a binary format that may change between releases.
     requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
     responses:
       200:
-        description: An owner of each partition, and the digest of its rows.
+        description: A replica of each partition, and the digest of its rows.
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
     errors: [MediaType, TimedOut]
   askForTransactionMarks:
     tags: [Backups]
-    summary: Tells whether a transaction has run, for `rondo backup`
-    description: Body and response have a binary format that may change with each release.
+    summary: Reports whether a transaction has run, for `rondo backup`
+    description: Request and response use a binary format that may change between releases.
     requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
     responses:
       200:
-        description: A mark of each member, which changes with each transaction that it stores.
+        description: A marker per member that changes whenever it stores a transaction.
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
     errors: [MediaType, TimedOut]
   copyPartition:
     tags: [Backups]
     summary: The next rows of a partition, for `rondo backup`
-    description: Body and response have a binary format that may change with each release.
+    description: Request and response use a binary format that may change between releases.
     requestBody: {required: true, content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}}
     responses:
       200:
@@ -86,41 +86,41 @@ operations:
     errors: [MediaType, UnavailableRead, TimedOut]
   getTransfers:
     tags: [Members]
-    summary: Partitions that move between members
-    responses: {200: {description: What every member copies and removes at the moment., json: $Transfers}}
+    summary: Partitions moving between members
+    responses: {200: {description: What each member is copying and removing., json: $Transfers}}
   getEvents:
     tags: [Members]
-    summary: History of the members
+    summary: Cluster events
     parameters:
       - name: limit
         in: query
         description: 'Maximum number of events. Default: 100.'
         schema: {type: integer, minimum: 1, maximum: 1000}
-      - {name: before, in: query, description: The `next` of the page before., schema: {type: integer, minimum: 0}}
+      - {name: before, in: query, description: The `next` of the previous page., schema: {type: integer, minimum: 0}}
     responses: {200: {description: 'A page of events, newest first. Every node keeps the last 10,000.', json: $Events}}
   readLog:
     tags: [Node]
     summary: The last lines of this node's log
-    responses: {200: {description: 'The level, and up to 1,000 lines, the oldest first.', json: $Log}}
+    responses: {200: {description: 'The level, and up to 1,000 lines, oldest first.', json: $Log}}
     errors: [NotReady]
     head: {operationId: headLog}
   setLogLevel:
     tags: [Node]
-    summary: Lets this node log more or less until it restarts
+    summary: Changes this node's log level until it restarts
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $LogLevel}
     responses:
-      200: {description: 'The level that is in force now. With `plan`, the level is only checked.', json: $LogLevel}
+      200: {description: 'The current level. With `plan`, the level is only checked.', json: $LogLevel}
     errors: [MediaType, NotReady]
   leave:
     tags: [Members]
-    summary: Lets a member hand over its data and leave
+    summary: Makes a member hand over its data and leave
     description: >-
-      Without `node`, it is the node that receives the request. Its process ends with 0 once others have its data.
+      `node` defaults to the node that receives the request. It exits with status 0 after the handover.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: false, json: $LeaveWanted}
     responses: &changed
-      200: {description: 'With `plan`: what would move, together with what moves already.', json: $PlannedChange}
+      200: {description: 'With `plan`: what would move, including moves in progress.', json: $PlannedChange}
       202:
         description: The change was accepted, and begins within 10 s.
         headers: {Location: $Progress}
@@ -128,15 +128,15 @@ operations:
     errors: &refused [NoSuchMember, ChangeRefused, MediaType]
   stay:
     tags: [Members]
-    summary: Lets a member that is leaving stay
-    description: It gets its share back.
+    summary: Cancels a member's departure
+    description: The member gets its partitions back.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $StayWanted}
     responses: *changed
     errors: *refused
   remove:
     tags: [Members]
-    summary: Gives up a member that is down, with its data
+    summary: Removes a member that is down, abandoning its data
     description: The other members copy its partitions from each other.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $RemoveWanted}
@@ -144,24 +144,24 @@ operations:
     errors: *refused
   replace:
     tags: [Members]
-    summary: Gives up a member that is down, because another one has joined for it
-    description: The new member must have joined. A node with an empty data directory joins by itself.
+    summary: Replaces a member that is down with a new member
+    description: The new member must have joined. A node with an empty data directory joins automatically.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $ReplaceWanted}
     responses: *changed
     errors: *refused
   planJoin:
     tags: [Members]
-    summary: Says what a new node would move
-    description: Needs `plan=true`. A node with an empty data directory joins by itself.
+    summary: Shows what would move if a node joined
+    description: Needs `plan=true`. A node with an empty data directory joins automatically.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $JoinPlanned}
-    responses: {200: {description: 'What would move, together with what moves already.', json: $PlannedChange}}
+    responses: {200: {description: 'What would move, including moves in progress.', json: $PlannedChange}}
     errors: *refused
   setWeight:
     tags: [Members]
     summary: Changes a member's share of the data
-    description: The share is in proportion to the weight.
+    description: The share is proportional to the weight.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $WeightWanted}
     responses: *changed
@@ -169,27 +169,27 @@ operations:
   setZone:
     tags: [Members]
     summary: Moves a member to another zone
-    description: The owners of a key are in different zones if possible.
+    description: A key's replicas are placed in different zones if possible.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $ZoneWanted}
     responses: *changed
     errors: *refused
   setRegions:
     tags: [Members]
-    summary: Gives the regions their places among the owners of every key
+    summary: Assigns replica slots to regions
     description: >-
-      A bucket has the first N places. Members that have no region yet get the only one that is named, or that with
-      the name of their zone.
+      A bucket uses the first N slots. If only one region is named, members without a region join it. Otherwise they
+      join the region named after their zone.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $RegionsWanted}
     responses: *changed
     errors: *refused
   recover:
     tags: [Members]
-    summary: Continues without members that are lost for good
+    summary: Continues without members that are permanently lost
     description: >-
-      Meant for a cluster that has lost most of its voters, or most owners of a partition; otherwise, remove or replace
-      the dead member. Writes that only the lost members acknowledged are gone. All other members must agree.
+      Use this after losing a majority of the voters or of a partition's replicas; otherwise, remove or replace the
+      dead member. Writes that only the lost members acknowledged are gone. All other members must agree.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $RecoverWanted}
     responses:
@@ -203,28 +203,28 @@ operations:
     errors: [NoSuchMember, ChangeRefused, MediaType, NotStored, TimedOut]
   acceptLoss:
     tags: [Members]
-    summary: Lets a linearizable bucket go on without the keys that a recovery has given up
+    summary: Reopens a linearizable bucket that lost keys in a recovery
     description: >-
-      Until then, the bucket refuses requests with `bucket-lost`. Afterwards its counters can go back, and its lost
-      locks are free.
+      Until then, the bucket rejects requests with `bucket-lost`. Afterwards, its counters may go backwards, and lost
+      locks are released.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $AcceptLossWanted}
     responses:
-      200: {description: 'The bucket takes requests. With `plan`, nothing has changed.', json: $AcceptedLoss}
+      200: {description: 'The bucket accepts requests. With `plan`, nothing has changed.', json: $AcceptedLoss}
     errors: [MediaType, NotStored, TimedOut]
   getHints:
     tags: [Cluster]
     summary: Hints that this node keeps for other nodes
     responses:
       200:
-        description: Number and size of the hints, in total and for each node that they are kept for.
+        description: Number and size of the hints, in total and per target node.
         json: $Hints
   getPartitions:
     tags: [Cluster]
-    summary: The owners of every partition
+    summary: The replicas of every partition
     responses:
       200:
-        description: The owners by their place in `members`, and the later owners of partitions that move.
+        description: The replicas, as indexes into `members`, and the future replicas of moving partitions.
         json: $Ring
   getConsole:
     tags: [Node]
@@ -233,7 +233,7 @@ operations:
     errors: [Busy]
   getConsoleFile:
     tags: [Node]
-    summary: A file of the console
+    summary: A console file
     responses:
       200:
         description: A script or a style sheet.
@@ -244,13 +244,13 @@ operations:
     errors: [NoSuchFile, Busy]
   getRing:
     tags: [Cluster]
-    summary: Partition and owners of a key
+    summary: A key's partition and replicas
     parameters:
       - {name: bucket, in: query, required: true, description: The bucket., schema: $BucketName, example: fruit}
       - {name: key, in: query, required: true, description: The key., schema: $Key, example: apple}
     responses:
       200:
-        description: The token and the partition of the key, its owners in order, and its fallbacks.
+        description: The key's token, partition, replicas (in order) and fallbacks.
         json: $Place
   getStaleness:
     tags: [Cluster]
@@ -262,12 +262,12 @@ operations:
         json: $Staleness
   getLocal:
     tags: [Cluster]
-    summary: What this node's disk holds of a key
-    description: Does not ask other nodes and repairs nothing.
+    summary: A key as stored on this node
+    description: Does not contact other nodes or repair anything.
     responses: {200: {description: 'All versions on the disk, including tombstones.', json: $Local}}
   getNodes:
     tags: [Cluster]
-    summary: What all members do at the moment
+    summary: Current activity of all members
     parameters:
       - name: history
         in: query
@@ -279,19 +279,19 @@ operations:
         schema: {enum: ['true', 'false']}
     responses:
       200:
-        description: Rates and latencies of the last five seconds, of the members that answer within a second.
+        description: Rates and latencies over the last five seconds, from the members that respond within a second.
         json: $Nodes
   getReplicas:
     tags: [Cluster]
-    summary: What the disk of each member holds of a key
+    summary: A key as stored on each member
     responses:
       200:
-        description: The owners in their order, then other members that hold something. Nothing is repaired.
+        description: The replicas in order, other members that store the key, and its lineage. Nothing is repaired.
         json: $Replicas
   drain:
     tags: [Members]
-    summary: Lets a member send its clients elsewhere
-    description: Its `/readyz` is 503 until it restarts, or until `undo`. It keeps its data and goes on serving.
+    summary: Moves clients off a member
+    description: Its `/readyz` is 503 until it restarts, or until `undo`. It keeps its data and still serves requests.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $DrainWanted}
     responses:
@@ -302,20 +302,20 @@ operations:
     tags: [Members]
     summary: Holds or finishes an upgrade
     description: >-
-      `hold` keeps the way back to the previous release open. `finish` raises the cluster version, which closes it.
+      `hold` keeps rollback to the previous release possible. `finish` raises the cluster version, which prevents it.
       After a 503 the command may still take effect.
     parameters: [$Plan, $RondoBy]
     requestBody: {required: true, json: $UpgradeWanted}
-    responses: {200: {description: 'The upgrade after the command. With `plan`: as it is.', json: $Upgrade}}
+    responses: {200: {description: 'The upgrade after the command. With `plan`: its current state.', json: $Upgrade}}
     errors: [ChangeRefused, MediaType]
   getBackups:
     tags: [Backups]
     summary: The backups in this node's `backup_target`
-    responses: {200: {description: 'The last 100 backups, the newest one first.', json: $BackupList}}
+    responses: {200: {description: 'The last 100 backups, newest first.', json: $BackupList}}
   beginBackup:
     tags: [Backups]
-    summary: Begins a backup to the `backup_target` of this node
-    description: An incomplete backup is continued. `/v1/nodes` has the progress.
+    summary: Starts a backup to this node's `backup_target`
+    description: An incomplete backup is resumed. `/v1/nodes` shows the progress.
     parameters: [$RondoBy]
     requestBody:
       required: true
@@ -328,13 +328,13 @@ operations:
     errors: [BackupRefused, MediaType]
   getBackupDefinitions:
     tags: [Backups]
-    summary: What a backup has beside the rows
+    summary: The definitions that a backup includes
     responses: {200: {description: Bucket properties and access tokens., json: $BackupDefinitions}}
   getLivez:
     tags: [Node]
-    summary: 'Liveness probe: whether the process answers'
+    summary: 'Liveness probe: whether the process responds'
     responses:
-      200: {description: The process answers., content: {text/plain; charset=utf-8: {schema: {type: string}}}}
+      200: {description: The process responds., content: {text/plain; charset=utf-8: {schema: {type: string}}}}
   getReadyz:
     tags: [Node]
     summary: 'Readiness probe: whether the node accepts all requests'

@@ -11,8 +11,7 @@ operations:
       - name: prefix
         in: query
         description: >-
-          Lists only keys that begin with this text, which has at most 1,024 bytes. With `index`, the field after those with
-          `eq` must begin with it.
+          Lists only keys with this prefix (up to 1,024 bytes). With `index`, applies to the first field without `eq`.
         schema: {type: string, minLength: 1, maxLength: 1024}
       - name: limit
         in: query
@@ -20,11 +19,11 @@ operations:
         schema: {type: integer, minimum: 1, maximum: 10000}
       - name: cursor
         in: query
-        description: The `next` of an earlier page of the same bucket, prefix, delimiter, query and order.
+        description: The `next` of an earlier page with the same bucket, prefix, delimiter, query and order.
         schema: {type: string, pattern: '^[A-Za-z0-9_-]+$', maxLength: 3480}
       - name: after
         in: query
-        description: Lists only keys after this one, which begins with the prefix. Not together with `cursor`.
+        description: Lists only keys after this one, which must have the prefix. Cannot be used with `cursor`.
         schema: {type: string, minLength: 1, maxLength: 1024}
       - name: end
         in: query
@@ -36,11 +35,11 @@ operations:
         schema: {type: string, minLength: 1, maxLength: 1024}
       - name: index
         in: query
-        description: Finds keys in this index of the bucket, in the order of its fields. Not with `after`, `end` or `delimiter`.
+        description: Queries this index, sorted by its fields. Cannot be used with `after`, `end` or `delimiter`.
         schema: {type: string, minLength: 1, maxLength: 255}
       - name: group
         in: query
-        description: The group whose keys are found. Exactly the indexes whose fields begin with `group` need it.
+        description: The group to search. Required if the index's first field is `group`, and rejected otherwise.
         schema: {type: string, maxLength: 1024, pattern: '^[^/]*$'}
       - name: eq
         in: query
@@ -48,23 +47,23 @@ operations:
         schema: {type: array, maxItems: 3, items: {type: string}}
       - name: gt
         in: query
-        description: The field after those with `eq` is above this value.
+        description: The first field without `eq` is greater than this value.
         schema: {type: string, minLength: 1}
       - name: gte
         in: query
-        description: The field after those with `eq` is at least this value.
+        description: The first field without `eq` is at least this value.
         schema: {type: string, minLength: 1}
       - name: lt
         in: query
-        description: The field after those with `eq` is below this value.
+        description: The first field without `eq` is less than this value.
         schema: {type: string, minLength: 1}
       - name: lte
         in: query
-        description: The field after those with `eq` is at most this value.
+        description: The first field without `eq` is at most this value.
         schema: {type: string, minLength: 1}
       - name: typed
         in: query
-        description: The values of `eq` and of the range are JSON. Otherwise `42` stands for the number and the text.
+        description: The values of `eq` and of the range are JSON. Otherwise `42` matches a number or a string.
         schema: {enum: ['true', 'false']}
       - name: skipped
         in: query
@@ -85,16 +84,16 @@ operations:
       - name: values
         in: query
         description: >-
-          A stream in which each line has the values of a key, its ETag and its context. `POST /v1/batch` takes it back. With
-          `Accept: application/x-ndjson` it is a dump: the values are exact, and the lines have no ETag and no context.
+          Streams each key's values, ETag and context, in the format that `POST /v1/batch` accepts. With
+          `Accept: application/x-ndjson`, it is a dump, with exact values but no ETags or contexts.
         schema: {enum: ['true', 'false']}
       - name: count
         in: query
-        description: Returns the number of hits as `count`, and no items. Not with `values` or `watch`.
+        description: Returns the number of hits as `count`, without items. Cannot be used with `values` or `watch`.
         schema: {enum: ['true', 'false']}
       - name: Prefer
         in: header
-        description: 'For a dump. `versions` adds ETags and contexts. With `readable`, JSON is never a text.'
+        description: 'For a dump. `versions` adds ETags and contexts. With `readable`, JSON is never sent as `text`.'
         schema: {type: string}
       - $R
       - $Quorum
@@ -110,7 +109,7 @@ operations:
           Rondo-Acks: $AcksOfGroup
           Rondo-Watch-Id: {description: With `watch=true`; the id from which a watch can continue., schema: {type: string}}
           Rondo-Skipped:
-            description: With `index`; how many keys exceed a limit of it, counted up to 100. Absent if none does.
+            description: With `index`; how many keys exceed its limits (up to 100). Absent if none do.
             schema: {type: integer, minimum: 1}
         content: {application/json: {schema: $Listing}, application/x-ndjson: {schema: $ListingStream}}
     errors: [UnavailableListing, TimedOut]
@@ -122,17 +121,17 @@ operations:
     summary: Deletes all keys of a bucket, or those with a prefix
     description: >-
       Deletes what a listing would show. The response is a stream: about once a second and after every 1,000 keys, a
-      line has the number of deleted keys. The bucket's properties stay.
+      line reports the number of deleted keys. The bucket's properties are kept.
     parameters:
       - name: prefix
         in: query
         allowEmptyValue: true
-        description: Deletes the keys that begin with this text. An empty one matches all, but a strict bucket refuses it.
+        description: Deletes the keys with this prefix. An empty prefix matches all keys, but strict buckets reject it.
         schema: {type: string, maxLength: 1024}
         example: old/
       - name: after
         in: query
-        description: Deletes only keys after this one, which begins with the prefix.
+        description: Deletes only keys after this one, which must have the prefix.
         schema: {type: string, minLength: 1, maxLength: 1024}
       - name: end
         in: query
@@ -152,13 +151,13 @@ operations:
         schema: {type: boolean}
     responses:
       200:
-        description: The number of deleted keys, while they are deleted.
+        description: A running count of deleted keys.
         headers: {Rondo-Quorum: $Quorum, Rondo-Acks: $AcksOfGroup}
         content: {application/x-ndjson: {schema: $DeleteStream}}
     errors: [UnavailableRead, TimedOut]
   watchBucket:
     tags: [Watching]
-    summary: Every write of a bucket, as server-sent events
+    summary: Every write to a bucket, as server-sent events
     parameters:
       - name: prefix
         in: query
@@ -170,29 +169,28 @@ operations:
         schema: {type: string, pattern: '^[0-9]{1,19}(-[0-9]{1,20}-[0-9]{1,5}-[0-9]{1,5}-[0-9]{1,20})?$'}
       - name: values
         in: query
-        description: Events have the values of their keys.
+        description: Includes values in events.
         schema: {enum: ['true', 'false']}
       - name: expiry
         in: query
-        description: Adds an event `expire` when a value expires. A bucket with `keep_changes` always has these.
+        description: Adds an `expire` event when a value expires. A bucket with `keep_changes` always has these.
         schema: {enum: ['true', 'false']}
       - name: once
         in: query
-        description: Ends the response with an event `end` once it has caught up.
+        description: Ends the response with an `end` event once it has caught up.
         schema: {enum: ['true', 'false']}
       - name: Prefer
         in: header
-        description: 'JSON that contains a newline is returned as `value` and `base64`. With `readable` it is only a `value`, with `exact` a `text`.'
+        description: 'JSON that contains a newline is returned as `value` and `base64`. `readable` returns only `value`; `exact` returns `text`.'
         schema: {type: string}
       - name: Last-Event-ID
         in: header
-        description: The id of the last event that the client has handled, or its field `resume`.
+        description: The id of the last event that the client has handled, or its `resume` field.
         schema: {type: string, pattern: '^[0-9]{1,19}(-[0-9]{1,20}-[0-9]{1,5}-[0-9]{1,5}-[0-9]{1,20})?$'}
     responses:
       200:
         description: >-
-          Events of the kinds `put`, `delete`, `conflict`, `expire` and `gap`, until the client disconnects, or until an
-          event `end`.
+          `put`, `delete`, `conflict`, `expire` and `gap` events, until `end` or until the client disconnects.
         content: {text/event-stream: {schema: {type: string}}}
     errors: [UnavailableWatch]
     head: {operationId: headWatch}
