@@ -28,10 +28,10 @@ fn a_slow_request_is_logged_with_the_node_that_was_late() {
     late.header("X-Request-Id", "night-7").body("green").send().expect(504);
     cluster[2].resume();
     let line = slow_line(&cluster[0], "night-7");
-    for part in ["put", "504", "asked n3", "n2 answered", "queued for own disk", ", own disk"] {
+    for part in ["put", "504", "asked n3", "n2 responded", "queued for local disk", ", local disk"] {
         assert!(line.contains(part), "{part}: {line}");
     }
-    assert!(!line.contains("pear") && !line.contains("n3 answered"), "{line}");
+    assert!(!line.contains("pear") && !line.contains("n3 responded"), "{line}");
     let quick: Vec<_> = cluster[1].log_text().lines().filter(|line| line.contains("slow")).map(String::from).collect();
     assert_eq!(quick, Vec::<String>::new());
 }

@@ -81,13 +81,13 @@ impl Steps {
             let step = match step {
                 Step::Asked(node) if is_repeated => format!("asked {} again", name(*node)),
                 Step::Asked(node) => format!("asked {}", name(*node)),
-                Step::Answered(node) => format!("{} answered", name(*node)),
-                Step::Failed(node) => format!("{} did not answer", name(*node)),
-                Step::Queued => "queued for own disk".into(),
-                Step::Disk => "own disk".into(),
+                Step::Answered(node) => format!("{} responded", name(*node)),
+                Step::Failed(node) => format!("{} did not respond", name(*node)),
+                Step::Queued => "queued for local disk".into(),
+                Step::Disk => "local disk".into(),
                 Step::Decided => "decided".into(),
                 Step::Election => "election".into(),
-                Step::Retried => "waited no longer".into(),
+                Step::Retried => "stopped waiting".into(),
             };
             let separator = if text.is_empty() { "" } else { ", " };
             let written = write!(text, "{separator}{step} {:.1} ms", after.as_secs_f64() * 1e3);
@@ -145,7 +145,7 @@ mod tests {
         steps.note(ms(400), &Event::Wake);
         steps.note(ms(900), &Event::Reply { from: NodeId(2), result: Err(ReplicaError::TimedOut) });
         steps.ask(ms(901), NodeId(2));
-        let text = "asked n2 1.0 ms, own disk 3.0 ms, waited no longer 400.0 ms, n2 did not answer 900.0 ms, \
+        let text = "asked n2 1.0 ms, local disk 3.0 ms, stopped waiting 400.0 ms, n2 did not respond 900.0 ms, \
                     asked n2 again 901.0 ms";
         assert_eq!(&*steps.describe(&topology), text);
         (0..1_000).for_each(|_| steps.note(ms(1), &Event::Wake));
