@@ -42,7 +42,7 @@ impl Default for AntiEntropyOptions {
 
 /// A setting is out of range.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{setting} = {value}: {min} to {max} is allowed")]
+#[error("{setting} = {value}: must be from {min} to {max}")]
 pub struct OptionError {
     /// The name of the setting.
     pub setting: &'static str,
@@ -91,6 +91,6 @@ mod tests {
     fn the_defaults_are_valid_and_a_bad_setting_is_named() {
         AntiEntropyOptions::default().validate().unwrap();
         let bad = AntiEntropyOptions { interval_ms: 0, ..AntiEntropyOptions::default() };
-        assert_eq!(bad.validate().unwrap_err().to_string(), "interval_ms = 0: 100 to 3600000 is allowed");
+        assert_eq!(bad.validate().unwrap_err().to_string(), "interval_ms = 0: must be from 100 to 3600000");
     }
 }

@@ -253,7 +253,7 @@ mod tests {
 
         std::fs::write(&path, "short").unwrap();
         let bad = ClusterSecret::make(&path, &[0xcd; 32]).unwrap_err().to_string();
-        assert!(bad.contains("has 5 bytes"), "{bad}");
+        assert!(bad.contains("is 5 bytes long"), "{bad}");
         // A file cannot be a folder.
         let nowhere = path.join("secret");
         let refused = ClusterSecret::make(&nowhere, &[0; 32]).unwrap_err().to_string();
@@ -312,7 +312,7 @@ mod tests {
     fn a_bad_secret_file_is_refused_by_name() {
         let read = |text: &[u8], mode| ClusterSecret::read(file(text, mode).path()).unwrap_err().to_string();
         assert!(read(b"   0123456789abcde   ", 0o600).contains("is 15 bytes long; the minimum is 16"));
-        assert!(read(b"", 0o600).contains("has 0 bytes"));
+        assert!(read(b"", 0o600).contains("is 0 bytes long"));
         assert!(read(b"0123456789abcdef\nnext 0123", 0o600).contains("has 4 bytes"));
         assert!(read(b"0123456789abcdef", 0o660).contains("mode 0660"));
         assert!(read(b"0123456789abcdef", 0o604).contains("chmod 600"));

@@ -77,7 +77,7 @@ mod tests {
     fn the_defaults_are_valid_and_a_bad_setting_is_named() {
         CoordinatorOptions::default().validate().unwrap();
         let bad = CoordinatorOptions { hedge_after_ms: 0, ..CoordinatorOptions::default() };
-        assert_eq!(bad.validate().unwrap_err().to_string(), "hedge_after_ms = 0: 1 to 5000 is allowed");
+        assert_eq!(bad.validate().unwrap_err().to_string(), "hedge_after_ms = 0: must be from 1 to 5000");
     }
 
     #[test]

@@ -182,10 +182,16 @@ impl Bootstrap {
                     cluster, set --seeds to a member's peer address. To try a local cluster, run `rondo dev`"
                 .into();
         }
+        let seeds = self.seeds.join(", ");
+        if self.seed_nodes.is_empty() {
+            return format!(
+                "a cluster to join, but no seed responds ({seeds}). Seeds must be peer addresses of running nodes"
+            );
+        }
         format!(
-            "a cluster to join: none was found at the seeds ({}). To bootstrap a new cluster, start its first K nodes with \
-             --bootstrap-expect K",
-            self.seeds.join(", ")
+            "a cluster to join, but the seeds that respond ({}) do not belong to one. To bootstrap a new cluster, start its \
+             first K nodes with --bootstrap-expect K",
+            self.seed_nodes.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
         )
     }
 

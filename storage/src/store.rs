@@ -86,6 +86,7 @@ pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
 pub use rows::in_flight::EarlierWrites;
 pub use rows::observer::WriteObserver;
+pub use rows::session::instances_from;
 pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
 

@@ -61,5 +61,5 @@ def failure_with_tls(tab, cluster):
     with tab.refused(401):
         tab.page.goto(cluster.url())
         sign_in(tab, ADMIN_TOKEN)
-        tab.shows("Everything is all right.")
+        tab.shows("The cluster is healthy.")
     kill_and_watch(tab, cluster, "n3")

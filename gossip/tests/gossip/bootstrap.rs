@@ -200,11 +200,17 @@ fn a_founder_says_how_many_nodes_are_missing() {
 
 #[test]
 fn a_node_without_a_cluster_says_how_to_get_one() {
-    let waiting_for = |seeds| Bootstrap::new(info(0), None, seeds, FoundingState::Free).waiting_for();
-    let alone = waiting_for(Vec::new());
+    let node = |seeds| Bootstrap::new(info(0), None, seeds, FoundingState::Free);
+    let alone = node(Vec::new()).waiting_for();
     assert!(["--bootstrap-expect 1", "--seeds", "rondo dev"].iter().all(|remedy| alone.contains(remedy)), "{alone}");
-    let seeded = waiting_for(vec!["a:1".into(), "b:2".into()]);
-    assert!(seeded.contains("(a:1, b:2)") && seeded.contains("--bootstrap-expect K"), "{seeded}");
+
+    // A mistyped seed must not lead to a second cluster.
+    let mut seeded = node(vec!["a:1".into(), "b:2".into()]);
+    let unanswered = seeded.waiting_for();
+    assert!(unanswered.contains("no seed responds (a:1, b:2)") && !unanswered.contains("bootstrap"), "{unanswered}");
+    seeded.on_answer_at("b:2", info(1).id);
+    let answered = seeded.waiting_for();
+    assert!(answered.contains("(b:2)") && answered.contains("--bootstrap-expect K"), "{answered}");
 }
 
 #[test]

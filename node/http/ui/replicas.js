@@ -39,10 +39,12 @@ function verdict(replicas) {
 
 /** Says which version descends from which. A node of an earlier release sends no lineage. */
 function relations({ descent = [], concurrent = [] } = {}) {
-  const sentences = descent.map(({ versions, ancestors }) => {
-    const verb = versions.length === 1 ? "descends" : "together descend";
-    return `${versions.join(" and ")} ${verb} from ${ancestors.join(" and ")}.`;
-  });
+  const sentences = descent.flatMap(({ versions, ancestors }) =>
+    // Siblings share one vector clock, which does not tell which of them has seen an earlier write.
+    versions.length === 1
+      ? `${versions[0]} descends from ${ancestors.join(" and ")}.`
+      : ancestors.map((ancestor) => `At least one of ${versions.join(" and ")} descends from ${ancestor}.`),
+  );
   return concurrent.length ? [...sentences, `${concurrent.join(" and ")} are concurrent.`] : sentences;
 }
 

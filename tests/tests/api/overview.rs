@@ -45,7 +45,7 @@ fn one_node_knows_the_traffic_of_another_one() {
     let top =
         |more: &[&str]| rondo([&["top", "--endpoint", &cluster[2].url("")], more].concat()).run().expect(0).text();
     let screen = top(&[]);
-    for part in ["Everything is all right.", "requests/s", "HOT BUCKET", "\nbusy ", "WRITES/S", "\nn2    up"] {
+    for part in ["The cluster is healthy.", "requests/s", "HOT BUCKET", "\nbusy ", "WRITES/S", "\nn2    up"] {
         assert!(screen.contains(part), "{part}: {screen}");
     }
     let lines = top(&["--count", "2", "--output", "json"]);

@@ -146,7 +146,7 @@ fn a_watch_with_a_state_saves_its_place_only_after_the_work() {
     assert_eq!(shell.run(&watch("")), "");
     shell.run("rondo put kept/a 1 >/dev/null; rondo put kept/b 2 >/dev/null; rondo del kept/b >/dev/null");
     let failure = shell.fails(1, &watch("--exec 'test $RONDO_KEY = a && echo $RONDO_EVENT $RONDO_KEY $(cat) >done'"));
-    assert!(failure.contains(r#"gets the event again: delete of the key "b""#), "{failure}");
+    assert!(failure.contains(r#"will receive the event again: delete of the key "b""#), "{failure}");
     let rest = watch("--exec 'echo $RONDO_EVENT $RONDO_KEY $(cat)' >>done; sort -u done");
     assert_eq!(shell.run(&rest), "delete b\nput a 1\n");
     assert!(shell.fails(2, &watch("--prefix other")).contains(r#"is for "kept/", not for "kept/other""#));

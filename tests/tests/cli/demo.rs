@@ -62,7 +62,9 @@ fn typed(line: &str) -> String {
 #[test]
 fn the_demo_loses_a_node_and_gets_over_it() {
     let (base, shown) = DEMO.clone();
-    for part in ["500 records", "kill -9", "503", "409", "Rondo-Context", "one cart", "500 of 500 equal"] {
+    for part in
+        ["500 records", "kill -9", "503", "409", "Rondo-Context", "The cart has both changes", "500 of 500 equal"]
+    {
         assert!(shown.contains(part), "{part:?} is not in the transcript:\n{shown}");
     }
     // Every process has ended, so its ports are free again.

@@ -130,6 +130,19 @@ fn a_merged_document_descends_from_the_writes_of_both_sides() {
     assert!(!shown.contains("concurrent"), "{shown}");
 }
 
+/// A node takes a new storage instance when it hands over a partition.
+#[test]
+fn a_vector_clock_names_a_node_that_has_given_up_partitions() {
+    let mut cluster = Cluster::start(3);
+    cluster.add(&[]);
+    cluster.still();
+    for key in 0..20 {
+        cluster[0].object("PUT", "b", &key.to_string()).w(3).body("v").send().expect(204);
+        let lineage = &cluster[1].get(&format!("/v1/replicas/b/{key}")).expect(200).json()["lineage"];
+        assert!(lineage["labels"][0]["label"].as_str().unwrap().starts_with('n'), "{lineage}");
+    }
+}
+
 #[test]
 fn a_vector_clock_names_a_node_that_has_crashed_and_is_down() {
     let mut cluster = Cluster::for_faults(3).start();
@@ -142,6 +155,11 @@ fn a_vector_clock_names_a_node_that_has_crashed_and_is_down() {
         node.object("PUT", "fruit", "apple").w(3).header("Rondo-Timeout", "30s").body("red").send().expect(204);
     };
     write(&cluster[2]);
+    // A member notes the instances of the others once a second, and when it is asked.
+    eventually(Duration::from_secs(60), "n2 to know the instance of n3", || {
+        let lineage = cluster[1].get("/v1/replicas/fruit/apple").expect(200).json()["lineage"].to_string();
+        holds(lineage.contains("n3@"), || lineage)
+    });
     // After a crash, a node writes under a new storage instance.
     cluster[2].kill();
     cluster[2].start();

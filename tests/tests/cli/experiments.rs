@@ -51,7 +51,7 @@ fn check(transcript: &str) {
         let mut parts = step.split("\nEXPECT ").map(words);
         let (output, expected) = (parts.next().unwrap(), parts.collect::<Vec<_>>());
         let shows_error = |comment: &String| {
-            ["required replicas", "concurrent versions", "needs 4"].iter().any(|it| comment.contains(it))
+            ["Not enough replicas", "concurrent versions", "needs 4"].iter().any(|it| comment.contains(it))
         };
         assert_eq!(output.ends_with("FAILED"), expected.iter().any(shows_error), "{step}\n\nin\n{transcript}");
         expected.iter().flat_map(|comment| comment.split('…')).fold(output.as_str(), |rest, part| {

@@ -120,7 +120,7 @@ fn killed_on_its_way_back_it_comes_back_all_the_same() {
     load(&cluster, &[0, 1, 2], "first", &mut written);
     lose_directory(&mut cluster[1]);
     let asks = "waiting for admission";
-    for moment in [asks, asks, "the other members' records", "serving cluster", "partitions have started to move"] {
+    for moment in [asks, asks, "the other members to confirm", "serving cluster", "partitions have started to move"] {
         let count_in_log = |node: &Node| node.log_text().matches(moment).count();
         let so_far = count_in_log(&cluster[1]);
         cluster[1].start();

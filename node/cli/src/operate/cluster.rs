@@ -137,9 +137,10 @@ fn verdict(cluster: &Cluster) -> String {
 fn summary(cluster: &Cluster) -> String {
     let Partitions { total, all_owners, quorum, below_quorum } = cluster.partitions;
     let without = cluster.insecure.join(", ");
-    let open = (!without.is_empty()).then(|| format!("\ninsecure: other machines reach this node without {without}"));
+    let open =
+        (!without.is_empty()).then(|| format!("\ninsecure: other machines can reach this node without {without}"));
     format!(
-        "cluster {}: {}, epoch {}, decided by {}\n{total}: {all_owners} fully replicated, {quorum} with a quorum, \
+        "cluster {}: {}, epoch {}, voters: {}\n{total}: {all_owners} fully replicated, {quorum} with a quorum, \
          {below_quorum} below quorum{}",
         cluster.cluster_id,
         cluster.health,
@@ -240,7 +241,7 @@ mod tests {
     fn the_summary_says_what_is_missing() {
         let text = summary(&cluster());
         assert!(text.starts_with(
-            "cluster c1: degraded, epoch 1, decided by n1, n2\n256 partitions: 0 fully replicated, 256 with a quorum"
+            "cluster c1: degraded, epoch 1, voters: n1, n2\n256 partitions: 0 fully replicated, 256 with a quorum"
         ));
         assert!(text.ends_with(" below quorum"), "{text}");
         let members = short(&cluster().members);

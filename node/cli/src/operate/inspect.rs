@@ -94,9 +94,13 @@ fn side_by_side(Replicas { replicas, lineage }: &Replicas<Version>) -> String {
 
 /// Says which version descends from which, with a line for each relation.
 fn relations(lineage: &Lineage) -> String {
-    let descent = lineage.descent.iter().map(|Descent { versions, ancestors }| {
-        let verb = if versions.len() == 1 { "descends" } else { "together descend" };
-        format!("{} {verb} from {}\n", versions.join(" and "), ancestors.join(" and "))
+    let descent = lineage.descent.iter().flat_map(|Descent { versions, ancestors }| match &versions[..] {
+        [version] => vec![format!("{version} descends from {}\n", ancestors.join(" and "))],
+        // Siblings share one vector clock, which does not tell which of them has seen an earlier write.
+        siblings => {
+            let siblings = siblings.join(" and ");
+            ancestors.iter().map(|ancestor| format!("at least one of {siblings} descends from {ancestor}\n")).collect()
+        }
     });
     let concurrent = Some(&lineage.concurrent).filter(|versions| !versions.is_empty());
     descent.chain(concurrent.map(|versions| format!("{} are concurrent\n", versions.join(" and ")))).collect()
@@ -117,6 +121,7 @@ fn verdict(replicas: &[Replica]) -> &'static str {
         answered.map(|owner| versions(owner).flat_map(|version| &version.dot).collect()).collect();
     match held.len() {
         0 => "no replica responded",
+        _ if replicas.iter().flat_map(versions).next().is_none() => "no node that responded stores this key",
         _ if held.iter().any(|dots| *dots != held[0]) => {
             "the replicas differ; read repair or anti-entropy will fix that"
         }
@@ -200,7 +205,7 @@ mod tests {
             "version       c        -           -",
             "n1@9          noon",
             "",
-            "n1@7 and n1@9 together descend from n2@5",
+            "at least one of n1@7 and n1@9 descends from n2@5",
             "n1@7 and n1@9 are concurrent",
             "the replicas differ; read repair or anti-entropy will fix that",
         ];
@@ -210,6 +215,11 @@ mod tests {
             (verdict(&replicas[1..]), verdict(&replicas[..1])),
             ("the replicas that responded agree", "all replicas agree")
         );
+    }
+
+    #[test]
+    fn replicas_do_not_agree_on_a_key_that_none_of_them_stores() {
+        assert_eq!(verdict(&[holding("n1", &[]), holding("n2", &[])]), "no node that responded stores this key");
     }
 
     #[test]

@@ -29,8 +29,8 @@ pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
 fn shown(repair: &Repair) -> String {
     let never = || "never".to_string();
     let summary = format!(
-        "{}, last in sync with all nodes: {}\n{}, {} repaired here, {} sent, {} received\n\
-         disk: {} checked, {} left, last complete check: {}",
+        "{}, last in sync with all nodes: {}\n{}, {} repaired on this node, {} sent, {} received\n\
+         disk scrub: {} checked, {} left, last completed: {}",
         repair.state,
         repair.last_complete.clone().unwrap_or_else(never),
         counted(repair.exchanges, "exchange", "exchanges"),
@@ -38,7 +38,7 @@ fn shown(repair: &Repair) -> String {
         bytes(repair.bytes_sent),
         bytes(repair.bytes_received),
         bytes(repair.scrub.checked_bytes),
-        repair.scrub.left_bytes.map_or_else(|| "everything".into(), bytes),
+        repair.scrub.left_bytes.map_or_else(|| "the whole disk".into(), bytes),
         repair.scrub.last_complete.clone().unwrap_or_else(never),
     );
     let row = |peer: &SyncPeer| {
@@ -63,11 +63,11 @@ mod tests {
         let text = shown(&serde_json::from_value(repair).unwrap());
         assert!(
             text.starts_with(
-                "idle, last in sync with all nodes: never\n7 exchanges, 3 keys repaired here, 2.00 KiB sent"
+                "idle, last in sync with all nodes: never\n7 exchanges, 3 keys repaired on this node, 2.00 KiB sent"
             ),
             "{text}"
         );
-        assert!(text.contains("disk: 1.00 KiB checked, 2.00 KiB left, last complete check: never"), "{text}");
+        assert!(text.contains("disk scrub: 1.00 KiB checked, 2.00 KiB left, last completed: never"), "{text}");
         assert!(text.contains("n2    yes      2026") && text.contains("n3    no       never"), "{text}");
     }
 }

@@ -63,7 +63,13 @@ impl Collector for ClusterMetrics {
             gauges(encoder, "members", "Members of the cluster, by state", None, by_state)?;
             let by_owners = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
             let by_owners = by_owners.map(|(owners, count)| ([("owners", owners)], f64::from(*count)));
-            gauges(encoder, "partitions", "Partitions of the cluster, by how many owners are there", None, by_owners)?;
+            gauges(
+                encoder,
+                "partitions",
+                "Partitions of the cluster, by how many replicas are available",
+                None,
+                by_owners,
+            )?;
             let fails = |name| f64::from(self.advice.iter().any(|advice| advice.check == name));
             let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));
             gauges(encoder, "check_failing", "1 while a check of rondo status finds a problem", None, checks)?;

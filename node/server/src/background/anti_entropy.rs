@@ -354,11 +354,6 @@ impl AntiEntropy {
         Some(changed)
     }
 
-    /// Counts keys whose replica on this node was missing or out of date.
-    pub(crate) fn count_repaired(&self, keys: u64) {
-        self.totals.keys_repaired.fetch_add(keys, Ordering::Relaxed);
-    }
-
     /// Returns the answer, and how long the other node wants this one to pause before the next page.
     pub(crate) async fn ask(&self, peer: NodeId, question: &Question) -> Option<(Answer, Duration)> {
         self.note(question);

@@ -73,7 +73,7 @@ impl StabilityDriver {
         let help = "Members for which the removal of deleted and expired objects has to wait";
         metrics.register_gauge("reaping_delayed_by_members", help, None, move || driver.status().delays.len() as f64);
         let driver = self.clone();
-        let help = "Time since the owners last agreed on what can be removed, in the partitions that this node leads";
+        let help = "Time since the replicas last agreed on what can be removed, in the partitions that this node leads";
         let unit = Some(prometheus_client::registry::Unit::Seconds);
         metrics.register_gauge("reaping_settled_age", help, unit, move || {
             let settled = driver.status.lock().settled.unwrap_or_default();

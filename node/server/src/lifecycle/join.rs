@@ -107,7 +107,7 @@ impl Joining {
         let verdict = match judge_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
             _ if is_restored => {
                 tracing::warn!(
-                    "the settings say that this disk was restored, so it does not count towards read quorums until it is refilled"
+                    "the settings mark this disk as restored, so it joins no read quorum until it is refilled"
                 );
                 let seen = records.values().filter_map(|peer| peer.reported).map(|seen| seen.start.counter);
                 StartVerdict::Stale { highest_seen: seen.max().unwrap_or(0) }

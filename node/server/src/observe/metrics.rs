@@ -36,7 +36,7 @@ const COUNTERS: [StoreCounter; 13] = [
     ("store_damaged", "Times a row or a range was found damaged", |s| s.damaged_total),
     ("store_repaired", "Damaged rows replaced by a healthy object", |s| s.repaired_total),
     ("reaped_rows", "Rows of deleted and expired objects removed from this disk", |s| s.reaped_total),
-    ("hints_kept", "Hints kept for absent owners, including merged ones", |s| s.hints_kept_total),
+    ("hints_kept", "Hints kept for unavailable replicas, including merged ones", |s| s.hints_kept_total),
     ("hints_refused", "Hints refused because there was no room for them", |s| s.hints_refused_total),
     ("hints_delivered", "Hints removed after their delivery", |s| s.hints_delivered_total),
     ("hints_lost", "Hints dropped because they were damaged", |s| s.hints_lost_total),
@@ -53,7 +53,7 @@ const GAUGES: [StoreGauge; 10] = [
     }),
     ("store_pending_writes", "Writes queued and not yet durable", |s| s.pending_writes as f64),
     ("store_low_disk", "1 while writes are refused for lack of disk space", |s| f64::from(u8::from(s.low_disk))),
-    ("hints", "Hints that are kept for absent owners", |s| s.hints as f64),
+    ("hints", "Hints that are kept for unavailable replicas", |s| s.hints as f64),
     ("hints_bytes", "Bytes of the hints", |s| s.hints_bytes as f64),
     ("disk_used_bytes", "Bytes of the engine's files", |s| s.disk_used_bytes as f64),
     ("disk_available_bytes", "Bytes available in the file system", |s| s.disk_available_bytes as f64),
@@ -84,7 +84,7 @@ pub(crate) fn register(metrics: &Metrics, store: &Arc<Store>, network: &Arc<Netw
 pub(crate) fn register_hedges(metrics: &Metrics) -> Arc<AtomicU64> {
     let hedged_total = Arc::new(AtomicU64::new(0));
     let read = hedged_total.clone();
-    let help = "Reads that asked an additional owner because another one was late";
+    let help = "Reads that asked an additional replica because another one was late";
     metrics.register_total("hedged_reads", help, move || read.load(Ordering::Relaxed));
     hedged_total
 }

@@ -103,7 +103,7 @@ fn t8_too_few_members_never_remain() {
     // The table may get more owners than there are members, as a founding one does.
     let wide = settle(after(&start, &[Change::Owners(n(5))], &[])).pop().unwrap();
     assert_eq!(wide.current().owners(rondo_ring::PartitionId(0)).len(), 4);
-    assert!(refusal(&wide, Change::Leave(node(0))).starts_with("3 members would remain, but a bucket has 5 owners"));
+    assert!(refusal(&wide, Change::Leave(node(0))).starts_with("3 members would remain, but a bucket has 5 replicas"));
 }
 
 #[test]

@@ -373,6 +373,6 @@ fn options_out_of_range_keep_the_engine_from_opening() {
     let dir = tempfile::tempdir().unwrap();
     let options = EngineOptions { memtable_bytes: 1, ..EngineOptions::default() };
     let error = DiskEngine::open(&dir.path().join("new"), &options).unwrap_err().to_string();
-    assert!(error.contains("memtable_bytes is 1; 4096 to"), "{error}");
+    assert!(error.contains("memtable_bytes is 1; must be from 4096 to"), "{error}");
     assert!(!dir.path().join("new").exists(), "the directory was created");
 }

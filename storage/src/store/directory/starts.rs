@@ -86,9 +86,9 @@ impl StartHistory {
         self.last().map(|start| start.instance)
     }
 
-    /// Returns true if one of the remembered starts used this instance.
-    pub fn has_instance(&self, instance: ActorId) -> bool {
-        self.lived.iter().any(|lived| lived.start.instance == instance)
+    /// The instances of the remembered starts.
+    pub fn instances(&self) -> impl Iterator<Item = ActorId> {
+        self.lived.iter().map(|lived| lived.start.instance)
     }
 
     /// Returns true if any start served, or if the history does not go back to the first start.

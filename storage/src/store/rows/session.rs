@@ -126,3 +126,10 @@ impl Inner {
 fn successor(actor: ActorId, generation: u64) -> ActorId {
     ActorId(xxh3_64_with_seed(b"the storage instance after", actor.0 ^ generation.rotate_left(32)))
 }
+
+/// The instances that a process uses after `first`, for as long as no write fails: each one as an owner, then as a fallback.
+/// A process changes its instance whenever it gives up a partition that it has written to, and records only the last one.
+pub fn instances_from(first: ActorId) -> impl Iterator<Item = ActorId> {
+    let owners = std::iter::successors(Some(first), |actor| Some(successor(*actor, 0)));
+    owners.flat_map(|actor| [actor, Session::new(0, actor).for_fallback(0).actor])
+}

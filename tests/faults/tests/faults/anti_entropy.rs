@@ -122,7 +122,7 @@ fn what_only_one_owner_has_spreads_and_an_operator_can_watch_it() {
     assert_eq!(begun, json!({"peers": ["n1", "n3"]}));
     let endpoint = cluster[2].url("");
     let output = rondo(["repair", "--now", "--endpoint", endpoint.as_str()]).run().expect(0);
-    assert!(output.text().contains("keys repaired here") && output.text().contains("n1"), "{}", output.text());
+    assert!(output.text().contains("keys repaired on this node") && output.text().contains("n1"), "{}", output.text());
     let json = rondo(["repair", "--output", "json", "--endpoint", endpoint.as_str()]).run().expect(0);
     assert!(serde_json::from_str::<Value>(&json.text()).unwrap()["peers"][1]["name"] == "n2");
     equal_in_the_end(&cluster, &["k".into()]);

@@ -294,7 +294,7 @@ fn the_limits_of_a_token_count_bytes_and_every_key() {
     assert!(deleted.text().contains(r#""end":true,"deleted":30"#), "{}", deleted.text());
     assert!(deleted.took >= Duration::from_secs(2), "30 keys took {:?}", deleted.took);
     let listed = guarded.token(&["ls"]).expect(0).text();
-    assert!(listed.contains("10 requests/s") && listed.contains("a value"), "{listed}");
+    assert!(listed.contains("10 requests/s") && listed.contains("per value"), "{listed}");
 }
 
 #[test]

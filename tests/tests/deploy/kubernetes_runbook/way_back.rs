@@ -176,5 +176,5 @@ fn manual_applications_and_backups_go_on_after_the_loss_of_all_volumes() {
     kubernetes.section("Restoring from your own machine");
     assert_eq!(keys(), before);
     kubernetes.section("Copies on your own machine");
-    kubernetes.shows(&format!("{RONDO} status"), "Everything is all right");
+    kubernetes.shows(&format!("{RONDO} status"), "The cluster is healthy");
 }

@@ -1,5 +1,7 @@
 //! `rondo dev add`, `remove`, `kill`, `start`, `cut` and `heal`: changes of a local cluster that another `rondo dev` runs.
 
+use std::collections::BTreeSet;
+
 use rondo_api::Member;
 use rondo_client::Endpoint;
 
@@ -48,6 +50,7 @@ pub(super) async fn kill(base_port: u16, name: &str) -> Result<(), Failure> {
 
 pub(super) async fn cut(base_port: u16, names: &[String]) -> Result<(), Failure> {
     ask(&socket_path(base_port), Question::Cut(names.to_vec())).await?;
+    let names = Vec::from_iter(names.iter().map(String::as_str).collect::<BTreeSet<_>>());
     print(&format!("{} {} cut off", names.join(", "), if names.len() == 1 { "is" } else { "are" }))
 }
 

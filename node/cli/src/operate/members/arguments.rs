@@ -8,7 +8,7 @@ use crate::arguments::Target;
 /// A change of the members. `O` has the options of the command: `rondo plan` has fewer than the commands themselves.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ChangeCommand<O: Args> {
-    /// Have a member hand off its data and leave the cluster. Its process then exits
+    /// Hand off a member's data and remove it from the cluster. Its process then exits
     Leave {
         /// Member name or id [default: the node you connect to]
         member: Option<String>,
@@ -57,7 +57,9 @@ pub(crate) enum ChangeCommand<O: Args> {
         #[command(flatten)]
         options: O,
     },
-    /// Show the regions, or set the number of replicas per region. A bucket uses the first N of these replica slots
+    /// Show the regions, or set the number of replicas per region
+    ///
+    /// A bucket uses the first N of these replica slots
     Regions {
         /// All regions in order, such as eu=3 us=3. A region set to 0 hands off its data
         #[arg(value_name = "REGION=PLACES")]

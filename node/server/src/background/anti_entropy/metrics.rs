@@ -8,6 +8,11 @@ use rondo_metrics::Metrics;
 use super::{AntiEntropy, ExchangeTotals};
 
 impl AntiEntropy {
+    /// Counts keys whose replica on this node was missing or out of date.
+    pub(crate) fn count_repaired(&self, keys: u64) {
+        self.totals.keys_repaired.fetch_add(keys, Ordering::Relaxed);
+    }
+
     /// Registers the metrics of anti-entropy.
     pub(crate) fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
         type Read = fn(&ExchangeTotals) -> &AtomicU64;

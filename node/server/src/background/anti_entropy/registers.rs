@@ -2,7 +2,6 @@
 //! settles it instead.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::{PartitionId, ReplicationFactor};
@@ -22,7 +21,7 @@ impl AntiEntropy {
     /// which may have none before this is done.
     pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Option<()> {
         let merged = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await?;
-        self.totals.keys_repaired.fetch_add(merged.changed, Ordering::Relaxed);
+        self.count_repaired(merged.changed);
         if !merged.undecided.is_empty() {
             let exchange = self.clone();
             rondo_host::spawn(async move { exchange.settle(merged.undecided).await });

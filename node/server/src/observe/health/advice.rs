@@ -31,7 +31,7 @@ pub(super) fn verdict(cluster: &Cluster, down: usize, members: usize, do_default
     };
     match &*cluster.health {
         _ if do_requests_fail => "Requests for some keys fail.".into(),
-        "healthy" if cluster.advice.is_empty() => "Everything is all right.".into(),
+        "healthy" if cluster.advice.is_empty() => "The cluster is healthy.".into(),
         "healthy" => "All keys are fully replicated, but something needs attention.".into(),
         _ => format!("{}. {requests}", degradation(cluster, down, members)),
     }
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_healthy_cluster_needs_nothing() {
-        assert_eq!(advised(cluster("healthy", "up"), WayOut::Remove, &[]), "Everything is all right.");
+        assert_eq!(advised(cluster("healthy", "up"), WayOut::Remove, &[]), "The cluster is healthy.");
     }
 
     #[test]

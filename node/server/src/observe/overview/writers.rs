@@ -5,32 +5,38 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use parking_lot::Mutex;
 use rondo_api::reports::Question;
 use rondo_ring::View;
-use rondo_storage::store::Store;
+use rondo_storage::store::{Store, instances_from};
 use rondo_storage::versions::ActorId;
 
 use super::{Overview, Reporter, others};
 
-/// Maximum number of instances that a node remembers of other members.
-const REMEMBERED_MAX: usize = 4096;
+/// Maximum number of instances that a node remembers. It is above the maximum number of members.
+const REMEMBERED_MAX: usize = 2048;
+/// How many of the instances that follow a remembered one are searched.
+const FOLLOWING_MAX: usize = 128;
 /// Maximum number of instances in one question.
 const ASKED_MAX: usize = 256;
 
-/// The instances that other members have reported, oldest first. A member's own disk has its history, but that is of no use once
-/// the member is down, wiped or removed.
+/// The instances that members have used, each with its member's name. A member's own disk has its history, but that is of no
+/// use once the member is down, wiped or removed.
 #[derive(Default)]
 pub(super) struct Writers(Mutex<Remembered>);
 
 #[derive(Default)]
 struct Remembered {
     names: BTreeMap<ActorId, String>,
+    /// Oldest first.
     order: VecDeque<ActorId>,
 }
 
 impl Writers {
-    /// Remembers the current instance of each other member.
+    /// Remembers this node's instances, and the one that each other member has last reported.
     pub(super) fn observe(&self, store: &Store, view: &View) {
         for member in view.topology().members() {
-            if let Some(reported) = store.peer_disks().last_reported(member.id) {
+            if member.id == view.this() {
+                let starts = store.peer_disks().starts();
+                starts.instances().chain([store.actor()]).for_each(|instance| self.remember(instance, &member.name));
+            } else if let Some(reported) = store.peer_disks().last_reported(member.id) {
                 self.remember(reported.start.instance, &member.name);
             }
         }
@@ -48,20 +54,23 @@ impl Writers {
         order.push_back(instance);
     }
 
-    fn name(&self, instance: ActorId) -> Option<String> {
-        self.0.lock().names.get(&instance).cloned()
+    fn names(&self, wanted: &BTreeSet<u64>) -> BTreeMap<u64, String> {
+        let mut found = BTreeMap::new();
+        for (first, name) in &self.0.lock().names {
+            let following = instances_from(*first).take(FOLLOWING_MAX).map(|instance| instance.0);
+            found.extend(
+                following.filter(|instance| wanted.contains(instance)).map(|instance| (instance, name.clone())),
+            );
+        }
+        found
     }
 }
 
 impl Reporter {
     /// The names that this node knows for these instances.
     pub(super) fn known_writers(&self, instances: &[u64]) -> BTreeMap<u64, String> {
-        let (Some(view), store) = (self.view(), &self.parts.store) else { return BTreeMap::new() };
-        self.writers.observe(store, &view);
-        let starts = store.peer_disks().starts();
-        let own_name = || view.topology().member(view.this()).map(|member| member.name.clone());
-        let name = |instance| if starts.has_instance(instance) { own_name() } else { self.writers.name(instance) };
-        instances.iter().filter_map(|&instance| Some((instance, name(ActorId(instance))?))).collect()
+        self.view().inspect(|view| self.writers.observe(&self.parts.store, view));
+        self.writers.names(&instances.iter().copied().collect())
     }
 }
 
@@ -91,6 +100,6 @@ mod tests {
             writers.remember(ActorId(instance), "n2");
             writers.remember(ActorId(instance), "n2");
         }
-        assert_eq!((writers.name(ActorId(1)), writers.name(ActorId(2))), (None, Some("n2".into())));
+        assert_eq!(writers.names(&[1, 2].into()), [(2, "n2".into())].into());
     }
 }
