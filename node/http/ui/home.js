@@ -70,9 +70,10 @@ function verdict({ verdict, advice, health, members, partitions }) {
     `${up} of ${count(members.length, "member")} up. ` +
     `${number(partitions.all_owners)} of ${count(partitions.total, "partition")} ` +
     (partitions.all_owners === 1 ? "is fully replicated." : "are fully replicated.");
-  const lines = advice.map(({ problem, remedy }) =>
-    el("p", { "data-key": problem }, el("b", {}, `${problem}. `), `${remedy}.`),
-  );
+  const [headline, ...consequences] = verdict.split(/(?<=\.) /);
+  // Lines are replaced when the verdict changes, because they would jump if it got longer or shorter.
+  const line = (key, ...content) => el("p", { "data-key": `${verdict} ${key}` }, content);
+  const lines = advice.map(({ problem, remedy }) => line(problem, el("b", {}, `${problem}. `), `${remedy}.`));
   return el(
     "section",
     { class: `verdict ${tone}` },
@@ -80,8 +81,9 @@ function verdict({ verdict, advice, health, members, partitions }) {
     el(
       "div",
       { tabindex: 0, role: "group", "aria-label": "Health", "aria-live": "polite" },
-      el("h1", {}, verdict),
-      lines.length ? lines : el("p", {}, facts),
+      el("h1", {}, headline),
+      consequences.map((sentence) => line(sentence, sentence)),
+      lines.length ? lines : line("facts", facts),
     ),
   );
 }
