@@ -313,7 +313,7 @@ mod tests {
         let read = |text: &[u8], mode| ClusterSecret::read(file(text, mode).path()).unwrap_err().to_string();
         assert!(read(b"   0123456789abcde   ", 0o600).contains("is 15 bytes long; the minimum is 16"));
         assert!(read(b"", 0o600).contains("is 0 bytes long"));
-        assert!(read(b"0123456789abcdef\nnext 0123", 0o600).contains("has 4 bytes"));
+        assert!(read(b"0123456789abcdef\nnext 0123", 0o600).contains("is 4 bytes long"));
         assert!(read(b"0123456789abcdef", 0o660).contains("mode 0660"));
         assert!(read(b"0123456789abcdef", 0o604).contains("chmod 600"));
         assert!(read(&[0xff; 32], 0o600).contains("not UTF-8"));
