@@ -130,18 +130,18 @@ scripted! {
     waits_for_stalled_nodes: "waits for stalled nodes", stutter, sickness::PROMPT;
     leads_with_a_sick_disk: "leads with a sick disk", hung_disk, sickness::PROMPT;
     spares_the_reserve: "spares the reserve", full, sickness::READABLE;
-    fails_slow_leaders: "takes slow for silent", slow, slowness::SERVED;
-    passes_over_slow_judges: "takes slow for silent", slow, slowness::ONE_JUDGE;
+    fails_slow_leaders: "takes slow for silent", all_disks_slow, slowness::SERVED;
+    passes_over_slow_judges: "takes slow for silent", all_disks_slow, slowness::ONE_JUDGE;
     drops_without_asking_on_lists: "drops without asking", contended_lists, transactions::SERIALIZABLE;
     releases_the_primary_early_on_lists: "releases the primary early", contended_lists, transactions::SERIALIZABLE;
     prepares_in_spite_of_a_receipt_on_lists: "prepares in spite of a receipt", contended_lists, transactions::SERIALIZABLE;
-    answers_at_the_commit: "answers at the commit", contended_lists, transactions::LISTED;
     refuses_a_retry_at_one_key: "refuses a retry at one key", busy_stock, transactions::ANSWERED;
     waits_anew_for_each_intent: "waits anew for each intent", deaths, deaths::FREED;
     sweeps_no_intents: "sweeps no intents", deaths, transactions::NO_INTENT;
 }
 
 searched! {
+    answers_at_the_commit: "answers at the commit", contended_lists 0, transactions::LISTED;
     filters_tombstones: "filters tombstones", cut_off 8, resurrection::NAME;
     ignores_contexts: "ignores contexts", slow_replicas 1, contexts::NAME;
     mixes_up_keys: "mixes up keys", cut_off 2, phantoms::NAME;

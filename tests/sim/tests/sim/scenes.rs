@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_model::{Bucket, Kind, Usage, Workload};
-pub(crate) use rondo_sim::kinds::{batches, deaths, forks, full, links, racing, slow, split};
+pub(crate) use rondo_sim::kinds::{batches, deaths, forks, full, links, racing, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
@@ -77,6 +77,13 @@ pub(crate) fn first_writes(seed: u64) -> Setup {
         reads_back: 1_000,
         ..quiet(seed, 4, (3, 1), 3)
     }
+}
+
+/// The kind `slow` with its slowest disks. With faster ones, a request ends before any node would give up on another.
+pub(crate) fn all_disks_slow(seed: u64) -> Setup {
+    let mut setup = rondo_sim::kinds::slow(seed);
+    (setup.plan.rates.slow_syncs, setup.plan.rates.starved_for) = (Some((ms(300), ms(400))), None);
+    setup
 }
 
 /// Clients replace forwarded writes whose first owner is slow to reach the others, or is cut off.
