@@ -85,6 +85,15 @@ impl Receipt {
         version.name().counter <= self.dot.counter
     }
 
+    /// Whether this receipt makes that of an earlier attempt of the same request unnecessary.
+    ///
+    /// An instance applies a request again to replace its own earlier version. But a fallback also does so if it has handed the
+    /// first attempt over and forgotten it. Two increments are then in the counter, and only their receipts show that they are one.
+    fn stands_for(&self, earlier: &Self) -> bool {
+        let are_increments = self.amount.is_some() && earlier.amount.is_some();
+        if are_increments { self.dot == earlier.dot } else { self.dot.actor == earlier.dot.actor }
+    }
+
     /// Whether an absent owner may still hold another attempt of this request (V12).
     fn awaits_owner(&self, settled_us: u64) -> bool {
         self.is_repeated && self.at_us > settled_us
@@ -136,7 +145,7 @@ impl Horizon {
 /// The receipts of one row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receipts {
-    /// Sorted. A request has at most one for each storage instance, and all of them have the same time.
+    /// Sorted. A request has one for each attempt that no other [stands for](Receipt::stands_for), and all of them have the same time.
     kept: Vec<Receipt>,
     /// For ids that nodes chose, and for those that clients chose. So writes without a key push out no client's receipt.
     forgotten: [Horizon; 2],
@@ -177,7 +186,7 @@ impl Receipts {
         self.kept.iter()
     }
 
-    /// The receipts of each request that several storage instances have carried out.
+    /// The receipts of each request that was applied more than once.
     pub(crate) fn twins(&self) -> impl Iterator<Item = &[Receipt]> {
         self.kept.chunk_by(|one, other| one.id == other.id).filter(|attempts| attempts.len() > 1)
     }
@@ -296,14 +305,14 @@ impl Receipts {
             self.kept.extract_if(.., |kept| kept.id == receipt.id).chain([receipt]).collect();
         // The receipts of a request are forgotten together. One that stayed alone could be taken for a replaced attempt.
         let at_us = attempts.iter().fold(0, |latest, attempt| latest.max(attempt.at_us));
-        let has_twin = attempts.iter().any(|attempt| attempt.dot.actor != receipt.dot.actor);
-        let is_repeated = has_twin || attempts.iter().any(|attempt| attempt.is_repeated);
+        let was_repeated = attempts.iter().any(|attempt| attempt.is_repeated);
         let is_resent = attempts.iter().any(|attempt| attempt.is_resent);
-        // An instance carries out a request again only to replace its own earlier version. A cited receipt lacks its series.
+        // A cited receipt lacks its series.
         attempts.sort_unstable_by_key(|it| {
             std::cmp::Reverse((it.dot, it.is_superseded, it.sum, it.series, it.fingerprint, it.place))
         });
-        attempts.dedup_by_key(|attempt| attempt.dot.actor);
+        attempts.dedup_by(|earlier, later| later.stands_for(earlier));
+        let is_repeated = was_repeated || attempts.len() > 1;
         let place = self.kept.partition_point(|kept| (kept.at_us, kept.id) < (at_us, receipt.id));
         let attempts = attempts.into_iter().rev().map(|attempt| Receipt { at_us, is_repeated, is_resent, ..attempt });
         self.kept.splice(place..place, attempts);

@@ -3,8 +3,9 @@
 use std::num::NonZeroU32;
 
 use rondo_simulation::Random;
-use rondo_storage_versions::row::{self, Base, Merged, Row, Sender};
-use rondo_storage_versions::{Object, Series, StableContext};
+use rondo_storage_versions::document::{Action, Edit, Path};
+use rondo_storage_versions::row::{self, Base, Facts, Merged, Row, Sender};
+use rondo_storage_versions::{Change, Conflict, Object, Series, StableContext};
 
 use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
@@ -55,4 +56,23 @@ fn a_write_that_claims_to_include_the_old_receipts_does() {
         }
     }
     assert!(claims > 500, "only {claims} of 2,000 writes");
+}
+
+/// D2. A fallback removes a write once it has handed it over, so it does not recognise the retry.
+#[test]
+fn an_increment_that_one_fallback_applies_twice_counts_once() {
+    let (fallback, stable) = (Instance::new(1, 0), StableContext::default());
+    let edit = Edit::new(Action::Add(Path::new(&["n".into()]).unwrap(), 5));
+    let mut increment = Change { conflict: Conflict::Merge, edit: Some(Box::new(edit)), ..change(Some("")) };
+    increment.metadata.write_id = id_of_key(1);
+    let attempt = |now_us, knows_after| {
+        let facts = Facts { knows_after, ..fallback.facts(now_us, &stable) };
+        row::apply(Object::default(), &increment, &facts).unwrap().row
+    };
+    let (first, retry) = (attempt(SECOND, 0), attempt(3 * SECOND, 2 * SECOND));
+    for (held, incoming) in [(&first, &retry), (&retry, &first)] {
+        let mut merged = received(held, incoming.clone(), &stable);
+        merged.render();
+        assert_eq!(merged.siblings[0].value.as_deref(), Some(br#"{"n":5}"#.as_slice()));
+    }
 }
