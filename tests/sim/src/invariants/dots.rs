@@ -39,7 +39,13 @@ pub fn on_overwrite(history: &mut History, key: &Key, envelope: &Bytes) {
     let object = Object::decode(envelope).unwrap_or_default();
     let of_key = history.key(key);
     of_key.claimed.join(&object.context);
-    let labels: Vec<Label> = object.dots().filter_map(|dot| of_key.dots.get(&dot).cloned()).collect();
+    let mut labels: Vec<Label> = object.dots().filter_map(|dot| of_key.dots.get(&dot).cloned()).collect();
+    if labels.is_empty() {
+        // A DELETE has covered a rival that had replaced its tombstone. So no version tells which request this is.
+        let is_open = |label: &Label| of_key.acknowledged.iter().all(|done| done.write.label != *label);
+        let mut covered = of_key.coordinated.iter().filter(|it| it.deletes && object.context.contains(it.dot));
+        labels.extend(covered.rfind(|it| is_open(&it.label)).map(|it| it.label.clone()));
+    }
     of_key.overwritten.extend(labels.into_iter().map(|label| (label, object.context.clone())));
 }
 
