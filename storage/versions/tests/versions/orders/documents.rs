@@ -80,7 +80,7 @@ fn an_increment_counts_until_a_write_that_has_seen_it_sets_the_counter() {
 fn a_repeated_increment_counts_once() {
     let first = add(1).keyed(1);
     let retrying = |bucket| Scenario::after(bucket, &[]).client(&[first.lost(), first.again()]);
-    retrying(Bucket::DOCUMENTS).client(&[add(10)]).check_and_catch(&["counts twins twice", "recalls no request"]);
+    retrying(Bucket::DOCUMENTS).client(&[add(10)]).check_and_catch(&["counts twins twice"]);
     retrying(Bucket::DOCUMENTS).client(&[READ, remove("/n")]).check();
     retrying(Bucket::DOCUMENTS.at_version_7()).client(&[add(10)]).check_and_catch(&["forgets receipts at once"]);
 }

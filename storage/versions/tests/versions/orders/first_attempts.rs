@@ -235,6 +235,7 @@ fn a_first_attempt_without_a_read_undoes_a_later_write() {
 #[test]
 fn an_offer_loses_an_increment_unless_it_holds_the_key_and_can_end_the_instance() {
     let sum = |care| violation(&increments(Step::again), Rule::Offers(care)).map(|shown| shown.json["n"].as_i64());
-    assert_eq!([Care::None, Care::HoldsKey].map(sum), [Some(Some(10)); 2]);
+    // The retry is acknowledged, and erases the offered attempt. That looks like a removal of the counter, which voids the retry too.
+    assert_eq!([Care::None, Care::HoldsKey].map(sum), [Some(Some(0)); 2]);
     assert_eq!(sum(Care::HoldsKeyAndEndsInstance), None);
 }
