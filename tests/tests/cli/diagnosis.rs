@@ -110,23 +110,25 @@ fn the_copies_of_a_key_stand_side_by_side() {
 
 #[test]
 fn a_merged_document_descends_from_the_writes_of_both_sides() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::builder(2).apart(&["a", "b"], Duration::ZERO).start();
     let endpoint = cluster[0].url("");
     rondo(["bucket", "set", "carts", "conflict=merge", "--endpoint", &endpoint]).run().expect(0);
-    let context = cluster[0].object("GET", "carts", "ann").send().expect(404).context();
+    eventually(Duration::from_secs(60), "n2 to know the bucket", || {
+        holds(cluster[1].get("/v1/buckets/carts").json()["conflict"] == "merge", String::new)
+    });
+    // Otherwise n2 would have the first write when it applies the second one.
+    cluster.relay().cut("b");
     for (node, cart) in [(0, r#"{"tea":1}"#), (1, r#"{"jam":1}"#)] {
-        cluster[node]
-            .object("PUT", "carts", "ann")
-            .w(2)
-            .header("Rondo-Context", &context)
-            .body(cart)
-            .send()
-            .expect(204);
+        cluster[node].object("PATCH", "carts", "ann").w(1).body(cart).send().expect(204);
     }
-    let shown = rondo(["inspect", "carts/ann", "--endpoint", &endpoint]).run().expect(0).text();
+    cluster.relay().heal();
+    let shown = eventually(Duration::from_secs(60), "both replicas to merge the writes", || {
+        let shown = rondo(["inspect", "carts/ann", "--endpoint", &endpoint]).run().expect(0).text();
+        holds(shown.contains("all replicas agree"), || shown.clone()).map(|()| shown)
+    });
     let descent = shown.lines().find(|line| line.contains("descends from")).unwrap_or_else(|| panic!("{shown}"));
     let names: Vec<_> = descent.split(' ').filter_map(|word| Some(word.split_once('@')?.0)).collect();
-    assert!(names == ["merged", "n1", "n2"] || names == ["n2", "n1"], "{shown}");
+    assert_eq!(names, ["merged", "n1", "n2"], "{shown}");
     assert!(!shown.contains("concurrent"), "{shown}");
 }
 
