@@ -19,7 +19,7 @@ use rondo_coordinator::{Failure, Now, Outcome};
 use rondo_server::{RateLimits, Reservation, memory};
 use rondo_storage::Key;
 
-use crate::admission::backlog::{Backlog, Turn};
+use crate::admission::backlog::{Admitted, Backlog, Ending, Work};
 use crate::admission::in_flight::{Held, Limited};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
@@ -52,14 +52,14 @@ pub(crate) enum Class<'a> {
     Response(usize),
     /// A transaction with a body of this size that waits for another one on the same key.
     Queued(usize),
-    /// A read that goes to the coordinator at this time. This class and the following ones want [`Permit::complete`].
-    Read(Now),
-    /// A write of this size that goes to the coordinator now.
-    Write(usize),
-    /// A transaction that writes this much, and no longer waits for its keys.
-    Transaction(usize),
-    /// The first page of a listing, of this expected size.
-    Page(usize),
+    /// A read that goes to the coordinator. This class and the following ones want [`Permit::complete`].
+    Read(Work),
+    /// A write that goes to the coordinator.
+    Write(Work),
+    /// A transaction that no longer waits for its keys.
+    Transaction(Work),
+    /// The first page of a listing, with its expected size.
+    Page(Work),
 }
 
 /// What was admitted. It counts until this is dropped.
@@ -72,7 +72,7 @@ pub(crate) enum Permit {
         _listing: Held,
         _request: Held,
     },
-    Turn(Turn),
+    InBacklog(Admitted),
     Reserved {
         _memory: Arc<Reservation>,
     },
@@ -86,10 +86,6 @@ impl HttpState {
         let request = || match memory::is_scarce() {
             true => Err(refused(Reason::Memory, "this node is low on memory")),
             false => take(Limited::Requests, 1),
-        };
-        let turn = |backlog: &Arc<Backlog>, bytes, now| {
-            let turn = backlog.admit_of(client, bytes, now).map(Permit::Turn);
-            turn.ok_or_else(|| refused(Reason::Backlog, "too many requests are waiting for disks or other nodes"))
         };
         match class {
             Class::Free => Ok(Permit::Free),
@@ -111,12 +107,12 @@ impl HttpState {
             Class::Response(bytes) if bytes < LARGE_BYTES => Ok(Permit::Free),
             Class::Response(bytes) => take(Limited::ResponseBytes, bytes).map(Permit::Held),
             Class::Queued(bytes) => take(Limited::QueuedBytes, bytes.max(limits.bytes_per_request())).map(Permit::Held),
-            Class::Read(now) => turn(&self.reads, 0, now),
-            Class::Write(bytes) => {
-                turn(&self.shared.writes, bytes, now()).map_err(|refused| refused.outcome(Outcome::NotApplied))
+            Class::Read(work) => enter(&self.reads, work, client),
+            Class::Write(work) => {
+                enter(&self.shared.writes, work, client).map_err(|refused| refused.outcome(Outcome::NotApplied))
             }
-            Class::Transaction(bytes) => turn(&self.shared.transactions, bytes, now()),
-            Class::Page(bytes) => turn(&self.shared.listings, bytes, now()),
+            Class::Transaction(work) => enter(&self.shared.transactions, work, client),
+            Class::Page(work) => enter(&self.shared.listings, work, client),
         }
     }
 
@@ -156,10 +152,8 @@ impl Permit {
 
     /// Notes how the coordinator has answered. The backlog learns from this how much the node gets done.
     pub(crate) fn complete<T>(self, answer: &Result<T, Failure>, now: Now) {
-        if let Self::Turn(turn) = self
-            && answer.as_ref().err().is_none_or(backlog::is_verdict)
-        {
-            turn.complete(now);
+        if let Self::InBacklog(admitted) = self {
+            admitted.end(Ending::of(answer), now);
         }
     }
 
@@ -177,6 +171,13 @@ struct Sending {
 impl AsRef<[u8]> for Sending {
     fn as_ref(&self) -> &[u8] {
         &self.value
+    }
+}
+
+fn enter(backlog: &Arc<Backlog>, work: Work, client: &Client) -> Result<Permit, Problem> {
+    match backlog.admit(work, client) {
+        Some(admitted) => Ok(Permit::InBacklog(admitted)),
+        None => Err(refused(Reason::Backlog, "too many requests are waiting for disks or other nodes")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! While every request of a kind is slow, a node refuses further ones instead of letting them wait (decision 0050). Neither
+//! While the requests of a kind miss their timeouts, a node refuses further ones instead of letting them wait (decision 0050). Neither
 //! large values nor the refusals themselves use it up.
 
 use std::io::{BufRead, BufReader, Write};
@@ -10,7 +10,6 @@ use rondo_tests::{Cluster, Node, RawClient, eventually, holds, request};
 const SOON: Duration = Duration::from_secs(20);
 /// More than a node always admits, and far fewer than its fixed limit.
 const WAITING: usize = 200;
-const LISTINGS_WAITING: usize = 10;
 
 /// Three nodes that do not count as down when they are paused: requests would fail at once.
 fn patient_cluster() -> Cluster {
@@ -30,19 +29,18 @@ fn reasons(node: &Node) -> Vec<String> {
 }
 
 /// `target` ends so that a parameter can follow.
-fn is_refused_behind(waiting: usize, method: &str, target: &str) {
+fn is_refused_behind_others(method: &str, target: &str) {
     let cluster = patient_cluster();
     request("PUT", &cluster[0].url("/v1/buckets/counters")).body(r#"{"mode":"linearizable"}"#).send().expect(200);
     let ask = |timeout| request(method, &cluster[0].url(&format!("{target}timeout={timeout}"))).send();
     let head = format!("{method} {target}timeout=60s HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n");
-    let mut clients: Vec<_> = (0..waiting).map(|_| RawClient::connect(cluster[0].client_addr())).collect();
+    let mut clients: Vec<_> = (0..WAITING).map(|_| RawClient::connect(cluster[0].client_addr())).collect();
     cluster.nodes()[1..].iter().for_each(|node| node.pause());
     for client in &mut clients {
         client.send(&head);
     }
     eventually(SOON, "a refusal", || {
         let answer = ask("50ms");
-        // While the backlog still admits a burst, the memory budget may refuse it.
         holds(answer.status == 429 && answer.text().contains("too many requests are waiting"), || answer.text())
     });
     assert!(reasons(&cluster[0]).contains(&"backlog".into()));
@@ -55,22 +53,23 @@ fn is_refused_behind(waiting: usize, method: &str, target: &str) {
 
 #[test]
 fn reads() {
-    is_refused_behind(WAITING, "GET", "/v1/kv/b/k?");
+    is_refused_behind_others("GET", "/v1/kv/b/k?");
 }
 
 #[test]
 fn writes() {
-    is_refused_behind(WAITING, "PUT", "/v1/kv/b/k?");
+    is_refused_behind_others("PUT", "/v1/kv/b/k?");
 }
 
 #[test]
 fn additions() {
-    is_refused_behind(WAITING, "POST", "/v1/kv/counters/k?add=1&");
+    is_refused_behind_others("POST", "/v1/kv/counters/k?add=1&");
 }
 
 #[test]
 fn listings() {
-    is_refused_behind(LISTINGS_WAITING, "GET", "/v1/kv/b?limit=1000&");
+    // Larger pages would wait for the memory budget.
+    is_refused_behind_others("GET", "/v1/kv/b?limit=100&");
 }
 
 #[test]

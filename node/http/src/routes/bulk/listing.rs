@@ -22,6 +22,7 @@ use rondo_storage::store::Selection;
 use rondo_text::counted;
 use serde::Serialize;
 
+use crate::admission::backlog::Work;
 use crate::admission::{Class, Permit, Reason, budget};
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
@@ -234,7 +235,7 @@ impl ListingRequest {
     ) -> Result<ListAnswer, Problem> {
         let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
         let deadline = began + self.options.timeout;
-        let turn = state.admit(Class::Page(ITEM_BYTES * limit), &self.client)?;
+        let turn = state.admit(Class::Page(Work { bytes: ITEM_BYTES * limit, now: began, deadline }), &self.client)?;
         let mut request = self.request(state, self.scope.after.clone(), limit, deadline);
         self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
         state.service().wait_for_page(self.options.timeout).await;

@@ -14,6 +14,7 @@ use rondo_text::counted;
 use smallvec::SmallVec;
 
 use crate::admission::Class;
+use crate::admission::backlog::Work;
 use crate::problem::{Kind, Problem};
 use crate::request::content_negotiation::{ListFormat, ResponseFormat};
 use crate::request::query::{Query, SupportedParams};
@@ -61,7 +62,7 @@ pub(crate) async fn read(
     conditions: &ReadConditions,
     timing: &mut RequestTiming,
 ) -> Result<Reply, Problem> {
-    let turn = state.admit(Class::Read(now), &asked.client)?;
+    let turn = state.admit(Class::Read(Work { bytes: 0, now, deadline: asked.deadline }), &asked.client)?;
     let read = fetch(state, asked, timing).await;
     let now = state.service().now();
     turn.complete(&read, now);

@@ -13,6 +13,7 @@ use rondo_storage::versions::document::{self, Action, Fields};
 use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt, Sibling};
 
 use crate::admission::Class;
+use crate::admission::backlog::Work;
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::PreferredReturn;
 use crate::request::content_negotiation::ResponseFormat;
@@ -134,7 +135,8 @@ async fn attempt(
     let named = name.map(|name| name.id);
     let Write { asked, kind, mut change, preferred } = write;
     let bytes = change.value_bytes();
-    let turn = state.admit(if asked.has_spare_room { Class::Free } else { Class::Write(bytes) }, &asked.client)?;
+    let work = Work { bytes, now: state.service().now(), deadline: asked.deadline };
+    let turn = state.admit(if asked.has_spare_room { Class::Free } else { Class::Write(work) }, &asked.client)?;
     asked.note_bytes(state, || bytes);
     let content = (preferred == PreferredReturn::Representation)
         .then(|| Box::new((change.value.clone(), change.metadata.clone())));

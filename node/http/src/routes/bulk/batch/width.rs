@@ -20,7 +20,7 @@ use crate::state::HttpState;
 pub(super) const USUAL_LINES: usize = 32;
 /// Maximum number of light lines in progress. One exchange with an owner takes them all.
 const LIGHT_LINES_MAX: usize = 512;
-/// The lines in progress are the work of this time at most, as in the backlog.
+/// The lines in progress are the work of this time at most.
 const WORK_MAX: Duration = Duration::from_secs(1);
 /// They are also this many times less than the work of their timeout.
 const TIMEOUT_FACTOR: u32 = 4;

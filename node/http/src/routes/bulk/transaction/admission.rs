@@ -14,6 +14,7 @@ use rondo_storage::store::Change;
 
 use super::failure;
 use crate::admission::Class;
+use crate::admission::backlog::Work;
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::state::HttpState;
@@ -45,7 +46,7 @@ pub(super) async fn run(
     if writes {
         state.service().backups().wait_for_snapshot(deadline).await;
     }
-    let turn = admit(Class::Transaction(bytes))?;
+    let turn = admit(Class::Transaction(Work { bytes, now: state.service().now(), deadline }))?;
     let result = state.service().transaction(ready, memory).await;
     turn.complete(&failure::for_backlog(&result), state.service().now());
     Ok(result)
