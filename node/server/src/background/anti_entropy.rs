@@ -210,8 +210,11 @@ impl AntiEntropy {
         let peers: Vec<_> = others.map(|id| (id, view.liveness(id) != Liveness::Down)).collect();
         self.backlogs.lock().keep_repairs_with(|peer| peers.contains(&(peer, true)));
         let configuration = self.configuration(view);
+        let hints = BTreeMap::from_iter(self.store.hints().counts());
+
         let mut schedule = self.schedule.lock();
         schedule.set_peers(&peers, configuration, now);
+        schedule.set_hints(|peer| hints.get(&peer).map_or(0, |hints| hints.bytes), now);
         schedule.set_distances(view.distances());
     }
 
