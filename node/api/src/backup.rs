@@ -1,5 +1,6 @@
 //! What `rondo backup` and the nodes tell each other (docs/decisions/0037-backups.md).
 
+mod late;
 mod marks;
 mod snapshot;
 
@@ -13,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+pub use late::Late;
 pub use marks::{Hold, Marks, MarksRequest, Transactions};
 pub use snapshot::{Snapshot, SnapshotAnswer, SnapshotRequest};
 

@@ -35,8 +35,16 @@ pub trait Link: Send + Sync {
     fn is_closed(&self) -> bool;
 
     /// Returns the status and the body of the response, or `None` if the connection breaks.
-    fn post(&self, route: &'static str, body: Bytes) -> BoxFuture<'static, Option<(u16, Bytes)>>;
+    fn post(
+        &self,
+        route: &'static str,
+        body: Bytes,
+        on_progress: OnProgress,
+    ) -> BoxFuture<'static, Option<(u16, Bytes)>>;
 }
+
+/// Called now and then while the bytes of a request or of its response cross a slow link.
+pub type OnProgress = Arc<dyn Fn() + Send + Sync>;
 
 /// What a thread waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,7 +11,13 @@ use super::error::PeerError;
 
 /// Reads a body of at most `max` bytes. A body that arrives in one piece is returned without a copy. A longer one is
 /// assembled in a single buffer of the announced length. Fails with `TimedOut` if nothing arrives for `pause_max`.
-pub(super) async fn read(mut body: Incoming, max: usize, pause_max: Duration) -> Result<Bytes, PeerError> {
+/// Calls `on_part` for each part after the first.
+pub(super) async fn read(
+    mut body: Incoming,
+    max: usize,
+    pause_max: Duration,
+    mut on_part: impl FnMut(),
+) -> Result<Bytes, PeerError> {
     if body.size_hint().lower() > max as u64 {
         return Err(PeerError::TooLarge(max));
     }
@@ -30,6 +36,7 @@ pub(super) async fn read(mut body: Incoming, max: usize, pause_max: Duration) ->
             return Err(PeerError::TooLarge(max));
         }
         whole.extend_from_slice(&part);
+        on_part();
     }
     Ok(whole.freeze())
 }

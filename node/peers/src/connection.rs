@@ -69,10 +69,15 @@ impl Connection {
     pub(super) async fn post(&mut self, route: &'static str, body: Bytes, max: usize) -> Result<Bytes, PeerError> {
         match &mut self.transport {
             Transport::Http(http) => http.post(route, body, max).await,
-            Transport::Simulated(link) => match link.post(route, body).await.ok_or(PeerError::TimedOut)? {
-                (200, body) => Ok(body),
-                (status, body) => Err(denial(status, Some(body))),
-            },
+            Transport::Simulated(link) => {
+                let progress = self.progress.clone();
+                let response = link.post(route, body, Arc::new(move || progress.note_now())).await;
+
+                match response.ok_or(PeerError::TimedOut)? {
+                    (200, body) => Ok(body),
+                    (status, body) => Err(denial(status, Some(body))),
+                }
+            }
         }
     }
 }
@@ -95,7 +100,7 @@ impl Http {
         };
         let status = response.status();
         // The caller limits the time.
-        let read = |max| body::read(response.into_body(), max, Duration::MAX);
+        let read = |max| body::read(response.into_body(), max, Duration::MAX, || ());
         if status == StatusCode::OK {
             return read(max).await;
         }

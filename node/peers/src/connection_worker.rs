@@ -197,7 +197,7 @@ impl Channel {
         ops: &mut [Op],
         flight: &Flight<'_>,
     ) -> Result<Bytes, PeerError> {
-        let waiting = InFlightBatch::new(&self.stats, self.class);
+        let mut waiting = InFlightBatch::new(&self.stats, self.class);
         let (sent, progress, is_answered) = (Instant::now(), connection.progress.clone(), AtomicBool::new(false));
         let mut answer = pin!(async {
             let answer = connection.post(route, body.clone(), ANSWER_BYTES_MAX).await?;
@@ -222,7 +222,13 @@ impl Channel {
             if silence >= silence_max && !is_answered.load(Relaxed) && !is_excused() {
                 return Err(PeerError::TimedOut);
             }
+
+            // No client waits for hints, so a peer is not late with them while they arrive.
+            if self.class == TrafficClass::Hint && silence <= 2 * TICK {
+                waiting = InFlightBatch::new(&self.stats, self.class);
+            }
             waiting.refresh();
+
             for op in ops.iter_mut().filter(|op| op.deadline <= now) {
                 self.queue.fail(op.reply.take(), ReplicaError::TimedOut);
             }

@@ -16,6 +16,7 @@
 //! - **P7** In a class with one connection, replies come in the order in which one worker has sent their operations, also if a
 //!   peer has further connections. Only errors can come earlier.
 //! - **P8** A slow link ends no connection. Time limits count from the last bytes that have moved, and grow with the delay of gossip.
+//!   The receiver of a large request reports that its bytes arrive.
 //! - **P9** Overload does not feed itself. A handshake or a control message that is late keeps its connection. A slow peer gets new
 //!   handshakes no faster than it completes them, and a node does not begin TLS on a connection that its peer has closed.
 //! - **P10** A forwarded write does not wait for the others in its batch, which may lack a quorum. A late batch is answered in parts.
@@ -24,6 +25,7 @@
 //! - `src/client.rs` sends batches, and `src/session.rs` receives them.
 //! - Distant peers: `src/times/round_trips.rs` measures the distance, `src/further_connections.rs` keeps several
 //!   batches in flight, and `src/window.rs` shrinks them while the link is congested.
+//! - Slow links: `src/progress.rs` notes when bytes move, and `src/interim.rs` tells the sender.
 //! - Slow peers: `src/times/pace.rs` records how long each node takes, and `src/sampler.rs` hands all measurements to the
 //!   monitor (`gossip/src/health.rs`), which judges them.
 
@@ -43,6 +45,7 @@ mod further_connections;
 pub mod fuzzing;
 mod handshake;
 mod identity;
+mod interim;
 mod options;
 mod progress;
 mod reconnect;

@@ -27,9 +27,13 @@ impl Progress {
         Watched { stream, progress: self.clone() }
     }
 
+    pub(super) fn note_now(&self) {
+        *self.0.lock() = Instant::now();
+    }
+
     fn note<T>(&self, polled: Poll<T>) -> Poll<T> {
         if polled.is_ready() {
-            *self.0.lock() = Instant::now();
+            self.note_now();
         }
         polled
     }

@@ -52,6 +52,13 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Answers a control message. Both have at most `CONTROL_BYTES_MAX` bytes.
     fn control(&self, from: NodeId, from_addr: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>>;
 
+    /// Whether the sender of a control message that has been unanswered for this time should keep waiting. Such an answer depends on
+    /// other transfers, which have their own time limits.
+    fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
+        let _ = (message, waited);
+        false
+    }
+
     /// Called before a batch is carried out, with the epoch of the layout in force at its sender.
     fn epoch_seen(&self, from: NodeId, epoch: Epoch) {
         let _ = (from, epoch);
@@ -66,6 +73,10 @@ impl<H: PeerHandler> PeerHandler for PerWorker<H> {
 
     fn control(&self, from: NodeId, from_addr: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
         self.here().control(from, from_addr, body)
+    }
+
+    fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
+        self.here().is_at_work(message, waited)
     }
 
     fn epoch_seen(&self, from: NodeId, epoch: Epoch) {
@@ -148,6 +159,7 @@ async fn serve(
     session: Session,
     mut drain: watch::Receiver<bool>,
 ) {
+    let stream = session.interim.on(session.progress.of(stream));
     let session = Arc::new(session);
     let service = service_fn(|request| {
         let session = Arc::clone(&session);

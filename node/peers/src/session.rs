@@ -15,12 +15,14 @@ use hyper::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use rondo_ring::NodeId;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::batch::BatchError;
 use super::error::PeerError;
 use super::handshake::{self, End, Hello, MESSAGE_BYTES_MAX, Purpose, Transcript};
+use super::interim::Interim;
 use super::options::CONTROL_BYTES_MAX;
+use super::progress::Progress;
 use super::refusal::{Cause, Refused};
 use super::serve::PeerServer;
 use super::tls::{Exporter, TlsFailure};
@@ -28,6 +30,11 @@ use super::{ROUTE_CONTROL, ROUTE_HELLO, ROUTE_OPS, ROUTE_PROOF, ROUTE_REST, body
 use operations::OpenBatch;
 
 type HttpAnswer = Response<Full<Bytes>>;
+
+/// The time between two interim responses while a request arrives. Its sender waits for at least two seconds.
+const ARRIVING_INTERVAL: Duration = Duration::from_millis(250);
+/// The same while the handler is at work on a control message.
+const WORKING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Progress of the handshake.
 enum Phase {
@@ -87,6 +94,8 @@ pub(super) struct Session {
     /// The batch that has been answered only in part.
     open_batch: Mutex<Option<OpenBatch>>,
     is_draining: AtomicBool,
+    pub(super) progress: Progress,
+    pub(super) interim: Interim,
 }
 
 impl Session {
@@ -102,6 +111,8 @@ impl Session {
             answered_us: AtomicU64::new(0),
             open_batch: Mutex::default(),
             is_draining: AtomicBool::new(false),
+            progress: Progress::new(),
+            interim: Interim::default(),
         }
     }
 
@@ -128,7 +139,12 @@ impl Session {
         if !self.proved.load(Ordering::Relaxed) {
             return Some(self.answered() + options.handshake_timeout);
         }
-        (!self.busy.load(Ordering::Relaxed)).then_some(self.answered() + options.idle_timeout)
+        if self.busy.load(Ordering::Relaxed) {
+            return None;
+        }
+
+        // A large answer may still be on its way.
+        Some(self.answered().max(self.progress.last()) + options.idle_timeout)
     }
 
     fn answered(&self) -> Instant {
@@ -201,14 +217,37 @@ impl Session {
             ROUTE_CONTROL => {
                 let peer = self.peer(Purpose::Control)?;
                 let body = read(CONTROL_BYTES_MAX).await?;
-                Ok(self.server.handler.control(peer.node, self.from_addr, body).await)
+                Ok(self.control(peer, body).await)
             }
             _ => Err(Denied::Status(StatusCode::NOT_FOUND)),
         }
     }
 
+    async fn control(&self, peer: ProvedPeer, message: Bytes) -> Bytes {
+        let handler = &self.server.handler;
+        let began = Instant::now();
+        let mut answering = handler.control(peer.node, self.from_addr, message.clone());
+
+        loop {
+            if let Ok(answer) = timeout(WORKING_INTERVAL, &mut answering).await {
+                return answer;
+            }
+            if handler.is_at_work(&message, began.elapsed()) {
+                self.interim.send();
+            }
+        }
+    }
+
     async fn read(&self, body: Incoming, max: usize) -> Result<Bytes, Denied> {
-        body::read(body, max, self.server.options().body_timeout).await.map_err(|error| {
+        let mut reported = Instant::now();
+        let report = || {
+            if reported.elapsed() >= ARRIVING_INTERVAL {
+                self.interim.send();
+                reported = Instant::now();
+            }
+        };
+
+        body::read(body, max, self.server.options().body_timeout, report).await.map_err(|error| {
             Denied::Status(match error {
                 PeerError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
                 PeerError::TimedOut => StatusCode::REQUEST_TIMEOUT,

@@ -15,6 +15,7 @@ pub mod quotas;
 pub mod restores;
 pub mod sickness;
 pub mod sizes;
+pub mod slow_link;
 pub mod slowness;
 pub mod snapshots;
 pub mod starvation;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rondo_coordinator::{ReplicaError, ReplicaReply};
-use rondo_peers::{Control, PeerOptions, Peers, TrafficClass};
+use rondo_coordinator::{ReplicaError, ReplicaReply, ReplicaRequest};
+use rondo_peers::{Control, PeerError, PeerOptions, Peers, TrafficClass};
 use rondo_relay::Relay;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::support::{FAR, Node, eventually, merge, node_with, pass, read};
+use crate::support::{FAR, Node, eventually, key, merge, node_with, pair, pass, read};
 
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 
@@ -145,6 +145,40 @@ async fn a_large_message_may_take_long_while_its_bytes_arrive() {
         one.knows(two.id(), slow_link(two.listen().await, pauses_ms).await);
         Control::new(&one.network).call_node(two.id(), vec![7; TRICKLED_BYTES].into(), limit).await.unwrap()
     };
-    let (sent_slowly, answered_slowly) = tokio::join!(echo([100, 0], FAR), echo([0, 100], SILENCE_MAX));
+    let (sent_slowly, answered_slowly) = tokio::join!(echo([100, 0], SILENCE_MAX), echo([0, 100], SILENCE_MAX));
     assert!([sent_slowly, answered_slowly].iter().all(|answer| answer.ends_with(&[7; TRICKLED_BYTES])));
+}
+
+/// P8. The sender's system takes the whole batch at once.
+#[tokio::test]
+async fn a_hint_that_trickles_to_a_near_peer_neither_times_out_nor_makes_it_suspect() {
+    let one = node_with(1, |it| (it.hint.batch_timeout, it.hint.suspect_after) = (SILENCE_MAX, SILENCE_MAX));
+    let mut two = Node::member(2);
+    one.knows(two.id(), slow_link(two.listen().await, [100, 0]).await);
+
+    let hint = ReplicaRequest::Deliver { key: key(0), object: vec![7; TRICKLED_BYTES].into() };
+    let peers = Peers::new(&one.network);
+    let result = one.ask(&peers, two.id(), hint, FAR);
+
+    eventually(|| {
+        assert!(!one.evidence(two.id()).suspect());
+        !result.is_empty()
+    })
+    .await;
+    assert!(matches!(result.await, Ok(Ok(ReplicaReply::Merged))));
+}
+
+/// P8.
+#[tokio::test]
+async fn a_late_answer_is_awaited_only_while_the_peer_is_at_work() {
+    let call = async |is_at_work| {
+        let (one, two, _) = pair().await;
+        *two.script.control_time.lock().unwrap() = 2 * SILENCE_MAX;
+        two.script.is_at_work.store(is_at_work, std::sync::atomic::Ordering::SeqCst);
+        Control::new(&one.network).call_node(two.id(), Bytes::new(), SILENCE_MAX).await
+    };
+
+    let (at_work, hanging) = tokio::join!(call(true), call(false));
+    assert!(at_work.is_ok(), "{at_work:?}");
+    assert!(matches!(hanging, Err(PeerError::TimedOut)), "{hanging:?}");
 }

@@ -31,6 +31,9 @@ pub(crate) struct Script {
     pub(crate) held: Mutex<Vec<(ReplicaRequest, ReplyTo)>>,
     pub(crate) asked: AtomicUsize,
     pub(crate) control_messages: AtomicUsize,
+    /// How long the answer to a control message takes.
+    pub(crate) control_time: Mutex<Duration>,
+    pub(crate) is_at_work: AtomicBool,
     pub(crate) epochs: Mutex<Vec<Epoch>>,
     pub(crate) remaining: Mutex<Vec<Duration>>,
     pub(crate) travelled: Mutex<Vec<Duration>>,
@@ -74,7 +77,17 @@ impl PeerHandler for Script {
 
     fn control(&self, from: NodeId, _: SocketAddr, body: Bytes) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
         self.control_messages.fetch_add(1, Ordering::SeqCst);
-        Box::pin(async move { [from.0.to_le_bytes().as_slice(), &body].concat().into() })
+        let takes = *self.control_time.lock().unwrap();
+        Box::pin(async move {
+            if !takes.is_zero() {
+                pass(takes).await;
+            }
+            [from.0.to_le_bytes().as_slice(), &body].concat().into()
+        })
+    }
+
+    fn is_at_work(&self, _: &[u8], _: Duration) -> bool {
+        self.is_at_work.load(Ordering::SeqCst)
     }
 
     fn epoch_seen(&self, _: NodeId, epoch: Epoch) {

@@ -46,11 +46,13 @@ use source::HintCursor;
 
 /// The record of the last complete backup in the data directory.
 pub(crate) const FILE: &str = "backup.json";
-/// Time limit for the first page of a partition. Its source may have to fetch much from the other owners before. What
-/// it has fetched stays, so another attempt needs less time.
+/// How long the source of a partition's first page may be silent. It may have to fetch much from the other owners before, and
+/// earlier releases do not report that they are at work.
 const FIRST_PAGE_LIMIT: Duration = Duration::from_secs(120);
-/// Time limit for a further page, which may have to be read from disk.
+/// The same for a further page, which may have to be read from disk.
 const PAGE_LIMIT: Duration = Duration::from_secs(30);
+/// The longest work on one page or survey. What the node has fetched stays, so another attempt needs less time.
+const WORK_MAX: Duration = Duration::from_secs(3_600);
 /// Maximum number of pages that a node reads at the same time. A backup asks for two.
 const PAGES_MAX: usize = 8;
 /// Time limit for other answers.
@@ -222,6 +224,12 @@ impl Backups {
     /// The part of a running backup that goes through this node.
     pub(crate) fn share(&self) -> Option<BackupShare> {
         self.asked.lock().share(self.parts.clock.now())
+    }
+
+    /// Whether a page or a survey that has taken this long is still worth waiting for. It waits only for this node's disk, and for
+    /// transfers that time out when they make no progress.
+    pub fn is_at_work(&self, waited: Duration) -> bool {
+        waited < WORK_MAX && self.view().is_ok_and(|view| !view.is_stuck(view.this()))
     }
 
     fn view(&self) -> Result<Arc<View>, BackupError> {

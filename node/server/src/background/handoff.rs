@@ -28,8 +28,8 @@ use crate::time::Clock;
 
 /// How often the state machine checks the targets. A change of the membership triggers a check at once.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Time limit for a target to take one hint.
-const SEND_LIMIT: Duration = Duration::from_secs(5);
+/// A hint may take this long while its bytes move. The transport gives up within seconds if they do not.
+const SEND_MAX: Duration = Duration::from_secs(3_600);
 
 /// Events for the state machine. Their number is bounded by the reads and transfers that it allows at a time (O2).
 enum HandoffEvent {
@@ -168,7 +168,8 @@ impl HintDelivery {
         let reply = Box::new(move |result| {
             let _ = events.send(HandoffEvent::Sent(target, row, outcome(&result)));
         });
-        replicas.send(to, ReplicaRequest::Deliver { key, object }, planned, None, self.clock.now() + SEND_LIMIT, reply);
+        let limit = if mutant("gives a hint five seconds") { Duration::from_secs(5) } else { SEND_MAX };
+        replicas.send(to, ReplicaRequest::Deliver { key, object }, planned, None, self.clock.now() + limit, reply);
     }
 
     /// Merges a hint locally, because this node is an owner itself.

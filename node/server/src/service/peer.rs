@@ -6,6 +6,7 @@ mod releases;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_antientropy::schedule::Supply;
@@ -80,6 +81,10 @@ impl PeerHandler for Handler {
     ) -> Pin<Box<dyn Future<Output = Bytes> + Send>> {
         let handler = self.clone();
         Box::pin(async move { handler.answer(from, &body).await })
+    }
+
+    fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
+        message.first() == Some(&BACKUP) && self.backups.is_at_work(waited)
     }
 }
 

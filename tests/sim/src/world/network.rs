@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_host::simulated::{BoxFuture, Link};
+use rondo_host::simulated::{BoxFuture, Link, OnProgress};
 use rondo_peers::SimulatedSession;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -23,6 +23,8 @@ const LATE_AFTER_HEALING: Duration = Duration::from_secs(3);
 /// A message of one packet waits only in the queue of the router, which holds this much. The rest of a backlog waits at its senders.
 const ROUTER_QUEUE: Duration = Duration::from_secs(3);
 const PACKET_BYTES: usize = 1_400;
+/// How often a sender learns that a large message is still crossing a slow link.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the nodes have sent to each other.
 #[derive(Clone, Copy, Debug, Default)]
@@ -91,9 +93,14 @@ impl Link for Connection {
         self.server.is_closed()
     }
 
-    fn post(&self, route: &'static str, body: Bytes) -> BoxFuture<'static, Option<(u16, Bytes)>> {
+    fn post(
+        &self,
+        route: &'static str,
+        body: Bytes,
+        on_progress: OnProgress,
+    ) -> BoxFuture<'static, Option<(u16, Bytes)>> {
         let ((respond, response), connection, server) = (oneshot::channel(), self.clone(), self.server.clone());
-        self.client.emit(move |world| world.send_request(connection, route, body, respond));
+        self.client.emit(move |world| world.send_request(connection, route, body, on_progress, respond));
         Box::pin(async move {
             match response.await {
                 Ok(response) => response,
@@ -105,7 +112,14 @@ impl Link for Connection {
 }
 
 impl World {
-    fn send_request(&mut self, connection: Connection, route: &'static str, body: Bytes, mut respond: Respond) {
+    fn send_request(
+        &mut self,
+        connection: Connection,
+        route: &'static str,
+        body: Bytes,
+        on_progress: OnProgress,
+        mut respond: Respond,
+    ) {
         let Connection { client, server, session } = connection;
         let Some(session) = session.upgrade() else { return };
         let (from, to) = (client.node, server.node);
@@ -125,7 +139,7 @@ impl World {
         }
         let (slow, late) =
             if route.ends_with("ops") { (self.rates.slow_requests, self.rates.late_requests) } else { (0, 0) };
-        let extra = self.extra_delay(slow, late) + self.occupy_link(from, to, body.len());
+        let extra = self.extra_delay(slow, late) + self.occupy_link(from, to, body.len(), &on_progress);
         // An HTTP server drops its work if it learns that the client has gone.
         let notices = self.random.chance(500);
         let answering = async move {
@@ -142,7 +156,7 @@ impl World {
                 if world.is_too_large(to, from, bytes) {
                     return;
                 }
-                let extra = world.occupy_link(to, from, bytes);
+                let extra = world.occupy_link(to, from, bytes, &on_progress);
                 world.transmit(to, from, extra, move |world| {
                     world.traffic.bytes += bytes as u64;
                     drop(respond.send(response));
@@ -160,12 +174,30 @@ impl World {
     }
 
     /// Returns the time until the link between two sites has carried these bytes, and all earlier ones.
-    fn occupy_link(&mut self, from: usize, to: usize, bytes: usize) -> Duration {
+    fn occupy_link(&mut self, from: usize, to: usize, bytes: usize, on_progress: &OnProgress) -> Duration {
         let Some(link) = self.link(from, to) else { return Duration::ZERO };
         let now = Instant::now();
         let free_at = self.links.entry((self.nodes[from].site, self.nodes[to].site)).or_insert(now);
         *free_at = now.max(*free_at) + Duration::from_secs(bytes as u64) / link.bytes_per_second;
-        if bytes <= PACKET_BYTES { ROUTER_QUEUE.min(*free_at - now) } else { *free_at - now }
+        let takes = *free_at - now;
+
+        if bytes <= PACKET_BYTES {
+            return takes.min(ROUTER_QUEUE);
+        }
+        self.report_progress(from, to, takes, on_progress.clone());
+        takes
+    }
+
+    /// Connections share a link, so a large message makes progress all the time, unless the link is cut.
+    fn report_progress(&mut self, from: usize, to: usize, time_left: Duration, on_progress: OnProgress) {
+        let Some(time_left) = time_left.checked_sub(PROGRESS_INTERVAL) else { return };
+
+        self.after(PROGRESS_INTERVAL, move |world| {
+            if !world.cuts.contains(&(from, to)) && !world.cuts.contains(&(to, from)) {
+                on_progress();
+                world.report_progress(from, to, time_left, on_progress);
+            }
+        });
     }
 
     /// Lets other programs fill all links, so that a message that leaves now waits at least this long.

@@ -3,7 +3,7 @@
 use rondo_model::{Bucket, Kind, Workload};
 use rondo_sim::many::run_all;
 use rondo_sim::plan::geography::Geography;
-use rondo_sim::{Setup, kinds, starvation};
+use rondo_sim::{Report, Setup, kinds, slow_link, starvation};
 
 use crate::scenes::{ms, slow_requests, with_faults};
 use crate::seeds::{first, run_these};
@@ -88,4 +88,20 @@ fn a_starved_link_is_no_outage() {
         assert_eq!(["members declared down", "clock alarms", "failed local writes"].map(times), [0; 3]);
         assert!(times("connections opened") < 300, "{:?}", report.happened);
     }
+}
+
+#[test]
+fn large_values_cross_a_slow_link_once() {
+    let copies_sent = |report: &Report| {
+        let times = |what| report.happened.get(what).copied().unwrap_or(0);
+        times("hints sent") + times("keys repaired by exchanges")
+    };
+
+    for seed in 0..3 {
+        let report = slow_link::catch_up(seed, "");
+        assert!(report.violations.is_empty(), "{}", report.complaint());
+        assert_eq!(copies_sent(&report), slow_link::VALUES, "seed {seed}: {:?}", report.happened);
+    }
+
+    assert!(copies_sent(&slow_link::catch_up(0, "gives a hint five seconds")) > slow_link::VALUES);
 }

@@ -15,6 +15,7 @@ mod s3_settings;
 mod succession;
 mod transactions;
 mod undo;
+mod waiting;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use rondo_api::backup::{
-    Definitions, Finding, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, SnapshotAnswer, SnapshotRequest,
-    SurveyRequest, Surveyed, decode, encode,
+    Definitions, Finding, Late, LiveCount, Marks, MarksRequest, PAGE_TYPE, PageRequest, SnapshotAnswer,
+    SnapshotRequest, SurveyRequest, Surveyed, decode, encode,
 };
 use rondo_backup::Source;
 use rondo_client::{Answer, Attempts, Client, Endpoint, Error, Request};
@@ -19,9 +19,9 @@ use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 use crate::terminal::progress::Progress;
 
-/// Time limit for a page from a new source, which may first have to fetch much from other nodes, for up to 120 s.
+/// How long a node may be silent before a page from a new source. Earlier releases say nothing while they fetch rows, for up to 120 s.
 const FIRST_PATIENCE: Duration = Duration::from_secs(130);
-/// Time limit for a further page. The nodes have 30 s for it.
+/// The same for a further page, for which those releases take up to 30 s.
 const PATIENCE: Duration = Duration::from_secs(40);
 /// Time limit for the marks or a snapshot, which take a node up to 4 s. Another node must be asked before a snapshot expires.
 const MARKS_PATIENCE: Duration = Duration::from_secs(5);
@@ -55,17 +55,35 @@ impl<'a> Nodes<'a> {
         mut next: impl FnMut() -> (Vec<u8>, Duration),
     ) -> Result<Answer, Failure> {
         let request = Request::new(Method::POST, format!("/v1/admin/backup/{path}")).only_reading();
-        let request = request.header("Content-Type", PAGE_TYPE);
+        let request = request.header("Content-Type", PAGE_TYPE).header("Prefer", Late::PREFERENCE);
         let mut attempts = Attempts::new(&self.client.via(reader), &request);
         loop {
             let (body, patience) = next();
             attempts.set_attempt_timeout(patience);
-            match attempts.attempt(&request.clone().body(body)).await {
+            match attempts.attempt(&request.clone().body(body)).await.and_then(as_if_prompt) {
                 Ok(answer) => return Ok(answer),
                 Err(error) => attempts.failed(error).await.map_err(incomplete)?,
             }
         }
     }
+}
+
+/// Turns a late response into the one that a quicker node would have sent.
+fn as_if_prompt(answer: Answer) -> Result<Answer, Error> {
+    if answer.status != StatusCode::ACCEPTED {
+        return Ok(answer);
+    }
+
+    let problem = match Late::read(&answer.body) {
+        Some(Late::Done(body)) => {
+            return Ok(Answer { status: StatusCode::OK, body: answer.body.slice_ref(body), ..answer });
+        }
+        Some(Late::Failed(problem)) => answer.body.slice_ref(problem),
+        None => Bytes::new(),
+    };
+
+    // A request that is wrong fails at once. So this failure may pass, and another node is asked.
+    Err(Answer { status: StatusCode::SERVICE_UNAVAILABLE, body: problem, ..answer }.error())
 }
 
 /// The bucket properties and the tokens of a cluster.
@@ -140,5 +158,25 @@ impl Source for Nodes<'_> {
         let (live, progress) = &mut *self.shown.lock();
         live.add(more);
         progress.set(live.keys, Some(live.bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn late(body: &'static [u8]) -> Result<Answer, Error> {
+        as_if_prompt(Answer { status: StatusCode::ACCEPTED, headers: Default::default(), body: body.into() })
+    }
+
+    #[test]
+    fn a_late_response_ends_with_its_result_or_is_retried() {
+        let done = late(b"\0\0\x01\0page").unwrap();
+        assert_eq!((done.status, &done.body[..]), (StatusCode::OK, &b"\0page"[..]));
+
+        let failed = late(b"\0\x02{\"title\":\"Unavailable\",\"detail\":\"n2 is missing\"}").unwrap_err();
+        assert!(failed.may_pass() && failed.to_string().contains("n2 is missing"), "{failed}");
+
+        assert!(late(b"\0\0").unwrap_err().may_pass());
     }
 }

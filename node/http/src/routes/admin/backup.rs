@@ -1,8 +1,10 @@
 //! `/v1/admin/backup`: the pages that `rondo backup` copies, and the note of the last complete backup.
 //! `/v1/admin/backups`: the backups that a node writes itself.
 
+mod waiting;
+
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use rondo_api::backup::{
     BackupFinding, FinishedBackup, LastBackup, MarksRequest, PAGE_TYPE, PageRequest, SnapshotRequest, SurveyRequest,
     decode, encode,
@@ -16,7 +18,7 @@ use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::query::{Query, SupportedParams};
-use crate::router::{json, with_type};
+use crate::router::{Body, json, with_type};
 use crate::routes::kv::siblings::rfc3339;
 use crate::routes::{Call, HandlerResult};
 
@@ -87,7 +89,7 @@ pub(crate) async fn begin(Call { state, parts, incoming, .. }: Call<'_>) -> Hand
 }
 
 /// `POST /v1/admin/backup/{partition}`: a page of a partition's rows.
-pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
+pub(crate) async fn page(Call { state, parts, incoming, rest, id, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let partition = partition(rest)?;
     check_type(&parts.headers)?;
@@ -95,19 +97,21 @@ pub(crate) async fn page(Call { state, parts, incoming, rest, .. }: Call<'_>) ->
     let wanted = PageRequest::decode_bounded(&body::collect_small(incoming, limits).await?);
     let detail = "the body is not a valid page request for this release; use `rondo backup` from the same release";
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, detail))?;
-    let page = state.service().backups().page(partition, wanted).await.map_err(|error| refused(&error))?;
-    Ok(with_type(PAGE_TYPE, page))
+
+    let backups = state.service().backups().clone();
+    waiting::respond(state, &parts.headers, id, async move { backups.page(partition, wanted).await }).await
 }
 
 /// `POST /v1/admin/backup/survey`: owners catch up in a range of partitions.
-pub(crate) async fn survey(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
+pub(crate) async fn survey(Call { state, parts, incoming, id, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     check_type(&parts.headers)?;
     let limits = BodyLimits { bytes_max: BODY_BYTES_MAX, stall: state.limits().body_stall() };
     let wanted = SurveyRequest::decode(&body::collect_small(incoming, limits).await?);
     let wanted = wanted.ok_or_else(|| Problem::new(Kind::BadRequest, "the body is not a valid partition range"))?;
-    let survey = state.service().backups().survey(wanted).await.map_err(|error| refused(&error))?;
-    Ok(with_type(PAGE_TYPE, bytes::Bytes::from(encode(&survey))))
+
+    let backups = state.service().backups().clone();
+    waiting::respond(state, &parts.headers, id, async move { Ok(encode(&backups.survey(wanted).await?).into()) }).await
 }
 
 /// `POST /v1/admin/backup/transactions`: the members tell their marks.

@@ -94,7 +94,8 @@ pub(crate) fn events() -> (BodySender, Response<Body>) {
     begin("text/event-stream")
 }
 
-fn begin(content_type: &'static str) -> (BodySender, Response<Body>) {
+/// A 200 response of any type.
+pub(crate) fn begin(content_type: &'static str) -> (BodySender, Response<Body>) {
     let (pieces, received) = mpsc::channel(1);
     let mut response = Response::new(Either::Right(StreamBody(received).boxed_unsync()));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));

@@ -63,6 +63,9 @@ operations:
       200:
         description: A replica of each partition, and the digest of its rows.
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
+      202:
+        description: 'With `Prefer: respond-async`, a late response, whose body follows when it is ready.'
+        content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
     errors: [MediaType, TimedOut]
   askForTransactionMarks:
     tags: [Backups]
@@ -82,6 +85,9 @@ operations:
     responses:
       200:
         description: A page of rows.
+        content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
+      202:
+        description: 'With `Prefer: respond-async`, a late response, whose body follows when it is ready.'
         content: {application/vnd.rondo.backup: {schema: {type: string, format: binary}}}
     errors: [MediaType, UnavailableRead, TimedOut]
   getTransfers:

@@ -11,7 +11,7 @@ use rondo_storage::store::Store;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::{BackupError, Backups, FIRST_PAGE_LIMIT, Question};
+use super::{BackupError, Backups, FIRST_PAGE_LIMIT, Question, WORK_MAX};
 
 pub(super) fn has_surveys(view: &View) -> bool {
     view.cluster_version().0 >= SURVEYS_SINCE
@@ -70,7 +70,7 @@ impl Backups {
     ) -> Option<Vec<Option<Surveyed>>> {
         let (view, _permit) = (self.view().ok()?, self.pages.try_acquire().ok()?);
         let whole = self.whole(&partitions, without);
-        let mut complete = timeout(FIRST_PAGE_LIMIT, self.catch_up(&view, &whole, without)).await.ok()?.ok()?;
+        let mut complete = timeout(WORK_MAX, self.catch_up(&view, &whole, without)).await.ok()?.ok()?;
         complete.retain(|partition, owners| self.check_owners(&view, *partition, owners, without).is_ok());
         let (store, source) = (self.parts.store.clone(), view.this().0);
         let mut found = spawn_blocking(move || digests(&store, &view, complete.into_keys())).await.ok()?;

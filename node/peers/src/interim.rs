@@ -1,0 +1,100 @@
+//! Interim responses, with which a receiver shows that a request makes progress (P8).
+//!
+//! A sender cannot see that for itself. Its system takes megabytes at once, and a proxy takes more. They then trickle over a slow
+//! link while the connection looks silent. So the receiver sends `102 Processing` while they arrive. HTTP clients skip such
+//! responses, also those of earlier releases, but their bytes count as progress.
+//!
+//! hyper's server has no call for an interim response, so it is written to the stream below hyper.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+const PROCESSING: &[u8] = b"HTTP/1.1 102 Processing\r\n\r\n";
+
+/// Asks for the interim responses of one connection. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct Interim {
+    is_wanted: Arc<AtomicBool>,
+}
+
+impl Interim {
+    /// Sends an interim response when hyper next flushes the stream, which it does each time that it has polled a request.
+    /// Only a request whose final response has not begun may call this.
+    pub(super) fn send(&self) {
+        self.is_wanted.store(true, Relaxed);
+    }
+
+    /// Returns a stream that carries the interim responses.
+    pub(super) fn on<S>(&self, stream: S) -> InterimStream<S> {
+        InterimStream { stream, interim: self.clone(), unwritten: &[] }
+    }
+}
+
+pub(super) struct InterimStream<S> {
+    stream: S,
+    interim: Interim,
+    /// The rest of an interim response that has begun. Nothing else may be written before it.
+    unwritten: &'static [u8],
+}
+
+impl<S: AsyncWrite + Unpin> InterimStream<S> {
+    fn poll_interim(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let is_wanted = self.interim.is_wanted.swap(false, Relaxed);
+        if is_wanted && self.unwritten.is_empty() {
+            self.unwritten = PROCESSING;
+        }
+
+        while !self.unwritten.is_empty() {
+            let written = ready!(Pin::new(&mut self.stream).poll_write(context, self.unwritten))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.unwritten = &self.unwritten[written..];
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for InterimStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for InterimStream<S> {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interim(context))?;
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interim(context))?;
+        Pin::new(&mut self.stream).poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_interim(context))?;
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
