@@ -1,3 +1,5 @@
+//! Tests of the schedule.
+
 use super::*;
 
 const SMALL: NodeId = NodeId(1);

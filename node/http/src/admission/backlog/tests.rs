@@ -1,3 +1,5 @@
+//! Tests of the backlog, with a model of a node.
+
 use std::collections::VecDeque;
 
 use super::*;
@@ -123,7 +125,7 @@ fn each_request_is_judged_by_its_own_timeout() {
 }
 
 #[test]
-fn an_impatient_client_keeps_nobody_else_out() {
+fn an_impatient_client_keeps_no_other_one_out() {
     let mut node = Node { latency: Duration::from_secs(2), ..Node::new() };
     let impatient = node.admit(0, Duration::from_secs(1)).unwrap();
     node.run(1, 10, usize::MAX);
