@@ -17,7 +17,7 @@ use rondo_config::Settings;
 use rondo_kubernetes::{Kind, KubernetesError, Member, Pod, Scaling, StatefulSet};
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, TopologyMember};
-use rondo_server::{Problem, Server, Service};
+use rondo_server::{DoesNotFit, Problem, Server, Service};
 use tokio::time::{Instant, sleep};
 
 /// How often a running node reads its StatefulSet.
@@ -116,11 +116,7 @@ impl Follower {
     fn scaling(&self) -> Option<Scaling> {
         let ((_, set), view) = (self.last.lock().clone()?, self.service.view()?);
         let member = |member: &TopologyMember| Member {
-            ordinal: if member.id == self.service.node_id() {
-                Some(self.pod.ordinal)
-            } else {
-                self.pod.ordinal_of(&member.name)
-            },
+            ordinal: self.ordinal_of(member),
             is_leaving: member.role == Role::Leaving,
             is_down: view.liveness(member.id) == Liveness::Down,
         };
@@ -129,6 +125,18 @@ impl Follower {
             |member: &&TopologyMember| member.role != Role::Lost && view.region(member.id) == view.region(view.this());
         let members = view.topology().members().iter().filter(counts).map(member).collect();
         Some(Scaling { set, members, owners: view.topology().members_needed(view.this()) })
+    }
+
+    /// Checks whether the other members have room for the data of the pods from this ordinal on.
+    async fn check_space_without(&self, first: u32) -> Result<(), DoesNotFit> {
+        let Some(view) = self.service.view() else { return Ok(()) };
+        let is_surplus = |member: &&TopologyMember| self.ordinal_of(member).is_some_and(|pod| pod >= first);
+        let surplus = view.topology().members().iter().filter(is_surplus).map(|member| member.id).collect();
+        self.service.admin().check_space_without(surplus).await
+    }
+
+    fn ordinal_of(&self, member: &TopologyMember) -> Option<u32> {
+        if member.id == self.service.node_id() { Some(self.pod.ordinal) } else { self.pod.ordinal_of(&member.name) }
     }
 
     /// Whether this is the lowest pod that is up, which speaks to Kubernetes for all.

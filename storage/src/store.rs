@@ -61,6 +61,7 @@ use rondo_ring::{ClusterVersion, Epoch, PartitionCount, PartitionId, Token};
 pub use buckets::generations::{BucketRule, BucketRules};
 pub use buckets::late_writes::LateWrite;
 pub use buckets::sizes::{Footprint, SizeReport, Sizes};
+pub use directory::copy_room::DiskFigures;
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
 pub use directory::old_disks::{OldDisks, OldObjects};
@@ -222,10 +223,12 @@ impl Store {
         clock: Arc<dyn WallClock>,
         open_engine: impl Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync + 'static,
     ) -> Result<Self, DirectoryError> {
-        let guard = disk_space::DiskGuard::new(Some(directory.path().into()), options.reserve_bytes);
+        let guard = disk_space::DiskGuard::new(Some(directory.path().into()), options.reserve_bytes)
+            .with_copy_margin(options.copy_margin_bytes);
         let actor = directory.start().instance;
         let (lifecycle, engine) = Lifecycle::open(directory, &*clock, Arc::new(open_engine))?;
         engine.set_reserve(guard.reserve_bytes());
+        guard.measure_copy_room(&*engine);
         let (peer_disks, value_cache) =
             (peer_disks::PeerDisks::open(&*engine)?, value_cache::ValueCache::new(options.recent_bytes));
         let hints = hints::HintAccount::open(&*engine, options.hint_bytes.unwrap_or(guard.share_bytes()));

@@ -30,8 +30,10 @@ pub(super) struct Copying {
     pub(super) left: Option<Pass>,
     /// The page that is being merged.
     rows: Vec<(Bytes, Bytes)>,
+    /// Whether that has failed. A full disk can refuse it for days, so the next page is not fetched with each attempt.
+    is_refused: bool,
     is_asking: bool,
-    /// The size of the pages that have arrived.
+    /// The size of the pages that are merged.
     pub(super) bytes: u64,
 }
 
@@ -49,6 +51,7 @@ impl Copying {
             compares_roots: false,
             left,
             rows,
+            is_refused: false,
             is_asking: false,
             bytes: 0,
         }
@@ -58,9 +61,15 @@ impl Copying {
         match event {
             Event::Continue => {}
             // An answer that arrived meanwhile is asked for again, so that at most two pages are in memory.
-            Event::Moved { merged: false, .. } | Event::Synced(false) => return Err(Obstacle::Disk),
+            Event::Moved { merged: false, .. } => {
+                self.is_refused = !self.rows.is_empty();
+                return Err(Obstacle::Disk);
+            }
+            Event::Synced(false) => return Err(Obstacle::Disk),
             Event::Moved { answer, merged: true } => {
-                self.rows.clear();
+                self.is_refused = false;
+                self.bytes +=
+                    self.rows.drain(..).map(|(row, envelope)| (row.len() + envelope.len()) as u64).sum::<u64>();
                 if self.is_asking {
                     self.take(answer, pair)?;
                 }
@@ -80,7 +89,7 @@ impl Copying {
     }
 
     fn next(&mut self, pair: &Pair<'_>) -> Action {
-        let question = self.question(pair);
+        let question = if self.is_refused { None } else { self.question(pair) };
         self.is_asking = question.is_some();
         if question.is_none() && self.rows.is_empty() {
             assert!(self.knows_rounds && self.knows_seen, "A8: a copy includes the promises and the stable context");
@@ -170,6 +179,5 @@ impl Copying {
     fn take_rows(&mut self, page: RowPage, pair: &Pair<'_>) {
         self.rows = page.rows;
         self.rows.retain(|(row, _)| is_row_of(pair, self.partition, row));
-        self.bytes += self.rows.iter().map(|(row, envelope)| (row.len() + envelope.len()) as u64).sum::<u64>();
     }
 }

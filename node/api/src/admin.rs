@@ -39,6 +39,9 @@ pub struct PlannedChange {
     pub bytes: u64,
     /// Estimated time to copy them, without load.
     pub eta_seconds: u64,
+    /// Estimated disk space that the members lack, together. If it is above 0, the move would stall.
+    #[serde(default)]
+    pub bytes_missing: u64,
     /// What would move to and from each member.
     pub members: Vec<PlannedMember>,
 }
@@ -62,6 +65,12 @@ pub struct PlannedMember {
     pub bytes_received: u64,
     /// Estimated size of the partitions that it would give up.
     pub bytes_given: u64,
+    /// The disk space that moves may take now. `null` if it is unknown, as for a member that is down or has not joined.
+    #[serde(default)]
+    pub bytes_room: Option<u64>,
+    /// Estimated disk space that it lacks.
+    #[serde(default)]
+    pub bytes_missing: u64,
 }
 
 /// What a recovery loses.

@@ -52,6 +52,19 @@ pub enum Question {
     ProvisionalDrain(bool),
     /// Asks which replicas lack writes, as far as the member knows. Releases up to 0.5.0 send an empty answer.
     Backlogs,
+    /// Asks for its [`DiskSpace`]. Releases up to 0.5.0 send an empty answer.
+    DiskSpace,
+}
+
+/// How much data a member has, and how much a move may add.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpace {
+    /// The size of its data.
+    pub data_bytes: u64,
+    /// The part of that which belongs to partitions that it is still copying.
+    pub arrived_bytes: u64,
+    /// The bytes that copies may add. Negative if the disk is beyond their limit, and `None` if its size is unknown.
+    pub room_bytes: Option<i64>,
 }
 
 /// Estimated numbers of operations within the window of a [`NodeReport`].

@@ -33,7 +33,7 @@ use crate::operate::diag::DiagArgs;
 use crate::operate::inspect::InspectArgs;
 use crate::operate::log::LogArgs;
 use crate::operate::members::arguments::{
-    ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, TransfersArgs,
+    ChangeCommand, ChangeOptions, EventsArgs, PlanCommand, RecoverArgs, SpaceOption, TransfersArgs,
 };
 use crate::operate::members::drain::DrainArgs;
 use crate::operate::members::upgrade::UpgradeCommand;
@@ -357,12 +357,16 @@ pub(super) enum BucketCommand {
         #[arg(required = true, value_name = "PROPERTY=VALUE")]
         properties: Vec<String>,
         #[command(flatten)]
+        space: SpaceOption,
+        #[command(flatten)]
         target: Target,
     },
     /// Reset the properties of a bucket to the cluster's defaults
     Reset {
         /// The bucket's name
         bucket: String,
+        #[command(flatten)]
+        space: SpaceOption,
         #[command(flatten)]
         target: Target,
     },

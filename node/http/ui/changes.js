@@ -96,7 +96,7 @@ function propose(label, member, page) {
   showPlan();
 }
 
-function movePlan({ partitions, bytes: size, eta_seconds: seconds, members }) {
+function movePlan({ partitions, bytes: size, eta_seconds: seconds, bytes_missing: missing, members }) {
   if (!partitions) return el("p", {}, "No data will move.");
   const moved =
     `${count(partitions, "partition replica")} would move (about ${bytes(size)}), ` +
@@ -104,7 +104,10 @@ function movePlan({ partitions, bytes: size, eta_seconds: seconds, members }) {
   const changed = members.filter(({ receives, gives }) => receives || gives);
   changed.sort((one, other) => one.name.localeCompare(other.name));
   const rows = changed.map(({ name, receives, gives, owns }) => [nameTag(name), receives, gives, owns]);
-  return [el("p", {}, moved), table("Partitions", { Member: 7, Gains: 4, Loses: 4, "New total": 5 }, rows)];
+  const outcome = missing
+    ? el("p", { class: "bad" }, `The data would not fit: the disks lack about ${bytes(missing)}.`)
+    : el("p", {}, moved);
+  return [outcome, table("Partitions", { Member: 7, Gains: 4, Loses: 4, "New total": 5 }, rows)];
 }
 
 function drainPlan({ node, others_ready: others, if_stopped: { below_quorum: lost }, wait_reason: reason }) {

@@ -26,7 +26,7 @@
 //! - Repair: `background/anti_entropy.rs`, and `background/maintenance.rs` for free space, damage and Merkle trees.
 //! - Membership: `membership/member.rs` drives gossip. A change is requested in `membership/changes.rs`, decided in
 //!   `membership/topology.rs`, installed by `membership/install.rs`, and its data is moved by
-//!   `background/transfers.rs`.
+//!   `background/transfers.rs`. `observe/forecast.rs` estimates beforehand whether that data fits.
 //! - Buckets: `service/bucket_change.rs` builds the edits, `membership/catalogue.rs` stores the decisions, and
 //!   `catalogue/buckets.rs` puts them into force. Below cluster version 7, `membership/registry.rs` gossips them
 //!   instead.
@@ -84,11 +84,13 @@ pub use lifecycle::start::{MembershipEnd, Ports, Server};
 pub use membership::refusals::ChangeError;
 pub use membership::{UpgradeCommand, UpgradeError};
 pub use observe::audit::{AuditEntry, AuditFileKind};
+pub use observe::forecast::{Growth, Proposal, Resize, SpaceCheck};
 pub use observe::health;
 pub use observe::overview::{ClientRequests, Overview};
 pub use observe::staleness::{AGES_MS, Estimate, Report, SAMPLES_MIN};
 pub use problem::{
-    Absence, Audience, BucketSet, Certificate, MoveBlocker, NewNodes, Problem, Room, Shortage, Subject, WayOut,
+    Absence, Audience, BucketSet, Certificate, DoesNotFit, MissingSpace, MoveBlocker, NewNodes, Problem, Room,
+    Shortage, Subject, WayOut,
 };
 pub use request::steps::Answered;
 pub use request::transaction::{ReadyTransaction, TransactionStatus, Transactions};

@@ -31,7 +31,7 @@ use rondo_gossip::bootstrap::{FoundingOptions, Request};
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
 use rondo_gossip::upgrade::{Status, UpgradeOptions};
 use rondo_gossip::{Bootstrap, Founding, GossipOptions, Message, NodeInfo, Registry};
-use rondo_ring::topology::Recovery;
+use rondo_ring::topology::{Change, Recovery};
 use rondo_ring::view::Distances;
 use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
 use rondo_storage::store::{Start, StartHistory, Store};
@@ -249,6 +249,13 @@ impl Membership {
         self.as_member(move |member| drop(reply.send(member.request_change(requested))));
         // Without an answer this node is no member yet, or the process is ending.
         answer.await.unwrap_or(Err(ChangeError::NotServing))
+    }
+
+    /// The changes that were requested at this node, and that the voters have yet to decide.
+    pub(crate) async fn requested_changes(&self) -> Vec<Change> {
+        let (reply, answer) = oneshot::channel();
+        self.as_member(move |member| drop(reply.send(member.chain.reports.changes().cloned().collect())));
+        answer.await.unwrap_or_default()
     }
 
     /// Lets the event histories of all members know that this node has all its data again.

@@ -8,6 +8,7 @@
 
 mod remedy;
 mod sentence;
+mod space;
 mod subject;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use rondo_api::{Advice, Behind, Check};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use sentence::{bytes_in_words, delay_in_words};
+pub use space::{DoesNotFit, MissingSpace};
 pub use subject::{Audience, Subject};
 pub(crate) use subject::{Everyone, HIDDEN_BUCKET};
 
@@ -80,6 +82,10 @@ pub enum Problem {
     DiskAlmostFull { member: String, relief: Option<NewNodes> },
     /// A disk refuses writes for lack of space.
     DiskFull { member: String },
+    /// A member refuses repairs and keeps no hints, so that clients can have the rest of its disk.
+    RepairsPaused { missing: MissingSpace },
+    /// A member has no room for its share of the members that are down.
+    NoSpaceToTakeOver { missing: MissingSpace, down: Vec<String> },
     /// The last write to a disk has failed.
     DiskFailed { member: String },
     /// A write or sync has not returned for this long.
@@ -193,7 +199,7 @@ pub enum Absence {
 pub enum WayOut {
     /// `rondo remove`.
     Remove,
-    /// Empty nodes with their names, because too few members would remain.
+    /// Empty nodes with their names, because too few members would remain, or their disks are too small.
     Replace,
     /// `rondo recover`, because too few voters or regions are left, or because the operator has to confirm a loss.
     Recover,
@@ -245,6 +251,8 @@ pub struct NewNodes {
 pub enum MoveBlocker {
     /// A copy to or from this peer meets an obstacle.
     Copy { obstacle: Obstacle, peer: Option<String> },
+    /// The disk has reached the limit for copies, and lacks about this much for the rest of the move.
+    NoSpace { missing_bytes: u64 },
     /// No copy is under way, and this member is down.
     Down { member: String },
     /// Nothing has moved for this long, without a known cause.
@@ -282,7 +290,7 @@ impl Problem {
             Self::RegionUnused { .. } | Self::OnlyOneRegion { .. } => Check::Regions,
             Self::ZonesUneven { .. } => Check::Zones,
             Self::OutsideItsZone { .. } | Self::SharedMachine { .. } => Check::Placement,
-            Self::DiskAlmostFull { .. } => Check::Space,
+            Self::DiskAlmostFull { .. } | Self::RepairsPaused { .. } | Self::NoSpaceToTakeOver { .. } => Check::Space,
             Self::DiskFull { .. } | Self::DiskFailed { .. } | Self::DiskTrouble { .. } | Self::AwaitsRefill { .. } => {
                 Check::Disk
             }

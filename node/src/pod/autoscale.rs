@@ -32,6 +32,7 @@ impl Follower {
         // A move that waits for a member may never end, and the others then need help most.
         let can_grow = !has_moved || scaling.members.iter().any(|member| member.is_down);
         let can_shrink = !has_moved && scaling.can_shrink();
+        let can_shrink = can_shrink && self.has_space_with(scaling, scaling.set.replicas().saturating_sub(1)).await;
         let policy = |can| json!({"selectPolicy": if can { "Max" } else { "Disabled" }});
         let behavior = json!({"scaleUp": policy(can_grow), "scaleDown": policy(can_shrink && zones.is_none())});
         api.ensure(Kind::HorizontalPodAutoscaler, set, &json!({"spec": {"behavior": behavior}})).await?;
@@ -39,7 +40,7 @@ impl Follower {
         let Some((zones, autoscaler)) = zones.zip(Autoscaler::read(&object)) else { return Ok(None) };
         match autoscaler.resize(scaling.set.replicas(), zones, scaling.owners as u32) {
             Some(Resize::Up(replicas)) => self.scale(replicas).await?,
-            Some(Resize::Down(replicas)) if can_shrink => {
+            Some(Resize::Down(replicas)) if can_shrink && self.has_space_with(scaling, replicas).await => {
                 let low_since = low_since.unwrap_or_else(Instant::now);
                 if low_since.elapsed() < autoscaler.scale_down_after {
                     return Ok(Some(low_since));
@@ -49,6 +50,11 @@ impl Follower {
             Some(Resize::Down(_)) | None => {}
         }
         Ok(None)
+    }
+
+    /// Whether the data would fit on this many pods.
+    async fn has_space_with(&self, scaling: &Scaling, replicas: u32) -> bool {
+        self.check_space_without(scaling.set.first_ordinal() + replicas).await.is_ok()
     }
 
     /// The number of zones of this set's pods, unless single pods relieve the busiest one in every bucket.

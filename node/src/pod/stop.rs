@@ -9,7 +9,7 @@ use rondo_api::Check;
 use rondo_kubernetes::{KubernetesError, ScaleDown, Step};
 use rondo_ring::View;
 use rondo_ring::topology::{Change, Role};
-use rondo_server::Problem;
+use rondo_server::{Problem, SpaceCheck};
 use tokio::time::{Instant, sleep};
 
 use super::Follower;
@@ -62,7 +62,10 @@ impl Follower {
                 }
             }
 
-            if self.is_busy_with_scale_down(began, &mut leave_requested).await {
+            if let Some(problem) = self.lack_of_space().await {
+                *self.waiting.lock() = Some(problem.clone());
+                self.report(&mut reported, "WaitingForSpace", &problem).await;
+            } else if self.is_busy_with_scale_down(began, &mut leave_requested).await {
                 *self.waiting.lock() = None;
             } else if self.may_stop(&mut reported).await {
                 return;
@@ -79,6 +82,19 @@ impl Follower {
 
     fn is_surplus(&self) -> bool {
         self.last.lock().as_ref().is_some_and(|(_, set)| set.scale_down(self.pod.ordinal) == ScaleDown::Leave)
+    }
+
+    /// Why this node cannot begin to leave. The higher pods leave too, so their data counts as well.
+    async fn lack_of_space(&self) -> Option<Problem> {
+        let role = self.service.view()?.topology().member(self.service.node_id())?.role;
+        if role != Role::Normal || self.scaling()?.step(self.pod.ordinal) != Step::Leave {
+            return None;
+        }
+
+        let does_not_fit = self.check_space_without(self.pod.ordinal).await.err()?;
+        let reason =
+            format!("it cannot leave, because {does_not_fit}. Scale up again, enlarge the volumes, or delete data");
+        Some(Problem::PodWaits { pod: self.pod.name_of(self.pod.ordinal), namespace: self.namespace().await, reason })
     }
 
     /// Takes this node's next step in a scale-down. Returns false if it has none.
@@ -109,7 +125,9 @@ impl Follower {
 
     /// Returns whether the request was accepted.
     async fn request(&self, change: Change) -> bool {
-        let requested = self.service.admin().request_change(change, "the scaled-down StatefulSet".into()).await;
+        // `lack_of_space` has checked the whole scale-down.
+        let by = "the scaled-down StatefulSet".into();
+        let requested = self.service.admin().request_change(change, by, SpaceCheck::Ignore).await;
         if let Err(refused) = &requested {
             tracing::warn!(%refused, "the membership change was refused; this node will retry");
         }

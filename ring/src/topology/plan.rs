@@ -1,6 +1,6 @@
 //! What moves after a change of the members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::placement::without;
@@ -13,8 +13,6 @@ use crate::layout::{Layout, Member};
 pub struct Plan {
     /// Each member, sorted by id.
     pub nodes: Vec<NodePlan>,
-    /// For each N, how many copies of partitions the buckets with that N would get on other nodes.
-    pub copies: BTreeMap<ReplicationFactor, usize>,
 }
 
 /// What a change would move to and from one node.
@@ -40,12 +38,24 @@ impl Topology {
         Ok(planned.moves_of(factors))
     }
 
+    /// The layout to which the partitions would move with these changes, in a table for at least `n` replicas. Changes that
+    /// are refused are left out, as the voters would leave them out.
+    pub fn goal_after(&self, changes: &[Change], n: ReplicationFactor) -> Arc<Layout> {
+        let mut planned = self.clone();
+        for change in in_order(changes) {
+            _ = planned.apply(change);
+        }
+
+        planned.n = planned.n.max(n);
+        planned.plan_moves();
+        planned.goal().clone()
+    }
+
     /// A bucket has only the first owners. So it can move although the same nodes own the partition.
     fn moves_of(&self, factors: &BTreeSet<ReplicationFactor>) -> Plan {
-        let (mut received, mut given, mut copies) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
+        let (mut received, mut given) = (BTreeSet::new(), BTreeSet::new());
         for (partition, &n) in self.partitions().flat_map(|partition| factors.iter().map(move |n| (partition, n))) {
             let [old, new] = <[_; 2]>::from(self.owners(partition)).map(|row| &row[..row.len().min(n.get().into())]);
-            *copies.entry(n).or_default() += without(new, old).len();
             received.extend(without(new, old).into_iter().map(|node| (node, partition)));
             given.extend(without(old, new).into_iter().map(|node| (node, partition)));
         }
@@ -56,7 +66,7 @@ impl Topology {
             gives: count(&given, m.id),
             owns: self.goal().owned_partitions(m.id),
         };
-        Plan { nodes: self.members.iter().map(plan).collect(), copies }
+        Plan { nodes: self.members.iter().map(plan).collect() }
     }
 
     /// Computes `next` for the present members, from where the data is.

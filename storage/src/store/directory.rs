@@ -1,5 +1,6 @@
 //! The data directory. It belongs to one process at a time, one node and one cluster, and has a format version.
 
+pub(super) mod copy_room;
 pub(super) mod disk_space;
 pub(super) mod files;
 pub(super) mod high_water_mark;

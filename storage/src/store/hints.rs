@@ -178,6 +178,12 @@ impl Hints<'_> {
         inner.queue_hints(access, key, smallvec::smallvec![row], durability, done)
     }
 
+    /// Whether a coordinator may keep a hint of a write that it has stored itself. No client waits for such a hint, so it
+    /// needs the room of a copy. Without that, the write is left to anti-entropy. Does not wait for the disk.
+    pub fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
+        self.inner.admit_missed_write(target, envelope)
+    }
+
     /// Removes a hint if it still is the version with this digest (H4), and returns whether it was. `done` is called
     /// when the removal is on disk.
     pub fn remove(&self, target: NodeId, key: &Key, digest: u64, done: WriteCallback) -> Result<bool, StoreError> {
@@ -230,7 +236,18 @@ impl Inner {
     /// The hints to queue together with a write of this node (H1). If there is no room for a hint, the write proceeds
     /// without it.
     pub(super) fn hints_for_batch(&self, key: &Key, envelope: &Bytes, kept: StoredHints) -> SmallVec<[HintRow; 1]> {
-        kept.into_iter().filter_map(|(target, held)| self.hint(target, key, envelope, None, held).ok()).collect()
+        let admitted = kept.into_iter().filter(|(target, _)| self.admit_missed_write(*target, envelope));
+        admitted.filter_map(|(target, held)| self.hint(target, key, envelope, None, held).ok()).collect()
+    }
+
+    /// See [`Hints::admit_missed_write`].
+    fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
+        let is_delete = |object: Object| object.siblings.iter().all(|sibling| sibling.value.is_none());
+        if self.guard.copies.take(envelope.len()) || Object::decode(envelope).is_ok_and(is_delete) {
+            return true;
+        }
+        self.hints.omissions.note(target, self.clock.now_us());
+        false
     }
 
     /// The stored hints of the key for these nodes.

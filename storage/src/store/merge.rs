@@ -28,7 +28,9 @@ use crate::versions::{ConcurrentDots, Object};
 /// The disk space that a merge may use.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Space {
-    /// What the disk guard allows.
+    /// The room for copies, which ends well above the reserve.
+    Copies,
+    /// What the disk guard allows the writes of clients.
     Free,
     /// The reserve too.
     Reserve,
@@ -68,7 +70,20 @@ impl Store {
         self.inner.merge(key, incoming, base, from, durability, planned, mode, claim)
     }
 
-    /// Like [`merge`](Self::merge), for a node that copies the row from an owner because it lacks some: what it has not
+    /// Like [`merge`](Self::merge), for a row that anti-entropy brings. Like every copy, it is refused as
+    /// [`StoreError::LowDisk`] well before the writes of clients are.
+    pub fn merge_repair(
+        &self,
+        key: &Key,
+        incoming: &Bytes,
+        durability: Durability,
+        done: WriteCallback,
+    ) -> Result<MergeOutcome, StoreError> {
+        let from = (Sender::Any, Cause::Write, Space::Copies);
+        self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
+    }
+
+    /// Like [`merge_repair`](Self::merge_repair), for a node that copies the row from an owner because it lacks some: what it has not
     /// is no proof that it was replaced. With [`Durability::Interval`], the row is on disk only after [`sync`](Self::sync).
     pub fn merge_copy(
         &self,
@@ -89,7 +104,7 @@ impl Store {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
-        let from = (Sender::Source, Cause::Copy(origin), Space::Free);
+        let from = (Sender::Source, Cause::Copy(origin), Space::Copies);
         self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
@@ -139,7 +154,9 @@ impl Inner {
         // Another replica may drop an expired value later than this one. Here it would be dropped again.
         let has_dropped_values = object.drop_expired(inner.dropped_until_us());
         let needed = match space {
-            Space::Free => AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)),
+            Space::Copies | Space::Free => {
+                AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value))
+            }
             Space::Reserve => AllowedWrites::Nothing,
         };
         let is_short = object.register().is_some() && inner.check_space(needed).is_err();
@@ -183,6 +200,11 @@ impl Inner {
             add_one(&inner.counters.unchanged);
             return Ok(MergeOutcome::Unchanged);
         };
+        // This comes before a register is left to its leader, which would send it like the write of a client.
+        if matches!(space, Space::Copies) && joined.takes_room(needed) && !inner.guard.copies.take(joined.object.len())
+        {
+            return Err(StoreError::LowDisk);
+        }
         if is_register && sender == Sender::Any && joined.already_stored.is_none() {
             return Err(StoreError::Undecided);
         }
@@ -310,6 +332,17 @@ struct MergedObject {
 }
 
 impl MergedObject {
+    /// Whether the merge counts against the room for copies. `needed` tells whether the incoming object is a delete.
+    fn takes_room(&self, needed: AllowedWrites) -> bool {
+        match self.replaced {
+            ReplacedRow::Nothing => true,
+            // The row has its room already.
+            ReplacedRow::Unreadable => false,
+            // A delete frees room, and a move must get past the rows that are here already.
+            ReplacedRow::Digest(_) => needed == AllowedWrites::Everything && self.already_stored.is_none(),
+        }
+    }
+
     /// `None` if the key has no row afterwards either. `as_sent` returns the envelope that has arrived, if that may be stored.
     fn new(old: OldRow, merged: Merged, as_sent: impl FnOnce() -> Option<Bytes>) -> Option<Self> {
         let (object, after, concurrent, already_stored) = match merged {

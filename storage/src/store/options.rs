@@ -7,6 +7,9 @@ pub struct StoreOptions {
     /// Bytes of the file system that writes leave free. Writes are refused below this limit, and accepted again above
     /// 5/4 of it. Default: 1/20 of the file system, at most 1 GiB. 0: writes are refused only when the disk is full.
     pub reserve_bytes: Option<u64>,
+    /// Bytes above the reserve that moves, repairs and hints leave free for the writes of clients. Default: 1/20 of the
+    /// node's data and the free space together. 0: they stop only when clients are refused too.
+    pub copy_margin_bytes: Option<u64>,
     /// Memory in bytes for recently written or read values, in addition to the engine's block cache. 0: no such cache.
     pub recent_bytes: u64,
     /// Maximum size of the hints kept for other nodes, in bytes. Default: 1/20 of the file system, at most 1 GiB. 0: no
@@ -29,7 +32,13 @@ impl StoreOptions {
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self { reserve_bytes: None, recent_bytes: 16 << 20, hint_bytes: None, hint_age_s: 86_400 }
+        Self {
+            reserve_bytes: None,
+            copy_margin_bytes: None,
+            recent_bytes: 16 << 20,
+            hint_bytes: None,
+            hint_age_s: 86_400,
+        }
     }
 }
 

@@ -47,6 +47,8 @@ pub struct StoreStatus {
     pub digests_failed: usize,
     pub pending_writes: usize,
     pub low_disk: bool,
+    /// Whether a move, a repair or a hint has lately been refused for lack of [room](Store::copy_room_bytes).
+    pub are_copies_paused: bool,
     /// Hints stored for other nodes.
     pub hints: u64,
     /// The size of these hints in bytes.
@@ -134,6 +136,12 @@ pub(super) fn add_one(counter: &AtomicU64) {
 }
 
 impl Store {
+    /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file system does
+    /// not tell its size. Does not wait for the disk.
+    pub fn copy_room_bytes(&self) -> Option<i64> {
+        self.inner.guard.copies.bytes()
+    }
+
     /// The state and counters of the store.
     pub fn status(&self) -> StoreStatus {
         let inner = &self.inner;
@@ -160,6 +168,7 @@ impl Store {
             digests_failed: inner.serving.get().map_or(0, |serving| serving.trees.failed()),
             pending_writes: inner.stripes.pending(),
             low_disk: inner.guard.is_low(),
+            are_copies_paused: inner.guard.copies.are_copies_paused(),
             hints: hints.iter().map(|(_, kept)| kept.count).sum(),
             hints_bytes: hints.iter().map(|(_, kept)| kept.bytes).sum(),
             hints_kept_total: read(&inner.hints.counters.kept),

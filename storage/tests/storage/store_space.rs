@@ -15,9 +15,12 @@ use rondo_storage::store::{
 };
 
 pub(crate) fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
-    let options = StoreOptions { reserve_bytes: Some(reserve_bytes), ..Default::default() };
+    open_with(dir, engine, &StoreOptions { reserve_bytes: Some(reserve_bytes), ..Default::default() })
+}
+
+fn open_with(dir: &Path, engine: &Arc<MemoryEngine>, options: &StoreOptions) -> Result<Store, DirectoryError> {
     let (directory, engine) = (Arc::new(DataDirectory::open(dir)?), engine.clone());
-    let store = Store::open_with(directory, &options, TestClock::at(NOW_US), move |path| {
+    let store = Store::open_with(directory, options, TestClock::at(NOW_US), move |path| {
         fs::create_dir_all(path).unwrap();
         Ok(engine.clone() as Arc<dyn Engine>)
     })?;
@@ -98,4 +101,51 @@ fn a_node_starts_on_a_full_disk_and_serves_reads() {
     store.tick();
     write(&store, &key("a"), put("2"));
     store.close().unwrap();
+}
+
+/// A store that is beyond the limit of copies, and far above its reserve. It has the keys `kept` and `deleted`.
+fn without_room_for_copies(dir: &Path, peer: &Store) -> Store {
+    let options = StoreOptions { reserve_bytes: Some(0), copy_margin_bytes: Some(1 << 60), ..Default::default() };
+    let store = open_with(dir, &Arc::default(), &options).unwrap();
+    for name in ["kept", "deleted"] {
+        merge(&store, &key(name), &write(peer, &key(name), put("1")).object);
+    }
+    store
+}
+
+#[test]
+fn copies_stop_before_the_writes_of_clients() {
+    let (dir, peer) = (tempfile::tempdir().unwrap(), store_over(&Arc::default(), 9));
+    let store = without_room_for_copies(dir.path(), &peer);
+    let done = || WriteResults::default().done();
+    assert!(!store.status().are_copies_paused);
+
+    for name in ["new", "kept"] {
+        let object = write(&peer, &key(name), put("2")).object;
+        assert_eq!(store.merge_copy(&key(name), &object, Durability::Interval, done()), Err(StoreError::LowDisk));
+        assert_eq!(store.merge_repair(&key(name), &object, Durability::Fsync, done()), Err(StoreError::LowDisk));
+
+        merge(&store, &key(name), &object);
+        assert!(values(&store, &key(name)).iter().any(|value| value == "2"), "a client's write reaches its replica");
+        store.merge_copy(&key(name), &object, Durability::Interval, done()).expect("a row that is here takes no room");
+    }
+    assert!(store.status().are_copies_paused && !store.status().low_disk);
+
+    let tombstone = write(&peer, &key("deleted"), delete()).object;
+    store.merge_repair(&key("deleted"), &tombstone, Durability::Fsync, done()).unwrap();
+    assert!(values(&store, &key("deleted")).is_empty());
+}
+
+#[test]
+fn only_the_hints_that_a_client_needs_may_use_the_margin() {
+    let (dir, peer) = (tempfile::tempdir().unwrap(), store_over(&Arc::default(), 9));
+    let store = without_room_for_copies(dir.path(), &peer);
+    let claim = || Some(WriteResults::default().done());
+    let update = |change| store.update(&key("kept"), &change, &[NodeId(7)], ANY, IoMode::Blocking, claim).unwrap();
+
+    let written = update(put("2"));
+    assert_eq!(written.hinted, 0);
+    assert!(!store.hints().admit_missed_write(NodeId(7), &written.object));
+    assert_eq!(update(delete()).hinted, 1);
+    store.hints().keep(NodeId(8), &key("kept"), &written.object, Durability::Fsync, claim).expect("as a fallback");
 }

@@ -14,4 +14,5 @@ mod newcomers;
 mod one_cluster;
 mod regions;
 mod resize;
+mod space;
 mod topology;

@@ -22,11 +22,15 @@ const INDEXES: &str = r#"indexes='{"status":["/status","/created"],"mail":["/mai
 pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
     match command {
         BucketCommand::Ls(target) => ls(target).await,
-        BucketCommand::Get { bucket, target } => one(target, bucket, Method::GET, None).await,
-        BucketCommand::Set { bucket, properties, target } => {
-            one(target, bucket, Method::PUT, Some(parse(properties)?)).await
+        BucketCommand::Get { bucket, target } => one(target, request(Method::GET, bucket)).await,
+        BucketCommand::Set { bucket, properties, space, target } => {
+            let body = parse(properties)?.to_string();
+            let request = request(Method::PUT, bucket).header("Content-Type", "application/json").body(body);
+            one(target, space.applied_to(request)).await
         }
-        BucketCommand::Reset { bucket, target } => one(target, bucket, Method::DELETE, None).await,
+        BucketCommand::Reset { bucket, space, target } => {
+            one(target, space.applied_to(request(Method::DELETE, bucket))).await
+        }
         BucketCommand::Defaults { properties, options } if properties.is_empty() => {
             show_defaults(&options.target).await
         }
@@ -60,11 +64,11 @@ async fn show_defaults(target: &Target) -> Result<(), Failure> {
     }
 }
 
-async fn one(target: &Target, bucket: &str, method: Method, body: Option<Value>) -> Result<(), Failure> {
-    let mut request = Request::new(method, format!("/v1/buckets/{}", encoded(bucket)));
-    if let Some(body) = body {
-        request = request.header("Content-Type", "application/json").body(body.to_string());
-    }
+fn request(method: Method, bucket: &str) -> Request {
+    Request::new(method, format!("/v1/buckets/{}", encoded(bucket)))
+}
+
+async fn one(target: &Target, request: Request) -> Result<(), Failure> {
     let answer = call(&target.endpoint, request, PATIENCE).await?.successful()?;
     let dropped = index::dropped_by(&answer);
     let note = (!dropped.is_empty()).then(|| format!("dropped indexes: {}", dropped.join(", ")));

@@ -12,6 +12,7 @@ use crate::arguments::Target;
 use crate::connection::client::call;
 use crate::operate::cluster::show;
 use crate::operate::members::admin;
+use crate::operate::members::arguments::SpaceOption;
 use crate::operate::transfers::wait::{Goal, until};
 use crate::terminal::confirmation::agrees;
 use crate::terminal::failure::Failure;
@@ -30,6 +31,8 @@ pub(crate) struct DefaultsOptions {
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
+    space: SpaceOption,
+    #[command(flatten)]
     pub(crate) target: Target,
 }
 
@@ -40,7 +43,7 @@ pub(crate) async fn spread(options: &DefaultsOptions) -> Result<(), Failure> {
 
 /// Shows the plan of `/v1/admin/{command}`. Carries it out after `--yes`, or if the user agrees.
 pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOptions) -> Result<(), Failure> {
-    let DefaultsOptions { yes, wait, target } = options;
+    let DefaultsOptions { yes, wait, space, target } = options;
     let send = async |request| -> Result<Answer, Failure> {
         Ok(call(&target.endpoint, request, PATIENCE).await?.successful()?)
     };
@@ -52,7 +55,7 @@ pub(super) async fn change(command: &str, body: &Value, options: &DefaultsOption
     if !(*yes || is_text && agrees("Type \"yes\" to continue:")?) {
         return Err(Failure::Failed("nothing has changed; --yes makes this change".into()));
     }
-    let answer = send(admin(command, body)).await?;
+    let answer = send(space.applied_to(admin(command, body))).await?;
     if !wait {
         return show(target, &answer, || {
             "\nthe defaults have changed: `rondo transfers --wait` shows the progress".into()

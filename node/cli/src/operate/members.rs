@@ -30,18 +30,19 @@ const SENDER_CHARS_MAX: usize = 100;
 
 /// Requests a change. With `--wait`, returns when it is complete.
 pub(crate) async fn change(command: &ChangeCommand<ChangeOptions>) -> Result<(), Failure> {
-    let ChangeOptions { target, wait } = command.options();
+    let ChangeOptions { target, wait, space } = command.options();
+    let request = space.applied_to(command.request());
     let answer = match command {
         // The node that answers leaves. That must not become another one because the first is slow or cut off.
         ChangeCommand::Leave { member: None, .. } => {
-            call_unchecked(&target.endpoint, command.request(), None).await?.successful()?
+            call_unchecked(&target.endpoint, request, None).await?.successful()?
         }
         ChangeCommand::Regions { regions, .. } if regions.is_empty() => return regions::list(target).await,
         ChangeCommand::Regions { regions, .. } => {
             regions::check_all_named(target, regions).await?;
-            send(target, command.request()).await?
+            send(target, request).await?
         }
-        _ => send(target, command.request()).await?,
+        _ => send(target, request).await?,
     };
     let accepted: AcceptedChange = answer.json()?;
     let what = format!("{} {}", accepted.change, command.subject(&accepted.node));
@@ -170,9 +171,12 @@ fn in_words(planned: &PlannedChange) -> String {
     let PlannedChange { change, node, partitions, .. } = planned;
     let size = bytes(planned.bytes);
     let time = HumanDuration(Duration::from_secs(planned.eta_seconds));
+    let outcome = match planned.bytes_missing {
+        0 => format!("taking about {time} on an idle cluster"),
+        missing => format!("but they do not fit: the disks lack about {}", bytes(missing)),
+    };
     let sum = format!(
-        "{change} {node}: {partitions} would move, about {size}, taking about {time} on an idle cluster. Nothing \
-         has changed",
+        "{change} {node}: {partitions} would move, about {size}, {outcome}. Nothing has changed",
         partitions = counted(partitions, "partition replica", "partition replicas")
     );
     let with_size = |count: usize, size| if count == 0 { "-".into() } else { format!("{count} ({})", bytes(size)) };
@@ -182,11 +186,13 @@ fn in_words(planned: &PlannedChange) -> String {
             with_size(member.receives, member.bytes_received),
             with_size(member.gives, member.bytes_given),
             member.owns.to_string(),
+            member.bytes_room.map_or_else(|| "unknown".into(), bytes),
+            if member.bytes_missing == 0 { "-".into() } else { bytes(member.bytes_missing) },
         ]
     };
     let mut rows: Vec<_> = planned.members.iter().map(row).collect();
     rows.sort_unstable();
-    format!("{sum}\n\n{}", table(&["name", "receives", "sends", "would own"], &rows))
+    format!("{sum}\n\n{}", table(&["name", "receives", "sends", "would own", "room", "lacks"], &rows))
 }
 
 #[cfg(test)]
@@ -260,7 +266,18 @@ mod tests {
         let sum = "leave n2: 12 partition replicas would move, about 12.00 KiB, taking about 2 minutes on an idle \
              cluster. Nothing";
         assert!(lines[0].starts_with(sum), "{}", lines[0]);
-        assert_eq!(lines[3], "n1    12 (12.00 KiB)  -               16");
-        assert_eq!(lines[4], "n2    -               12 (12.00 KiB)  16");
+        assert_eq!(lines[3], "n1    12 (12.00 KiB)  -               16         unknown  -");
+        assert_eq!(lines[4], "n2    -               12 (12.00 KiB)  16         unknown  -");
+    }
+
+    #[test]
+    fn a_plan_that_does_not_fit_says_so_instead_of_a_time() {
+        let member = json!({"id": "0a", "name": "n1", "receives": 4, "gives": 0, "owns": 16, "bytes_received": 4096,
+            "bytes_given": 0, "bytes_room": 1024, "bytes_missing": 3072});
+        let planned = json!({"change": "leave", "node": "n2", "id": "0b", "partitions": 4, "bytes": 4096,
+            "eta_seconds": 1, "bytes_missing": 3072, "members": [member]});
+        let text = in_words(&serde_json::from_value(planned).unwrap());
+        assert!(text.contains("do not fit: the disks lack about 3.00 KiB") && !text.contains("second"), "{text}");
+        assert!(text.ends_with("1.00 KiB  3.00 KiB"), "{text}");
     }
 }

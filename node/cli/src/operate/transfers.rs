@@ -106,7 +106,7 @@ fn in_words(obstacle: &MemberObstacle, member: &str) -> String {
         "no-answer" => format!("{other} is not responding"),
         "not-installed" => format!("{other} does not know about the move yet"),
         "recovering" => format!("{other} is itself being refilled"),
-        "disk" => format!("the disk of {member} is failing"),
+        "disk" => format!("the disk of {member} is too full or failing"),
         unknown => format!("{unknown} ({other})"),
     };
     format!("{why} ({})", counted(obstacle.partitions, "partition", "partitions"))
@@ -171,7 +171,10 @@ mod tests {
             node: node.map(Into::into),
             partitions: 2,
         };
-        assert_eq!(in_words(&obstacle("disk", Some("n2")), "n4"), "the disk of n4 is failing (2 partitions)");
+        assert_eq!(
+            in_words(&obstacle("disk", Some("n2")), "n4"),
+            "the disk of n4 is too full or failing (2 partitions)"
+        );
         assert_eq!(in_words(&obstacle("moon", None), "n4"), "moon (the other member) (2 partitions)");
     }
 }

@@ -28,7 +28,7 @@ use http_body_util::Full;
 use rondo_api::admin::AcceptedChange;
 use rondo_ring::topology::{Change, ChangeRefused};
 use rondo_ring::{NodeId, Topology};
-use rondo_server::ChangeError;
+use rondo_server::{ChangeError, DoesNotFit};
 use serde::Serialize;
 
 use crate::problem::{Kind, Problem};
@@ -47,7 +47,7 @@ const PROGRESS: &str = "/v1/transfers";
 
 /// `POST /v1/admin/{command}`: requests a change, or with `?plan=true` computes what it would move.
 pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
-    let Command { body, is_plan, by } = Command::<B>::read(state, parts, incoming, B::ALLOWED).await?;
+    let (Command { body, is_plan, by }, space) = Command::<B>::read_move(state, parts, incoming, B::ALLOWED).await?;
     let view = state.view()?;
     let (member, change) = body.change(&Members(&view))?;
     regions::check_buckets(state.service(), &change, view.topology().owners_max())?;
@@ -56,7 +56,7 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
         let plan = state.service().admin().plan(&[change]).await.map_err(refused)?;
         return Ok(json(&planned(B::COMMAND, member, &plan, view.topology())));
     }
-    state.service().admin().request_change(change, by).await.map_err(refused)?;
+    state.service().admin().request_change(change, by, space).await.map_err(refused)?;
     let (node, id) = (member.name.clone(), member.id.to_string());
     Ok(accepted(&AcceptedChange { change: B::COMMAND.into(), node, id, transfers: PROGRESS.into() }))
 }
@@ -88,11 +88,21 @@ fn accepted(change: &impl Serialize) -> Response<Full<Bytes>> {
 
 fn refused(error: &ChangeError, topology: &Topology) -> Problem {
     let kind = match error {
+        ChangeError::NoSpace(does_not_fit) => return no_space(does_not_fit),
         ChangeError::NotServing => Kind::NotReady,
         ChangeError::Refused(ChangeRefused::NotAMember(_)) => Kind::NoSuchMember,
         ChangeError::Refused(_) | ChangeError::Alive { .. } | ChangeError::Down { .. } => Kind::ChangeRefused,
     };
     Problem::new(kind, with_names(error.to_string(), topology))
+}
+
+/// A 409 that says what is missing, and how to go on.
+fn no_space(does_not_fit: &DoesNotFit) -> Problem {
+    let detail = format!(
+        "{does_not_fit}. Add a node, make the volumes larger, or delete data. To start the move anyway and let it wait \
+         for space, add --ignore-space, or ignore_space=true in the API"
+    );
+    Problem::new(Kind::ChangeRefused, detail)
 }
 
 /// The name of a member. Its id, if this node does not know the member.

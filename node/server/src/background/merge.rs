@@ -7,11 +7,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_host::spawn_blocking;
-use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::kept::Origin;
-use rondo_storage::store::{IoMode, MergeOutcome, Store, StoreError};
+use rondo_storage::store::{MergeOutcome, Store, StoreError};
 use rondo_storage::versions::{ActorId, Object};
 use tokio::sync::oneshot;
 
@@ -105,9 +104,7 @@ impl Countdown {
             Sender::Forgotten if register_counter(object) > 0 => {
                 store.merge_moved(key, object, Some(Origin::NEW), durability, done)
             }
-            Sender::Any | Sender::Forgotten => {
-                store.merge(key, object, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
-            }
+            Sender::Any | Sender::Forgotten => store.merge_repair(key, object, durability, done),
             Sender::Source => store.merge_copy(key, object, durability, done),
             Sender::Predecessor(origins) => {
                 store.merge_moved(key, object, origins.get(key.row()).copied(), durability, done)

@@ -7,6 +7,8 @@ use rondo_gossip::catalogue::EditError;
 use rondo_storage::index::IndexFields;
 use rondo_text::counted;
 
+use crate::problem::DoesNotFit;
+
 /// Why a change of a bucket or an access token was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
@@ -37,6 +39,8 @@ pub enum BucketError {
     TooManyTokens(usize),
     #[error("the access token with this value was revoked: give it a new value, or declare it as revoked")]
     Revoked,
+    #[error(transparent)]
+    NoSpace(DoesNotFit),
     #[error(transparent)]
     Undecided(EditError),
     #[error("the properties could not be stored: {0}")]

@@ -42,6 +42,7 @@ use crate::membership::successor;
 use crate::membership::transfer_table::TransferTable;
 use crate::membership::{self, MembershipConfig, ProcessEnd};
 use crate::observe::audit::AuditLog;
+use crate::observe::forecast::{Forecaster, ForecasterParts};
 use crate::observe::metrics;
 use crate::observe::overview::{ClientRequests, Reporter, ReporterParts};
 use crate::observe::staleness::Estimator;
@@ -213,7 +214,17 @@ impl Server {
         let backups = Backups::new(parts, registry);
         let transactions = Arc::<Transactions>::default();
         registry.register(TransactionMetrics(transactions.clone()));
+        let forecaster = Forecaster::new(ForecasterParts {
+            store: store.clone(),
+            membership: membership.clone(),
+            buckets: buckets.clone(),
+            transfers: transfers.clone(),
+            usage: usage.clone(),
+            peers: peers.clone(),
+            clock,
+        });
         let reporter = Reporter::new(ReporterParts {
+            forecaster: forecaster.clone(),
             transactions: transactions.clone(),
             node: directory.node(),
             clock,
@@ -251,7 +262,7 @@ impl Server {
             buckets: buckets.clone(),
             transfers,
             peers: peers.clone(),
-            usage: usage.clone(),
+            forecaster,
         };
         let workers = Workers::default();
         registry.register(workers.clone());

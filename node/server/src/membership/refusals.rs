@@ -3,6 +3,8 @@
 use rondo_ring::topology::{Change, ChangeRefused, Role};
 use rondo_ring::{Liveness, NodeId, View};
 
+use crate::problem::DoesNotFit;
+
 /// Why a change was not accepted. Nothing has changed.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ChangeError {
@@ -21,6 +23,9 @@ pub enum ChangeError {
         /// The member's name.
         name: String,
     },
+    /// The members lack disk space.
+    #[error(transparent)]
+    NoSpace(#[from] DoesNotFit),
     /// This node has not joined its cluster yet.
     #[error("this node does not serve requests yet")]
     NotServing,

@@ -41,7 +41,7 @@ const COUNTERS: [StoreCounter; 13] = [
     ("hints_lost", "Hints dropped because they were damaged", |s| s.hints_lost_total),
 ];
 
-const GAUGES: [StoreGauge; 10] = [
+const GAUGES: [StoreGauge; 11] = [
     ("store_untrusted_partitions", "Partitions whose reads do not count yet", |s| s.untrusted_partitions as f64),
     ("store_quarantined_engines", "Engines that were damaged as a whole and moved aside", |s| {
         s.quarantined_engines as f64
@@ -52,6 +52,9 @@ const GAUGES: [StoreGauge; 10] = [
     }),
     ("store_pending_writes", "Writes queued and not yet durable", |s| s.pending_writes as f64),
     ("store_low_disk", "1 while writes are refused for lack of disk space", |s| f64::from(u8::from(s.low_disk))),
+    ("store_copies_paused", "1 while moves, repairs or hints are refused to keep disk space for clients", |s| {
+        f64::from(u8::from(s.are_copies_paused))
+    }),
     ("hints", "Hints that are kept for unavailable replicas", |s| s.hints as f64),
     ("hints_bytes", "Bytes of the hints", |s| s.hints_bytes as f64),
     ("disk_used_bytes", "Bytes of the engine's files", |s| s.disk_used_bytes as f64),

@@ -44,6 +44,7 @@ use crate::catalogue::access::AccessTokens;
 use crate::control::PeerControl;
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
+use crate::observe::forecast::Forecaster;
 use crate::observe::health::is_almost_full;
 use crate::problem::Audience;
 use crate::request::drive::Driver;
@@ -85,6 +86,8 @@ pub(crate) struct ReporterParts {
     pub(crate) backups: Arc<Backups>,
     /// Knows the large groups.
     pub(crate) usage: Arc<UsageCounter>,
+    /// Knows whether moves fit.
+    pub(crate) forecaster: Arc<Forecaster>,
     /// Knows which access tokens expire.
     pub(crate) tokens: Arc<AccessTokens>,
     /// Knows which intents are stuck.
@@ -148,6 +151,7 @@ impl Reporter {
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
         loop {
             self.parts.usage.survey_if_due();
+            self.parts.forecaster.look_ahead();
             if self.parts.store.is_full() || self.parts.membership.now().members.iter().any(is_almost_full) {
                 self.parts.usage.find_largest_if_due();
             }
@@ -257,6 +261,7 @@ impl Reporter {
             }
             Some(Question::ProvisionalDrain(is_drained)) => encode(&self.on_provisional_drain(is_drained)),
             Some(Question::Backlogs) => encode(&self.parts.anti_entropy.backlog_report()),
+            Some(Question::DiskSpace) => encode(&self.parts.forecaster.own_disk()),
             None => Vec::new(),
         }
     }

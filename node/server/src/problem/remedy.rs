@@ -3,7 +3,7 @@
 use rondo_antientropy::Delay;
 
 use super::sentence::zone_in_words;
-use super::{Absence, Audience, NewNodes, Problem, Room, Shortage, Subject, UNSET_ZONE, WayOut};
+use super::{Absence, Audience, MoveBlocker, NewNodes, Problem, Room, Shortage, Subject, UNSET_ZONE, WayOut};
 
 impl Problem {
     pub(super) fn remedy(&self, audience: &dyn Audience) -> String {
@@ -91,6 +91,12 @@ impl Problem {
             Self::DiskFull { .. } | Self::DiskFailed { .. } | Self::DiskTrouble { .. } => {
                 "See the node's log for details: rondo log".into()
             }
+            Self::RepairsPaused { missing } => making_room(&missing.member),
+            Self::NoSpaceToTakeOver { .. } => {
+                "Before you give up a member that is down, add a node, make the volume larger, or delete data. An empty \
+                 node with the same name replaces it without that"
+                    .into()
+            }
             Self::DiskHung { .. } => {
                 "Check the device and the kernel log. If the disk does not recover, replace the node".into()
             }
@@ -129,6 +135,9 @@ impl Problem {
             }
             Self::HintsStuck { target, .. } => {
                 format!("Check the disk and the log of {target}. rondo hints shows the backlog")
+            }
+            Self::MoveStuck { member, why: MoveBlocker::NoSpace { .. } } => {
+                format!("{}. A leave can be cancelled with rondo stay", making_room(member))
             }
             Self::MoveStuck { .. } => {
                 "Run rondo transfers to see which member it is waiting for. Fix or remove that member".into()
@@ -195,6 +204,14 @@ impl Problem {
             Self::Worded { advice, .. } => advice.remedy.clone(),
         }
     }
+}
+
+/// What lets a member take copies again.
+fn making_room(member: &str) -> String {
+    format!(
+        "Add a node, make the volume larger, or delete data, and the copies resume by themselves. If they matter more \
+         than new writes, lower disk.copy_margin_bytes on {member} and restart it"
+    )
 }
 
 /// What to do if a member that is down does not return.

@@ -84,6 +84,17 @@ impl Problem {
 
             Self::DiskAlmostFull { member, .. } => format!("the disk of {member} is almost full"),
             Self::DiskFull { member } => format!("the disk of {member} has a problem: {}", StoreStatus::DISK_FULL),
+            Self::RepairsPaused { missing } => format!(
+                "{} has paused repairs and hints to keep disk space for clients: it needs at least {} more",
+                missing.member,
+                bytes_in_words(missing.bytes)
+            ),
+            Self::NoSpaceToTakeOver { missing, down } => format!(
+                "{} lacks about {} of disk space to take over from {}",
+                missing.member,
+                bytes_in_words(missing.bytes),
+                down.join(", ")
+            ),
             Self::DiskFailed { member } => format!("the disk of {member} has a problem: writes to it fail"),
             Self::DiskTrouble { member, trouble } => format!("the disk of {member} has a problem: {trouble}"),
             Self::DiskHung { member, wait } => {
@@ -289,6 +300,10 @@ fn blocker_in_words(this: &str, blocker: &MoveBlocker) -> String {
                 Obstacle::Disk => format!("{this} cannot read or write its disk"),
             }
         }
+        MoveBlocker::NoSpace { missing_bytes } => format!(
+            "{this} has paused its copies to keep disk space for clients, and lacks about {} to finish",
+            bytes_in_words(*missing_bytes)
+        ),
         MoveBlocker::Down { member } => format!("no partitions are moving, and {member} is down"),
         MoveBlocker::Unknown { minutes } => format!("no partition has moved for {minutes} minutes"),
     }

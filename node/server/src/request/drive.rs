@@ -349,7 +349,7 @@ impl<M: Machine> RunningMachine<M> {
                 local.update_hints(key, *change, hint_for, planned, in_time, updated, durable);
             }
             Action::HintHere { target, key, object, durability, .. } => {
-                local.keep_hint(target, key, object, durability, self.deliver_commit(step, Event::Hinted));
+                local.keep_own_hint(target, key, object, durability, self.deliver_commit(step, Event::Hinted));
             }
             Action::MergeHere { key, object, durability, .. } => {
                 let event = |merged: Result<_, _>| Event::MergedHere(merged.map(drop));

@@ -260,6 +260,21 @@ impl LocalStore {
         self.disk.submit(MergeJob::hint(target, key, object, durability, kept));
     }
 
+    /// Like [`keep_hint`](Self::keep_hint), for a write that is stored here already ([`Hints::admit_missed_write`]).
+    pub(crate) fn keep_own_hint(
+        &self,
+        target: NodeId,
+        key: Key,
+        object: Bytes,
+        durability: Durability,
+        kept: impl FnOnce(Result<(), StoreError>) + Send + 'static,
+    ) {
+        if !self.store.hints().admit_missed_write(target, &object) {
+            return kept(Err(StoreError::HintsFull));
+        }
+        self.keep_hint(target, key, object, durability, kept);
+    }
+
     /// Reads a key ([`Store::read`]). The result is an error if the disk is too slow.
     pub(crate) fn read(
         &self,

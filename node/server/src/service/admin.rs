@@ -6,27 +6,23 @@ use std::sync::Arc;
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange, survivors};
 use rondo_ring::topology::{Change, NodePlan, Plan, Recovery};
-use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
+use rondo_ring::{Liveness, NodeId, View};
 
-use crate::background::usage::UsageCounter;
 use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::membership::refusals::{ChangeError, check_liveness};
 use crate::membership::transfer_table::TransferTable;
 use crate::membership::{Membership, UpgradeCommand, UpgradeError};
-
-/// About what a key takes beside its value.
-const KEY_BYTES: u64 = 64;
-/// The size of a partition of which nothing is counted. It is above 0, so that such partitions share the disks evenly.
-const EMPTY_BYTES: f64 = 1e-6;
+use crate::observe::forecast::{Count, Forecaster, Growth, Proposal, SpaceCheck};
+use crate::problem::DoesNotFit;
 
 /// What a change would move.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MovePlan {
     /// The numbers of partitions that each member would receive, give up and own, sorted by id.
     pub nodes: Vec<NodePlan>,
-    /// The estimated number of bytes that would move between nodes.
-    pub bytes: u64,
+    /// What that would do to their disks. A member may be missing if nothing would move to or from it.
+    pub growth: BTreeMap<NodeId, Growth>,
 }
 
 /// The transfers of one member.
@@ -45,41 +41,55 @@ pub struct Admin {
     pub(crate) buckets: Arc<Buckets>,
     pub(crate) transfers: Arc<TransferTable>,
     pub(crate) peers: Arc<PeerControl>,
-    pub(crate) usage: Arc<UsageCounter>,
+    pub(crate) forecaster: Arc<Forecaster>,
 }
 
 impl Admin {
     /// Requests a change of the members. The cluster carries it out in the background. `by` names who asked, for the
     /// event history.
-    pub async fn request_change(&self, change: Change, by: String) -> Result<(), ChangeError> {
+    pub async fn request_change(&self, change: Change, by: String, space: SpaceCheck) -> Result<(), ChangeError> {
+        if space == SpaceCheck::Enforce
+            && let Err(does_not_fit) = self.check_space(Proposal::of_members(vec![change.clone()])).await
+        {
+            // Any other reason comes first, because more space would not help then.
+            let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
+            self.allowed_plan(&view, &[change])?;
+            return Err(does_not_fit.into());
+        }
         self.membership.request(RequestedChange { change, by }).await
     }
 
     /// Computes what these changes would move. Changes nothing.
     pub async fn plan(&self, changes: &[Change]) -> Result<MovePlan, ChangeError> {
         let view = self.membership.now().view.clone().ok_or(ChangeError::NotServing)?;
-        let factors = self.buckets.in_force();
-        let Plan { nodes, copies } = view.topology().plan(changes, &factors)?;
-        changes.iter().try_for_each(|change| check_liveness(&view, change))?;
-        changes.iter().try_for_each(|change| view.topology().check_majorities(changes, change, &factors))?;
-        let sizes = self.copy_bytes(&view, factors).await;
-        Ok(MovePlan { nodes, bytes: copies.iter().map(|(n, copies)| sizes[n] * *copies as f64).sum::<f64>() as u64 })
+        let Plan { nodes } = self.allowed_plan(&view, changes)?;
+        let forecast = self.forecaster.forecast(&view, Proposal::of_members(changes.into()), Count::Fresh).await;
+        Ok(MovePlan { nodes, growth: forecast.members })
     }
 
-    /// For each N, the average size of one copy of a partition. What the members' disks use is divided by what the buckets hold.
-    async fn copy_bytes(&self, view: &View, factors: BTreeSet<ReplicationFactor>) -> BTreeMap<ReplicationFactor, f64> {
-        let usage = if factors.len() > 1 { self.usage.of_cluster().await } else { None };
-        let mut sizes = BTreeMap::from_iter(factors.into_iter().map(|n| (n, EMPTY_BYTES)));
-        for (name, held) in usage.into_iter().flat_map(|usage| usage.buckets) {
-            let size = (held.bytes + held.keys * KEY_BYTES) as f64 / f64::from(view.partitions().get());
-            *sizes.entry(self.buckets.quorums(view, &name).n.before).or_default() += size;
-        }
-        let copies = |n| view.partitions().all().map(|it| view.placement_of(it, n).read_set().len()).sum::<usize>();
-        let counted: f64 = sizes.iter().map(|(n, size)| size * copies(*n) as f64).sum();
-        let used: u64 = self.membership.now().members.iter().map(|member| member.disk_used_bytes).sum();
-        // The members tell the use of their disks with a delay.
-        sizes.values_mut().for_each(|size| *size *= (used as f64 / counted).max(1.0));
-        sizes
+    fn allowed_plan(&self, view: &View, changes: &[Change]) -> Result<Plan, ChangeError> {
+        let factors = self.buckets.in_force();
+        let plan = view.topology().plan(changes, &factors)?;
+        changes.iter().try_for_each(|change| check_liveness(view, change))?;
+        changes.iter().try_for_each(|change| view.topology().check_majorities(changes, change, &factors))?;
+        Ok(plan)
+    }
+
+    /// Refuses a proposal whose data would not fit on the disks. Changes nothing.
+    pub async fn check_space(&self, proposal: Proposal) -> Result<(), DoesNotFit> {
+        self.check_space_by(proposal, Count::Fresh).await
+    }
+
+    /// Like [`check_space`](Self::check_space), for these members to leave. It is cheap enough to repeat every few seconds.
+    pub async fn check_space_without(&self, leaving: Vec<NodeId>) -> Result<(), DoesNotFit> {
+        let leaves = leaving.into_iter().map(Change::Leave).collect();
+        self.check_space_by(Proposal::of_members(leaves), Count::Recent).await
+    }
+
+    async fn check_space_by(&self, proposal: Proposal, count: Count) -> Result<(), DoesNotFit> {
+        // A node that does not serve refuses the change itself.
+        let Some(view) = self.membership.now().view.clone() else { return Ok(()) };
+        self.forecaster.check(&view, proposal, count).await
     }
 
     /// Computes what would be lost if the cluster went on without these members. Changes nothing.

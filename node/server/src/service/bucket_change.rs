@@ -21,6 +21,7 @@ use serde_json::{Map, Value};
 use crate::base::workers::Worker;
 use crate::catalogue::error::BucketError;
 use crate::membership::Membership;
+use crate::observe::forecast::{Proposal, Resize, SpaceCheck};
 use crate::request::drive::Driver;
 use crate::service::{Service, SharedServices};
 pub use request::{BucketRequest, ChangedBucket};
@@ -41,11 +42,16 @@ impl Service {
     /// Changes these properties of a bucket, or resets all. Returns all properties after the change. A majority of the voters
     /// has them then, and they are in force on the members that answer.
     pub async fn set_bucket(&self, name: &str, fields: Option<Map<String, Value>>) -> Result<Bucket, BucketError> {
-        Ok(self.change_bucket(name, fields.into()).await?.after)
+        Ok(self.change_bucket(name, fields.into(), SpaceCheck::Enforce).await?.after)
     }
 
     /// Like [`set_bucket`](Self::set_bucket), for any change.
-    pub async fn change_bucket(&self, name: &str, request: BucketRequest) -> Result<ChangedBucket, BucketError> {
+    pub async fn change_bucket(
+        &self,
+        name: &str,
+        request: BucketRequest,
+        space: SpaceCheck,
+    ) -> Result<ChangedBucket, BucketError> {
         let view = self.view().ok_or(BucketError::NotServing)?;
         if KeyGroup::applies_to(name) && view.cluster_version() < ClusterVersion::GROUPS {
             return Err(BucketError::NoGroupsYet);
@@ -54,10 +60,27 @@ impl Service {
         let (now_us, last_loss) = (self.wall_us(), view.topology().losses().iter().max().copied().unwrap_or(0));
         let change = Arc::new(Change { name: name.into(), request, defaults, resized, now_us, last_loss });
         check_known_to_all(&change, &self.bucket(name), view.cluster_version())?;
+        if space == SpaceCheck::Enforce {
+            self.check_space_for(&change).await?;
+        }
+
         let changing =
             Changing { membership: self.shared.membership.clone(), driver: self.driver.clone(), view, change };
         // In a task of its own, so that a client that disconnects leaves no fence.
         rondo_host::spawn(changing.run()).await.map_err(|_| BucketError::Storage("shutting down".into()))?
+    }
+
+    /// Refuses a higher N whose replicas would not fit on the disks.
+    async fn check_space_for(&self, change: &Change) -> Result<(), BucketError> {
+        let current = self.bucket(&change.name);
+        // The edit refuses an invalid change, by the latest properties.
+        let Ok(wanted) = change.wanted(&current, &change.defaults) else { return Ok(()) };
+        if wanted.n <= current.n {
+            return Ok(());
+        }
+
+        let resize = Some(Resize::Bucket(change.name.clone(), wanted.n));
+        self.admin().check_space(Proposal { changes: Vec::new(), resize }).await.map_err(BucketError::NoSpace)
     }
 }
 

@@ -189,7 +189,7 @@ fn a_replacement_waits_for_a_later_region_only_in_its_buckets() {
 #[test]
 fn a_plan_has_the_buckets_that_move_within_the_table() {
     let plan = founded(&[3, 3], 6).plan(&[places("us=3 eu=3")], &[n(3), n(6)].into()).unwrap();
-    assert_eq!(plan.copies, [(n(3), 48), (n(6), 0)].into());
+    assert_eq!(plan.nodes.iter().map(|it| it.receives).sum::<usize>(), 48);
     let of = |number| plan.nodes.iter().find(|it| it.node == node(number)).map(|it| (it.receives, it.gives));
     assert_eq!([of(0), of(3)], [Some((0, 16)), Some((16, 0))]);
 }

@@ -1,10 +1,13 @@
 //! The disk guard refuses writes before the disk is full. Reads always continue. Half of the reserve is kept for
-//! deletes, because otherwise a full node could not be emptied.
+//! deletes, because otherwise a full node could not be emptied. Background copies stop earlier (`copy_room.rs`).
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
+
+use super::copy_room::{CopyRoom, DiskFigures};
+use crate::engine::Engine;
 
 /// The default reserve is 1/20 of the file system, at most 1 GiB. The engine needs the space to rewrite its tables.
 const RESERVE_BYTES_MAX: u64 = 1 << 30;
@@ -37,15 +40,35 @@ pub(in crate::store) struct DiskGuard {
     reserve_bytes: Option<u64>,
     available_bytes: AtomicU64,
     allowed: AtomicU8,
+    pub(in crate::store) copies: CopyRoom,
 }
 
 impl DiskGuard {
     /// Without a path the guard reports no room only after the engine found the disk full.
     pub(in crate::store) fn new(path: Option<PathBuf>, reserve_bytes: Option<u64>) -> Self {
         let (available_bytes, allowed) = (AtomicU64::new(u64::MAX), AtomicU8::new(AllowedWrites::Everything as u8));
-        let guard = Self { path, reserve_bytes, available_bytes, allowed };
+        let guard = Self { path, reserve_bytes, available_bytes, allowed, copies: CopyRoom::new(None) };
         guard.check();
         guard
+    }
+
+    /// Sets the free bytes that copies leave above the reserve.
+    pub(in crate::store) fn with_copy_margin(self, margin_bytes: Option<u64>) -> Self {
+        Self { copies: CopyRoom::new(margin_bytes), ..self }
+    }
+
+    /// Measures the room for copies again.
+    pub(in crate::store) fn measure_copy_room(&self, engine: &dyn Engine) {
+        self.copies.measure(|| {
+            // In this order, a memtable that is flushed meanwhile counts twice. In the other, it would be missed.
+            let engine = engine.status();
+            let (available, total) = self.space().filter(|(_, total)| *total > 0)?;
+            Some(DiskFigures {
+                data_bytes: engine.table_bytes + engine.memtable_bytes,
+                free_bytes: available.saturating_sub(engine.memtable_bytes),
+                reserve_bytes: self.reserve_bytes.unwrap_or(share_of(total)),
+            })
+        });
     }
 
     /// Checks the file system again, and returns true if the result changed. If the check fails, the disk counts as
@@ -113,7 +136,7 @@ impl DiskGuard {
     }
 }
 
-fn share_of(total: u64) -> u64 {
+pub(super) fn share_of(total: u64) -> u64 {
     (total / RESERVE_SHARE).min(RESERVE_BYTES_MAX)
 }
 

@@ -177,6 +177,7 @@ impl Store {
             }
         }
         inner.engine.set_reserve(inner.guard.reserve_bytes());
+        inner.guard.measure_copy_room(&*inner.engine);
         if !inner.is_only_copying() {
             inner.save_peer_disks();
             inner.save_due_sizes();

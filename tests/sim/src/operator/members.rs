@@ -224,7 +224,9 @@ impl World {
             let (asked, change, is_accepted) = (change.clone(), change.clone(), is_accepted.clone());
             self.ask(
                 node,
-                |service| async move { service.admin().request_change(asked, "operator".into()).await },
+                |service| async move {
+                    service.admin().request_change(asked, "operator".into(), rondo_server::SpaceCheck::Enforce).await
+                },
                 move |world, answer| {
                     world
                         .trace

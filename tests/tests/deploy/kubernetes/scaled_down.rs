@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use rondo_tests::advice::says;
 use rondo_tests::{Builder, Cluster, Node, eventually, holds, request};
 use serde_json::{Value, json};
 
@@ -191,5 +192,46 @@ async fn an_autoscaler_that_the_nodes_may_not_hold_is_a_finding() {
                 holds(status.contains("`get` for the HorizontalPodAutoscaler rondo") == is_named, || status)
             });
         }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_pod_leaves_while_its_data_does_not_fit() {
+    const AUTOSCALER: &str = "horizontalpodautoscalers/rondo";
+    const MARGIN: &str = "RONDO_DISK__COPY_MARGIN_BYTES";
+    let server = ApiServer::with_replicas(4).await;
+    server.change(|cluster| {
+        cluster.rules.push(json!({"apiGroups": ["autoscaling"]}));
+        cluster.objects.insert(AUTOSCALER.into(), json!({}));
+    });
+    let scale_down_is = |policy: &str| {
+        eventually(CHANGED, "the autoscaler's policy", || {
+            let behavior = &server.object(AUTOSCALER)["spec"]["behavior"];
+            holds(behavior["scaleDown"]["selectPolicy"] == policy, || behavior.to_string())
+        });
+    };
+    tokio::task::block_in_place(|| {
+        let mut cluster = pods(&server, 4);
+        for number in 0..50 {
+            cluster[0].object("PUT", "b", &number.to_string()).w("all").body("v").send().expect(204);
+        }
+        scale_down_is("Max");
+
+        cluster[0].variable(MARGIN, &(1_u64 << 50).to_string());
+        cluster[0].kill();
+        cluster[0].start();
+        cluster.settled(&[0, 1, 2, 3], "healthy");
+        scale_down_is("Disabled");
+
+        scale(&server, 3);
+        cluster[3].begin_terminate();
+        says(&cluster[1], "rondo-3 is waiting to stop: it cannot leave, because the data would not fit");
+        shows(&cluster[1], "rondo-3", Some("up"));
+
+        cluster[0].variable(MARGIN, "0");
+        cluster[0].kill();
+        cluster[0].start();
+        assert_eq!(cluster[3].wait_end_within(CHANGED).code(), Some(0));
+        shows(&cluster[1], "rondo-3", None);
     });
 }

@@ -8,7 +8,7 @@ use rondo_client::Endpoint;
 use super::control::{Question, ask, socket_path};
 use crate::arguments::Target;
 use crate::operate::members;
-use crate::operate::members::arguments::{ChangeCommand, ChangeOptions};
+use crate::operate::members::arguments::{ChangeCommand, ChangeOptions, SpaceOption};
 use crate::operate::transfers::wait::{Goal, until};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{Output, print, say};
@@ -31,6 +31,7 @@ pub(super) async fn remove(base_port: u16, name: &str) -> Result<(), Failure> {
     let nodes = ask(&socket_path(base_port), Question::Nodes).await?;
     let endpoint = nodes.iter().map(|(_, endpoint)| parse(endpoint)).collect::<Result<_, _>>()?;
     let options = ChangeOptions {
+        space: SpaceOption::default(),
         target: Target { endpoint, ca_file: None, token_file: None, output: Output::Table },
         wait: true,
     };

@@ -1,6 +1,7 @@
 //! Arguments of the commands that change the members.
 
 use clap::{Args, Subcommand};
+use rondo_client::Request;
 
 use super::regions::RegionPlaces;
 use crate::arguments::Target;
@@ -107,6 +108,26 @@ pub(crate) struct ChangeOptions {
     /// Show progress and wait until the change is complete
     #[arg(long)]
     pub(crate) wait: bool,
+    #[command(flatten)]
+    pub(crate) space: SpaceOption,
+}
+
+/// The option of every command that moves data.
+#[derive(Clone, Copy, Debug, Default, Args)]
+pub(crate) struct SpaceOption {
+    /// Start the move even if its data does not fit on the disks. It stalls until there is space
+    #[arg(long)]
+    ignore_space: bool,
+}
+
+impl SpaceOption {
+    /// Adds the option to a request without a query. Earlier releases refuse it, so it is sent only if it is set.
+    pub(crate) fn applied_to(self, mut request: Request) -> Request {
+        if self.ignore_space {
+            request.path.push_str("?ignore_space=true");
+        }
+        request
+    }
 }
 
 /// `rondo recover`.

@@ -11,9 +11,11 @@ use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_api::indexes::DROPPED_HEADER;
 use rondo_coordinator::{Bucket, BucketState, FieldError};
 use rondo_gossip::catalogue::EditError;
-use rondo_server::{BucketError, BucketRequest, BucketUsage, ChangedBucket};
+use rondo_server::{BucketError, BucketRequest, BucketUsage, ChangedBucket, SpaceCheck};
 use serde_json::{Map, Value};
 
+use super::command::{IGNORE_SPACE, space_check};
+use super::no_space;
 use crate::admission::Reason;
 use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
@@ -75,19 +77,24 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
 
 /// `PUT /v1/buckets/{bucket}`: changes the properties that are in the body.
 pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
-    let name = bucket_name(parts, rest)?;
+    let (name, space) = changed_bucket(parts, rest)?;
     let fields = fields(&json_body::read(state, parts, incoming).await?)?;
-    Ok(properties(&change(state, &name, BucketRequest::Set(fields)).await?))
+    Ok(properties(&change(state, &name, BucketRequest::Set(fields), space).await?))
 }
 
 /// `DELETE /v1/buckets/{bucket}`: sets the properties back to the defaults. The data stays.
 pub(crate) async fn reset(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
-    let name = bucket_name(parts, rest)?;
-    Ok(properties(&change(state, &name, BucketRequest::Reset).await?))
+    let (name, space) = changed_bucket(parts, rest)?;
+    Ok(properties(&change(state, &name, BucketRequest::Reset, space).await?))
 }
 
-pub(super) async fn change(state: &HttpState, name: &str, request: BucketRequest) -> Result<ChangedBucket, Problem> {
-    let changed = state.service().change_bucket(name, request).await.map_err(|error| failed(&error))?;
+pub(super) async fn change(
+    state: &HttpState,
+    name: &str,
+    request: BucketRequest,
+    space: SpaceCheck,
+) -> Result<ChangedBucket, Problem> {
+    let changed = state.service().change_bucket(name, request, space).await.map_err(|error| failed(&error))?;
     for index in changed.dropped_indexes() {
         tracing::info!(bucket = name, index, definition = %changed.before.indexes[index], "an index was dropped");
     }
@@ -112,6 +119,11 @@ fn bucket_name(parts: &Parts, rest: &str) -> Result<String, Problem> {
     path::bucket(rest)
 }
 
+fn changed_bucket(parts: &Parts, rest: &str) -> Result<(String, SpaceCheck), Problem> {
+    let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &[IGNORE_SPACE] })?;
+    Ok((path::bucket(rest)?, space_check(&query)))
+}
+
 pub(crate) fn fields(body: &[u8]) -> Result<Map<String, Value>, Problem> {
     let allowed = format!("a JSON object with any of the fields {}", Bucket::FIELDS.join(", "));
     json_body::parse(body, &allowed)
@@ -128,6 +140,7 @@ pub(crate) fn refused(errors: &[FieldError]) -> Problem {
 pub(crate) fn failed(error: &BucketError) -> Problem {
     let kind = match error {
         BucketError::Refused(errors) => return refused(errors),
+        BucketError::NoSpace(does_not_fit) => return no_space(does_not_fit).outcome(error.outcome()),
         BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
         BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
         BucketError::Upgrading | BucketError::NoGroupsYet => Kind::ChangeRefused,

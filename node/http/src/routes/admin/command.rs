@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use rondo_server::SpaceCheck;
 use serde::de::DeserializeOwned;
 
 use crate::auth::audit::AuditedRequest;
@@ -15,6 +16,9 @@ use crate::request::query::{Query, SupportedParams};
 use crate::state::HttpState;
 
 const PARAMS: SupportedParams = SupportedParams { values: &[], flags: &["plan"] };
+/// The flag that starts a move although its data does not fit.
+pub(super) const IGNORE_SPACE: &str = "ignore_space";
+const MOVE_PARAMS: SupportedParams = SupportedParams { values: &[], flags: &["plan", IGNORE_SPACE] };
 /// The header that names who requests a change.
 const BY: HeaderName = HeaderName::from_static("rondo-by");
 /// Maximum length of `Rondo-By`, in characters.
@@ -37,11 +41,36 @@ impl<B: DeserializeOwned> Command<B> {
         incoming: &mut RequestBody,
         allowed: &str,
     ) -> Result<Self, Problem> {
-        let is_plan = Query::parse(parts.uri.query(), &PARAMS)?.get("plan").is_some();
+        Self::read_with(&Query::parse(parts.uri.query(), &PARAMS)?, state, parts, incoming, allowed).await
+    }
+
+    /// Like [`read`](Self::read), for a command that moves data.
+    pub(super) async fn read_move(
+        state: &HttpState,
+        parts: &Parts,
+        incoming: &mut RequestBody,
+        allowed: &str,
+    ) -> Result<(Self, SpaceCheck), Problem> {
+        let query = Query::parse(parts.uri.query(), &MOVE_PARAMS)?;
+        Ok((Self::read_with(&query, state, parts, incoming, allowed).await?, space_check(&query)))
+    }
+
+    async fn read_with(
+        query: &Query<'_>,
+        state: &HttpState,
+        parts: &Parts,
+        incoming: &mut RequestBody,
+        allowed: &str,
+    ) -> Result<Self, Problem> {
+        let is_plan = query.get("plan").is_some();
         let by = sender(&parts.headers, parts.extensions.get::<Arc<AuditedRequest>>().map(|audited| &**audited))?;
         let body = json_body::parse_or_empty(&json_body::read(state, parts, incoming).await?, allowed)?;
         Ok(Self { body, is_plan, by })
     }
+}
+
+pub(super) fn space_check(query: &Query<'_>) -> SpaceCheck {
+    if query.has(IGNORE_SPACE) { SpaceCheck::Ignore } else { SpaceCheck::Enforce }
 }
 
 /// Who sent the request: the name of the access token, and what `Rondo-By` says. Without both, the client's address. Refuses other `Rondo-…` headers, because

@@ -10,14 +10,14 @@ use rondo_api::defaults::DefaultsChange;
 use rondo_coordinator::{ConsistencyLevel, Outcome};
 use rondo_ring::topology::{Change, Role};
 use rondo_ring::{Places, ReplicationFactor, Topology, TopologyMember, View};
-use rondo_server::Service;
 use rondo_server::health::is_serving;
+use rondo_server::{Proposal, Resize, Service, SpaceCheck};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::buckets::failed;
 use super::command::Command;
-use super::{accepted, refused};
+use super::{accepted, no_space, refused};
 use crate::problem::{Kind, Problem};
 use crate::router::json;
 use crate::routes::{Call, HandlerResult};
@@ -34,16 +34,15 @@ struct NoFields {}
 
 /// `POST /v1/admin/defaults`: changes those of `n`, `r`, `w` and `strict` that are in the body.
 pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
-    let command =
-        Command::read(state, parts, incoming, r#"{"n":3,"r":"quorum","w":"quorum","strict":true}, or a part of it"#)
-            .await?;
+    let allowed = r#"{"n":3,"r":"quorum","w":"quorum","strict":true}, or a part of it"#;
+    let (command, space) = Command::read_move(state, parts, incoming, allowed).await?;
     let places = state.view()?.topology().places().clone();
-    change(state, command, places).await
+    change(state, command, places, space).await
 }
 
 /// `POST /v1/admin/spread`: gives every region places, and makes all places and local quorums the defaults.
 pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
-    let Command { body: NoFields {}, is_plan, by } = Command::read(state, parts, incoming, "{}").await?;
+    let (Command { body: NoFields {}, is_plan, by }, space) = Command::read_move(state, parts, incoming, "{}").await?;
     let places = state.view()?.topology().places_everywhere();
     if places.iter().len() < 2 {
         let detail = "the cluster has no second region: start that region's nodes with `--region NAME` first";
@@ -51,11 +50,16 @@ pub(crate) async fn spread(Call { state, parts, incoming, .. }: Call<'_>) -> Han
     }
     let local = json!(ConsistencyLevel::LocalQuorum);
     let body = Map::from_iter([("n".into(), places.total().into()), ("r".into(), local.clone()), ("w".into(), local)]);
-    change(state, Command { body, is_plan, by }, places).await
+    change(state, Command { body, is_plan, by }, places, space).await
 }
 
 /// The resize begins before the places change. Otherwise three copies that are in three regions would first gather in one.
-async fn change(state: &HttpState, command: Command<Map<String, Value>>, places: Places) -> HandlerResult {
+async fn change(
+    state: &HttpState,
+    command: Command<Map<String, Value>>,
+    places: Places,
+    space: SpaceCheck,
+) -> HandlerResult {
     let (service, view) = (state.service(), state.view()?);
     let defaults = service.plan_defaults(&command.body).map_err(|error| failed(&error))?;
     let has_other_places = places != *view.topology().places();
@@ -73,6 +77,16 @@ async fn change(state: &HttpState, command: Command<Map<String, Value>>, places:
             "Some members have not reported their key counts, so this list of buckets may be incomplete.".into()
         }),
     );
+
+    let changes = Vec::from_iter(has_other_places.then(|| Change::Regions(places.clone())));
+    let resize = Some(Resize::Defaults(defaults.clone()));
+    if let Err(does_not_fit) = service.admin().check_space(Proposal { changes, resize }).await {
+        if !command.is_plan && space == SpaceCheck::Enforce {
+            return Err(no_space(&does_not_fit));
+        }
+        planned.warnings.push(format!("The move will stall, because {does_not_fit}."));
+    }
+
     if command.is_plan {
         return Ok(json(&planned));
     }
@@ -83,7 +97,8 @@ async fn change(state: &HttpState, command: Command<Map<String, Value>>, places:
         Problem::new(Kind::TimedOut, detail).outcome(Outcome::Unknown)
     })?;
     if has_other_places {
-        let requested = service.admin().request_change(Change::Regions(places), command.by).await;
+        // The check above has covered both steps.
+        let requested = service.admin().request_change(Change::Regions(places), command.by, SpaceCheck::Ignore).await;
         requested.map_err(|error| refused(&error, view.topology()))?;
     }
     Ok(accepted(&DefaultsChange { changed: true, ..planned }))

@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use rondo_api::indexes::{Index, IndexList};
-use rondo_server::{BucketError, BucketRequest};
+use rondo_server::{BucketError, BucketRequest, SpaceCheck};
 use rondo_storage::index::{IndexFields, IndexOptions};
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ pub(crate) async fn add(Call { state, parts, incoming, rest, .. }: Call<'_>) -> 
     let index = definition(&json_body::read(state, parts, incoming).await?)?;
     let mut response = json(&shown(&name, &index));
     let request = if replaces { BucketRequest::ReplaceIndex } else { BucketRequest::AddIndex };
-    let changed = change(state, &bucket, request(name.clone(), index)).await?;
+    let changed = change(state, &bucket, request(name.clone(), index), SpaceCheck::Enforce).await?;
     if !changed.before.indexes.contains_key(&name) {
         *response.status_mut() = StatusCode::CREATED;
     }
@@ -49,7 +49,7 @@ pub(crate) async fn add(Call { state, parts, incoming, rest, .. }: Call<'_>) -> 
 pub(crate) async fn remove(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let (bucket, name) = names(rest)?;
-    let changed = change(state, &bucket, BucketRequest::DropIndex(name.clone())).await?;
+    let changed = change(state, &bucket, BucketRequest::DropIndex(name.clone()), SpaceCheck::Enforce).await?;
     Ok(json(&shown(&name, changed.before.indexes.get(&name).ok_or_else(|| missing(&name))?)))
 }
 

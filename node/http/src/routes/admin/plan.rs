@@ -12,16 +12,19 @@ const BYTES_PER_SECOND: u64 = 100 << 20;
 
 pub(super) fn planned(change: &str, about: &TopologyMember, plan: &MovePlan, topology: &Topology) -> PlannedChange {
     let partitions: usize = plan.nodes.iter().map(|node| node.receives).sum();
-    // Partitions are of similar size, because a hash spreads the keys over them.
-    let bytes = |some: usize| (plan.bytes as f64 * some as f64 / partitions.max(1) as f64) as u64;
-    let member = |node: &NodePlan| PlannedMember {
-        id: node.node.to_string(),
-        name: if node.node == about.id { about.name.clone() } else { name_of(node.node, topology) },
-        receives: node.receives,
-        gives: node.gives,
-        owns: node.owns,
-        bytes_received: bytes(node.receives),
-        bytes_given: bytes(node.gives),
+    let member = |node: &NodePlan| {
+        let growth = plan.growth.get(&node.node).copied().unwrap_or_default();
+        PlannedMember {
+            id: node.node.to_string(),
+            name: if node.node == about.id { about.name.clone() } else { name_of(node.node, topology) },
+            receives: node.receives,
+            gives: node.gives,
+            owns: node.owns,
+            bytes_received: growth.received_bytes,
+            bytes_given: growth.given_bytes,
+            bytes_room: growth.room_bytes,
+            bytes_missing: growth.missing_bytes,
+        }
     };
     let members: Vec<_> = plan.nodes.iter().map(member).collect();
     let longest = members.iter().map(|member| member.bytes_received).max().unwrap_or_default();
@@ -30,7 +33,8 @@ pub(super) fn planned(change: &str, about: &TopologyMember, plan: &MovePlan, top
         node: about.name.clone(),
         id: about.id.to_string(),
         partitions,
-        bytes: plan.bytes,
+        bytes: members.iter().map(|member| member.bytes_received).sum(),
+        bytes_missing: members.iter().fold(0, |sum, member| sum.saturating_add(member.bytes_missing)),
         eta_seconds: longest.div_ceil(BYTES_PER_SECOND),
         members,
     }
@@ -42,20 +46,26 @@ mod tests {
     use super::*;
     use rondo_ring::NodeId;
     use rondo_ring::topology::Change;
+    use rondo_server::Growth;
 
     #[test]
     fn the_plan_has_partitions_and_bytes_for_each_member() {
         let view = view(4);
         let topology = view.topology();
         let nodes = topology.plan(&[Change::Leave(NodeId(2))], &[topology.n()].into()).unwrap().nodes;
-        let plan = MovePlan { nodes, bytes: 12_000 };
+        let growth = |node: &NodePlan| Growth {
+            received_bytes: 1_000 * node.receives as u64,
+            given_bytes: 1_000 * node.gives as u64,
+            room_bytes: Some(3_900),
+            missing_bytes: (1_000 * node.receives as u64).saturating_sub(3_900),
+        };
+        let plan = MovePlan { growth: nodes.iter().map(|node| (node.node, growth(node))).collect(), nodes };
         let planned = planned("leave", topology.member(NodeId(2)).unwrap(), &plan, topology);
         assert_eq!((&*planned.node, planned.partitions, planned.bytes), ("n2", 12, 12_000));
         assert_eq!(planned.eta_seconds, 1, "at least a second");
         let leaver = &planned.members[1];
         assert_eq!((&*leaver.name, leaver.owns, leaver.receives, leaver.bytes_received), ("n2", 0, 0, 0));
         assert_eq!((leaver.gives, leaver.bytes_given), (12, 12_000));
-        let received: u64 = planned.members.iter().map(|member| member.bytes_received).sum();
-        assert!((11_997..=12_000).contains(&received), "{planned:?}");
+        assert_eq!((planned.bytes_missing, planned.members[0].bytes_missing), (300, 100));
     }
 }

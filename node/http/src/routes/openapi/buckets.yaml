@@ -13,6 +13,7 @@ operations:
     tags: [Buckets]
     summary: Changes properties of a bucket
     description: If a field is invalid, no property is changed. The 400 lists every invalid field in `errors`.
+    parameters: [$IgnoreSpace]
     requestBody: {required: true, json: $BucketChange}
     responses:
       200:
@@ -23,13 +24,14 @@ operations:
             description: The indexes that the change has dropped or redefined, separated by commas. Absent if there is none.
             schema: {type: string}
         json: $BucketProperties
-    errors: [TooManyBuckets, MediaType, NotStored, TimedOut]
+    errors: [TooManyBuckets, ChangeRefused, MediaType, NotStored, TimedOut]
   deleteBucket:
     tags: [Buckets]
     summary: Sets a bucket's properties back to the defaults
+    parameters: [$IgnoreSpace]
     responses:
       200: {description: The default properties. The data of the bucket stays., headers: *dropped, json: $BucketProperties}
-    errors: [TooManyBuckets, NotStored, TimedOut]
+    errors: [TooManyBuckets, ChangeRefused, NotStored, TimedOut]
   getIndexes:
     tags: [Buckets]
     summary: Lists the indexes of a bucket
@@ -61,7 +63,7 @@ operations:
     tags: [Members]
     summary: Changes the N, R and W of all buckets that have none of their own
     description: Another N takes effect by a resize. Needs cluster version 9.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $DefaultsWanted}
     responses: &defaults
       200: {description: 'With `plan`: what the change would do.', json: $DefaultsChange}
@@ -76,7 +78,7 @@ operations:
     description: >-
       Every region gets up to three places. The default N becomes the number of all places, and the default R and W
       become `local-quorum`. Needs cluster version 9.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: false, json: $SpreadWanted}
     responses: *defaults
     errors: [ChangeRefused, MediaType, NotStored, TimedOut]

@@ -123,7 +123,7 @@ operations:
     summary: Makes a member hand over its data and leave
     description: >-
       `node` defaults to the node that receives the request. It exits with status 0 after the handover.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: false, json: $LeaveWanted}
     responses: &changed
       200: {description: 'With `plan`: what would move, including moves in progress.', json: $PlannedChange}
@@ -136,7 +136,7 @@ operations:
     tags: [Members]
     summary: Cancels a member's departure
     description: The member gets its partitions back.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $StayWanted}
     responses: *changed
     errors: *refused
@@ -144,7 +144,7 @@ operations:
     tags: [Members]
     summary: Removes a member that is down, abandoning its data
     description: The other members copy its partitions from each other.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $RemoveWanted}
     responses: *changed
     errors: *refused
@@ -152,7 +152,7 @@ operations:
     tags: [Members]
     summary: Replaces a member that is down with a new member
     description: The new member must have joined. A node with an empty data directory joins automatically.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $ReplaceWanted}
     responses: *changed
     errors: *refused
@@ -168,7 +168,7 @@ operations:
     tags: [Members]
     summary: Changes a member's share of the data
     description: The share is proportional to the weight.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $WeightWanted}
     responses: *changed
     errors: *refused
@@ -176,7 +176,7 @@ operations:
     tags: [Members]
     summary: Moves a member to another zone
     description: A key's replicas are placed in different zones if possible.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $ZoneWanted}
     responses: *changed
     errors: *refused
@@ -186,7 +186,7 @@ operations:
     description: >-
       A bucket uses the first N slots. If only one region is named, members without a region join it. Otherwise they
       join the region named after their zone.
-    parameters: [$Plan, $RondoBy]
+    parameters: [$Plan, $IgnoreSpace, $RondoBy]
     requestBody: {required: true, json: $RegionsWanted}
     responses: *changed
     errors: *refused

@@ -127,6 +127,12 @@ parameters:
     description: Changes nothing, and returns what would happen.
     schema: {enum: ['', 'true', 'false']}
     allowEmptyValue: true
+  IgnoreSpace:
+    name: ignore_space
+    in: query
+    description: Starts the move even if its data does not fit on the disks. It then stalls until there is space.
+    schema: {enum: ['', 'true', 'false']}
+    allowEmptyValue: true
   RondoBy:
     name: Rondo-By
     in: header

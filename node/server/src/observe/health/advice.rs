@@ -6,7 +6,7 @@ use rondo_api::{Advice, Check, Cluster};
 use rondo_text::{agreeing, counted};
 
 use crate::observe::health::members_check::fails_any;
-use crate::problem::{Absence, Audience, HIDDEN_BUCKET, Problem, bytes_in_words, delay_in_words};
+use crate::problem::{Absence, Audience, HIDDEN_BUCKET, MoveBlocker, Problem, bytes_in_words, delay_in_words};
 
 /// The most entries in `reasons` and in `reaping_delays`, and the most buckets that `advice` names for one check.
 const LISTED_MAX: usize = 10;
@@ -87,6 +87,8 @@ fn can_be_many(problem: &Problem) -> bool {
             | Problem::QuotaReached { .. }
             | Problem::ReapingDelayed { .. }
             | Problem::NarrowPath { .. }
+            | Problem::RepairsPaused { .. }
+            | Problem::NoSpaceToTakeOver { .. }
     )
 }
 
@@ -109,6 +111,10 @@ fn is_symptom(cluster: &Cluster, problem: &Problem, all: &[Problem]) -> bool {
         Problem::Absent { member, why: Absence::Failing, .. } => {
             let causes = [Check::SlowDisk, Check::HungDisk, Check::Stalls];
             member_named(member).is_some_and(|member| fails_any(member, &causes))
+        }
+        // The member whose disk holds up the move says so.
+        Problem::MoveStuck { why: MoveBlocker::Unknown { .. }, .. } => {
+            all.iter().any(|other| matches!(other, Problem::MoveStuck { why: MoveBlocker::NoSpace { .. }, .. }))
         }
         // The member reports the state of its disk itself.
         Problem::AwaitsRefill { .. } => true,

@@ -10,7 +10,7 @@ use rondo_ring::topology::{Change, Role};
 use rondo_ring::{NodeId, PartitionId, Replication, ReplicationFactor, Topology, View};
 
 use crate::observe::health::{Findings, Observer, is_serving};
-use crate::problem::WayOut;
+use crate::problem::{Problem, WayOut};
 
 impl WayOut {
     /// The mildest way that the cluster would carry out.
@@ -26,12 +26,14 @@ impl WayOut {
         let local = writes.buckets.keys().copied().filter(|(_, w)| *w == ConsistencyLevel::LocalQuorum);
         let lost = || lost_partitions(topology, writes.majorities().chain(local), findings, survives);
         let is_left = |(region, _)| topology.members().iter().any(|it| it.region() == Some(region) && survives(it.id));
+        let mut problems = findings.values().flat_map(|found| &found.problems);
+        let lacks_space = problems.any(|problem| matches!(problem, Problem::NoSpaceToTakeOver { .. }));
         if !has_voters
             || !topology.places().iter().all(is_left)
             || !removals.is_empty() && (removals.iter().any(is_refused) || lost().without_quorum > 0)
         {
             Self::Recover
-        } else if removals.iter().enumerate().all(is_allowed) {
+        } else if removals.iter().enumerate().all(is_allowed) && !lacks_space {
             Self::Remove
         } else {
             Self::Replace

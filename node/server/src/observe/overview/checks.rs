@@ -101,7 +101,8 @@ impl Reporter {
         problems.extend(self.wrong_clock(&this));
         problems.extend(self.machines.problem(&view));
         problems.extend(self.stuck_votes(&view, &this));
-        problems.extend(self.stuck_move(&view, &this));
+        problems.extend(self.stuck_copies(&view, &this, &store));
+        problems.extend(self.parts.forecaster.takeover(&view));
         problems.extend(self.stuck_hints(&view, &this, store.hints_delivered_total));
         problems.extend(stuck_intents(&this, &self.parts.transactions));
         problems.extend(self.parts.backups.problems(&this));
@@ -176,6 +177,15 @@ impl Reporter {
         let stood = self.checks.hints.lock().note(due.map(|_| delivered), self.parts.clock.now());
         let target = name_of(view, due.filter(|_| stood >= STUCK_AFTER)?.0);
         Some(Problem::HintsStuck { member: this.into(), target })
+    }
+
+    fn stuck_copies(&self, view: &View, this: &str, store: &StoreStatus) -> Vec<Problem> {
+        let stuck = self.stuck_move(view, this);
+        match self.parts.forecaster.paused_copies(this, store) {
+            // That is the same problem, with its cause.
+            Some(paused @ Problem::MoveStuck { .. }) => vec![paused],
+            paused => stuck.into_iter().chain(paused).collect(),
+        }
     }
 
     fn stuck_move(&self, view: &View, this: &str) -> Option<Problem> {
