@@ -27,7 +27,7 @@ fn cluster_with_a_full_member() -> Cluster {
 
 fn write_all(node: &Node) {
     for key in 0..KEYS {
-        node.object("PUT", "b", &format!("key-{key}")).w("all").body(key.to_string()).send().expect(204);
+        node.object("PUT", "b", &key.to_string()).w("all").body(key.to_string()).send().expect(204);
     }
 }
 
@@ -83,8 +83,19 @@ fn a_move_that_does_not_fit_stalls_until_there_is_room() {
     lift_the_limit(&mut cluster[0]);
     assert_eq!(cluster[3].wait_end().code(), Some(0));
     for key in 0..KEYS {
-        assert_eq!(cluster[0].local("b", &format!("key-{key}"))["versions"][0]["text"], key.to_string());
+        assert_eq!(cluster[0].local("b", &key.to_string())["versions"][0]["text"], key.to_string());
     }
+}
+
+#[test]
+fn a_leave_that_has_stalled_can_be_cancelled_even_by_a_full_member() {
+    let cluster = Cluster::for_faults(4).env(MARGIN, MORE_THAN_ANY_DISK).start();
+    write_all(&cluster[0]);
+    rondo(["leave", "n4", "--ignore-space", "--endpoint", &cluster[0].url("")]).run().expect(0);
+    says(&cluster[0], "has paused its copies");
+
+    rondo(["stay", "n4", "--wait", "--endpoint", &cluster[0].url("")]).run().expect(0);
+    cluster.check_holders("b", KEYS);
 }
 
 #[test]

@@ -48,7 +48,9 @@ impl Admin {
     /// Requests a change of the members. The cluster carries it out in the background. `by` names who asked, for the
     /// event history.
     pub async fn request_change(&self, change: Change, by: String, space: SpaceCheck) -> Result<(), ChangeError> {
+        // `stay` is the way out of a leave that has stalled, and the member held that data a moment ago.
         if space == SpaceCheck::Enforce
+            && !matches!(change, Change::Stay(_))
             && let Err(does_not_fit) = self.check_space(Proposal::of_members(vec![change.clone()])).await
         {
             // Any other reason comes first, because more space would not help then.
