@@ -395,6 +395,7 @@ impl Transfers {
         let Some(receiving) = receiving.filter(is_it) else { return };
         (receiving.share, receiving.obstacle) = (exchange.share, exchange.obstacle);
         receiving.bytes += bytes;
+        receiving.unmerged_bytes = exchange.unmerged_bytes();
         receiving.exchange = Some(exchange.outcome);
         // A copy fails only if the partition has moved on. It is not repeated.
         if exchange.outcome == Outcome::Succeeded {
@@ -420,6 +421,11 @@ impl Transfers {
     /// Whether this node has nothing left of partitions that it does not own in the installed topology `epoch`.
     pub fn has_left(&self, epoch: Epoch) -> bool {
         self.installed >= epoch && self.leftovers_are_known && self.leaving.is_empty() && self.removing.is_empty()
+    }
+
+    /// What the store has taken of the partitions that are being copied, since this process started.
+    pub fn merged_bytes(&self) -> u64 {
+        self.receiving.values().map(|receiving| receiving.bytes.saturating_sub(receiving.unmerged_bytes)).sum()
     }
 
     /// The progress, for operators.

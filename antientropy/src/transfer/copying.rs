@@ -33,7 +33,7 @@ pub(super) struct Copying {
     /// Whether that has failed. A full disk can refuse it for days, so the next page is not fetched with each attempt.
     is_refused: bool,
     is_asking: bool,
-    /// The size of the pages that are merged.
+    /// The size of the pages that have arrived.
     pub(super) bytes: u64,
 }
 
@@ -68,8 +68,7 @@ impl Copying {
             Event::Synced(false) => return Err(Obstacle::Disk),
             Event::Moved { answer, merged: true } => {
                 self.is_refused = false;
-                self.bytes +=
-                    self.rows.drain(..).map(|(row, envelope)| (row.len() + envelope.len()) as u64).sum::<u64>();
+                self.rows.clear();
                 if self.is_asking {
                     self.take(answer, pair)?;
                 }
@@ -179,5 +178,11 @@ impl Copying {
     fn take_rows(&mut self, page: RowPage, pair: &Pair<'_>) {
         self.rows = page.rows;
         self.rows.retain(|(row, _)| is_row_of(pair, self.partition, row));
+        self.bytes += self.page_bytes();
+    }
+
+    /// The size of the page that has arrived, and is not merged yet.
+    pub(super) fn page_bytes(&self) -> u64 {
+        self.rows.iter().map(|(row, envelope)| (row.len() + envelope.len()) as u64).sum()
     }
 }

@@ -163,6 +163,14 @@ impl Exchange {
         }
     }
 
+    /// The number of bytes that have arrived, and are not merged yet.
+    pub(super) fn unmerged_bytes(&self) -> u64 {
+        match &self.purpose {
+            Purpose::Copy(copying) => copying.page_bytes(),
+            Purpose::Leave(_) => 0,
+        }
+    }
+
     pub(super) fn is_copy(&self) -> bool {
         matches!(self.purpose, Purpose::Copy(_))
     }

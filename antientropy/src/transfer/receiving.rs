@@ -19,6 +19,8 @@ pub(super) struct Receiving {
     /// The share of the rows of the current source.
     pub(super) share: f64,
     pub(super) bytes: u64,
+    /// The part of `bytes` that is not merged yet.
+    pub(super) unmerged_bytes: u64,
     pub(super) obstacle: Option<Obstacle>,
     /// The last of the sources, if the copy can do without them.
     later: Option<LaterSources>,
@@ -46,7 +48,7 @@ impl Receiving {
     pub(super) fn new(since: Epoch, mut sources: Vec<NodeId>, later: Option<LaterSources>) -> Self {
         sources.sort_by_key(|source| later.as_ref().is_some_and(|later| later.nodes.contains(source)));
         let (exchange, obstacle, rest) = (None, None, Rest::Copied);
-        Self { since, sources, done: 0, exchange, share: 0.0, bytes: 0, obstacle, later, rest }
+        Self { since, sources, done: 0, exchange, share: 0.0, bytes: 0, unmerged_bytes: 0, obstacle, later, rest }
     }
 
     /// Ends the copy if only sources of later regions are left, and the next one is away.

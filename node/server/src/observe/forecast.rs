@@ -192,7 +192,7 @@ impl Forecaster {
         let engine = self.parts.store.status().engine;
         DiskSpace {
             data_bytes: engine.table_bytes + engine.memtable_bytes,
-            arrived_bytes: self.parts.transfers.progress().receiving.iter().map(|partition| partition.bytes).sum(),
+            arrived_bytes: self.parts.transfers.machine.lock().merged_bytes(),
             room_bytes: self.parts.store.copy_room_bytes(),
         }
     }
