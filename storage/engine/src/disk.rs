@@ -65,6 +65,7 @@ use self::files::unopenable;
 use self::log::Log;
 use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
+use self::space::{Claim, Purpose};
 use self::writer::{Command, QueuedBatch, Writer};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, FlushObserver,
@@ -116,6 +117,8 @@ impl DiskEngine {
         let (wake_syncer, woken) = bounded(1);
         let log = Log::new(dir, options.log_segment_bytes, recovered.end, wake_syncer);
         let core = Arc::new(Core::new(options.clone(), catalogue, log.shared(), published, summarize));
+        core.measure_space();
+        core.space.check_overdraft();
         Self::start(core, log, woken, replay).map_err(|error| unopenable(dir, &error))
     }
 
@@ -181,13 +184,24 @@ impl DiskEngine {
             return Err(super::stale());
         }
         self.reserve(bytes)?;
-        self.queue.try_send(Command::Batch(pending)).map_err(|refused| {
+
+        let queued = self.send_with_claim(pending);
+        if queued.is_err() {
             self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            match refused {
-                TrySendError::Full(_) => EngineError::Busy,
-                TrySendError::Disconnected(_) => EngineError::Closed,
-            }
-        })
+        }
+        queued
+    }
+
+    fn send_with_claim(&self, pending: QueuedBatch) -> Result<(), EngineError> {
+        let claim = pending.claim;
+        self.core.space.claim(claim)?;
+
+        let Err(refused) = self.queue.try_send(Command::Batch(pending)) else { return Ok(()) };
+        self.core.space.settle(claim.bytes);
+        match refused {
+            TrySendError::Full(_) => Err(EngineError::Busy),
+            TrySendError::Disconnected(_) => Err(EngineError::Closed),
+        }
     }
 }
 
@@ -299,11 +313,15 @@ impl Engine for DiskEngine {
     }
 
     fn set_reserve(&self, bytes: u64) {
-        self.core.space.reserve_bytes.store(bytes, Ordering::Relaxed);
+        self.core.space.set_reserve(bytes);
     }
 
     fn is_short_of_space(&self) -> bool {
-        self.core.space.is_short(self.core.queued_bytes.load(Ordering::Relaxed))
+        self.core.space.is_short()
+    }
+
+    fn has_room_for_deletes(&self) -> bool {
+        self.core.space.has_room_for_deletes()
     }
 
     fn generation(&self) -> u64 {
@@ -318,14 +336,28 @@ impl Engine for DiskEngine {
         done: BatchCallback,
     ) -> Result<(), EngineError> {
         let bytes = super::check_batch(&batch)?;
-        self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, done })
+        let claim = Claim::new(&batch, bytes, Purpose::Upkeep);
+        self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
+    }
+
+    fn submit_values(
+        &self,
+        generation: u64,
+        batch: Batch,
+        durability: Durability,
+        done: BatchCallback,
+    ) -> Result<(), EngineError> {
+        let bytes = super::check_batch(&batch)?;
+        let claim = Claim::new(&batch, bytes, Purpose::Values);
+        self.enqueue(QueuedBatch { batch, generation, durability, is_copy: false, bytes, claim, done })
     }
 
     fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
         let (bytes, durability) = (super::check_batch(&batch)?, Durability::Interval);
         // An empty batch leaves no trace in a table, so only the log can account for its number.
         let is_copy = !batch.is_empty();
-        self.enqueue(QueuedBatch { batch, generation, durability, is_copy, bytes, done })
+        let claim = Claim::new(&batch, bytes, Purpose::Values);
+        self.enqueue(QueuedBatch { batch, generation, durability, is_copy, bytes, claim, done })
     }
 
     fn damage(&self) -> Vec<Damage> {

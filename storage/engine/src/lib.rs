@@ -12,6 +12,8 @@
 //!   under an older generation fails and is never written. So a write that is based on a queued write cannot commit if
 //!   that one failed.
 //! - **E7** A crash loses only the last batches: if a batch is there afterwards, so is every earlier one.
+//! - **E8** A batch is accepted only if the disk has room to write it to the log and to a table, beside all batches that were
+//!   accepted before. Otherwise `submit` returns [`EngineError::DiskFull`] at once.
 //!
 //! # Code map
 //! `src/disk.rs` commits writes in groups. `src/disk/background.rs` flushes and compacts them into tables, and
@@ -369,8 +371,13 @@ pub trait Engine: Send + Sync + 'static {
         let _ = bytes;
     }
 
-    /// True if the writes that were accepted reach well into the reserve. Cheap, and current within a few writes.
+    /// True if [`submit_values`](Self::submit_values) has no room for any batch. Cheap.
     fn is_short_of_space(&self) -> bool {
+        false
+    }
+
+    /// True if the engine knows that [`submit`](Self::submit) has room for a small batch. Cheap.
+    fn has_room_for_deletes(&self) -> bool {
         false
     }
 
@@ -378,7 +385,7 @@ pub trait Engine: Send + Sync + 'static {
     fn generation(&self) -> u64;
 
     /// Queues a batch that was built under `generation`. On `Err` the batch was not accepted, and `done` is never
-    /// called.
+    /// called. The batch may use the reserve.
     fn submit(
         &self,
         generation: u64,
@@ -387,8 +394,19 @@ pub trait Engine: Send + Sync + 'static {
         done: BatchCallback,
     ) -> Result<(), EngineError>;
 
-    /// Like [`submit`](Self::submit), for rows that are copied from another node in bulk. They have no durability of their
-    /// own, and even the end of the process may lose them. They are on disk when a later batch is (E7), or after
+    /// Like [`submit`](Self::submit), for new values. They must leave three quarters of the reserve free.
+    fn submit_values(
+        &self,
+        generation: u64,
+        batch: Batch,
+        durability: Durability,
+        done: BatchCallback,
+    ) -> Result<(), EngineError> {
+        self.submit(generation, batch, durability, done)
+    }
+
+    /// Like [`submit_values`](Self::submit_values), for rows that are copied from another node in bulk. They have no durability
+    /// of their own, and even the end of the process may lose them. They are on disk when a later batch is (E7), or after
     /// [`close`](Self::close). Copies in the order of their keys are the fastest.
     fn submit_copy(&self, generation: u64, batch: Batch, done: BatchCallback) -> Result<(), EngineError> {
         self.submit(generation, batch, Durability::Interval, done)

@@ -78,6 +78,16 @@ pub enum StoreError {
     Engine(#[from] EngineError),
 }
 
+impl StoreError {
+    /// Converts the error with which the engine has refused to queue a batch.
+    pub(super) fn of_refused_batch(error: EngineError) -> Self {
+        match error {
+            EngineError::DiskFull => Self::LowDisk,
+            other => Self::Engine(other),
+        }
+    }
+}
+
 /// The reason why a data directory cannot be used. Nothing in it was changed unless the message says otherwise.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]

@@ -119,12 +119,14 @@ impl Hints<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
         let inner = self.inner;
-        inner.check_space(AllowedWrites::for_values([&change.value]))?;
+        let room = AllowedWrites::for_values([&change.value]);
+        inner.check_space(room)?;
         if change.condition.is_some() {
             // A condition refers to the data of the owners.
             return Err(StoreError::Distrusted);
         }
         let access = inner.access(key, planned, IoMode::Blocking)?;
+        access.room.set(room);
         access.gate.check_kind(change)?;
         access.gate.check(Writer::Eventual, None)?;
         let kept = inner.stored_hints(&access, key, &inner.candidates(targets), IoMode::Blocking)?;
@@ -167,15 +169,20 @@ impl Hints<'_> {
     ) -> Result<(), StoreError> {
         let inner = self.inner;
         let object = Object::decode(incoming)?;
-        let space = inner.check_space(AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value)));
-        space.inspect_err(|_| self.omit(target, inner.clock.now_us()))?;
+        let room = AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value));
+        inner.check_space(room).inspect_err(|_| self.omit(target, inner.clock.now_us()))?;
         let access = inner.access(key, Epoch::ANY, IoMode::Blocking)?;
+        access.room.set(room);
         access.gate.check(Writer::Eventual, Some(object.generation))?;
         let kept = inner.stored_hints(&access, key, &[target], IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let held = kept.into_iter().next().and_then(|(_, held)| held);
         let row = inner.hint(target, key, incoming, Some(&object), held)?;
-        inner.queue_hints(access, key, smallvec::smallvec![row], durability, done)
+        let queued = inner.queue_hints(access, key, smallvec::smallvec![row], durability, done);
+        if queued == Err(StoreError::LowDisk) {
+            self.omit(target, inner.clock.now_us());
+        }
+        queued
     }
 
     /// Whether a coordinator may keep a hint of a write that it has stored itself. No client waits for such a hint, so it
@@ -354,7 +361,7 @@ impl Inner {
         durability: Durability,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let KeyAccess { stripe, session, entered, .. } = access;
+        let KeyAccess { stripe, session, entered, room, .. } = access;
         let mut batch = Batch::new();
         let queued = self.push_hints(&stripe, session, rows, durability, &mut batch);
         let (inner, token, undo, turn) = (self.clone(), key.token(), queued.clone(), entered.into_turn());
@@ -365,12 +372,12 @@ impl Inner {
         });
         let interval = durability == Durability::Interval;
         self.sync_progress.begin(interval);
-        let submitted = self.engine.submit(session.generation, batch, durability, finish);
+        let submitted = self.submit(room.get(), session.generation, batch, durability, finish);
         self.sync_progress.end(interval);
         if let Err(error) = submitted {
             self.withdraw_hints(&stripe, &undo);
             self.in_flight.leave(turn);
-            return Err(error.into());
+            return Err(StoreError::of_refused_batch(error));
         }
         Ok(())
     }

@@ -165,6 +165,10 @@ impl Inner {
         if is_short && !resolves_intent(&state, &object) {
             return Err(StoreError::LowDisk);
         }
+        // The outcome of a transaction may use the reserve, or its key would stay unreadable.
+        if !resolves_intent(&state, &object) {
+            access.room.set(needed);
+        }
         inner.check_json(&access, key, &state, Sent::Envelope(incoming), mode)?;
         if access.gate.has_ended(&object) {
             inner.note_removal(&access, key, &object, Removal::Ended)?;

@@ -145,6 +145,7 @@ impl Registers<'_> {
         inner.check_space(proposal.room())?;
         let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
         let (access, state) = inner.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
+        access.room.set(proposal.room());
         inner.check_json(&access, key, &state, Sent::Change(proposal.change()), mode)?;
         if !inner.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
             return Err(StoreError::Distrusted);

@@ -46,6 +46,8 @@ pub(super) struct KeyAccess<'a> {
     pub(super) indexing: Option<Indexing>,
     /// The length of the envelope that the write builds on, once that has been read. 0 if there is none.
     stored_bytes: Cell<usize>,
+    /// The room that the write needs on the disk. By default it may use the reserve.
+    pub(super) room: Cell<AllowedWrites>,
 }
 
 /// The stored state that a write builds on.
@@ -139,8 +141,10 @@ impl Store {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
         let inner = &self.inner;
-        inner.check_space(AllowedWrites::for_values([&change.value]))?;
+        let room = AllowedWrites::for_values([&change.value]);
+        inner.check_space(room)?;
         let (access, state) = inner.admit(key, Writer::Eventual, None, planned, mode)?;
+        access.room.set(room);
         inner.check_json(&access, key, &state, Sent::Change(Some(change)), mode)?;
         access.gate.check_kind(change)?;
         let hints = inner.stored_hints(&access, key, hint_for, mode)?;
@@ -191,14 +195,40 @@ impl Inner {
         }
     }
 
-    /// Returns an error if there is no room for a write that needs this much.
+    /// Returns an error if there is no room for a write that needs this much. That saves building it. The engine has the last
+    /// word, because it knows the size (E8).
     pub(super) fn check_space(&self, needed: AllowedWrites) -> Result<(), StoreError> {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        // The guard looks once a second, in which clients can write more than the reserve.
-        let is_short = needed == AllowedWrites::Everything && self.engine.is_short_of_space();
-        if is_short || self.guard.allowed() < needed { Err(StoreError::LowDisk) } else { Ok(()) }
+        let is_allowed = self.guard.allowed() >= needed;
+        let has_room = match needed {
+            AllowedWrites::Everything => is_allowed && !self.engine.is_short_of_space(),
+            AllowedWrites::Deletes => is_allowed || self.lets_deletes_use_whole_reserve(),
+            AllowedWrites::Nothing => true,
+        };
+        if has_room { Ok(()) } else { Err(StoreError::LowDisk) }
+    }
+
+    /// The default reserve exists only for the engine, which knows best how much of it deletes may take. A larger one is meant
+    /// for other programs too.
+    fn lets_deletes_use_whole_reserve(&self) -> bool {
+        self.engine.has_room_for_deletes() && self.guard.reserve_bytes() <= self.guard.share_bytes()
+    }
+
+    /// Queues a batch, within the room that it may take.
+    pub(super) fn submit(
+        &self,
+        room: AllowedWrites,
+        generation: u64,
+        batch: Batch,
+        durability: Durability,
+        done: WriteCallback,
+    ) -> Result<(), EngineError> {
+        if room == AllowedWrites::Everything {
+            return self.engine.submit_values(generation, batch, durability, done);
+        }
+        self.engine.submit(generation, batch, durability, done)
     }
 
     /// Locks the key for a write that was planned with this epoch.
@@ -210,7 +240,8 @@ impl Inner {
         let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
         let bucket = key.bucket();
         let (gate, indexing) = (self.gate(bucket), self.indexes.begin_write(bucket));
-        Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing, stored_bytes: Cell::new(0) })
+        let room = Cell::new(AllowedWrites::Deletes);
+        Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing, stored_bytes: Cell::new(0), room })
     }
 
     /// Reads the stored state: the last queued write, or else the published row. The queue is checked first, since a
@@ -260,7 +291,7 @@ impl Inner {
         done: WriteCallback,
     ) -> Result<(), StoreError> {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
-        let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes } = access;
+        let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
         let is_large = object.len() > super::LARGE_ROW_BYTES;
         if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
@@ -304,7 +335,7 @@ impl Inner {
         let finish = Box::new(move |result| inner.finish(queueing, &result, done));
         let submitted = match is_bulk {
             true => self.engine.submit_copy(session.generation, batch, finish),
-            false => self.engine.submit(session.generation, batch, durability, finish),
+            false => self.submit(room.get(), session.generation, batch, durability, finish),
         };
         if is_bulk {
             self.sync_progress.end_copy()
@@ -316,7 +347,7 @@ impl Inner {
             self.note_size(key, bytes_after, bytes_before);
             self.withdraw_hints(&stripe, &undo);
             self.in_flight.leave(turn);
-            return Err(error.into());
+            return Err(StoreError::of_refused_batch(error));
         }
         Ok(())
     }

@@ -5,12 +5,14 @@ mod merges;
 mod new_tables;
 mod reclaim;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use self::new_tables::NewTables;
 use self::reclaim::Reclaimer;
 use super::core::Core;
+use super::memtable::Memtables;
 use super::merge_iterator::MergeIterator;
 use super::signal::BackgroundWork;
 use super::spares::Demand;
@@ -29,6 +31,8 @@ pub(super) fn flush_loop(core: &Core) {
             if is_flushed {
                 core.counters.flushes.fetch_add(1, Ordering::Relaxed);
                 core.signal.request();
+            } else if would_fit_with_later_writes(core) {
+                core.wants_smaller_flush.store(true, Ordering::Relaxed);
             }
         }
         if let Err(error) = core.catalogue.note_given_up() {
@@ -36,7 +40,30 @@ pub(super) fn flush_loop(core: &Core) {
         }
         release_log(core, &mut demand);
         core.measure_space();
+        core.space.check_overdraft();
     }
+}
+
+/// True if the waiting memtables have no room on the disk, but the active ones have deleted enough of their rows. That is the
+/// way out if another program has filled the disk, or a release without E8.
+fn would_fit_with_later_writes(core: &Core) -> bool {
+    let available = core.measure_space().available;
+    let now = Arc::clone(&core.catalogue.now());
+
+    let with_active = flushed_bytes(&now.memtables);
+    with_active < flushed_bytes(now.waiting()) && with_active < available
+}
+
+/// Returns the size of the keys and values that a flush of these memtables writes.
+fn flushed_bytes(sets: &[Arc<Memtables>]) -> u64 {
+    let mut bytes = 0;
+    for keyspace in Keyspace::ALL {
+        let sources = sets.iter().map(|memtables| memtables.of(keyspace).source(&[], None, u64::MAX));
+        for row in MergeIterator::new(sources).flatten() {
+            bytes += row.key.len() + row.value.map_or(0, |value| value.len());
+        }
+    }
+    bytes as u64
 }
 
 /// Takes the flushed segments out of the log, and keeps as many spares as it will soon need. They must not fill the disk.

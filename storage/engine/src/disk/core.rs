@@ -21,7 +21,7 @@ use crate::{EngineError, EngineOptions, FlushObserver, Keyspace, Order, PinnedOb
 /// Number of spins before a waiting reader yields its core to the writer.
 const SPINS: u32 = 64;
 /// Maximum number of memtable sets that wait for the flush.
-const WAITING_MAX: usize = 4;
+pub(super) const WAITING_MAX: usize = 4;
 /// Writes slow down when level 0 of a keyspace has more tables than this.
 const FRESH_SLOW: usize = 14;
 /// Pause before each group when level 0 has one table more than `FRESH_SLOW`.
@@ -62,6 +62,8 @@ pub(super) struct Core {
     pub(super) space: Space,
     /// True if a flush would free space. The log syncer tells the writer.
     pub(super) wants_flush: AtomicBool,
+    /// The same for [`Command::ShrinkFlush`](super::writer::Command::ShrinkFlush).
+    pub(super) wants_smaller_flush: AtomicBool,
     /// The tables of the running flush have at least this number. `u64::MAX` if none runs.
     pub(super) flushing_from: AtomicU64,
     pub(super) keeps_values_apart: AtomicBool,
@@ -79,7 +81,7 @@ impl Core {
     ) -> Self {
         let keeps_values_apart = AtomicBool::new(catalogue.now().values.is_used);
         Self {
-            space: Space::new(log.dir()),
+            space: Space::new(log.dir(), &options),
             options,
             catalogue,
             log,
@@ -95,6 +97,7 @@ impl Core {
             gaps: Mutex::default(),
             snapshots: Snapshots::default(),
             wants_flush: AtomicBool::new(false),
+            wants_smaller_flush: AtomicBool::new(false),
             flushing_from: AtomicU64::new(u64::MAX),
             keeps_values_apart,
             summarize,
@@ -103,8 +106,7 @@ impl Core {
     }
 
     pub(super) fn measure_space(&self) -> Room {
-        let memtable_bytes = self.catalogue.now().memtable_bytes();
-        self.space.measure(memtable_bytes)
+        self.space.measure(|| self.catalogue.now().memtable_bytes())
     }
 
     /// Returns the work that must be done before another set of memtables may wait for the flush.

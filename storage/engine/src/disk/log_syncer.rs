@@ -40,6 +40,10 @@ pub(super) fn run(core: &Core, woken: &Receiver<()>, writer: &Sender<Command>) {
             // If the queue is full, the reclaimer asks again later.
             let _ = writer.try_send(Command::Flush);
         }
+        if core.wants_smaller_flush.swap(false, Ordering::Relaxed) {
+            // The flush thread asks again too.
+            let _ = writer.try_send(Command::ShrinkFlush);
+        }
     }
 }
 

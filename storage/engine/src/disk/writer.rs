@@ -12,13 +12,13 @@ use crossbeam_channel::{Receiver, Sender};
 
 use super::checkpoint;
 use super::copies::CopyRun;
-use super::core::Core;
+use super::core::{Core, WAITING_MAX};
 use super::files::write_error;
 use super::log::Log;
 use super::memtable::Memtables;
 use super::record;
 use super::signal::BackgroundWork;
-use super::space::MEASUREMENTS_PER_MEMTABLE;
+use super::space::{Claim, MEASUREMENTS_PER_MEMTABLE};
 use crate::{Batch, BatchCallback, Durability, EngineError, Keyspace, stale};
 
 /// Maximum number of batches in a group.
@@ -41,6 +41,8 @@ pub(super) enum Command {
     Idle,
     /// A flush would free space on the disk.
     Flush,
+    /// The flush does not fit, but it would together with the active memtables, because they replace its rows.
+    ShrinkFlush,
     Checkpoint(PathBuf, Sender<Result<(), EngineError>>),
     Close,
 }
@@ -52,6 +54,7 @@ pub(super) struct QueuedBatch {
     pub(super) durability: Durability,
     pub(super) is_copy: bool,
     pub(super) bytes: u64,
+    pub(super) claim: Claim,
     pub(super) done: BatchCallback,
 }
 
@@ -64,7 +67,7 @@ pub(super) struct Writer {
     active: Arc<Memtables>,
     /// Bytes written to the log before the active memtables were started.
     log_before: u64,
-    /// Bytes of keys and values since the writer last measured the free space.
+    /// The claims that were settled since the writer last measured the free space.
     unmeasured_bytes: u64,
     copies: CopyRun,
     group: Vec<QueuedBatch>,
@@ -101,10 +104,13 @@ impl Writer {
             match command {
                 Command::Batch(first) => {
                     self.gather(first);
+                    let claimed_bytes = self.group.iter().map(|pending| pending.claim.bytes).sum();
                     self.commit();
+                    self.settle(claimed_bytes);
                 }
                 Command::Idle => self.flush_above(IDLE_FLUSH_BYTES_MIN),
                 Command::Flush => self.flush_above(0),
+                Command::ShrinkFlush => self.rotate_beyond_limit(),
                 Command::Checkpoint(dir, reply) => {
                     // The caller may no longer be waiting.
                     let _ = reply.send(self.checkpoint(&dir));
@@ -147,7 +153,6 @@ impl Writer {
             }
         }
         self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.unmeasured_bytes += bytes;
     }
 
     fn commit(&mut self) {
@@ -165,6 +170,12 @@ impl Writer {
             Ok(first) => self.apply(first),
         }
         self.buffer.shrink_to(BUFFER_BYTES_KEPT);
+    }
+
+    fn settle(&mut self, claimed_bytes: u64) {
+        self.core.space.settle(claimed_bytes);
+
+        self.unmeasured_bytes += claimed_bytes;
         if self.unmeasured_bytes >= self.core.options.memtable_bytes / MEASUREMENTS_PER_MEMTABLE {
             self.unmeasured_bytes = 0;
             self.core.measure_space();
@@ -301,6 +312,13 @@ impl Writer {
 
     fn flush_above(&mut self, bytes_min: u64) {
         if self.active.bytes() >= bytes_min && self.core.blocked_by().is_none() {
+            self.rotate();
+        }
+    }
+
+    /// Adds one set of memtables to a flush that is stuck, even if the usual number waits already.
+    fn rotate_beyond_limit(&mut self) {
+        if self.core.catalogue.now().waiting().len() <= WAITING_MAX {
             self.rotate();
         }
     }

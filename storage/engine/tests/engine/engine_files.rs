@@ -140,7 +140,8 @@ fn e4_a_full_disk_stops_writes_only_and_only_while_it_is_full() {
     };
     let write = |row: u32| {
         let key = Bytes::from(row.to_be_bytes().to_vec());
-        commit(&engine, Batch::from_vec(vec![Write { keyspace: Keyspace::Objects, key, value: Some(value(row)) }]))
+        // Other rows would be refused before they could fail (E8).
+        commit(&engine, Batch::from_vec(vec![Write { keyspace: Keyspace::Meta, key, value: Some(value(row)) }]))
     };
     // Compactions free some space from time to time. The disk counts as full when many writes in a row fail.
     let (mut outcomes, mut failed_in_a_row) = (Vec::new(), 0);
@@ -155,7 +156,7 @@ fn e4_a_full_disk_stops_writes_only_and_only_while_it_is_full() {
     assert!(status.failing && engine.generation() >= 200, "{status:?}");
     let assert_rows = |engine: &DiskEngine, outcomes: &[bool]| {
         for (row, &written) in (0_u32..).zip(outcomes) {
-            let found = engine.get(Keyspace::Objects, &row.to_be_bytes()).unwrap();
+            let found = engine.get(Keyspace::Meta, &row.to_be_bytes()).unwrap();
             assert_eq!(found, written.then(|| value(row)), "row {row}");
         }
     };

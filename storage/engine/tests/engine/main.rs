@@ -9,6 +9,7 @@ mod engine_files;
 mod engine_gaps;
 mod engine_generations;
 mod engine_kill;
+mod engine_space;
 mod engine_support;
 mod engine_values;
 mod small_disk;

@@ -48,7 +48,7 @@ pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
             core.catalogue.merged(keyspace, merge, moved, ValueChange::default()).map_err(|error| write_error(&error))
         }
         // A merge that fills the disk makes writes fail, among them the deletes that would free it.
-        None if merge.room_needed(step_bytes) > room.available => Err(EngineError::DiskFull),
+        None if merge.room_needed(step_bytes) > room.spare => Err(EngineError::DiskFull),
         None => carry_out(core, keyspace, merge),
     })
 }
