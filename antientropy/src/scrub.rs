@@ -1,5 +1,6 @@
 //! The schedule of the scrub: when the next part of the disk is read and checked. The scrub finds damage in rows that
-//! no client reads, while other replicas still have them. A pass over the disk is spread over its time. It is faster if
+//! no client reads, while other replicas still have them. It also erases deleted values from the files.
+//! A pass over the disk is spread over its time. It is faster if
 //! it is late, and makes no pauses if it was requested.
 
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub struct Scrub {
     next: Duration,
     /// Bytes that the current pass has not read yet; `None` before the first step.
     left_bytes: Option<u64>,
+    /// Whether the first step of the current pass has begun.
+    has_begun: bool,
     checked_bytes: u64,
     /// Number of requested passes that are left. They are made without pauses.
     requested_passes: u8,
@@ -39,7 +42,15 @@ impl Scrub {
     pub fn new(days: u32, since_last: Option<Duration>, now: Duration) -> Self {
         let pass = days * DAY;
         let due = now + pass.saturating_sub(since_last.unwrap_or_default());
-        Self { pass, due, next: now + START_DELAY, left_bytes: None, checked_bytes: 0, requested_passes: 0 }
+        Self {
+            pass,
+            due,
+            next: now + START_DELAY,
+            left_bytes: None,
+            has_begun: false,
+            checked_bytes: 0,
+            requested_passes: 0,
+        }
     }
 
     /// When the next step is due; `None` if a pass is only made on request.
@@ -50,8 +61,13 @@ impl Scrub {
     /// Requests a complete pass without pauses. If a pass is under way, it is finished first, because the part that it
     /// has read must be read again.
     pub fn request_pass(&mut self, now: Duration) {
-        let has_begun = self.left_bytes.is_some_and(|left| left > 0);
-        (self.requested_passes, self.next) = (1 + u8::from(has_begun), now);
+        self.requested_passes = 1 + u8::from(self.has_begun);
+        self.next = now;
+    }
+
+    /// Notes that a step begins. A pass erases only what was deleted before its first one, so it cannot serve a later request.
+    pub fn on_begin(&mut self) {
+        self.has_begun = true;
     }
 
     /// Notes that a step was made. Returns whether the pass is complete.
@@ -59,6 +75,7 @@ impl Scrub {
         self.checked_bytes += read.bytes;
         self.left_bytes = Some(read.left_bytes);
         let is_complete = read.left_bytes == 0;
+        self.has_begun = !is_complete;
         if is_complete {
             self.requested_passes = self.requested_passes.saturating_sub(1);
             self.due = now + self.pass;
@@ -136,6 +153,16 @@ mod tests {
             since_last += DAY;
             assert!(since_last <= 14 * DAY, "no pass was ever completed");
         }
+    }
+
+    #[test]
+    fn a_request_during_the_first_step_gets_a_pass_of_its_own() {
+        let mut scrub = Scrub::new(14, None, Duration::ZERO);
+        scrub.on_begin();
+        scrub.request_pass(DAY);
+
+        scrub.on_read(ScrubProgress { bytes: 7, left_bytes: 0 }, DAY);
+        assert!(scrub.is_requested());
     }
 
     #[test]

@@ -76,6 +76,7 @@ pub use partitions::fence::Fence;
 pub use partitions::removal::{BucketFilter, PartitionRemoval};
 pub use partitions::stable::StableMoment;
 pub use parts::{Buckets, DiskRecords, Hints, Indexes, Merkle, Partitions, Recovery, Registers, Stability};
+pub use reclaim::erasure::ErasureFailure;
 pub use recovery::disk_report::{DiskProgress, DiskReport};
 pub use recovery::peer_disks::DiskRecord;
 pub use recovery::quarantine::PartitionSyncStatus;

@@ -407,7 +407,7 @@ pub struct SyncPeer {
     pub last_success: Option<String>,
 }
 
-/// The progress of the scrub, which checks everything on a node's disk.
+/// The progress of the scrub, which checks everything on a node's disk and erases deleted values from it.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Scrub {
@@ -417,6 +417,11 @@ pub struct Scrub {
     /// End of the last complete pass.
     #[schemars(extend("format" = "date-time"))]
     pub last_complete: Option<String>,
+    /// Values that this node had deleted or replaced by this time are in none of its files. `null` before the first erasure.
+    #[schemars(extend("format" = "date-time"))]
+    pub erased_before: Option<String>,
+    /// Why the last pass since the start could not erase everything. `null` if it could.
+    pub erasure_error: Option<String>,
     /// Bytes checked since the start.
     pub checked_bytes: u64,
     /// Bytes left in the current pass. `null` if none has begun since the start.

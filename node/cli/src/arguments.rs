@@ -220,7 +220,7 @@ pub(super) struct RepairArgs {
     /// Start comparing the node with all other nodes now, instead of within the next seconds
     #[arg(long)]
     pub(super) now: bool,
-    /// Like --now, and also read and verify all data on the node's disk
+    /// Like --now, and also erase deleted values from the node's files and verify all its data
     #[arg(long)]
     pub(super) scrub: bool,
 }

@@ -59,6 +59,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use parking_lot::Mutex;
 
+use self::background::Erasure;
 use self::catalogue::{Catalogue, log_dir};
 use self::core::{Core, Pinned, ScanLimits};
 use self::files::unopenable;
@@ -66,11 +67,11 @@ use self::log::Log;
 use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
 use self::space::{Claim, Purpose};
-use self::writer::{Command, QueuedBatch, Writer};
+use self::writer::{Command, QueuedBatch, Reply, Writer};
 use super::{
-    Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, FlushObserver,
-    KEY_BYTES_MAX, Keyspace, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned, ScrubProgress,
-    Summarize,
+    Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, ErasureError,
+    FlushObserver, KEY_BYTES_MAX, Keyspace, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned,
+    ScrubProgress, Summarize,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -78,6 +79,7 @@ pub struct DiskEngine {
     core: Arc<Core>,
     queue: Sender<Command>,
     scrub: Mutex<Scrub>,
+    erasure: Mutex<Option<Erasure>>,
     replay: Mutex<Option<Replay>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -132,7 +134,8 @@ impl DiskEngine {
         let (queue, commands) = bounded(core.options.queue_len);
         let writer = Writer::new(Arc::clone(&core), log, commands);
         let (scrub, replay, threads) = (Mutex::default(), Mutex::new(Some(replay)), Mutex::default());
-        let engine = Self { core: Arc::clone(&core), queue: queue.clone(), scrub, replay, threads };
+        let erasure = Mutex::default();
+        let engine = Self { core: Arc::clone(&core), queue: queue.clone(), scrub, erasure, replay, threads };
         let last = StopBackgroundOnDrop(Arc::clone(&core));
         engine.spawn("engine-writer", move || {
             let _last = last;
@@ -163,6 +166,14 @@ impl DiskEngine {
         self.core.entering.fetch_add(1, Ordering::SeqCst);
         let entry = QueueEntry(&self.core);
         self.check_open().map(|()| entry)
+    }
+
+    fn ask_writer<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, EngineError> {
+        let entry = self.enter()?;
+        let (reply, answer) = bounded(1);
+        self.queue.send(command(reply)).map_err(|_| EngineError::Closed)?;
+        drop(entry);
+        answer.recv().map_err(|_| EngineError::Closed)?
     }
 
     /// Reserves space in the queue for a batch. Fails if there is not enough. Half of the queue is enough for any batch,
@@ -375,12 +386,21 @@ impl Engine for DiskEngine {
         self.scrub.lock().step(&self.core, bytes_max)
     }
 
+    fn erase(&self, bytes_max: u64) -> Result<u64, ErasureError> {
+        let mut current = self.erasure.lock();
+        self.check_open()?;
+        let mut erasure = match current.take() {
+            Some(erasure) => erasure,
+            None => Erasure::new(&self.core, self.ask_writer(Command::CutLog)?)?,
+        };
+
+        let left_bytes = erasure.step(&self.core, bytes_max)?;
+        *current = (left_bytes > 0).then_some(erasure);
+        Ok(left_bytes)
+    }
+
     fn checkpoint(&self, dir: &Path) -> Result<(), EngineError> {
-        let entry = self.enter()?;
-        let (reply, answer) = bounded(1);
-        self.queue.send(Command::Checkpoint(dir.to_owned(), reply)).map_err(|_| EngineError::Closed)?;
-        drop(entry);
-        answer.recv().map_err(|_| EngineError::Closed)?
+        self.ask_writer(|reply| Command::Checkpoint(dir.to_owned(), reply))
     }
 
     fn status(&self) -> EngineStatus {
@@ -436,6 +456,8 @@ impl Engine for DiskEngine {
                 return Err(EngineError::Write("an engine thread panicked".to_owned()));
             }
         }
+        // An erasure writes tables on its caller's thread.
+        drop(self.erasure.lock());
         self.core.log.give_up_unused();
         if let Err(error) = self.core.catalogue.note_given_up() {
             tracing::warn!(%error, "the manifest cannot be written; the next start reports damage that was given up");

@@ -14,12 +14,14 @@
 //! - **E7** A crash loses only the last batches: if a batch is there afterwards, so is every earlier one.
 //! - **E8** A batch is accepted only if the disk has room to write it to the log and to a table, beside all batches that were
 //!   accepted before. Otherwise `submit` returns [`EngineError::DiskFull`] at once.
+//! - **E9** When an [erasure](Engine::erase) is complete, no file has a row that was replaced or removed before it began.
 //!
 //! # Code map
 //! `src/disk.rs` commits writes in groups. `src/disk/background.rs` flushes and compacts them into tables, and
 //! `src/disk/values.rs` keeps large values in separate tables.
 
 pub mod disk;
+mod erasure;
 pub mod memory;
 mod options;
 
@@ -30,6 +32,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 pub use disk::DiskEngine;
+pub use erasure::ErasureError;
 pub use memory::MemoryEngine;
 pub use options::EngineOptions;
 
@@ -431,6 +434,13 @@ pub trait Engine: Send + Sync + 'static {
     fn scrub(&self, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
         let _ = bytes_max;
         Ok(ScrubProgress::default())
+    }
+
+    /// Takes the next step of an erasure (E9), about `bytes_max` bytes on average. Waits for the disk. Returns an estimate of the
+    /// bytes that are left. After 0 or an error, the next step begins a new erasure.
+    fn erase(&self, bytes_max: u64) -> Result<u64, ErasureError> {
+        let _ = bytes_max;
+        Ok(0)
     }
 
     /// Creates a consistent copy of everything published so far in `dir`, with hard links. `dir` must not exist.

@@ -232,6 +232,13 @@ impl DataDirectory {
         Ok(names.iter().filter(|name| name.starts_with(QUARANTINE_PREFIX)).count())
     }
 
+    /// One of the folders with a damaged engine, or with the data of an earlier node.
+    pub(super) fn old_folder(&self) -> Result<Option<PathBuf>, DirectoryError> {
+        let is_old = |name: &String| name.starts_with(QUARANTINE_PREFIX) || name.starts_with(LEFT_PREFIX);
+        let first = names_in(&self.path)?.into_iter().filter(is_old).min();
+        Ok(first.map(|name| self.path.join(name)))
+    }
+
     /// Moves the engine aside, where it stays until an operator has inspected it. Before that, the loss and the new
     /// name of the engine are recorded durably.
     pub(super) fn quarantine(&self, now_us: u64) -> Result<PathBuf, DirectoryError> {

@@ -63,6 +63,11 @@ impl Recovery<'_> {
     pub fn scrub(&self, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
         self.inner.engine.scrub(bytes_max)
     }
+
+    /// The size of the files that a whole [`scrub`](Self::scrub) reads.
+    pub fn table_bytes(&self) -> u64 {
+        self.inner.engine.status().table_bytes
+    }
 }
 
 impl Inner {

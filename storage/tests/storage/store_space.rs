@@ -4,14 +4,16 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
 
 use crate::small_disk::SmallDisk;
 use crate::store_support::*;
-use rondo_ring::NodeId;
-use rondo_storage::engine::{Durability, Engine, MemoryEngine};
+use rondo_ring::{Epoch, NodeId, Random};
+use rondo_storage::engine::{Durability, Engine, EngineOptions, MemoryEngine};
 use rondo_storage::store::{
-    DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Store, StoreError, StoreOptions, judge_start,
+    Change, DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, StartVerdict, Store, StoreError, StoreOptions,
+    Ttl, judge_start,
 };
 
 pub(crate) fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
@@ -148,4 +150,107 @@ fn only_the_hints_that_a_client_needs_may_use_the_margin() {
     assert!(!store.hints().admit_missed_write(NodeId(7), &written.object));
     assert_eq!(update(delete()).hinted, 1);
     store.hints().keep(NodeId(8), &key("kept"), &written.object, Durability::Fsync, claim).expect("as a fallback");
+}
+
+/// Starts a store with the disk engine and the default reserve.
+fn start_on_disk(dir: &Path, clock: Arc<TestClock>) -> Store {
+    let directory = Arc::new(DataDirectory::open(dir).unwrap());
+    let options = EngineOptions { reclaim_after_ms: 100, ..EngineOptions::default() };
+    let store = Store::open(directory, &StoreOptions::default(), &options, clock).unwrap();
+    store.begin(StartVerdict::Confirmed, q(8)).unwrap();
+    upgraded(store)
+}
+
+/// Returns text that does not compress.
+fn noise(len: usize) -> String {
+    let mut random = Random::new(1);
+    (0..len).map(|_| char::from(b'0' + random.below(64) as u8)).collect()
+}
+
+fn write_and_wait(store: &Store, name: &str, change: &Change) -> Result<(), StoreError> {
+    let (done, result) = mpsc::channel();
+    let done = Box::new(move |outcome| done.send(outcome).unwrap());
+    store.update(&key(name), change, &[], Epoch::ANY, IoMode::Blocking, || Some(done))?;
+    result.recv().unwrap().expect("an accepted write has room");
+    Ok(())
+}
+
+/// Leaves this many bytes free, as another program might.
+fn fill_until(disk: &SmallDisk, available: u64) {
+    let _ = fs::remove_file(ballast(disk));
+    let len = fs4::available_space(disk.0.path()).unwrap() - available;
+    fs::write(ballast(disk), vec![0; usize::try_from(len).unwrap()]).unwrap();
+}
+
+#[track_caller]
+fn tick_until(store: &Store, what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !holds() {
+        assert!(Instant::now() < deadline, "{what}");
+        std::thread::park_timeout(Duration::from_millis(20));
+        store.tick();
+    }
+}
+
+/// The reserve of this volume is 6.4 MiB.
+#[test]
+#[ignore = "needs root, to mount a small file system"]
+fn a_value_that_would_take_the_reserve_is_refused_although_smaller_ones_fit() {
+    let disk = SmallDisk::mount("128m").expect("root can mount a file system");
+    fill_until(&disk, 13 << 20);
+    let store = start_on_disk(&disk.0.path().join("data"), TestClock::at(NOW_US));
+    let large = put(&noise(4 << 20));
+    let peer = store_over(&Arc::default(), 9);
+    let object = write(&peer, &key("a"), large.clone()).object;
+
+    let done = || Some(WriteResults::default().done());
+    assert_eq!(write_and_wait(&store, "a", &large), Err(StoreError::LowDisk));
+    let merged = store.merge(&key("a"), &object, Durability::Fsync, ANY, IoMode::Blocking, |_| done());
+    assert_eq!(merged, Err(StoreError::LowDisk));
+    assert_eq!(store.hints().keep(NodeId(7), &key("a"), &object, Durability::Fsync, done), Err(StoreError::LowDisk));
+
+    assert_eq!(write_and_wait(&store, "a", &put("small")), Ok(()));
+    assert_eq!(values(&store, &key("a")), ["small"]);
+}
+
+#[test]
+#[ignore = "needs root, to mount a small file system"]
+fn deletes_free_a_volume_on_which_another_program_has_taken_most_of_the_reserve() {
+    let disk = SmallDisk::mount("64m").expect("root can mount a file system");
+    let store = start_on_disk(&disk.0.path().join("data"), TestClock::at(NOW_US));
+    let value = put(&noise(100_000));
+    (0..100).for_each(|number| write_and_wait(&store, &number.to_string(), &value).unwrap());
+    // The log and its spare files would give the space back by themselves.
+    while store.recovery().erase(u64::MAX).unwrap() > 0 {}
+
+    fill_until(&disk, 1 << 20);
+    tick_until(&store, "a full disk", || store.status().low_disk);
+    assert_eq!(write_and_wait(&store, "new", &put("1")), Err(StoreError::LowDisk));
+
+    (0..100).for_each(|number| write_and_wait(&store, &number.to_string(), &delete()).unwrap());
+    tick_until(&store, "room for values", || write_and_wait(&store, "new", &put("1")).is_ok());
+}
+
+#[test]
+fn an_expired_value_is_erased_from_the_files() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), TestClock::at(NOW_US));
+    let store = start_on_disk(dir.path(), clock.clone());
+    let marker = noise(32);
+    let is_in_files_after_erasure = || {
+        while store.recovery().erase(u64::MAX).unwrap() > 0 {}
+        let files = fs::read_dir(dir.path().join("engine/tables")).unwrap();
+        let mut tables = files.flat_map(|file| fs::read(file.unwrap().path()));
+        tables.any(|table| table.windows(marker.len()).any(|window| window == marker.as_bytes()))
+    };
+    write_and_wait(&store, "a", &Change { ttl: Some(Ttl::new(10).unwrap().into()), ..put(&marker) }).unwrap();
+    assert!(is_in_files_after_erasure());
+
+    let later_us = NOW_US + 71_000_000;
+    clock.set(later_us);
+    store.set_agreed_time(later_us);
+    tick_until(&store, "the value is dropped", || {
+        store.recovery().rebuild();
+        !object(&store, &key("a")).has_value()
+    });
+    assert!(!is_in_files_after_erasure());
 }

@@ -10,6 +10,7 @@ mod clients;
 mod docs_api;
 mod documents;
 mod drop;
+mod erasure;
 mod every_route;
 mod expired_puts;
 mod first_writes;

@@ -21,16 +21,16 @@ pub(crate) async fn run(args: &RepairArgs) -> Result<(), Failure> {
         say("rondo: the node is comparing its data with all other nodes");
     }
     if args.scrub {
-        say("rondo: the node is scrubbing its disk: it reads and verifies all data");
+        say("rondo: the node is scrubbing its disk: it erases deleted values, and verifies all data");
     }
     report(&args.target, "/v1/repair", shown).await
 }
 
 fn shown(repair: &Repair) -> String {
     let never = || "never".to_string();
-    let summary = format!(
+    let mut summary = format!(
         "{}, last in sync with all nodes: {}\n{}, {} repaired on this node, {} sent, {} received\n\
-         disk scrub: {} checked, {} left, last completed: {}",
+         disk scrub: {} checked, {} left, last completed: {}\ndeleted values erased up to: {}",
         repair.state,
         repair.last_complete.clone().unwrap_or_else(never),
         counted(repair.exchanges, "exchange", "exchanges"),
@@ -40,7 +40,11 @@ fn shown(repair: &Repair) -> String {
         bytes(repair.scrub.checked_bytes),
         repair.scrub.left_bytes.map_or_else(|| "the whole disk".into(), bytes),
         repair.scrub.last_complete.clone().unwrap_or_else(never),
+        repair.scrub.erased_before.clone().unwrap_or_else(never),
     );
+    if let Some(error) = &repair.scrub.erasure_error {
+        summary = format!("{summary}\nthe last erasure was incomplete: {error}");
+    }
     let row = |peer: &SyncPeer| {
         let in_sync = if peer.in_sync { "yes" } else { "no" };
         vec![peer.name.clone(), in_sync.to_string(), peer.last_success.clone().unwrap_or_else(never)]

@@ -1,4 +1,5 @@
-//! Reads and checks all tables in the background. `antientropy/src/scrub.rs` decides when. The store repairs damage.
+//! Goes through all files in the background. A pass first erases deleted values, and then reads and checks the tables.
+//! `antientropy/src/scrub.rs` decides when. The store repairs damage.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +10,7 @@ use rondo_antientropy::Scrub;
 use rondo_antientropy::scrub::STEP_BYTES;
 use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
+use rondo_storage::engine::{EngineError, ScrubProgress};
 use rondo_storage::store::{Store, WallClock};
 use tokio::sync::Notify;
 
@@ -18,6 +20,19 @@ use crate::time::{Clock, SystemClock};
 
 /// Name of the record that holds the time of the last complete pass.
 const LAST_PASS: &str = "scrubbed";
+/// Name of the record that holds the time at which the last complete erasure began.
+const LAST_ERASURE: &str = "erased";
+
+/// The part of a pass that the next step belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Beginning,
+    /// The time is in µs since 1970.
+    Erasing {
+        began_us: u64,
+    },
+    Checking,
+}
 
 /// Checks the tables of this node. Each node has one.
 pub struct Scrubber {
@@ -28,15 +43,22 @@ pub struct Scrubber {
     requested: Notify,
     /// End of the last complete pass, µs since 1970; 0: never.
     last_complete_us: AtomicU64,
+    /// Beginning of the last complete erasure, likewise.
+    erased_before_us: AtomicU64,
+    erasure_error: Mutex<Option<String>>,
 }
 
 /// Progress of the scrub.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScrubStatus {
     /// Whether it reads without pauses, because a scrub was requested.
     pub is_requested: bool,
     /// End of the last complete pass, µs since 1970.
     pub last_complete_us: Option<u64>,
+    /// No file has a value that this node had deleted or replaced by this time, µs since 1970.
+    pub erased_before_us: Option<u64>,
+    /// Why the last erasure since the start was incomplete, if it was.
+    pub erasure_error: Option<String>,
     /// Bytes checked since the start.
     pub checked_bytes: u64,
     /// Bytes left in the current pass. `None` if none has begun since the start.
@@ -48,12 +70,21 @@ impl Scrubber {
     /// request only.
     pub(crate) fn new(days: u32, store: Arc<Store>, clock: Clock, pace: Arc<Pace>) -> Arc<Self> {
         // A record that cannot be read counts as missing. The next pass then ends a little later.
-        let note = store.get_meta(LAST_PASS).ok().flatten();
-        let last_us = note.and_then(|note| Some(u64::from_le_bytes(note[..].try_into().ok()?)));
+        let last_us = saved_time(&store, LAST_PASS);
         let since_last = last_us.map(|last| Duration::from_micros(SystemClock.now_us().saturating_sub(last)));
         let machine = Mutex::new(Scrub::new(days, since_last, clock.now()));
         let last_complete_us = last_us.unwrap_or_default().into();
-        Arc::new(Self { store, clock, pace, machine, requested: Notify::new(), last_complete_us })
+        let erased_before_us = saved_time(&store, LAST_ERASURE).unwrap_or_default().into();
+        Arc::new(Self {
+            store,
+            clock,
+            pace,
+            machine,
+            requested: Notify::new(),
+            last_complete_us,
+            erased_before_us,
+            erasure_error: Mutex::default(),
+        })
     }
 
     /// Registers the metrics of the scrub.
@@ -68,6 +99,7 @@ impl Scrubber {
 
     /// Runs for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
+        let mut phase = Phase::Beginning;
         loop {
             let wake_at = self.machine.lock().wake_at();
             let due = async {
@@ -81,22 +113,21 @@ impl Scrubber {
                 () = self.requested.notified() => {}
                 () = due => {
                     self.pace.before_page(Duration::ZERO).await;
-                    worker.work(self.step(&worker)).await;
+                    worker.work(self.step(&mut phase, &worker)).await;
                 }
             }
         }
     }
 
-    async fn step(&self, worker: &Worker) {
-        let store = self.store.clone();
-        let read = spawn_blocking(move || store.recovery().scrub(STEP_BYTES))
-            .await
-            .expect("invariant: the store does not panic");
+    async fn step(&self, phase: &mut Phase, worker: &Worker) {
+        self.machine.lock().on_begin();
+        let read = self.erase_or_check(phase, worker).await;
         let now = self.clock.now();
         match read {
             Ok(read) => {
                 if self.machine.lock().on_read(read, now) {
-                    self.completed();
+                    *phase = Phase::Beginning;
+                    self.save_time(LAST_PASS, &self.last_complete_us, SystemClock.now_us());
                 }
             }
             Err(error) => {
@@ -107,16 +138,54 @@ impl Scrubber {
         }
     }
 
-    fn completed(&self) {
-        let now_us = SystemClock.now_us();
-        self.last_complete_us.store(now_us, Ordering::Relaxed);
+    async fn erase_or_check(&self, phase: &mut Phase, worker: &Worker) -> Result<ScrubProgress, EngineError> {
+        if *phase == Phase::Beginning {
+            *phase = Phase::Erasing { began_us: SystemClock.now_us() };
+        }
+
+        if let Phase::Erasing { began_us } = *phase {
+            let left_bytes = self.erase(began_us, worker).await;
+            if left_bytes > 0 {
+                return Ok(ScrubProgress { bytes: 0, left_bytes });
+            }
+            *phase = Phase::Checking;
+        }
+
+        let store = self.store.clone();
+        spawn_blocking(move || store.recovery().scrub(STEP_BYTES)).await.expect("invariant: the store does not panic")
+    }
+
+    /// Takes a step of the erasure. Returns the bytes that are left of the whole pass, or 0 if the erasure has ended.
+    async fn erase(&self, began_us: u64, worker: &Worker) -> u64 {
+        let store = self.store.clone();
+        let erased = spawn_blocking(move || store.recovery().erase(STEP_BYTES));
+
+        match erased.await.expect("invariant: the store does not panic") {
+            Ok(0) => {
+                *self.erasure_error.lock() = None;
+                self.save_time(LAST_ERASURE, &self.erased_before_us, began_us);
+                0
+            }
+            Ok(left_bytes) => left_bytes + self.store.recovery().table_bytes(),
+            // The pass goes on, because a disk that is full or damaged needs its check all the more.
+            Err(error) => {
+                tracing::warn!(%error, "the scrub could not erase all deleted values");
+                worker.failed("deleted values could not be erased");
+                *self.erasure_error.lock() = Some(error.to_string());
+                0
+            }
+        }
+    }
+
+    fn save_time(&self, name: &str, shown: &AtomicU64, time_us: u64) {
+        shown.store(time_us, Ordering::Relaxed);
         let on_saved = |result: Result<(), _>| {
             if let Err(error) = result {
                 tracing::warn!(%error, "could not record that the scrub is complete");
             }
         };
-        let note = now_us.to_le_bytes().to_vec().into();
-        if let Err(error) = self.store.put_meta(LAST_PASS, note, Box::new(on_saved)) {
+        let note = time_us.to_le_bytes().to_vec().into();
+        if let Err(error) = self.store.put_meta(name, note, Box::new(on_saved)) {
             on_saved(Err(error));
         }
     }
@@ -131,11 +200,19 @@ impl Scrubber {
     pub fn status(&self) -> ScrubStatus {
         let machine = self.machine.lock();
         let last_us = self.last_complete_us.load(Ordering::Relaxed);
+        let erased_before_us = self.erased_before_us.load(Ordering::Relaxed);
         ScrubStatus {
             is_requested: machine.is_requested(),
             last_complete_us: Some(last_us).filter(|&last| last > 0),
+            erased_before_us: Some(erased_before_us).filter(|&time| time > 0),
+            erasure_error: self.erasure_error.lock().clone(),
             checked_bytes: machine.checked_bytes(),
             left_bytes: machine.left_bytes(),
         }
     }
+}
+
+fn saved_time(store: &Store, name: &str) -> Option<u64> {
+    let note = store.get_meta(name).ok()??;
+    Some(u64::from_le_bytes(note[..].try_into().ok()?))
 }

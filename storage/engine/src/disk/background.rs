@@ -1,5 +1,6 @@
 //! The background threads: one flushes memtables, the others merge tables and reclaim the space of garbage.
 
+mod erasure;
 mod garbage;
 mod merges;
 mod new_tables;
@@ -9,6 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use parking_lot::MutexGuard;
+
+pub(super) use self::erasure::{Erasing, Erasure};
 use self::new_tables::NewTables;
 use self::reclaim::Reclaimer;
 use super::core::Core;
@@ -98,8 +102,11 @@ pub(super) fn merge_loop(core: &Core, keyspaces: &[Keyspace]) {
         let mut has_worked = true;
         while std::mem::take(&mut has_worked) && !core.signal.is_stopping() {
             for (&keyspace, reclaimer) in keyspaces.iter().zip(&mut reclaimers) {
+                let rewriting = core.rewriting[keyspace as usize].lock();
                 let has_merged = merges::step(core, keyspace);
                 has_worked |= has_merged | reclaimer.step(has_merged);
+                // An erasure that waits comes next.
+                MutexGuard::unlock_fair(rewriting);
             }
         }
     }

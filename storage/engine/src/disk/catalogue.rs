@@ -104,6 +104,16 @@ impl Catalogue {
         damages.list()
     }
 
+    /// The engine's directory.
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// True if the file of a replaced table could not be removed.
+    pub(super) fn has_obsolete_files(&self) -> bool {
+        !self.committed.lock().obsolete.is_empty()
+    }
+
     pub(super) fn tables_dir(&self) -> PathBuf {
         self.dir.join(TABLES_DIR)
     }
@@ -267,20 +277,23 @@ impl Catalogue {
             return;
         }
         self.released.store(committed.flushed, Ordering::Release);
-        for id in committed.obsolete.drain(..) {
+        for id in std::mem::take(&mut committed.obsolete) {
             self.shared.damages.forget(id);
-            self.remove(id);
+            if !self.remove(id) {
+                committed.obsolete.push(id);
+            }
         }
     }
 
-    /// Removes the file of a table that no manifest names. If this fails, the next start removes the file.
-    pub(super) fn remove(&self, id: u64) {
+    /// Removes the file of a table that no manifest names. Returns false if this fails. The next start tries again.
+    pub(super) fn remove(&self, id: u64) -> bool {
         let path = self.path_of(id);
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(path = %path.display(), %error, "an obsolete table cannot be removed");
+                false
             }
-            _ => {}
+            _ => true,
         }
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::background::Erasing;
 use super::catalogue::Catalogue;
 use super::contents::{Contents, RowLookup};
 use super::gaps::{Gap, GapFinder, Gaps};
@@ -66,6 +67,9 @@ pub(super) struct Core {
     pub(super) wants_smaller_flush: AtomicBool,
     /// The tables of the running flush have at least this number. `u64::MAX` if none runs.
     pub(super) flushing_from: AtomicU64,
+    /// For each keyspace, held by the one thread that replaces its tables.
+    pub(super) rewriting: [Mutex<()>; 4],
+    pub(super) erasing: Erasing,
     pub(super) keeps_values_apart: AtomicBool,
     pub(super) summarize: Summarize,
     pub(super) observer: OnceLock<Arc<dyn FlushObserver>>,
@@ -99,6 +103,8 @@ impl Core {
             wants_flush: AtomicBool::new(false),
             wants_smaller_flush: AtomicBool::new(false),
             flushing_from: AtomicU64::new(u64::MAX),
+            rewriting: Default::default(),
+            erasing: Erasing::default(),
             keeps_values_apart,
             summarize,
             observer: OnceLock::new(),

@@ -1,8 +1,9 @@
-//! Keeps copies of damaged files in `damaged/`, so that they can be examined after the engine has replaced them.
+//! Keeps copies of damaged files in `damaged/`, so that they can be examined after the engine has replaced them. An
+//! erasure deletes them.
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const DIR: &str = "damaged";
 /// Maximum number of copies.
@@ -12,6 +13,23 @@ const FILES_MAX: usize = 16;
 pub(super) fn keep(path: &Path) {
     if let Err(error) = copy(path) {
         tracing::warn!(path = %path.display(), %error, "a damaged file could not be copied for examination");
+    }
+}
+
+/// Returns the copies in an engine's directory.
+pub(super) fn list(engine: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(engine.join(DIR)) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Deletes a copy, unless an operator has done so.
+pub(super) fn remove(copy: &Path) -> io::Result<()> {
+    match fs::remove_file(copy) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 

@@ -65,6 +65,8 @@ pub(super) struct Merge {
     pub(super) is_deepest: bool,
     /// Newer tables that stay. The rows that they hide are dropped.
     pub(super) newer: Levels,
+    /// Older tables that stay. If they are known, the removals that hide none of their values are dropped.
+    pub(super) older: Option<Levels>,
 }
 
 impl Merge {
@@ -85,7 +87,14 @@ impl Merge {
         let lower = self.sources.last_mut().filter(|_| self.to > self.from)?;
         let count = (1..lower.len()).find(|&count| bytes(&lower[..=count]) > step_bytes)?;
         let (sources, level) = (vec![lower.drain(..count).collect()], self.to);
-        let step = Self { sources, from: level, to: level, is_deepest: self.is_deepest, newer: Levels::default() };
+        let step = Self {
+            sources,
+            from: level,
+            to: level,
+            is_deepest: self.is_deepest,
+            newer: Levels::default(),
+            older: None,
+        };
         Some((step, lower[0].info.first.clone()))
     }
 
@@ -176,6 +185,26 @@ impl Levels {
         let found = self.with_levels().find(|(_, other)| Arc::ptr_eq(other, table));
         let (level, _) = found.expect("invariant: the table is in these levels");
         Merge { newer: self.newer_than(table), ..self.merge(vec![vec![Arc::clone(table)]], level, level) }
+    }
+
+    /// Makes a merge drop every row that no read can see, at the cost of reading the other tables in its range.
+    pub(super) fn thorough(&self, merge: Merge) -> Merge {
+        let (first, last) = key_range(&merge.sources);
+        let (mut newer, mut older) = (Self::default(), Self::default());
+
+        // A merge takes all that lies below its upper tables. So a table that stays, and comes before the merge's last one,
+        // shares keys only with tables that are older than itself.
+        let mut sources_ahead = merge.tables().count();
+        for (level, table) in self.with_levels() {
+            if merge.tables().any(|source| Arc::ptr_eq(source, table)) {
+                sources_ahead -= 1;
+            } else if table.overlaps(first, last) {
+                let side = if sources_ahead > 0 { &mut newer } else { &mut older };
+                side.0[level].push(Arc::clone(table));
+            }
+        }
+
+        Merge { newer, older: Some(older), ..merge }
     }
 
     /// Returns the tables with their levels. A table that may hide rows of another comes first.
@@ -273,7 +302,7 @@ impl Levels {
         }
         let (first, last) = key_range(&sources);
         let is_deepest = to > 0 && (to + 1..LEVELS).all(|level| self.overlapping(level, first, last).is_empty());
-        Merge { sources, from, to, is_deepest, newer: Self::default() }
+        Merge { sources, from, to, is_deepest, newer: Self::default(), older: None }
     }
 
     /// Returns the tables that may have a key from `first` to `last`. Not for level 0.

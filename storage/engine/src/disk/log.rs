@@ -23,7 +23,7 @@ use super::call_timer::CallTimer;
 use super::catalogue::log_dir;
 use super::files::{end_process, retry_or_end};
 use super::record::{self, BatchNumbers, RecordPosition};
-use super::segment::{NewSegment, PAGE_BYTES, RECORDS_START, Segment};
+use super::segment::{self, NewSegment, PAGE_BYTES, RECORDS_START, Segment};
 use super::spares::{self, Spares};
 use crate::Durability;
 
@@ -143,6 +143,25 @@ impl LogShared {
     pub(super) fn give_up_unused(&self) {
         self.next.lock().segment = None;
         self.spares.shrink_to(0);
+    }
+
+    /// Gives up the next segment and the spares, which may contain old records, and never reuses the files of the segments so
+    /// far. Returns the number of the first segment after them.
+    pub(super) fn stop_reusing_files(&self) -> u64 {
+        let mut next = self.next.lock();
+        next.segment = None;
+        self.spares.keep_only_from(next.id);
+        next.id
+    }
+
+    /// True if the file of a segment with a lower number may be left.
+    pub(super) fn has_files_before(&self, id: u64) -> bool {
+        let has_any = |dir| match segment::list(dir) {
+            Ok(ids) => ids.first().is_some_and(|&first| first < id),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        };
+        // In the order in which a file moves.
+        has_any(&self.dir) || has_any(self.spares.dir())
     }
 
     /// Returns the next segment, even if it is only partly prepared.

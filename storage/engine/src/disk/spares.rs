@@ -26,8 +26,15 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Spares {
     dir: PathBuf,
+    files: Mutex<SpareFiles>,
+}
+
+#[derive(Debug, Default)]
+struct SpareFiles {
     /// The numbers that the files had in the log.
-    ids: Mutex<Vec<u64>>,
+    ids: Vec<u64>,
+    /// Files with lower numbers have records that must be erased.
+    kept_from: u64,
 }
 
 impl Spares {
@@ -39,7 +46,23 @@ impl Spares {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::warn!(%error, "the spare commit log segments cannot be listed"),
         }
-        Self { dir, ids: Mutex::default() }
+        Self { dir, files: Mutex::default() }
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Removes the spares with lower numbers, now and whenever such a segment is retired.
+    pub(super) fn keep_only_from(&self, first: u64) {
+        let mut files = self.files.lock();
+        files.kept_from = first;
+        let earlier: Vec<_> = files.ids.extract_if(.., |id| *id < first).collect();
+        drop(files);
+
+        for id in earlier {
+            remove(&segment::path(&self.dir, id));
+        }
     }
 
     /// Takes a segment out of the log. Its file is kept if it can serve as a segment of `segment_bytes`.
@@ -48,11 +71,18 @@ impl Spares {
         // A file with a second name is part of a checkpoint, which must not change.
         let is_reusable = fs::metadata(&path).is_ok_and(|file| file.nlink() == 1 && file.len() <= segment_bytes);
         let set_aside = || fs::create_dir_all(&self.dir).and_then(|()| fs::rename(&path, segment::path(&self.dir, id)));
-        if is_reusable && set_aside().is_ok() {
-            self.ids.lock().push(id);
-        } else {
+        if !is_reusable || set_aside().is_err() {
             remove(&path);
+            return;
         }
+
+        let mut files = self.files.lock();
+        if id >= files.kept_from {
+            files.ids.push(id);
+            return;
+        }
+        drop(files);
+        remove(&segment::path(&self.dir, id));
     }
 
     /// Returns the path of a spare. The caller must reuse or [`remove`] the file.
@@ -68,7 +98,7 @@ impl Spares {
     }
 
     fn take_above(&self, count: u64) -> Option<PathBuf> {
-        let mut ids = self.ids.lock();
+        let ids = &mut self.files.lock().ids;
         if ids.len() as u64 > count { ids.pop().map(|id| segment::path(&self.dir, id)) } else { None }
     }
 }

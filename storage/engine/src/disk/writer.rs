@@ -19,7 +19,7 @@ use super::memtable::Memtables;
 use super::record;
 use super::signal::BackgroundWork;
 use super::space::{Claim, MEASUREMENTS_PER_MEMTABLE};
-use crate::{Batch, BatchCallback, Durability, EngineError, Keyspace, stale};
+use crate::{Batch, BatchCallback, Durability, EngineError, Keyspace, Write, stale};
 
 /// Maximum number of batches in a group.
 const GROUP_BATCHES_MAX: usize = 1_024;
@@ -34,6 +34,9 @@ const COPIES_WAITING_MAX: usize = 2;
 /// An idle engine flushes memtables of at least this size.
 const IDLE_FLUSH_BYTES_MIN: u64 = 1 << 20;
 
+/// A key of [`Keyspace::Meta`] that never has a value.
+const UNUSED_KEY: &str = "engine/unused";
+
 /// A command in the writer's queue.
 pub(super) enum Command {
     Batch(QueuedBatch),
@@ -43,8 +46,20 @@ pub(super) enum Command {
     Flush,
     /// The flush does not fit, but it would together with the active memtables, because they replace its rows.
     ShrinkFlush,
-    Checkpoint(PathBuf, Sender<Result<(), EngineError>>),
+    Checkpoint(PathBuf, Reply<()>),
+    CutLog(Reply<LogCut>),
     Close,
+}
+
+/// Takes the result of a command.
+pub(super) type Reply<T> = Sender<Result<T, EngineError>>;
+
+/// The point at which an erasure begins. The batches before it are being flushed, and their files will not be reused.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogCut {
+    pub(super) last_batch: u64,
+    /// The files of this and later segments have only later batches.
+    pub(super) first_segment: u64,
 }
 
 /// A batch in the queue.
@@ -114,6 +129,9 @@ impl Writer {
                 Command::Checkpoint(dir, reply) => {
                     // The caller may no longer be waiting.
                     let _ = reply.send(self.checkpoint(&dir));
+                }
+                Command::CutLog(reply) => {
+                    let _ = reply.send(self.cut_log());
                 }
                 Command::Close => break,
             }
@@ -321,6 +339,26 @@ impl Writer {
         if self.core.catalogue.now().waiting().len() <= WAITING_MAX {
             self.rotate();
         }
+    }
+
+    fn cut_log(&mut self) -> Result<LogCut, EngineError> {
+        self.flush_copies()?;
+        self.wait_while(Core::blocked_by)?;
+
+        let first_segment = self.core.log.stop_reusing_files();
+        self.log.rotate().map_err(|error| write_error(&error))?;
+
+        // An empty batch leaves no trace in a memtable. Without a row under its number, its segment would outlast the flush.
+        let last_batch = self.published();
+        let in_memtables = self.core.catalogue.now().memtables.iter().map(|it| it.highest_sequence()).max();
+        let in_tables = self.core.catalogue.released.load(Ordering::Acquire);
+        if in_memtables.unwrap_or(0).max(in_tables) < last_batch {
+            let nothing = Write { keyspace: Keyspace::Meta, key: UNUSED_KEY.into(), value: None };
+            self.active.insert(last_batch, nothing, &[]);
+        }
+
+        self.rotate();
+        Ok(LogCut { last_batch, first_segment })
     }
 
     /// Runs on the writer's thread, so that no batch is written meanwhile.

@@ -5,6 +5,7 @@
 mod engine_conformance;
 mod engine_copies;
 mod engine_damage;
+mod engine_erasure;
 mod engine_files;
 mod engine_gaps;
 mod engine_generations;

@@ -24,7 +24,7 @@ const BODY_BYTES_MAX: usize = 1 << 10;
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "RepairWanted")]
 pub(crate) struct RepairRequest {
-    /// Whether to check everything on the node's disk too, at once instead of within days.
+    /// Whether to erase deleted values and check everything on the node's disk too, at once instead of within days.
     scrub: bool,
 }
 
@@ -62,6 +62,8 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
         scrub: Scrub {
             state: work(scrub.is_requested),
             last_complete: scrub.last_complete_us.map(rfc3339),
+            erased_before: scrub.erased_before_us.map(rfc3339),
+            erasure_error: scrub.erasure_error,
             checked_bytes: scrub.checked_bytes,
             left_bytes: scrub.left_bytes,
         },

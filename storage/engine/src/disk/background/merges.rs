@@ -53,8 +53,23 @@ pub(super) fn step(core: &Core, keyspace: Keyspace) -> bool {
     })
 }
 
-/// Merges tables. The upper ones stay until the last step. Until then they hide the copies of their rows.
-pub(super) fn carry_out(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(), EngineError> {
+/// Merges tables, and does the work of an erasure on those that it has yet to reach.
+pub(super) fn carry_out(core: &Core, keyspace: Keyspace, merge: Merge) -> Result<(), EngineError> {
+    if !core.erasing.covers(keyspace, &merge) {
+        return merge_in_steps(core, keyspace, merge);
+    }
+
+    let merge = core.catalogue.now().tables[keyspace as usize].thorough(merge);
+    let merged = merge_in_steps(core, keyspace, merge);
+    if merged.is_err() {
+        // The error may come from a table that only the erasure needs. Writes would soon wait for this merge.
+        core.erasing.end_round(keyspace);
+    }
+    merged
+}
+
+/// The upper tables stay until the last step. Until then they hide the copies of their rows.
+fn merge_in_steps(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Result<(), EngineError> {
     keep_damaged(core, merge.tables());
     let codec = codec_of(keyspace, &merge);
     let table_bytes = if merge.to == 0 { u64::MAX } else { core.options.table_bytes };
@@ -67,7 +82,7 @@ pub(super) fn carry_out(core: &Core, keyspace: Keyspace, mut merge: Merge) -> Re
             let runs = merge.sources[..merge.sources.len() - usize::from(lower.is_some())].iter().chain(lower);
             let rows = MergeIterator::new(runs.map(|run| losses.intact_rows(run, &from, to)))
                 .filter(|row| !(merge.is_deepest && row.as_ref().is_ok_and(|row| row.value.is_none())));
-            made.write(keyspace, codec, table_bytes, without_hidden(rows, &merge.newer, &from))?
+            made.write(keyspace, codec, table_bytes, kept_rows(rows, &merge, &from))?
         };
         made.values.lost = losses.gap.take();
         let Some((lower, to)) = step else {
@@ -84,6 +99,34 @@ fn codec_of(keyspace: Keyspace, merge: &Merge) -> Codec {
     let compressed_from = if keyspace == IN_TIERS { 1 } else { 2 };
     let will_only_move = merge.sources.len() > 2 && merge.in_order().is_some();
     if merge.to >= compressed_from || will_only_move { Codec::Lz4 } else { Codec::Plain }
+}
+
+/// True if the rewrite of a single table would leave out any of its rows.
+pub(super) fn drops_rows(rewrite: &Merge, table: &Table) -> Result<bool, ReadError> {
+    let mut kept = 0;
+    for row in kept_rows(table.rows(&[], None, MERGE_READ_BYTES), rewrite, &table.info.first) {
+        row?;
+        kept += 1;
+    }
+    Ok(kept < table.info.rows)
+}
+
+/// Leaves out the rows that the tables around the merge show to be needless. No row comes before `from`.
+fn kept_rows<'a>(
+    rows: impl Iterator<Item = Result<Row, ReadError>> + 'a,
+    merge: &'a Merge,
+    from: &'a [u8],
+) -> impl Iterator<Item = Result<Row, ReadError>> + 'a {
+    let visible = without_hidden(rows, &merge.newer, from);
+    visible.filter_map(|row| row.and_then(|row| unless_idle_removal(row, merge.older.as_ref())).transpose())
+}
+
+/// Returns the row, unless it is a removal that is known to hide no value.
+fn unless_idle_removal(row: Row, older: Option<&Levels>) -> Result<Option<Row>, ReadError> {
+    let (None, Some(older)) = (&row.value, older) else { return Ok(Some(row)) };
+
+    let hides_value = older.get(&row.key, IoMode::Blocking)?.is_some_and(|hidden| hidden.value.is_some());
+    Ok(hides_value.then_some(row))
 }
 
 /// Leaves out the rows whose keys are in `newer`. No row comes before `from`.
@@ -114,6 +157,17 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
     (made.values.removed, made.values.lost) = (run.iter().map(|it| it.table.info.id).collect(), losses.gap.take());
     drop(run);
     made.commit(|values| core.catalogue.rewrote(values))
+}
+
+/// True if any value of the table is not live. Reads only its index.
+pub(super) fn has_dead_values(values: &ValueTable, levels: &Levels) -> Result<bool, ReadError> {
+    for entry in values.table.entries() {
+        let (key, _) = entry?;
+        if !is_live(&key, values, levels)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// True if the newest row of the key refers to the value that this table has for it.

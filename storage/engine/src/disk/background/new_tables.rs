@@ -134,6 +134,8 @@ impl<'a> NewTables<'a> {
 
 impl Drop for NewTables<'_> {
     fn drop(&mut self) {
-        self.ids.iter().for_each(|&id| self.core.catalogue.remove(id));
+        for &id in &self.ids {
+            self.core.catalogue.remove(id);
+        }
     }
 }

@@ -69,7 +69,7 @@ enum Rewrite {
     Values(Vec<ValueTable>),
 }
 
-/// Reclaims the space of one keyspace. It runs on the thread that merges this keyspace, so no merge replaces its tables.
+/// Reclaims the space of one keyspace. Each step holds [`Core::rewriting`], so no merge replaces its tables.
 pub(super) struct Reclaimer<'a> {
     core: &'a Core,
     keyspace: Keyspace,
