@@ -12,7 +12,7 @@ use rondo_host::spawn_blocking;
 use rondo_metrics::Metrics;
 use rondo_storage::engine::{EngineError, ScrubProgress};
 use rondo_storage::store::{Store, WallClock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::background::pace::Pace;
 use crate::base::workers::Worker;
@@ -122,18 +122,18 @@ impl Scrubber {
     async fn step(&self, phase: &mut Phase, worker: &Worker) {
         self.machine.lock().on_begin();
         let read = self.erase_or_check(phase, worker).await;
-        let now = self.clock.now();
         match read {
             Ok(read) => {
-                if self.machine.lock().on_read(read, now) {
+                if read.left_bytes == 0 {
                     *phase = Phase::Beginning;
-                    self.save_time(LAST_PASS, &self.last_complete_us, SystemClock.now_us());
+                    self.save_time(LAST_PASS, &self.last_complete_us, SystemClock.now_us()).await;
                 }
+                self.machine.lock().on_read(read, self.clock.now());
             }
             Err(error) => {
                 tracing::warn!(%error, "the scrub could not read the disk");
                 worker.failed("the disk could not be read");
-                self.machine.lock().on_failure(now);
+                self.machine.lock().on_failure(self.clock.now());
             }
         }
     }
@@ -163,7 +163,7 @@ impl Scrubber {
         match erased.await.expect("invariant: the store does not panic") {
             Ok(0) => {
                 *self.erasure_error.lock() = None;
-                self.save_time(LAST_ERASURE, &self.erased_before_us, began_us);
+                self.save_time(LAST_ERASURE, &self.erased_before_us, began_us).await;
                 0
             }
             Ok(left_bytes) => left_bytes + self.store.recovery().table_bytes(),
@@ -177,17 +177,19 @@ impl Scrubber {
         }
     }
 
-    fn save_time(&self, name: &str, shown: &AtomicU64, time_us: u64) {
-        shown.store(time_us, Ordering::Relaxed);
-        let on_saved = |result: Result<(), _>| {
-            if let Err(error) = result {
-                tracing::warn!(%error, "could not record that the scrub is complete");
-            }
-        };
+    /// Shows a time once it is on disk, so that a restart does not take it back.
+    async fn save_time(&self, name: &str, shown: &AtomicU64, time_us: u64) {
+        let (sender, saved) = oneshot::channel();
         let note = time_us.to_le_bytes().to_vec().into();
-        if let Err(error) = self.store.put_meta(name, note, Box::new(on_saved)) {
-            on_saved(Err(error));
+        let result = match self.store.put_meta(name, note, Box::new(move |result| drop(sender.send(result)))) {
+            Ok(()) => saved.await.unwrap_or(Err(EngineError::Closed)),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result {
+            tracing::warn!(%error, "could not record that the scrub is complete");
         }
+
+        shown.store(time_us, Ordering::Relaxed);
     }
 
     /// Starts to read everything at once, without pauses.
