@@ -213,8 +213,8 @@ kubernetes: ## runs the commands of docs/guides/kubernetes.md in a real cluster 
 		$(SYSTEM_TEST) $(or $(KUBERNETES_TESTS),deploy::kubernetes_runbook::) --test-threads=$(or $(KUBERNETES_JOBS),4); \
 		status=$$?; sort -s -k1,1 $(KUBERNETES_REPORT); exit $$status
 
-memory: ## runs every route with 64 concurrent clients on nodes of 256 MiB (needs unshare)
-	$(SYSTEM_TEST) api::memory::concurrent_clients::
+memory: ## runs every route with 64 concurrent clients on nodes that the kernel limits to 256 MiB (needs root)
+	TMPDIR=$(or $(TMPDIR),/var/tmp) $(SYSTEM_TEST) api::memory::concurrent_clients:: --test-threads=1
 
 monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prometheus and promtool)
 	$(SYSTEM_TEST) deploy::monitoring::

@@ -24,6 +24,8 @@ pub struct HttpLimits {
     pub connection_age_ms: u64,
     /// Largest value, 1 byte to 32 MiB.
     pub value_bytes: u64,
+    /// Size of a key's values up to which clients can add siblings, 2 MiB to 192 MiB. See [`Self::siblings_bytes_max`].
+    pub siblings_bytes: u64,
     /// Deadline of a request that sets none, 1 ms to `timeout_max_ms`.
     pub timeout_default_ms: u64,
     /// Longest deadline that a request may set, 1 to 600,000 ms.
@@ -46,6 +48,7 @@ impl Default for HttpLimits {
             idle_ms: 75_000,
             connection_age_ms: 0,
             value_bytes: 4 << 20,
+            siblings_bytes: 192 << 20,
             timeout_default_ms: 5_000,
             timeout_max_ms: 60_000,
             requests_in_flight: 8_192,
@@ -80,6 +83,7 @@ impl HttpLimits {
             ("idle_ms", self.idle_ms, 10, 3_600_000),
             ("connection_age_ms", self.connection_age_ms, 0, 86_400_000),
             ("value_bytes", self.value_bytes, 1, 32 << 20),
+            ("siblings_bytes", self.siblings_bytes, 2 << 20, 192 << 20),
             ("timeout_max_ms", self.timeout_max_ms, 1, 600_000),
             ("timeout_default_ms", self.timeout_default_ms, 1, self.timeout_max_ms),
             ("requests_in_flight", self.requests_in_flight, 1, 1_000_000),
@@ -87,6 +91,11 @@ impl HttpLimits {
         ];
         let bad = ranges.into_iter().find(|&(_, value, min, max)| !(min..=max).contains(&value));
         bad.map_or(Ok(()), |(setting, value, min, max)| Err(LimitError { setting, value, min, max }))
+    }
+
+    /// Returns `siblings_bytes`, or more if two concurrent writes of the largest value need more.
+    pub fn siblings_bytes_max(&self) -> usize {
+        self.siblings_bytes.max(2 * self.value_bytes) as usize
     }
 
     /// Returns `head_timeout_ms` as a duration.

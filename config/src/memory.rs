@@ -68,6 +68,9 @@ impl Settings {
         settings.worker_threads = (memory_bytes / WORKER_BYTES).clamp(1, settings.worker_threads.into()) as u16;
         let Self { limits, engine, store, .. } = &mut settings;
         limits.value_bytes = part(limits.value_bytes, MIB);
+        // Each write of a key rewrites all its siblings, and memtables, queues and peers hold several of these rows at a time.
+        // So this limit keeps growing above 1 GiB.
+        limits.siblings_bytes = (memory_bytes / 32).clamp(2 * MIB, limits.siblings_bytes);
         limits.connections = part(limits.connections, 100);
         limits.requests_in_flight = part(limits.requests_in_flight, 100);
         // A value is copied for the log, the peers and the response.
@@ -103,6 +106,16 @@ mod tests {
         }
         assert_eq!(Settings::sized_for(256 * MIB).engine.memtable_bytes, 16 * MIB);
         assert_eq!(Settings::sized_for(WORKER_BYTES).worker_threads, 1);
+    }
+
+    #[test]
+    fn the_limit_on_siblings_follows_the_memory_but_admits_two_values() {
+        let limit = |memory| Settings::sized_for(memory).limits.siblings_bytes_max() as u64;
+        assert_eq!([MEMORY_MIN, FULL, 64 * FULL].map(limit), [8 * MIB, 32 * MIB, 192 * MIB]);
+
+        let mut limits = Settings::sized_for(MEMORY_MIN).limits;
+        limits.value_bytes = 10 * MIB;
+        assert_eq!(limits.siblings_bytes_max() as u64, 20 * MIB);
     }
 
     #[test]

@@ -181,6 +181,9 @@ pub enum Failure {
     LowDisk,
     /// Too many requests are in flight (429). Nothing was begun.
     Busy,
+    /// The key has siblings of this size, which is more than [the read may hold](crate::get::ReadRequest::siblings_bytes_max).
+    /// The caller reserves the memory and reads again, so no client gets this.
+    NeedsMemory(usize),
     /// This node may not coordinate the write, because the key has these owners. Nothing was begun. The answer to a
     /// node that forwarded the write, never to a client.
     Moved(Box<MovedOwners>),

@@ -9,6 +9,7 @@
 
 mod before_write;
 mod busy;
+mod memory;
 mod moves;
 mod repair;
 mod replica;
@@ -53,6 +54,8 @@ pub struct ReadRequest {
     /// What is left of that context without the writes that every owner has seen. An owner's reply stands for those, also
     /// if its row is gone.
     pub unsettled: Option<Box<CausalContext>>,
+    /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None`: the read holds whatever it finds.
+    pub siblings_bytes_max: Option<usize>,
     /// The time by which the client is answered.
     pub deadline: Now,
 }
@@ -84,6 +87,8 @@ pub struct Read {
     before_write: Option<Asks>,
     /// Whether the read fails rather than hold a large object (`before_write.rs`).
     is_frugal: bool,
+    /// Whether the read has ended because it lacks the memory for the key's siblings (`memory.rs`).
+    lacks_memory: bool,
 }
 
 /// Whether to wait for an object that is on its way.
@@ -134,6 +139,7 @@ impl Read {
             answered: false,
             before_write: None,
             is_frugal: false,
+            lacks_memory: false,
             request,
         }
     }
@@ -201,7 +207,7 @@ impl Read {
 
     /// Returns true once the read is answered and no reply or repair is outstanding.
     pub fn is_finished(&self) -> bool {
-        self.answered && !self.replicas.iter().any(Replica::is_waiting)
+        self.lacks_memory || self.answered && !self.replicas.iter().any(Replica::is_waiting)
     }
 
     fn on_reply(&mut self, from: NodeId, result: Result<ReplicaReply, ReplicaError>, now: Now) {
@@ -260,6 +266,10 @@ impl Read {
     /// Takes the next step. Answers once R votes (C4) cover what the client has seen, fails as soon as that is
     /// impossible, and otherwise asks more owners.
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
+        self.check_memory(self.merged.siblings_bytes(), actions);
+        if self.lacks_memory {
+            return;
+        }
         if self.holds_too_much() {
             return self.turn_away(actions);
         }

@@ -50,7 +50,7 @@ mod write;
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -89,6 +89,7 @@ pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
 pub use rows::in_flight::EarlierWrites;
 pub use rows::observer::WriteObserver;
 pub use rows::session::instances_from;
+pub use rows::sibling_sizes::SiblingSizes;
 pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
 
@@ -178,6 +179,9 @@ struct Inner {
     hints: hints::HintAccount,
     counters: status::Counters,
     troubled: troubled_keys::TroubledKeys,
+    sibling_sizes: SiblingSizes,
+    /// See [`Store::limit_siblings`].
+    siblings_bytes_max: AtomicUsize,
     peer_disks: peer_disks::PeerDisks,
     lifecycle: Option<Lifecycle>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
@@ -343,6 +347,8 @@ impl Store {
             hints,
             counters: status::Counters::default(),
             troubled: troubled_keys::TroubledKeys::default(),
+            sibling_sizes: SiblingSizes::default(),
+            siblings_bytes_max: AtomicUsize::new(usize::MAX),
             peer_disks,
             lifecycle,
             observer: OnceLock::new(),

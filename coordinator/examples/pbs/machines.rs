@@ -187,6 +187,7 @@ impl Run<'_> {
                     quorum: QuorumKind::Strict,
                     at_least: None,
                     unsettled: None,
+                    siblings_bytes_max: None,
                     deadline: DEADLINE,
                 };
                 let cluster = self.cluster;

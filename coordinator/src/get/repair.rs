@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::LARGE_ROW_BYTES;
-use rondo_storage::versions::{CausalContext, Object};
+use rondo_storage::versions::{CausalContext, Object, counted_siblings_bytes};
 use smallvec::SmallVec;
 
 use super::{Pending, Read};
@@ -103,6 +103,13 @@ impl MergedReplies {
     pub(crate) fn bytes(&self) -> usize {
         let aside = self.untrusted.iter().map(|(_, envelope)| envelope);
         self.envelope.iter().map(|(envelope, _)| envelope).chain(aside).map(Bytes::len).sum()
+    }
+
+    /// The size of the largest siblings that are held, if they count in the memory budget.
+    pub(crate) fn siblings_bytes(&self) -> Option<usize> {
+        let aside = self.untrusted.iter().map(|(_, envelope)| envelope);
+        let envelopes = self.envelope.iter().map(|(envelope, _)| envelope).chain(aside);
+        envelopes.filter_map(|envelope| counted_siblings_bytes(envelope)).max()
     }
 
     /// Returns the merge. The answer takes it without a copy, and a late reply, which is rare, has it decoded again.

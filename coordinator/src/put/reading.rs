@@ -68,6 +68,7 @@ impl Write {
             quorum: QuorumKind::Strict,
             at_least,
             unsettled: None,
+            siblings_bytes_max: None,
             deadline,
         };
         Read::new(request, plan, Fallbacks::default(), &self.timers.options, now)

@@ -69,6 +69,7 @@ fn attempt() -> impl Strategy<Value = Attempt> {
     (parts, place, any::<bool>()).prop_map(|((since_us, is_resent, series, cited, fingerprint), place, is_extra)| {
         Attempt {
             is_extra,
+            is_restore: is_extra && is_resent,
             place: place.map(|(batch, index, rank)| rondo_storage::versions::Place { batch, index, rank }),
             is_repeated: since_us.is_some(),
             is_resent,
@@ -82,8 +83,10 @@ fn attempt() -> impl Strategy<Value = Attempt> {
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let version =
-        one_version().prop_map(|it| Change { attempt: Attempt { place: None, is_extra: false, ..it.attempt }, ..it });
+    let version = one_version().prop_map(|it| Change {
+        attempt: Attempt { place: None, is_extra: false, is_restore: false, ..it.attempt },
+        ..it
+    });
     (one_version(), proptest::option::of(vec(version, 0..3)), any::<bool>()).prop_map(
         |(change, beside, is_restored)| Change {
             beside: beside.map(Into::into),

@@ -228,7 +228,19 @@ impl World {
         at_least: Option<CausalContext>,
     ) -> Result<ReadAnswer, Failure> {
         let (r, deadline) = (ConsistencyLevel::Count(r), Duration::from_secs(5));
-        self.run_read(node, ReadRequest { key: key(), n: n().into(), r, quorum, at_least, unsettled: None, deadline })
+        self.run_read(
+            node,
+            ReadRequest {
+                key: key(),
+                n: n().into(),
+                r,
+                quorum,
+                at_least,
+                unsettled: None,
+                siblings_bytes_max: None,
+                deadline,
+            },
+        )
     }
 
     fn run_read(&self, node: NodeId, request: ReadRequest) -> Result<ReadAnswer, Failure> {

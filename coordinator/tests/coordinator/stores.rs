@@ -205,8 +205,16 @@ impl Cluster {
 
     fn get(&self, node: u128, r: ConsistencyLevel) -> Result<ReadAnswer, Failure> {
         let (n, deadline) = (self.layout.n().into(), Duration::from_secs(5));
-        let request =
-            ReadRequest { key: key(), n, r, quorum: QuorumKind::Strict, at_least: None, unsettled: None, deadline };
+        let request = ReadRequest {
+            key: key(),
+            n,
+            r,
+            quorum: QuorumKind::Strict,
+            at_least: None,
+            unsettled: None,
+            siblings_bytes_max: None,
+            deadline,
+        };
         let options = CoordinatorOptions::default();
         let (read, actions) = Read::start(request, &self.view(node), |_| None, &options, Now::ZERO);
         self.run_read(NodeId(node), read, actions)

@@ -60,10 +60,24 @@ impl<'a> ValueForm<'a> {
 
     /// Appends the member without line ends, so that it can stand in NDJSON. JSON has them only between its tokens.
     pub fn push(self, out: &mut Vec<u8>) {
-        let Self::Json(json) = self else { return push(out, self.name(), &self) };
+        let json = match self {
+            Self::Json(json) => json,
+            Self::Text(_) => return push(out, self.name(), &self),
+            Self::Base64(bytes) => return push_base64(out, bytes),
+        };
         out.extend_from_slice(b"\"value\":");
         json.get().split('\n').flat_map(|line| line.split('\r')).for_each(|part| out.extend(part.as_bytes()));
     }
+}
+
+/// Encodes in place. Base64 needs no escapes, so it need not be a string of its own first.
+fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.extend_from_slice(b"\"base64\":\"");
+
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+    STANDARD.encode_slice(bytes, &mut out[start..]).expect("invariant: three bytes become four");
+    out.push(b'"');
 }
 
 fn encode<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {

@@ -9,6 +9,7 @@ pub(crate) mod connection_share;
 pub(crate) mod in_flight;
 mod reason;
 pub(crate) mod refusal_pace;
+pub(crate) mod siblings;
 pub(crate) mod spare_room;
 
 use std::sync::Arc;
@@ -73,9 +74,7 @@ pub(crate) enum Permit {
         _request: Held,
     },
     InBacklog(Admitted),
-    Reserved {
-        _memory: Arc<Reservation>,
-    },
+    Reserved(Arc<Reservation>),
 }
 
 impl HttpState {

@@ -250,15 +250,20 @@ impl Problem {
     }
 
     /// Appends members that are already JSON: `"name":value,"name":value`.
-    pub(crate) fn raw_members(mut self, json: &[u8]) -> Self {
+    pub(crate) fn raw_members(mut self, json: impl Into<Vec<u8>>) -> Self {
         self.0.tail.push(b',');
-        self.0.tail.extend_from_slice(json);
+        self.0.tail = prepend(&self.0.tail, json.into());
         self
     }
 
     /// The appended members, each with a comma before it.
     pub(crate) fn tail(&self) -> &[u8] {
         &self.0.tail
+    }
+
+    /// The appended members after these bytes. They are not copied, because they may have all siblings of a key.
+    pub(crate) fn take_tail_after(&mut self, head: &[u8]) -> Vec<u8> {
+        prepend(head, std::mem::take(&mut self.0.tail))
     }
 
     /// The value of a response header, if the problem has it.
@@ -307,8 +312,13 @@ impl Problem {
     }
 
     /// The whole response.
-    pub(crate) fn respond(self, request_id: &str) -> Response<Full<Bytes>> {
-        let mut response = Response::new(Full::new(Bytes::from(self.json(request_id))));
+    pub(crate) fn respond(mut self, request_id: &str) -> Response<Full<Bytes>> {
+        let mut head = self.common_json(request_id);
+        head.pop();
+        let mut json = self.take_tail_after(&head);
+        json.push(b'}');
+
+        let mut response = Response::new(Full::new(Bytes::from(json)));
         *response.status_mut() = self.0.kind.status();
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         for (name, value) in self.0.headers {
@@ -348,6 +358,12 @@ impl fmt::Debug for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&String::from_utf8_lossy(&self.json("-")))
     }
+}
+
+/// Moves the text within its buffer, if that has room.
+fn prepend(head: &[u8], mut text: Vec<u8>) -> Vec<u8> {
+    text.splice(..0, head.iter().copied());
+    text
 }
 
 #[cfg(test)]

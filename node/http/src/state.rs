@@ -75,7 +75,7 @@ impl SharedHttpState {
         let measured = budget.clone();
         metrics.register_gauge(
             "http_memory_reserved",
-            "Memory that listings, batches and transactions have reserved",
+            "Memory that listings, batches, transactions and large siblings have reserved",
             Some(prometheus_client::registry::Unit::Bytes),
             move || measured.reserved() as f64,
         );

@@ -62,8 +62,18 @@ pub fn dump_line(
     out
 }
 
+/// The capacity for the text of these versions and of what surrounds them. A buffer that had to grow would exist twice for a
+/// moment. Only text with many escapes needs more.
+pub fn text_capacity(versions: &[&Sibling]) -> usize {
+    const MEMBERS_BYTES: usize = 1 << 10;
+    let values_bytes: usize =
+        versions.iter().filter_map(|version| version.value.as_ref()).map(|value| value.len()).sum();
+    values_bytes / 2 * 3 + MEMBERS_BYTES * (versions.len() + 1)
+}
+
 /// Appends the field `siblings`.
 pub fn push_siblings(out: &mut Vec<u8>, versions: &[&Sibling], spelling: Spelling) {
+    out.reserve(text_capacity(versions));
     out.extend_from_slice(b"\"siblings\":[");
     for (index, version) in versions.iter().enumerate() {
         out.extend_from_slice(if index == 0 { b"{" } else { b",{" });

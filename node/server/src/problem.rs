@@ -135,7 +135,7 @@ pub enum Problem {
 
     // Data.
     /// The versions of a key are very large.
-    LargeKey { member: String, bucket: String, key: String },
+    LargeKey { member: String, bucket: String, key: String, mebibytes: usize },
     /// A key could not be decoded, and has not been repaired.
     DamagedKey { member: String, bucket: String, key: String },
     /// A member is building the index of these fields.

@@ -90,6 +90,10 @@ impl Node for Knowledge<'_> {
         ended_us.max(if is_whole { reaped_us.min(reapable_us) } else { reapable_us })
     }
 
+    fn siblings_bytes_max(&self) -> usize {
+        self.store.siblings_bytes_max.load(Ordering::Relaxed)
+    }
+
     fn has_ended_request(&self, id: u64) -> bool {
         self.store.removed_receipts.has_ended_request(self.key, id, || self.store.clock.now_us())
     }

@@ -7,6 +7,7 @@ pub(super) mod large_json;
 pub(super) mod observer;
 pub(super) mod pass;
 pub(super) mod session;
+pub(super) mod sibling_sizes;
 pub(super) mod stripes;
 pub(super) mod sync_progress;
 pub(super) mod value_cache;

@@ -10,6 +10,8 @@ use crate::versions::{Generation, Object};
 
 /// The number of rows per scan of the engine.
 const ROWS_AT_ONCE: usize = 256;
+/// A larger envelope enters the cache without a copy, because it is nearly all of its block.
+const COPIED_BYTES_MAX: usize = 1 << 20;
 
 /// Where a call may read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +57,9 @@ impl Inner {
         let found = self.search(key, mode)?;
         if let (Some(moment), Stored::Found(envelope)) = (moment, &found) {
             // Copies, because the row may be a slice of a network buffer, and the envelope a slice of a table block.
-            let (row, copy) = (Bytes::copy_from_slice(key.row()), Bytes::copy_from_slice(envelope));
+            let row = Bytes::copy_from_slice(key.row());
+            let copy =
+                if envelope.len() > COPIED_BYTES_MAX { envelope.clone() } else { Bytes::copy_from_slice(envelope) };
             self.stripes.if_unchanged(key.token(), moment, || self.value_cache.put(row, copy));
         }
         Some(self.counted(key, found))
@@ -111,7 +115,7 @@ impl Inner {
             IoMode::NonBlocking => self.engine.get_from_memory(Keyspace::Objects, key.row())?,
             IoMode::Blocking => self.engine.get(Keyspace::Objects, key.row()),
         };
-        row.iter().flatten().for_each(|envelope| self.troubled.note_read(key, envelope));
+        row.iter().flatten().for_each(|envelope| self.note_read(key, envelope));
         Some(row)
     }
 

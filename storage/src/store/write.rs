@@ -293,10 +293,10 @@ impl Inner {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
-        let is_large = object.len() > super::LARGE_ROW_BYTES;
-        if is_large && !self.has_exact_writes.load(Ordering::Relaxed) {
+        if object.len() > super::LARGE_ROW_BYTES && !self.has_exact_writes.load(Ordering::Relaxed) {
             return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
         }
+        let is_large = self.note_row(key, &object);
         let interval = durability == Durability::Interval;
         // A copy, because a key from a peer is a slice of a large network buffer.
         let row = Bytes::copy_from_slice(key.row());

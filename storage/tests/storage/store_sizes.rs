@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondo_ring::ClusterVersion;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Change, Findings, KeyTrouble, StoreError};
+use rondo_storage::store::{Attempt, Change, Findings, KeyTrouble, StoreError};
 
 use crate::store_support::*;
 
@@ -47,4 +47,48 @@ fn a_large_row_needs_cluster_version_8_and_is_named_until_it_is_resolved() {
     assert!(restarted.recovery().is_bulky(&key));
     seconds(&restarted, 5);
     assert_eq!(restarted.recovery().troubled_keys(), []);
+}
+
+#[test]
+fn a_node_with_little_memory_takes_fewer_siblings_except_from_merges_and_restores() {
+    let (store, key) = (store_over(&Arc::default(), 1), key("a"));
+    store.limit_siblings(2 << 20);
+    write(&store, &key, alone(1));
+    write(&store, &key, alone(1));
+    for change in [alone(1), with_quorum(1), Change { siblings_max: 1_000, ..with_quorum(1) }] {
+        assert!(matches!(refused(&store, &key, change), StoreError::TooManySiblings { count: 3, .. }));
+    }
+
+    merge(&store, &key, &write(&store_over(&Arc::default(), 2), &key, alone(1)).object);
+    let attempt = Attempt { is_restore: true, ..Attempt::default() };
+    assert_eq!(write(&store, &key, Change { attempt, ..alone(1) }).siblings, 4);
+    assert!(store.sibling_sizes().get(&key) > Some(4 << 20));
+
+    let StoreError::TooManySiblings { context, .. } = refused(&store, &key, with_quorum(1)) else { panic!() };
+    assert_eq!(write(&store, &key, Change { context: Some(context), ..alone(3) }).siblings, 1);
+    assert_eq!(store.sibling_sizes().get(&key), None);
+}
+
+#[test]
+fn siblings_above_half_of_the_limit_are_named_even_if_they_are_older_than_it() {
+    let (store, old, new, single) = (store_over(&Arc::default(), 1), key("old"), key("new"), key("single"));
+    let named_after_review = || {
+        seconds(&store, 6);
+        let mut names = Vec::from_iter(store.recovery().troubled_keys().iter().map(|(key, _)| key.key().to_owned()));
+        names.sort();
+        names
+    };
+    write(&store, &old, alone(2));
+    write(&store, &old, alone(1));
+    store.limit_siblings(4 << 20);
+    write(&store, &new, alone(2));
+    write(&store, &new, alone(1));
+    write(&store, &single, alone(3));
+    assert_eq!(named_after_review(), ["new"]);
+
+    object(&store, &old);
+    assert_eq!(named_after_review(), ["new", "old"]);
+
+    store.limit_siblings(8 << 20);
+    assert!(named_after_review().is_empty());
 }

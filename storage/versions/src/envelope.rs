@@ -156,6 +156,22 @@ pub(crate) fn generation_of(envelope: &[u8]) -> Generation {
     read_receipts(&mut reader).and_then(|(_, version)| read_generation(&mut reader, version)).unwrap_or_default()
 }
 
+/// Whether an envelope has several versions. A document has none, because its versions are merged. The checksum is not verified.
+pub(crate) fn has_siblings(envelope: &[u8]) -> bool {
+    count_versions(&mut Reader::new(envelope)).is_ok_and(|count| count > 1)
+}
+
+fn count_versions(reader: &mut Reader<'_>) -> Result<usize, EnvelopeError> {
+    let (_, version) = read_receipts(reader)?;
+    if version == VERSION_OF_DOCUMENTS {
+        return Ok(1);
+    }
+
+    read_generation(reader, version)?;
+    wire::read_context(reader)?;
+    reader.count(SIBLING_BYTES_MIN)
+}
+
 fn put_receipts(sink: &mut impl Sink, object: &Object) {
     if let Some(receipts) = &object.receipts {
         sink.put_u8(VERSION_WITH_RECEIPTS);

@@ -65,7 +65,7 @@ pub use object::{Concurrent, ConcurrentDots, Object};
 pub use receipts::{Citations, Place, Receipt, Receipts, Series, Turn};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
-pub use size::{LARGE_ROW_BYTES, siblings_bytes_max};
+pub use size::{COUNTED_SIBLINGS_BYTES, LARGE_ROW_BYTES, counted_siblings_bytes, siblings_bytes_max};
 pub use stable::StableContext;
 pub use token::{ContextTokens, TokenError};
 pub use ttl::{Lifetime, Ttl, TtlError};

@@ -7,9 +7,18 @@ use rondo_storage_engine::VALUE_BYTES_MAX;
 pub const LARGE_ROW_BYTES: usize = 64 << 20;
 /// The size of a key's values up to which a node adds siblings without asking a quorum.
 pub(crate) const ALONE_BYTES_MAX: usize = 16 << 20;
+/// Siblings above this size count in a node's memory budget while they are read or written.
+pub const COUNTED_SIBLINGS_BYTES: usize = 64 << 10;
+
+/// The size of an envelope if it has siblings that [count in the memory budget](COUNTED_SIBLINGS_BYTES). Reads no value.
+pub fn counted_siblings_bytes(envelope: &[u8]) -> Option<usize> {
+    let is_counted = envelope.len() > COUNTED_SIBLINGS_BYTES && crate::envelope::has_siblings(envelope);
+    is_counted.then_some(envelope.len())
+}
 
 /// The size of a key's values up to which clients can add siblings, in a bucket with this limit on their number. A restore
-/// sets the highest limit, because it must also write what has met in merges.
+/// sets the highest limit, because it must also write what has met in merges. A node with little memory has
+/// [a lower limit](crate::row::Node::siblings_bytes_max).
 pub fn siblings_bytes_max(siblings_max: u16) -> usize {
     const SIBLINGS_MAX: u16 = 1_000;
     const METADATA_BYTES: usize = 1 << 20;

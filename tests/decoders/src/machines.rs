@@ -140,6 +140,7 @@ pub(crate) fn take(reply: &ReplicaReply) {
         quorum,
         at_least: Some(object().context),
         unsettled: None,
+        siblings_bytes_max: None,
         deadline: DEADLINE,
     };
     let (mut read, actions) = Read::start(request, view(), |_| None, &options, Now::ZERO);

@@ -278,7 +278,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has a key that must be rewritten"
-          description: "A key's versions total more than 64 MiB, or its only replica was damaged."
+          description: "A key's siblings are near or above their size limit, or its only replica was damaged."
           runbook: docs/guides/alerts.md#rondokeyneedswrite
       - alert: RondoBackupFails
         expr: 'max by (namespace, job) (rondo_check_failing{check="backup"}) == 1'

@@ -78,8 +78,8 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         }
         Failure::LowDisk => out.push(5),
         Failure::IdempotencyKeyReused => out.push(8),
-        // Listings are not forwarded.
-        Failure::Busy | Failure::IndexBuilding(_) => out.push(6),
+        // Listings and such reads are not forwarded.
+        Failure::Busy | Failure::IndexBuilding(_) | Failure::NeedsMemory(_) => out.push(6),
         Failure::NotANumber => out.push(10),
         Failure::OutcomeForgotten => out.push(12),
         Failure::Overtaken => out.push(15),

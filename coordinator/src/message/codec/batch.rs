@@ -14,6 +14,8 @@ const HAS_BESIDE: u8 = 2;
 const IS_EXTRA: u8 = 4;
 /// From cluster version 10 on.
 const IS_RESTORED: u8 = 8;
+/// From cluster version 11 on.
+const IS_RESTORE: u8 = 128;
 const NO_RANK: u16 = u16::MAX;
 
 pub(super) fn has_parts(change: &Change) -> bool {
@@ -26,6 +28,7 @@ fn flags(change: &Change) -> u8 {
         (HAS_BESIDE, change.beside.is_some()),
         (IS_EXTRA, change.attempt.is_extra),
         (IS_RESTORED, change.metadata.is_restored),
+        (IS_RESTORE, change.attempt.is_restore),
     ];
     flags.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (flag, _)| all | flag)
 }
@@ -46,10 +49,11 @@ pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
 
 pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change, WireError> {
     let flags = take_u8(input)?;
-    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE | IS_EXTRA | IS_RESTORED) != 0 {
+    if flags == 0 || flags & !(HAS_PLACE | HAS_BESIDE | IS_EXTRA | IS_RESTORED | IS_RESTORE) != 0 {
         return Err(WireError::Value("parts of a line"));
     }
     change.attempt.is_extra = flags & IS_EXTRA != 0;
+    change.attempt.is_restore = flags & IS_RESTORE != 0;
     change.metadata.is_restored = flags & IS_RESTORED != 0;
     if flags & HAS_PLACE != 0 {
         let (batch, index, rank) = (take_u64(input)?, take_u16(input)?, take_u16(input)?);

@@ -88,9 +88,11 @@ impl Report {
             | Failure::Overtaken
             | Failure::Document(_) => Self::Rejected(failure),
             // None of these answers a write.
-            Failure::ContextNotReached | Failure::NotANumber | Failure::Locked(_) | Failure::IndexBuilding(_) => {
-                Self::Unknown
-            }
+            Failure::ContextNotReached
+            | Failure::NotANumber
+            | Failure::Locked(_)
+            | Failure::IndexBuilding(_)
+            | Failure::NeedsMemory(_) => Self::Unknown,
         }
     }
 }

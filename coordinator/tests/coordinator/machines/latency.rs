@@ -35,6 +35,7 @@ impl Surroundings {
             quorum,
             at_least: None,
             unsettled: None,
+            siblings_bytes_max: None,
             deadline: began + DEADLINE,
         };
         let (mut read, actions) =

@@ -6,6 +6,7 @@ mod distance;
 mod earlier_versions;
 mod extra_lines;
 mod forwards;
+mod large_siblings;
 mod latency;
 mod moves;
 mod moving_partition;
@@ -164,7 +165,16 @@ fn client() -> Origin {
 
 fn get(view: &Arc<View>, r: u8, at_least: Option<CausalContext>) -> (Read, Actions) {
     let (r, quorum) = (ConsistencyLevel::Count(r), QuorumKind::Strict);
-    let request = ReadRequest { key: key(), n: n().into(), r, quorum, at_least, unsettled: None, deadline: DEADLINE };
+    let request = ReadRequest {
+        key: key(),
+        n: n().into(),
+        r,
+        quorum,
+        at_least,
+        unsettled: None,
+        siblings_bytes_max: None,
+        deadline: DEADLINE,
+    };
     Read::start(request, view, |_| None, &CoordinatorOptions::default(), Now::ZERO)
 }
 
@@ -180,6 +190,7 @@ fn get_knowing(view: &Arc<View>, times: [Option<u64>; 2], now: Now) -> (Read, Ac
         quorum: QuorumKind::Strict,
         at_least: None,
         unsettled: None,
+        siblings_bytes_max: None,
         deadline: DEADLINE,
     };
     let known = |node| if node == view.this() { None } else { known(node) };

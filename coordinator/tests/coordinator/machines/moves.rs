@@ -442,8 +442,16 @@ fn a_fallback_that_becomes_an_owner_counts_once() {
 fn a_sloppy_read_follows_too() {
     let moving = Move::new();
     let (r, quorum) = (ConsistencyLevel::Count(2), QuorumKind::Sloppy);
-    let request =
-        ReadRequest { key: key(), n: n().into(), r, quorum, at_least: None, unsettled: None, deadline: DEADLINE };
+    let request = ReadRequest {
+        key: key(),
+        n: n().into(),
+        r,
+        quorum,
+        at_least: None,
+        unsettled: None,
+        siblings_bytes_max: None,
+        deadline: DEADLINE,
+    };
     let view = moving.view(moving.stays[0], 0);
     let (mut read, _) = Read::start(request, &view, |_| None, &CoordinatorOptions::default(), Now::ZERO);
     read.on_event(Event::ReadHere(Stored::Missing), ms(1));

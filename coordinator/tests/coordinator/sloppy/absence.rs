@@ -161,7 +161,16 @@ fn only_an_owner_stands_for_the_settled_part_of_a_context() {
     let read = |world: &World, context: &CausalContext| {
         let (r, deadline) = (ConsistencyLevel::Count(1), Duration::from_secs(5));
         let (at_least, unsettled) = (Some(context.clone()), Some(Box::default()));
-        let request = ReadRequest { key: key(), n: n().into(), r, quorum: SLOPPY, at_least, unsettled, deadline };
+        let request = ReadRequest {
+            key: key(),
+            n: n().into(),
+            r,
+            quorum: SLOPPY,
+            at_least,
+            unsettled,
+            siblings_bytes_max: None,
+            deadline,
+        };
         world.run_read(fallbacks[0], request).map(|answer| texts(&answer.object))
     };
     let seen = world.put(owners[0], 3, STRICT, "seen").unwrap().context;

@@ -124,6 +124,7 @@ impl Side<'_> {
             quorum: SLOPPY,
             at_least: None,
             unsettled: None,
+            siblings_bytes_max: None,
             deadline: 5 * SECOND,
         };
         let (mut read, actions) = Read::start(request, &self.world.view(node), |_| None, &options, Now::ZERO);

@@ -57,7 +57,7 @@ pub(crate) fn until_sent(memory: impl Into<Arc<Reservation>>, text: impl Into<By
     let memory = memory.into();
     let text = text.into();
     memory.set(text.len());
-    Permit::Reserved { _memory: memory }.attach(text)
+    Permit::Reserved(memory).attach(text)
 }
 
 pub(crate) fn exhausted() -> Problem {

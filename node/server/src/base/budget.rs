@@ -1,4 +1,4 @@
-//! The memory budget that listings, batches and transactions share.
+//! The memory budget that listings, batches, transactions and requests on large siblings share.
 //!
 //! A request reserves what it expects to load, and corrects its [`Reservation`] when it knows the real size.
 //!
@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -124,6 +125,18 @@ impl Reservation {
         fits
     }
 
+    /// Like [`resize`](Self::resize), for a caller that cannot wait.
+    #[must_use]
+    pub fn resize_at_once(&self, bytes: usize) -> bool {
+        let mut state = self.budget.state.lock();
+        state.request(self.id, bytes).is_none() || state.waiting.remove(&self.id).is_none()
+    }
+
+    /// Keeps the reservation for as long as these bytes are in use.
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(Counted { bytes, _memory: self })
+    }
+
     /// Sets the size once there is room. Returns false if that takes longer than `patience`.
     #[must_use]
     pub async fn resize(&self, bytes: usize, patience: Duration) -> bool {
@@ -131,6 +144,17 @@ impl Reservation {
         // The queue decides, because a grant can coincide with the timeout.
         drop(timeout(patience, granted).await);
         self.budget.state.lock().waiting.remove(&self.id).is_none()
+    }
+}
+
+struct Counted {
+    bytes: Bytes,
+    _memory: Reservation,
+}
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
@@ -233,6 +257,19 @@ mod tests {
         assert_eq!([1, 2].map(|token| all_that_fit(&budget, Some(token), MIB)).map(|it| it.len()), [12, 3]);
         assert_eq!(budget.reserved(), 0);
         assert!(budget.state.lock().used_by_token.is_empty());
+    }
+
+    #[test]
+    fn a_caller_that_cannot_wait_gets_the_overdraft_until_its_bytes_are_dropped() {
+        let budget = Budget::new(MIB);
+        let [first, second] = [(); 2].map(|()| budget.reservation(None));
+        assert!(first.resize_at_once(9 * MIB));
+        let reply = first.attach(Bytes::from_static(b"reply"));
+        assert!(!second.resize_at_once(9 * MIB));
+
+        drop(reply);
+        assert_eq!(budget.reserved(), 0);
+        assert!(second.resize_at_once(9 * MIB));
     }
 
     #[tokio::test(start_paused = true)]

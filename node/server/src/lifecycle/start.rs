@@ -25,6 +25,7 @@ use crate::background::stability::StabilityDriver;
 use crate::background::transfers::TransferDriver;
 use crate::background::usage::UsageCounter;
 use crate::background::{gaps, handover, indexes, late_writes, maintenance};
+use crate::base::budget::Budget;
 use crate::base::events::EventLog;
 use crate::base::workers::Workers;
 use crate::catalogue::access::AccessTokens;
@@ -332,6 +333,7 @@ impl Server {
         let (local, network, shared) = (self.local.clone(), self.network.clone(), self.shared.clone());
         let (options, hedged_total) = (self.settings.coordinator.clone(), self.hedged_total.clone());
         let pages = Pages::new(usize::from(self.settings.worker_threads));
+        let replies = Budget::new(self.settings.limits.body_bytes_in_flight as usize);
         let (membership, elections) = (self.shared.membership.clone(), self.elections.clone());
         let slow = self.settings.log.slow();
         let newest_view: Arc<dyn Fn() -> Option<Arc<View>> + Send + Sync> =
@@ -344,6 +346,7 @@ impl Server {
                 clock: shared.clock,
                 options: options.clone(),
                 pages: pages.clone(),
+                replies: replies.clone(),
                 hedges: HedgeBudget::default(),
                 hedged_total: hedged_total.clone(),
                 commits: shared.staleness.shard(),
@@ -477,5 +480,7 @@ async fn failed(joined: tokio::task::JoinHandle<Result<Infallible, ServerError>>
 }
 
 fn open_store(directory: &Arc<DataDirectory>, settings: &Settings) -> Result<Arc<Store>, DirectoryError> {
-    Ok(Arc::new(Store::open(directory.clone(), &settings.store, &settings.engine, Arc::new(SystemClock))?))
+    let store = Store::open(directory.clone(), &settings.store, &settings.engine, Arc::new(SystemClock))?;
+    store.limit_siblings(settings.limits.siblings_bytes_max());
+    Ok(Arc::new(store))
 }

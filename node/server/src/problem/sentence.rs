@@ -8,7 +8,7 @@ use rondo_antientropy::Delay;
 use rondo_antientropy::transfer::Obstacle;
 use rondo_api::Behind;
 use rondo_ring::regions::{region_of, zone_within};
-use rondo_storage::store::{LARGE_ROW_BYTES, StoreStatus};
+use rondo_storage::store::StoreStatus;
 use rondo_text::counted;
 
 use super::{Absence, Audience, BucketSet, Certificate, Everyone, HIDDEN_BUCKET, MoveBlocker, Problem, Room, Shortage};
@@ -149,8 +149,7 @@ impl Problem {
             }
 
             // Releases up to 0.5.0 take the word after the last " in bucket " of these four for the subject.
-            Self::LargeKey { member, bucket, key } => {
-                let mebibytes = LARGE_ROW_BYTES >> 20;
+            Self::LargeKey { member, bucket, key, mebibytes } => {
                 format!("the versions of key {key:?} in bucket {bucket} take more than {mebibytes} MiB on {member}")
             }
             Self::DamagedKey { member, bucket, key } => {

@@ -36,7 +36,7 @@ fn payroll() -> String {
 /// The problems that members report about the data of a bucket.
 fn of_data() -> [Problem; 4] {
     [
-        Problem::LargeKey { member: n1(), bucket: payroll(), key: MISLEADING.into() },
+        Problem::LargeKey { member: n1(), bucket: payroll(), key: MISLEADING.into(), mebibytes: 64 },
         Problem::DamagedKey { member: n1(), bucket: payroll(), key: MISLEADING.into() },
         Problem::IndexUnfinished { member: n1(), bucket: payroll(), fields: vec![MISLEADING.into()], percent: 7 },
         Problem::LargeGroup { member: n1(), bucket: payroll(), group: MISLEADING.into(), keys: 9, bytes: 9 },

@@ -27,6 +27,7 @@ use rondo_storage::Key;
 use rondo_storage::store::{KeyHints, StoreError, Updated};
 use tokio::time::Sleep;
 
+use crate::base::budget::Budget;
 use crate::base::drain::DrainState;
 use crate::catalogue::buckets::Buckets;
 use crate::request::local_store::LocalStore;
@@ -51,6 +52,9 @@ pub(crate) struct Driver {
     pub(crate) options: CoordinatorOptions,
     /// Reads pages of listings from the local store.
     pub(crate) pages: Arc<Pages>,
+    /// The memory for large siblings in replies to other nodes. It is apart from the budget of clients: a request that held that
+    /// one here would keep requests on other nodes from ending, and they would do the same to it.
+    pub(crate) replies: Arc<Budget>,
     /// Budget for the hedged reads of this worker.
     pub(crate) hedges: HedgeBudget,
     /// Reads, of all workers, that asked an additional owner.
@@ -287,6 +291,8 @@ impl<M: Machine> RunningMachine<M> {
 
     fn on_wake(&mut self) {
         self.now = self.driver.clock.now();
+        let actions = self.machine.notice_siblings(self.driver.local.store().sibling_sizes());
+        self.carry_out(actions);
         self.compare();
         if let Some(view) = (self.driver.newest_view)() {
             self.machine.notice_stalls(&view, self.now);

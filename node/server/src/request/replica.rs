@@ -14,7 +14,9 @@ use rondo_ring::{Epoch, NodeId, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{KeyHints, StoreError, Stored};
+use rondo_storage::versions::counted_siblings_bytes;
 
+use crate::base::budget::Reservation;
 use crate::request::drive::Driver;
 use crate::request::register;
 use rondo_traces::{Place, Span};
@@ -123,7 +125,10 @@ fn serve(
             merge(driver, key, object, None, Durability::Fsync, planned, reply);
         }
         ReplicaRequest::Read { key, want: Want::Hinted } => {
-            let read = move |read: Result<KeyHints, _>| reply(Ok(value(read.map(|hints| hints.stored), Want::Hinted)));
+            let counting = driver.clone();
+            let read = move |read: Result<KeyHints, _>| {
+                reply(Ok(counted(&counting, value(read.map(|hints| hints.stored), Want::Hinted))));
+            };
             driver.local.read_hints(key, read);
         }
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
@@ -141,11 +146,35 @@ fn value(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
 }
 
 fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: ReplyTo) {
+    // Siblings that would be refused are not even loaded.
+    let expected = driver.local.store().sibling_sizes().get(&key).filter(|_| want == Want::Object);
+    if expected.is_some_and(|bytes| reserve_reply(driver, bytes).is_none()) {
+        return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
+    }
+
     let (local, driver) = (driver.local.clone(), driver.clone());
     local.read(key.clone(), planned, move |read| {
         let moved = driver.moved_owners(&read, &key, planned);
-        reply(Ok(moved.map_or_else(|| value(read, want), ReplicaReply::Moved)));
+        reply(Ok(moved.map_or_else(|| counted(&driver, value(read, want)), ReplicaReply::Moved)));
     });
+}
+
+/// Counts large siblings until their reply is encoded, or refuses the read. The coordinator then asks again. The read cannot wait
+/// here, because earlier replies in its batch keep their memory until the whole batch is answered.
+fn counted(driver: &Driver, mut reply: ReplicaReply) -> ReplicaReply {
+    if let ReplicaReply::Value(ReplicaValue::Object(envelope) | ReplicaValue::Unknown(Some(envelope))) = &mut reply
+        && let Some(bytes) = counted_siblings_bytes(envelope)
+    {
+        let Some(memory) = reserve_reply(driver, bytes) else { return ReplicaReply::Refused(Refusal::Busy) };
+        *envelope = memory.attach(envelope.clone());
+    }
+    reply
+}
+
+/// Memory for a row of this size and for its copy in the reply, if there is room now.
+fn reserve_reply(driver: &Driver, bytes: usize) -> Option<Reservation> {
+    let memory = driver.replies.reservation(None);
+    memory.resize_at_once(2 * bytes).then_some(memory)
 }
 
 fn merge(

@@ -9,7 +9,7 @@ use rondo_coordinator::{ConsistencyLevel, Failure, QuorumKind, ReadAnswer, Trace
 use rondo_ring::ClusterVersion;
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
-use rondo_storage::store::Attempt;
+use rondo_storage::store::{Attempt, SiblingSizes};
 use rondo_storage::versions::{CausalContext, Series};
 use tokio::time::timeout_at;
 
@@ -27,6 +27,11 @@ impl Service {
     /// Like [`stored_bytes`](Self::stored_bytes), but waits for the disk if that is healthy.
     pub async fn measure(&self, key: &Key) -> Option<usize> {
         vital(self.driver.measure(key)).await
+    }
+
+    /// The sizes of large siblings that this node has met lately.
+    pub fn sibling_sizes(&self) -> &SiblingSizes {
+        self.driver.local.store().sibling_sizes()
     }
 
     /// How old the first attempt of a request may be, if its client has sent this age (V15).

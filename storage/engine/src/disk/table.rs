@@ -9,6 +9,7 @@ mod filter;
 pub(super) mod fuzzing;
 mod rows;
 mod sample;
+mod shared_values;
 #[cfg(test)]
 pub(super) mod tests;
 mod values;
@@ -29,6 +30,7 @@ pub(super) use block::{BlockHandle, Codec};
 use file::TableFile;
 use filter::Filter;
 pub(super) use filter::KeyHash;
+use shared_values::SharedValues;
 pub(super) use writer::{TableWriter, WriteBack};
 
 use super::damage::{Damages, FailedReads};
@@ -114,6 +116,7 @@ pub(super) struct TablesShared {
     parts: Cache<(u64, u64), Block, Weight>,
     pub(super) damages: Damages,
     refusals: FailedReads,
+    values: SharedValues,
 }
 
 #[derive(Clone)]
@@ -132,6 +135,7 @@ impl TablesShared {
             parts: Cache::with_weighter(parts, cache_bytes, Weight),
             damages: Damages::default(),
             refusals: FailedReads::default(),
+            values: SharedValues::default(),
         }
     }
 }

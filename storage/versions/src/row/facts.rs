@@ -49,6 +49,11 @@ pub trait Node {
 
     /// Whether the key is known to have had this request in a generation that has ended.
     fn has_ended_request(&self, id: u64) -> bool;
+
+    /// The size of a key's values up to which the node has the memory for further siblings.
+    fn siblings_bytes_max(&self) -> usize {
+        usize::MAX
+    }
 }
 
 impl Facts<'_> {

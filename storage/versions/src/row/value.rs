@@ -32,7 +32,7 @@ pub(super) fn write(
         return Ok(answer::of_version(row, change, &renewed, now_us));
     }
 
-    let before = Size::before(row, change, now_us);
+    let before = Size::before(row, change, facts);
     // This instance has written nothing to the key in between, so the client's context needs no gap there.
     seen.insert_range(row.context.highest(dot.actor).max(facts.knows_after), dot);
     let first_counter = first_counter(row, change, facts);
@@ -205,6 +205,17 @@ fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, memory: &mut Optio
     }
 }
 
+/// The size of a key's values up to which a write may add a sibling.
+fn values_bytes_max(change: &Change, facts: &Facts<'_>) -> usize {
+    let of_bucket = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
+
+    // The versions in a backup were acknowledged, perhaps by nodes with more memory.
+    if change.attempt.is_restore {
+        return of_bucket;
+    }
+    of_bucket.min(facts.node.siblings_bytes_max())
+}
+
 /// The size of a row before a write. Merges can take a row beyond every limit, so only a write that makes it larger is refused.
 struct Size {
     /// The versions that a reader gets.
@@ -212,23 +223,26 @@ struct Size {
     /// All siblings, also the expired and the hidden ones.
     stored: usize,
     bytes: usize,
+    /// The size of the values up to which this write may add a sibling.
+    bytes_max: usize,
     /// What a refusal tells the client, so that its next write resolves the siblings. `None` if no limit is near.
     resolving: Option<(CausalContext, Citations)>,
 }
 
 impl Size {
-    fn before(row: &Object, change: &Change, now_us: u64) -> Self {
+    fn before(row: &Object, change: &Change, facts: &Facts<'_>) -> Self {
+        let now_us = facts.now_us;
+        let bytes_max = values_bytes_max(change, facts);
         let (stored, bytes) = (row.siblings.len(), row.values_bytes());
         let is_full = stored >= usize::from(change.siblings_max);
-        let is_large = bytes + change.value_bytes() > ALONE_BYTES_MAX;
+        let is_large = bytes + change.value_bytes() > bytes_max;
         let resolving = (is_full || is_large).then(|| (row.seen().into_owned(), row.weak_citations(now_us)));
-        Self { shown: row.shown(now_us, change.conflict).count(), stored, bytes, resolving }
+        Self { shown: row.shown(now_us, change.conflict).count(), stored, bytes, bytes_max, resolving }
     }
 
     /// Refuses the write that has made `row`, of which readers get `shown` versions, if that has grown too much.
     fn check_growth(self, row: &Object, shown: usize, change: &Change) -> Result<(), Refusal> {
-        let bytes_max = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
-        let is_too_large = row.values_bytes() > bytes_max.max(self.bytes).max(change.value_bytes());
+        let is_too_large = row.values_bytes() > self.bytes_max.max(self.bytes).max(change.value_bytes());
         // Clients add large siblings at each owner alone. Their merge must still fit into a row, or it could never be stored.
         // So the higher limit holds only for a write that knows what the others have.
         let may_ask_quorum = !change.knows_quorum() && !change.findings.is_final;

@@ -84,7 +84,16 @@ async fn exists(service: &Service, key: Key) -> Result<bool, Failure> {
         return Ok(matches!(answer, RegisterAnswer::Read(read) if read.object.has_value()));
     }
     let (r, quorum, deadline) = (ConsistencyLevel::All, QuorumKind::Strict, service.now() + LAST_TIMEOUT);
-    let request = ReadRequest { key, n: bucket.first_n(), r, quorum, at_least: None, unsettled: None, deadline };
+    let request = ReadRequest {
+        key,
+        n: bucket.first_n(),
+        r,
+        quorum,
+        at_least: None,
+        unsettled: None,
+        siblings_bytes_max: None,
+        deadline,
+    };
     Ok(service.read(request, None).await.result?.object.has_value())
 }
 

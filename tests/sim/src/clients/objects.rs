@@ -253,7 +253,7 @@ impl World {
         let (n, deadline) = self.n_and_deadline(node, &key, timeout);
         let r = if mutant("reads one") { ConsistencyLevel::One } else { r };
         let at_least = at_least.filter(|_| !mutant("ignores contexts"));
-        let request = ReadRequest { key, n, r, quorum, at_least, unsettled: None, deadline };
+        let request = ReadRequest { key, n, r, quorum, at_least, unsettled: None, siblings_bytes_max: None, deadline };
         self.ask(
             node,
             |service| service.read(request, None),

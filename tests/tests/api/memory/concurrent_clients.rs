@@ -3,16 +3,17 @@
 #![allow(clippy::print_stdout, reason = "the test reports its measurements")]
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 use std::time::Duration;
 
 use rondo_ring::Random;
-use rondo_tests::{Answer, Cluster, Node, Request, binary, eventually, holds, request, ticks};
+use rondo_tests::{Answer, Cluster, Node, Request, eventually, holds, request, ticks};
 use serde_json::{Value, json};
 
-use super::{MIB, SOON, batch, lines, together};
+use super::limit::MemoryLimit;
+use super::{MIB, SOON, batch, lines, siblings, together};
 use crate::api::every_route::routes;
 use crate::api::transactions::{line, transaction};
 
@@ -20,6 +21,8 @@ const MEMORY_BYTES: usize = 256 * MIB;
 const CLIENTS: usize = 64;
 /// The number of keys that a request on many keys has.
 const KEYS: usize = 8;
+/// The number of siblings of 1 MB in a key that was written with more memory: three times what the limit allows.
+const LARGER_SIBLINGS: usize = 24;
 
 /// A cluster with values of one size.
 struct Trial {
@@ -30,31 +33,53 @@ struct Trial {
 }
 
 #[test]
-#[ignore = "takes minutes, and needs unshare: make memory"]
+#[ignore = "takes minutes, and needs root: make memory"]
 fn manual_every_route_serves_64_clients_within_256_mib() {
-    let directory = tempfile::tempdir().unwrap();
-    let limited = directory.path().join("rondo");
-    write_launcher(&limited);
+    let limit = MemoryLimit::of(MEMORY_BYTES);
     let mut failed = Vec::new();
     for bytes in [100, 900_000] {
         println!("values of {bytes} bytes");
-        let trial = Trial::start(&limited, bytes);
+        let trial = Trial::start(limit.launcher(), bytes);
         failed.extend(trial.objects());
         failed.extend(trial.other_routes());
     }
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-/// Writes a script that lets a node read the limit as that of its container. Nothing enforces it.
-fn write_launcher(path: &Path) {
-    let limit = format!("mount -t tmpfs none /sys/fs/cgroup && echo {MEMORY_BYTES} > /sys/fs/cgroup/memory.max");
-    let command = format!(r#"exec unshare -rm sh -c '{limit} && exec "$0" "$@"' '{}' "$@""#, binary().display());
-    std::fs::write(path, format!("#!/bin/sh\n{command}\n")).unwrap();
-    std::fs::set_permissions(path, PermissionsExt::from_mode(0o755)).unwrap();
+#[test]
+#[ignore = "takes minutes, and needs root: make memory"]
+fn manual_keys_with_large_siblings_serve_64_clients_within_256_mib() {
+    let limit = MemoryLimit::of(MEMORY_BYTES);
+
+    // With four nodes, one is no replica of a key.
+    let mut cluster = Cluster::builder(4).env("RONDO_LIMITS__TIMEOUT_DEFAULT_MS", 10_000).start();
+    let (context, written) = siblings::pile_up(&cluster[0], "old", LARGER_SIBLINGS);
+    assert_eq!(written, LARGER_SIBLINGS);
+    cluster[0].object("PUT", "other", "k").body(vec![7; 100_000]).send().expect(204);
+    for node in cluster.nodes_mut() {
+        node.terminate();
+        node.binary(Some(limit.launcher()));
+        node.start();
+        node.wait_ready();
+    }
+    cluster.settled(&[0, 1, 2, 3], "healthy");
+
+    let trial = Trial { cluster, value: Value::Null, may_refuse: true };
+    let (stale, written) = siblings::pile_up(&trial.cluster[0], "new", LARGER_SIBLINGS);
+    assert_eq!(written, 8);
+
+    let mut failed = trial.siblings("old", &context);
+    failed.extend(trial.siblings("new", &stale));
+    assert!(failed.is_empty(), "{failed:#?}");
 }
 
 /// The status of the response, or that of its first failed line.
 fn status(answer: &Answer) -> u16 {
+    if answer.body.len() > 8 * MIB {
+        // Only a response with the siblings of one key is this large, and it has no other line.
+        return answer.status;
+    }
+
     let short_lines = answer.body.split(|byte| *byte == b'\n').filter(|line| line.len() < 10_000);
     let mut errors =
         short_lines.filter_map(|line| serde_json::from_slice::<Value>(line).ok()?["error"]["status"].as_u64());
@@ -123,6 +148,50 @@ impl Trial {
             }));
         }
         failed.into_iter().flatten().collect()
+    }
+
+    /// Reads the key of this bucket in every form and through every node, writes to it with a stale context, and resolves it.
+    fn siblings(&self, bucket: &str, stale: &str) -> Vec<String> {
+        let nodes = self.cluster.nodes();
+        let node_of = |client: usize| &nodes[client % nodes.len()];
+        let mut failed = Vec::new();
+        for (form, read) in siblings::READS {
+            let name = format!("{bucket} siblings: {form}");
+            failed.extend(self.beside_another_bucket(&name, |client| read(node_of(client), bucket)));
+        }
+
+        let put = |client| node_of(client).object("PUT", bucket, siblings::KEY).context(stale).body("more");
+        failed.extend(self.beside_another_bucket(&format!("{bucket} siblings: small PUTs"), put));
+
+        siblings::resolve(&nodes[0], bucket);
+        failed
+    }
+
+    /// Also reports any failure of a client that meanwhile reads and writes another bucket on each node.
+    fn beside_another_bucket(&self, name: &str, send: impl Fn(usize) -> Request + Sync) -> Vec<String> {
+        let is_over = AtomicBool::new(false);
+        let bystander = || {
+            let mut failed = Vec::new();
+            for (node, _) in self.cluster.nodes().iter().cycle().zip(ticks(usize::MAX, Duration::from_millis(20))) {
+                let answers = [node.object("GET", "other", "k").send(), node.object("PUT", "other", "small").send()];
+                let refused = answers.iter().filter(|answer| answer.status >= 300);
+                failed.extend(refused.map(|answer| format!("beside {name}: {}", answer.text())));
+                if is_over.load(Ordering::Relaxed) {
+                    break;
+                }
+            }
+            failed
+        };
+
+        scope(|scope| {
+            let bystander = scope.spawn(bystander);
+            let clients = scope.spawn(|| self.run(name, &send, |status| status < 300 || status == 409)).join();
+            is_over.store(true, Ordering::Relaxed);
+
+            let mut failed = bystander.join().unwrap();
+            failed.extend(clients.unwrap());
+            failed
+        })
     }
 
     /// All routes without a body, so most changes of the cluster are only parsed and refused. A watch is opened, but not read.

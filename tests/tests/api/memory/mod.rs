@@ -1,8 +1,10 @@
-//! Listings, batches and transactions share one memory budget, and wait for it instead of failing.
+//! Listings, batches, transactions and large siblings share one memory budget, and wait for it instead of failing.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 mod concurrent_clients;
+mod limit;
+mod siblings;
 
 use std::thread::scope;
 use std::time::Duration;

@@ -25,6 +25,7 @@ use crate::request::query::{Query, SupportedParams};
 use crate::request::retry::retried;
 use crate::router::Body;
 use crate::routes::Call;
+use crate::routes::bulk::listing::memory::value_memory;
 use crate::routes::bulk::listing::{ListingRequest, add_votes};
 use crate::routes::bulk::stream::{self, BodySender, Stopped, push_line};
 use crate::routes::kv::objects::ObjectRequest;
@@ -155,8 +156,8 @@ impl Deletes {
         let (mut items, mut running) = (items.into_iter().peekable(), JoinSet::new());
         loop {
             while running.len() < CONCURRENT_MAX
-                && let Some(ListItem { key, bytes, .. }) = items.peek()
-                && let Some(memory) = self.listing.reserve_value(&self.state, *bytes, running.len())
+                && let Some(item @ ListItem { key, .. }) = items.peek()
+                && let Some(memory) = self.listing.reserve_value(&self.state, value_memory(item) as u64, running.len())
             {
                 let key = Key::new(&self.listing.bucket, key).map_err(|e| Stopped::Failed(path::refused(e)))?;
                 let ListingRequest { client, trace, .. } = &self.listing;

@@ -21,6 +21,7 @@ use rondo_storage::versions::{CausalContext, Object};
 use tokio::task::JoinHandle;
 
 use crate::admission::Class;
+use crate::admission::siblings::ExpectedSiblings;
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::conditions::prefers;
@@ -28,7 +29,8 @@ use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::path;
 use crate::request::retry::retried;
 use crate::routes::bulk::listing::ListingRequest;
-use crate::routes::bulk::stream::{BodySender, Stopped};
+use crate::routes::bulk::listing::memory::value_memory;
+use crate::routes::bulk::stream::{self, BodySender, Stopped};
 use crate::routes::kv::objects::{ObjectRequest, failed};
 use crate::routes::kv::{get, registers};
 use crate::state::HttpState;
@@ -60,6 +62,7 @@ impl LineForm {
 /// A key that is being read. Its line is empty if it has no value any more, or none that a query finds.
 struct RunningRead {
     bytes: u64,
+    has_large_siblings: bool,
     line: JoinHandle<Result<Vec<u8>, Problem>>,
     _memory: Reservation,
 }
@@ -89,8 +92,10 @@ pub(crate) async fn send(
 ) -> Result<(usize, Vec<u8>), Stopped> {
     let mut lines = Lines { pieces, running: VecDeque::new(), bytes: 0, out: Vec::new(), count: 0 };
     let selection = Arc::new(listing.selection().clone());
-    for ListItem { key, bytes, .. } in &page.items {
-        let memory = lines.make_room(state, listing, *bytes).await?;
+    for item @ ListItem { key, .. } in &page.items {
+        let bytes = value_memory(item) as u64;
+        let has_large_siblings = ExpectedSiblings::of_versions(item.siblings, item.bytes as usize).is_some();
+        let memory = lines.make_room(state, listing, bytes).await?;
         // A follower gets only what a read has settled.
         let envelope = page.envelopes.get(key).filter(|_| !listing.options.is_settled).cloned();
         let key = Key::new(&listing.bucket, key).map_err(|error| Stopped::Failed(path::refused(error)))?;
@@ -98,7 +103,7 @@ pub(crate) async fn send(
         let reading = line_of(state.clone(), client, (key, envelope), listing.options, trace, selection, form);
         let line = rondo_host::spawn(async { contained("a dump", reading).await? });
         lines.bytes += bytes;
-        lines.running.push_back(RunningRead { bytes: *bytes, line, _memory: memory });
+        lines.running.push_back(RunningRead { bytes, has_large_siblings, line, _memory: memory });
     }
     while !lines.running.is_empty() {
         lines.next().await?;
@@ -128,8 +133,9 @@ impl Lines<'_> {
 
     /// Waits for the line of the first key that is being read.
     async fn next(&mut self) -> Result<(), Stopped> {
-        let Some(RunningRead { line, .. }) = self.running.front_mut() else { return Ok(()) };
-        if !self.out.is_empty() && (self.out.len() >= PIECE_BYTES || !line.is_finished()) {
+        let Some(RunningRead { line, has_large_siblings, .. }) = self.running.front_mut() else { return Ok(()) };
+        let is_sent_alone = *has_large_siblings;
+        if !self.out.is_empty() && (self.out.len() >= PIECE_BYTES || is_sent_alone || !line.is_finished()) {
             let piece = std::mem::take(&mut self.out);
             self.pieces.send(piece.into()).await.map_err(|_| Stopped::Gone)?;
         }
@@ -138,9 +144,13 @@ impl Lines<'_> {
             line = line => line.expect("a read is contained").map_err(Stopped::Failed)?,
             () = self.pieces.closed() => return Err(Stopped::Gone),
         };
-        self.bytes -= self.running.pop_front().map_or(0, |read| read.bytes);
+        let read = self.running.pop_front();
+        self.bytes -= read.as_ref().map_or(0, |read| read.bytes);
         self.count += usize::from(!line.is_empty());
-        if self.out.is_empty() {
+        if is_sent_alone && !line.is_empty() {
+            // The memory stays reserved meanwhile. Otherwise each slow client would keep a copy of the siblings.
+            stream::send_line_and_wait(self.pieces, line).await?;
+        } else if self.out.is_empty() {
             self.out = line;
         } else {
             self.out.extend_from_slice(&line);

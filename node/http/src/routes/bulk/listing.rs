@@ -2,7 +2,7 @@
 
 mod count;
 mod hits;
-mod memory;
+pub(super) mod memory;
 mod scope;
 mod search;
 

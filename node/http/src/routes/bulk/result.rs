@@ -116,7 +116,7 @@ fn push_expiry(out: &mut Vec<u8>, expires_us: u64) {
 /// The status and the line of a failed operation. Members that only some problems have, such as `siblings`, stand
 /// beside the problem.
 pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (u16, Vec<u8>) {
-    let problem = with_field_names(problem);
+    let mut problem = with_field_names(problem);
     let status = problem.kind().parts().0;
     let mut out = begun(status, name);
     let tail = problem.tail();
@@ -126,7 +126,7 @@ pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (
     if tail.is_empty() {
         push_text(&mut out, "context", problem.header_text(&CONTEXT));
     }
-    out.extend_from_slice(tail);
+    let mut out = problem.take_tail_after(&out);
     out.extend_from_slice(b",\"error\":");
     out.extend_from_slice(&problem.common_json(id));
     out.push(b'}');

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt, Either};
 use hyper::body::Frame;
 use rondo_server::panics::contained;
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::problem::Problem;
 use crate::router::{Body, boxed};
@@ -74,6 +74,31 @@ fn with_commas(piece: Bytes) -> Bytes {
     }
     let lines = piece.strip_suffix(b"\n").unwrap_or(&piece).split(|&byte| byte == b'\n');
     Vec::from_iter(lines).join(&b",\n"[..]).into()
+}
+
+/// Sends one line, and returns when it has left this node's memory.
+pub(crate) async fn send_line_and_wait(pieces: &BodySender, mut line: Vec<u8>) -> Result<(), Stopped> {
+    // The line end goes separately, so that an array needs no copy of the line.
+    let end = line.split_off(line.len().saturating_sub(1));
+    let (sent, is_sent) = oneshot::channel();
+    for piece in [Bytes::from_owner(WatchedLine { line, _sent: sent }), end.into()] {
+        pieces.send(piece).await.map_err(|_| Stopped::Gone)?;
+    }
+
+    drop(is_sent.await);
+    Ok(())
+}
+
+/// Dropping this wakes its sender.
+struct WatchedLine {
+    line: Vec<u8>,
+    _sent: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for WatchedLine {
+    fn as_ref(&self) -> &[u8] {
+        &self.line
+    }
 }
 
 /// Runs the task that sends lines to `pieces`. If it panics, the response ends with an error instead of looking complete.

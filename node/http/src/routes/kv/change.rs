@@ -112,6 +112,8 @@ fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = Handle
     let (metadata, preferred) = (metadata(&parts.headers, rare)?, PreferredReturn::read(rare));
     let mut held = state.admit(Class::Upload, &asked.client)?;
     Ok(async move {
+        // Before the body is read: writes that waited with their bodies would use up the limit on uploads.
+        let _memory = state.reserve_rewrite(&asked).await?;
         let value = body::collect(incoming, body_limits(state, &asked), &mut held).await;
         timing.body = Some(asked.elapsed(state));
         let value = value?;
@@ -182,6 +184,7 @@ pub(crate) async fn delete(call: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &DELETE_PARAMS)?;
     let Checked { mut asked, condition, .. } = Checked::of_call(&call, Verb::Delete, key, &query)?;
     let timing = call.timing;
+    let _memory = state.reserve_rewrite(&asked).await?;
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     write::answer(state, Write::new(state, &asked, Operation::Delete, condition)?, timing)
         .await

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use http::{HeaderValue, Method};
+use http::{HeaderValue, Method, Response};
 use http_body_util::Full;
 use rondo_coordinator::get::ReadRequest;
 use rondo_coordinator::{Failure, Now, ReadAnswer};
@@ -13,8 +13,9 @@ use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling, Turn};
 use rondo_text::counted;
 use smallvec::SmallVec;
 
-use crate::admission::Class;
 use crate::admission::backlog::Work;
+use crate::admission::siblings::ExpectedSiblings;
+use crate::admission::{Class, budget};
 use crate::problem::{Kind, Problem};
 use crate::request::content_negotiation::{ListFormat, ResponseFormat};
 use crate::request::query::{Query, SupportedParams};
@@ -45,33 +46,137 @@ pub(crate) async fn get(call: Call<'_>) -> HandlerResult {
         let format = ResponseFormat::read(&call.parts.headers, &query)?;
         (Checked::of_call(&call, Verb::Get, key, &query)?, format)
     };
-    let Call { state, parts, rare, timing, .. } = call;
-    let _reading = state.admit(Class::Download(asked.began()), &asked.client)?;
-    let mut response = read(state, &asked, asked.began(), &format, &read_conditions, timing).await?.into_response();
-    let value = std::mem::take(response.body_mut()).into_inner().unwrap_or_default();
-    *response.body_mut() = Full::new(state.admit(Class::Response(value.len()), &asked.client)?.attach(value));
+    let Call { state, parts, rare, id, timing, .. } = call;
+
+    let response = match get_plain(state, &asked, &format, &read_conditions, timing).await {
+        Ok(response) => response,
+        Err(NotRead::Failed(problem)) => return Err(problem),
+        Err(NotRead::NeedsMemory(siblings)) => {
+            // Boxed, so that the future of every other read stays small.
+            Box::pin(get_siblings(state, &asked, siblings, &format, &read_conditions, id, timing)).await?
+        }
+    };
     if parts.method == Method::GET { range::part(response, rare) } else { Ok(response) }
 }
 
-/// Reads a key, for a plain request or for a line of a batch, unless too many wait already.
+/// Why a read has no reply.
+pub(crate) enum NotRead {
+    Failed(Problem),
+    /// The caller must reserve the memory for these siblings, and read again.
+    NeedsMemory(ExpectedSiblings),
+}
+
+impl From<Problem> for NotRead {
+    fn from(problem: Problem) -> Self {
+        Self::Failed(problem)
+    }
+}
+
+/// Answers a GET unless the key has large siblings.
+async fn get_plain(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    format: &ResponseFormat,
+    conditions: &ReadConditions,
+    timing: &mut RequestTiming,
+) -> Result<Response<Full<Bytes>>, NotRead> {
+    if let Some(siblings) = state.expected_siblings(&asked.key) {
+        return Err(NotRead::NeedsMemory(siblings));
+    }
+
+    let _reading = state.admit(Class::Download(asked.began()), &asked.client)?;
+    let reply = read(state, asked, asked.began(), ExpectedSiblings::default(), format, conditions, timing).await?;
+
+    let mut response = reply.into_response();
+    let value = std::mem::take(response.body_mut()).into_inner().unwrap_or_default();
+    *response.body_mut() = Full::new(state.admit(Class::Response(value.len()), &asked.client)?.attach(value));
+    Ok(response)
+}
+
+/// Answers the GET of a key with large siblings. They count in the memory budget until the response is sent.
+async fn get_siblings(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    mut siblings: ExpectedSiblings,
+    format: &ResponseFormat,
+    conditions: &ReadConditions,
+    request_id: &str,
+    timing: &mut RequestTiming,
+) -> HandlerResult {
+    // Each further attempt is for a larger size, and rows have a limit.
+    loop {
+        let memory = state.reserve_siblings(asked, siblings).await?;
+        let response = match read(state, asked, state.service().now(), siblings, format, conditions, timing).await {
+            Ok(mut reply) => {
+                // One version is a slice of the row, and would keep all the others in memory.
+                if let Payload::Value(Sibling { value: Some(value), .. }) = &mut reply.payload {
+                    *value = Bytes::copy_from_slice(value);
+                }
+                reply.into_response()
+            }
+            // A 409 has all values.
+            Err(NotRead::Failed(problem)) => problem.respond(request_id),
+            Err(NotRead::NeedsMemory(larger)) => {
+                siblings = larger;
+                continue;
+            }
+        };
+
+        let (head, body) = response.into_parts();
+        let body = body.into_inner().unwrap_or_default();
+        return Ok(Response::from_parts(head, Full::new(budget::until_sent(memory, body))));
+    }
+}
+
+/// Reads a key, for a plain request or for a line of a batch, unless too many wait already. The caller has reserved the memory for
+/// these `siblings`.
 pub(crate) async fn read(
     state: &HttpState,
     asked: &ObjectRequest,
     now: Now,
+    siblings: ExpectedSiblings,
     format: &ResponseFormat,
     conditions: &ReadConditions,
     timing: &mut RequestTiming,
-) -> Result<Reply, Problem> {
+) -> Result<Reply, NotRead> {
     let turn = state.admit(Class::Read(Work { bytes: 0, now, deadline: asked.deadline }), &asked.client)?;
-    let read = fetch(state, asked, timing).await;
+    let read = fetch_within(state, asked, Some(siblings), timing).await;
     let now = state.service().now();
     turn.complete(&read, now);
-    let mut read = read.map_err(|failure| objects::failed(state, failure, asked, params::RequestKind::Read))?;
+
+    let sizes = state.service().sibling_sizes();
+    let read = match read {
+        Ok(read) => read,
+        Err(Failure::NeedsMemory(bytes)) => {
+            sizes.note(&asked.key, Some(bytes));
+            return Err(NotRead::NeedsMemory(ExpectedSiblings::of_size(bytes)));
+        }
+        Err(failure) => return Err(objects::failed(state, failure, asked, params::RequestKind::Read).into()),
+    };
+
+    let bytes = read.object.values_bytes();
+    if siblings == ExpectedSiblings::default() {
+        state.shared.in_flight.note_read(bytes, &asked.client, now);
+    } else {
+        // The siblings may have been resolved through another node.
+        let are_large = ExpectedSiblings::of_versions(read.object.siblings.len(), bytes).is_some();
+        sizes.note(&asked.key, are_large.then_some(bytes));
+    }
+    Ok(reply(state, asked, read, format, conditions).await?)
+}
+
+/// The reply to a read that the coordinator has answered.
+async fn reply(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    mut read: ReadAnswer,
+    format: &ResponseFormat,
+    conditions: &ReadConditions,
+) -> Result<Reply, Problem> {
     check_turn(asked, &read).map_err(|failure| objects::failed(state, failure, asked, params::RequestKind::Read))?;
     let now_us = state.service().wall_us();
     read.withhold_expired(now_us, asked.context.as_ref());
     let bytes: usize = live_values(&read, now_us).map(Bytes::len).sum();
-    state.shared.in_flight.note_read(bytes, &asked.client, now);
     let may_list = read.object.siblings.len() > 1 || matches!(format, ResponseFormat::List(_));
     let lists_much = may_list && bytes > LARGE_JSON_BYTES;
     if !asked.document.field.is_empty() || asked.document.wants_conflicts {
@@ -147,9 +252,19 @@ async fn list_aside<T: Send + 'static>(
 }
 
 /// Passes a read to the coordinator. A document comes with its JSON.
-pub(crate) async fn fetch(
+pub(crate) fn fetch(
     state: &HttpState,
     asked: &ObjectRequest,
+    timing: &mut RequestTiming,
+) -> impl Future<Output = Result<ReadAnswer, Failure>> {
+    fetch_within(state, asked, None, timing)
+}
+
+/// Like [`fetch`], but fails if the key has larger siblings than the `reserved` ones.
+async fn fetch_within(
+    state: &HttpState,
+    asked: &ObjectRequest,
+    reserved: Option<ExpectedSiblings>,
     timing: &mut RequestTiming,
 ) -> Result<ReadAnswer, Failure> {
     let mut read = if asked.bucket.is_linearizable() {
@@ -158,7 +273,7 @@ pub(crate) async fn fetch(
     } else if asked.options.is_settled {
         Box::pin(state.service().read_settled(read_request(state, asked))).await
     } else {
-        fetch_object(state, asked, timing).await
+        fetch_object(state, asked, reserved, timing).await
     };
     if let Ok(read) = &mut read {
         read.object.render();
@@ -179,6 +294,7 @@ fn read_request(state: &HttpState, asked: &ObjectRequest) -> ReadRequest {
         quorum: asked.options.quorum,
         at_least: asked.context.clone(),
         unsettled: None,
+        siblings_bytes_max: None,
         deadline: asked.deadline,
     }
 }
@@ -186,9 +302,11 @@ fn read_request(state: &HttpState, asked: &ObjectRequest) -> ReadRequest {
 fn fetch_object(
     state: &HttpState,
     asked: &ObjectRequest,
+    reserved: Option<ExpectedSiblings>,
     timing: &mut RequestTiming,
 ) -> impl Future<Output = Result<ReadAnswer, Failure>> {
-    let request = read_request(state, asked);
+    let siblings_bytes_max = reserved.map(ExpectedSiblings::bytes_max);
+    let request = ReadRequest { siblings_bytes_max, ..read_request(state, asked) };
     tracing::trace!(target: "rondo::step", "read {:?}", request.key);
     state.service().read(request, timing.trace.clone()).map(|Answered { result: read, steps }| {
         timing.add_steps(steps);
@@ -330,11 +448,11 @@ fn missing(asked: &ObjectRequest, read: &ReadAnswer, now_us: u64) -> Problem {
 
 /// A 409, so that a script that does not expect siblings stops instead of using one at random.
 fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) -> Problem {
-    let members = siblings::list_members(&token, live.iter().copied());
+    let members = siblings::list_members(&token, live);
     let detail =
         format!("{} versions were written concurrently; to resolve them, PUT one value with this context", live.len());
     let (name, value) = objects::quoted(etag.as_str());
-    add_acks(Problem::new(Kind::Siblings, detail).raw_members(&members), read)
+    add_acks(Problem::new(Kind::Siblings, detail).raw_members(members), read)
         .header(name, value)
         .header(SIBLINGS, HeaderValue::from(live.len()))
         .header(CONTEXT, objects::header_text(token))
@@ -342,9 +460,7 @@ fn conflict(etag: &ETag, token: String, live: &[&Sibling], read: &ReadAnswer) ->
 
 fn list(form: ListFormat, etag: &ETag, token: &str, live: &[&Sibling]) -> Payload {
     match form {
-        ListFormat::Json => {
-            Payload::List(HeaderValue::from_static(siblings::LIST_TYPE), siblings::list(token, live.iter().copied()))
-        }
+        ListFormat::Json => Payload::List(HeaderValue::from_static(siblings::LIST_TYPE), siblings::list(token, live)),
         ListFormat::Multipart => {
             let Multipart { content_type, body } = multipart::list(etag, live);
             Payload::List(objects::header_text(content_type), body)

@@ -15,11 +15,11 @@ use rondo_storage::versions::{ETag, Metadata, Sibling};
 pub(crate) const LIST_TYPE: &str = "application/vnd.rondo.siblings+json";
 
 /// `"context":…,"siblings":[…]`, without the braces around it.
-pub(crate) fn list_members<'a>(context: &str, siblings: impl Iterator<Item = &'a Sibling>) -> Vec<u8> {
-    let mut out = Vec::new();
+pub(crate) fn list_members(context: &str, siblings: &[&Sibling]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(rondo_lines::text_capacity(siblings));
     push(&mut out, "context", &context);
     out.extend_from_slice(b",\"siblings\":[");
-    for (index, sibling) in siblings.enumerate() {
+    for (index, sibling) in siblings.iter().enumerate() {
         if index > 0 {
             out.push(b',');
         }
@@ -37,9 +37,9 @@ pub(crate) fn list_members<'a>(context: &str, siblings: impl Iterator<Item = &'a
 }
 
 /// `{"context":…,"siblings":[…]}`.
-pub(crate) fn list<'a>(context: &str, siblings: impl Iterator<Item = &'a Sibling>) -> Bytes {
-    let mut out = vec![b'{'];
-    out.append(&mut list_members(context, siblings));
+pub(crate) fn list(context: &str, siblings: &[&Sibling]) -> Bytes {
+    let mut out = list_members(context, siblings);
+    out.insert(0, b'{');
     out.push(b'}');
     out.into()
 }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     fn listed(siblings: &[Sibling]) -> Value {
-        serde_json::from_slice(&list("token", siblings.iter())).unwrap()
+        serde_json::from_slice(&list("token", &Vec::from_iter(siblings))).unwrap()
     }
 
     #[test]
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn json_goes_out_byte_for_byte() {
         let exact = br#"{"big":123456789012345678901234567890,"x":1.10,"x":2}"#;
-        let body = list("t", [sibling(1, exact, "application/vnd.x+JSON; charset=utf-8")].iter());
+        let body = list("t", &[&sibling(1, exact, "application/vnd.x+JSON; charset=utf-8")]);
         assert!(body.windows(exact.len()).any(|window| window == exact));
     }
 

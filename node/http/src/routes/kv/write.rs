@@ -14,12 +14,14 @@ use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt,
 
 use crate::admission::Class;
 use crate::admission::backlog::Work;
+use crate::admission::siblings::ExpectedSiblings;
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::PreferredReturn;
 use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::kv::documents::sight_version;
+use crate::routes::kv::get::NotRead;
 use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{self, ObjectRequest, failed};
 use crate::routes::kv::operation::{Write, WriteKind};
@@ -147,6 +149,8 @@ async fn attempt(
         change.attempt = Attempt { fingerprint, place, ..attempt };
     }
     change.attempt.is_extra = asked.has_spare_room && has_frugal_reads(state);
+    change.attempt.is_restore = asked.client.restores(asked.key.bucket())
+        && state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::RESTORED_SIBLINGS);
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
     let result = if asked.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
@@ -164,6 +168,10 @@ async fn attempt(
         result
     };
     turn.complete(&result, state.service().now());
+    if result.as_ref().is_ok_and(|answer| answer.siblings <= 1) {
+        // A node that is no replica would not learn otherwise that the siblings are gone.
+        state.service().sibling_sizes().note(&asked.key, None);
+    }
     Ok(result.map(|answer| Written { answer, content }))
 }
 
@@ -329,10 +337,19 @@ async fn read_back(
     asked: &ObjectRequest,
     written: &WriteAnswer,
     timing: &mut RequestTiming,
-) -> Result<Reply, Problem> {
+) -> Result<Reply, NotRead> {
     let asked = ObjectRequest { context: Some(written.context.clone()), ..asked.clone() };
     let now = state.service().now();
-    get::read(state, &asked, now, &ResponseFormat::Value(None), &ReadConditions::default(), timing).await
+    get::read(
+        state,
+        &asked,
+        now,
+        ExpectedSiblings::default(),
+        &ResponseFormat::Value(None),
+        &ReadConditions::default(),
+        timing,
+    )
+    .await
 }
 
 fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Reply {

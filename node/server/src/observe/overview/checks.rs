@@ -138,10 +138,11 @@ impl Reporter {
 
     fn troubled_keys(&self, this: &str) -> impl Iterator<Item = Problem> {
         let keys = self.parts.store.recovery().troubled_keys().into_iter().take(NAMED_MAX);
+        let mebibytes = self.parts.store.recovery().large_key_bytes() >> 20;
         keys.map(move |(key, trouble)| {
             let (member, bucket, key) = (this.into(), key.bucket().into(), key.key().into());
             match trouble {
-                KeyTrouble::Large => Problem::LargeKey { member, bucket, key },
+                KeyTrouble::Large => Problem::LargeKey { member, bucket, key, mebibytes },
                 KeyTrouble::Undecodable => Problem::DamagedKey { member, bucket, key },
             }
         })

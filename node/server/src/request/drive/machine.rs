@@ -6,6 +6,7 @@ use rondo_coordinator::put::Write;
 use rondo_coordinator::{Action, Actions, Event, Failure, Now, ReadAnswer, StepNumber, WriteAnswer};
 use rondo_ring::{Epoch, View};
 use rondo_simulation::{mutant, reached, tell};
+use rondo_storage::store::SiblingSizes;
 
 /// What the driver needs of a read or write machine.
 pub(super) trait Machine: Send + 'static {
@@ -22,6 +23,10 @@ pub(super) trait Machine: Send + 'static {
     fn compare(&mut self, _: Measure<'_>, _: Now) {}
     /// Precedes each wake-up, with the newest view.
     fn notice_stalls(&mut self, _: &View, _: Now) {}
+    /// Precedes each wake-up.
+    fn notice_siblings(&mut self, _: &SiblingSizes) -> Actions {
+        Actions::new()
+    }
     /// Precedes each event while this node is drained.
     fn notice_drain(&mut self) {}
     #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
@@ -91,6 +96,10 @@ impl Machine for Read {
     }
 
     fn abandon(&mut self) {}
+
+    fn notice_siblings(&mut self, sizes: &SiblingSizes) -> Actions {
+        Self::notice_siblings(self, sizes.get(self.key()))
+    }
 
     #[allow(clippy::result_large_err, reason = "as in the trait")]
     fn answer(action: Action) -> Result<Result<ReadAnswer, Failure>, Action> {

@@ -58,6 +58,7 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
         clock,
         options: CoordinatorOptions::default(),
         pages: Pages::new(1),
+        replies: Budget::new(1 << 20),
         hedges: HedgeBudget::default(),
         hedged_total: Arc::default(),
         commits: Arc::default(),

@@ -5,11 +5,20 @@ use bytes::Bytes;
 
 use super::Table;
 use super::block::{self, Block, BlockHandle};
+use super::shared_values::SHARED_BYTES;
 use crate::disk::row::{IoMode, ReadError};
 
 impl Table {
     /// Returns the value in a block.
     pub(in crate::disk) fn value_at(&self, key: &[u8], place: BlockHandle, mode: IoMode) -> Result<Bytes, ReadError> {
+        let read = || self.read_value(key, place, mode);
+        if place.len as usize <= SHARED_BYTES {
+            return read();
+        }
+        self.shared.values.get_or_read((self.info.id, place.offset), mode, read)
+    }
+
+    fn read_value(&self, key: &[u8], place: BlockHandle, mode: IoMode) -> Result<Bytes, ReadError> {
         self.top()?;
         let block = self.block(place, mode, || (key.to_vec(), key.to_vec()))?;
         let value = (block.rows() == 1 && block.key(0) == key).then(|| block.value(0)).flatten();

@@ -6,12 +6,14 @@ use rondo_coordinator::Failure;
 use rondo_lines::batch::Line;
 
 use crate::admission::Class;
+use crate::admission::siblings::ExpectedSiblings;
 use crate::problem::Problem;
 use crate::request::content_negotiation::ResponseFormat;
 pub(super) use crate::routes::bulk::line::{ObjectName, Parsed, name};
 use crate::routes::bulk::line::{Task, check, check_scopes, verb};
 pub(super) use crate::routes::bulk::result::failed;
 use crate::routes::bulk::result::succeeded;
+use crate::routes::kv::get::NotRead;
 use crate::routes::kv::operation::Write;
 use crate::routes::kv::reply::Reply;
 use crate::routes::kv::request::Checked;
@@ -32,25 +34,29 @@ pub(super) fn metric(line: &Parsed) -> metrics::Operation {
 }
 
 /// Carries out a line. Returns its status and the line of the response without its line end, and how it has ended.
+///
+/// The line has the memory for these `siblings`. A read that meets larger ones returns them as the error.
 pub(super) async fn answer(
     state: &HttpState,
     batch: &BatchRequest,
     line: Parsed,
     line_name: LineName,
     weight: &Weight,
+    siblings: ExpectedSiblings,
     timing: &mut RequestTiming,
-) -> ((u16, Vec<u8>), Ending) {
+) -> Result<((u16, Vec<u8>), Ending), ExpectedSiblings> {
     let name = name(&line);
     let answer = match line {
         Ok(None) => Ok(Reply::default()),
-        Ok(Some(line)) => carry_out(state, batch, line, line_name, weight, timing).await,
-        Err(error) => Err(error.into()),
+        Ok(Some(line)) => carry_out(state, batch, line, line_name, weight, siblings, timing).await,
+        Err(error) => Err(NotRead::Failed(error.into())),
     };
     match answer {
-        Ok(reply) => ((reply.status().as_u16(), succeeded(name.as_ref(), reply).await), Ending::Done),
-        Err(problem) => {
+        Ok(reply) => Ok(((reply.status().as_u16(), succeeded(name.as_ref(), reply).await), Ending::Done)),
+        Err(NotRead::NeedsMemory(larger)) => Err(larger),
+        Err(NotRead::Failed(problem)) => {
             let ending = if problem.is_turned_away() { Ending::TurnedAway } else { Ending::Failed };
-            (failed(name.as_ref(), problem, &batch.request_id), ending)
+            Ok((failed(name.as_ref(), problem, &batch.request_id), ending))
         }
     }
 }
@@ -69,8 +75,9 @@ async fn carry_out(
     line: Line,
     line_name: LineName,
     weight: &Weight,
+    siblings: ExpectedSiblings,
     timing: &mut RequestTiming,
-) -> Result<Reply, Problem> {
+) -> Result<Reply, NotRead> {
     check_access(state, &line, batch)?;
     let BatchRequest { client, expired_puts, absent_etag, .. } = batch;
     let has_spare_room = matches!(weight, Weight::Extra(_));
@@ -84,17 +91,21 @@ async fn carry_out(
     asked.idempotency_key = match line_name {
         LineName::None => None,
         LineName::Key(key) => Some(key),
-        LineName::Reused => return Err(objects::failed(state, Failure::IdempotencyKeyReused, &asked, kind)),
+        LineName::Reused => return Err(objects::failed(state, Failure::IdempotencyKeyReused, &asked, kind).into()),
     };
-    match task {
+    let reply = match task {
         Task::Get => {
-            let reply = get::read(state, &asked, asked.began(), &ResponseFormat::Value(None), &read_conditions, timing);
-            reply.await.map_err(|problem| absent_etag.add_to(problem))
+            let format = ResponseFormat::Value(None);
+            return match get::read(state, &asked, asked.began(), siblings, &format, &read_conditions, timing).await {
+                Err(NotRead::Failed(problem)) => Err(absent_etag.add_to(problem).into()),
+                other => other,
+            };
         }
         Task::Write(operation) => {
             write::answer(state, Write::of_body(state, &asked, operation, condition).await?, timing).await
         }
         Task::ExpiredPut(put) => Box::pin(expired_puts.answer(state, &asked, put, condition, timing)).await,
         Task::Replace(versions) => Box::pin(replace(state, *asked, versions, *expired_puts, timing)).await,
-    }
+    };
+    Ok(reply?)
 }

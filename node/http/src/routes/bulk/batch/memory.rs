@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rondo_server::{Budget, Reservation};
 
 use crate::admission::budget::{self, OPERATION_BYTES};
+use crate::admission::siblings::ExpectedSiblings;
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::state::HttpState;
@@ -17,17 +18,26 @@ pub(super) enum ValueSize {
     Known(usize),
     /// From the results of earlier lines, so the value may be much larger.
     Estimated(usize),
+    /// The key has large siblings.
+    Siblings(ExpectedSiblings),
 }
 
 impl ValueSize {
     pub(super) fn expected(self) -> usize {
-        let (Self::Known(bytes) | Self::Estimated(bytes)) = self;
-        bytes
+        match self {
+            Self::Known(bytes) | Self::Estimated(bytes) => bytes,
+            Self::Siblings(siblings) => siblings.memory_bytes(),
+        }
+    }
+
+    /// The siblings that the reservation covers.
+    pub(super) fn siblings(self) -> ExpectedSiblings {
+        if let Self::Siblings(siblings) = self { siblings } else { ExpectedSiblings::default() }
     }
 
     fn to_reserve(self, budget: &Budget) -> usize {
         match self {
-            Self::Known(bytes) => bytes,
+            Self::Known(_) | Self::Siblings(_) => self.expected(),
             Self::Estimated(bytes) => bytes.max(budget.unknown_value_bytes()),
         }
     }

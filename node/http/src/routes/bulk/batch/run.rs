@@ -21,7 +21,7 @@ use super::memory::{LineMemory, ValueSize};
 use super::names::{LineName, Names};
 use super::width::{self, Ending, Rows, USUAL_LINES, Weight, Width};
 use crate::admission::spare_room::Room;
-use crate::problem::Kind;
+use crate::problem::{Kind, Problem};
 use crate::routes::bulk::stream::{BodySender, Stopped};
 use crate::state::HttpState;
 use crate::telemetry::metrics::Operation;
@@ -41,8 +41,8 @@ struct RunningLine {
     answer: JoinHandle<Answer>,
 }
 
-/// The status and the result of a line, or the size of the result if there was no room for it to wait.
-type Answer = Result<(u16, Bytes), usize>;
+/// The status and the result of a line, or what to reserve for another attempt if it had too little memory.
+type Answer = Result<(u16, Bytes), ValueSize>;
 
 struct Run {
     batch: Arc<BatchRequest>,
@@ -146,11 +146,11 @@ impl Run {
 
     /// Sends the results of earlier lines until there is memory for this one, or it is the oldest.
     async fn wait_for_memory(&mut self, index: usize, line: &Parsed, is_light: bool) -> Result<LineMemory, Stopped> {
-        let known = self.value_bytes(index, line, is_light).await;
+        let known = self.value_size(index, line, is_light).await;
         loop {
             let budget = &self.state.shared.budget;
             let estimate = self.recent_bytes.unwrap_or(budget.unknown_value_bytes());
-            let size = known.map_or(ValueSize::Estimated(estimate), ValueSize::Known);
+            let size = known.unwrap_or(ValueSize::Estimated(estimate));
             if self.running.is_empty() {
                 return Ok(self.memory_of_oldest(size));
             }
@@ -169,19 +169,24 @@ impl Run {
     }
 
     /// The size of the stored value that a line loads. `None` for a read of unknown size.
-    async fn value_bytes(&mut self, index: usize, line: &Parsed, is_light: bool) -> Option<usize> {
-        let Ok(Some(line)) = line else { return Some(0) };
+    async fn value_size(&mut self, index: usize, line: &Parsed, is_light: bool) -> Option<ValueSize> {
+        let nothing = Some(ValueSize::Known(0));
+        let Ok(Some(line)) = line else { return nothing };
         if is_light && self.batch.idempotency.is_none() {
-            return Some(0);
+            return nothing;
         }
-        let Ok(key) = Key::new(&line.bucket, &line.key) else { return Some(0) };
+        let Ok(key) = Key::new(&line.bucket, &line.key) else { return nothing };
+        if let Some(siblings) = self.state.expected_siblings(&key) {
+            return Some(ValueSize::Siblings(siblings));
+        }
+
         // If each line waited for the disk here, they would no longer run at the same time.
         let measured = match index.is_multiple_of(USUAL_LINES) {
             true => self.state.service().measure(&key).await,
             false => self.state.service().stored_bytes(&key),
         };
         self.measured_bytes = measured.unwrap_or(self.measured_bytes);
-        if line.is_read() { measured } else { Some(self.measured_bytes) }
+        if line.is_read() { measured.map(ValueSize::Known) } else { Some(ValueSize::Known(self.measured_bytes)) }
     }
 
     /// The batches of simulated clients are too short to have extra lines. So in a simulation, half of the light lines count as such.
@@ -209,29 +214,31 @@ impl Run {
             let (name, operation, began) = (line::name(&line), line::metric(&line), Instant::now());
             let mut timing = RequestTiming::of(trace.clone());
             let disk_jobs = state.service().disk_jobs_total();
-            let failed =
-                |panicked: Panicked| (line::failed(name.as_ref(), panicked.into(), request_id), Ending::Failed);
+            let failed = |problem: Problem| Ok((line::failed(name.as_ref(), problem, request_id), Ending::Failed));
+            let panicked = |panicked: Panicked| failed(panicked.into());
+            let siblings = memory.size.siblings();
             let first = async {
                 match memory.granted().await {
-                    Ok(()) => line::answer(&state, &batch, line, line_name, &begun.weight, &mut timing).await,
-                    Err(refused) => {
-                        (line::failed(name.as_ref(), refused.outcome(Outcome::NotApplied), request_id), Ending::Failed)
-                    }
+                    Ok(()) => line::answer(&state, &batch, line, line_name, &begun.weight, siblings, &mut timing).await,
+                    Err(refused) => failed(refused.outcome(Outcome::NotApplied)),
                 }
             };
-            let ((mut status, mut text), ending) = contained(request_id, first).await.unwrap_or_else(failed);
+            let mut answered = contained(request_id, first).await.unwrap_or_else(panicked);
+            let ending = answered.as_ref().map_or(Ending::Failed, |(_, ending)| *ending);
             let rows = if state.service().disk_jobs_total() == disk_jobs { Rows::InMemory } else { Rows::OnDisk };
             if width.end(begun, ending, rows, began.elapsed()) {
                 reached("second turns of lines");
                 let _turn = width.second_turn(&state.shared.spare_room).await;
                 let line = parse(&batch, index).await;
                 // Boxed, so that the future of every other line stays small.
-                let second = Box::pin(line::answer(&state, &batch, line, line_name, &Weight::Light, &mut timing));
-                (status, text) = contained(request_id, second).await.unwrap_or_else(failed).0;
+                let second =
+                    Box::pin(line::answer(&state, &batch, line, line_name, &Weight::Light, siblings, &mut timing));
+                answered = contained(request_id, second).await.unwrap_or_else(panicked);
             }
+            let ((status, text), _) = answered.map_err(ValueSize::Siblings)?;
             // The line is read again, and counted then. The result of a write must arrive in any case.
             if operation == Operation::Get && !memory.may_keep(text.len()) {
-                return Err(text.len());
+                return Err(ValueSize::Known(text.len()));
             }
             let took = began.elapsed();
             state.shard.record_line(operation, status, took);
@@ -252,9 +259,9 @@ impl Run {
             match answer.await.expect("a line is contained and not cancelled") {
                 Ok(answered) => break answered,
                 // It waits for no other line any more.
-                Err(bytes) => {
+                Err(size) => {
                     let line = parse(&self.batch, index).await;
-                    let memory = self.memory_of_oldest(ValueSize::Known(bytes));
+                    let memory = self.memory_of_oldest(size);
                     answer = self.begin(index, line, line_name, Weight::Heavy, memory);
                 }
             }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::{ListAnswer, ListRequest};
+use rondo_coordinator::{ListAnswer, ListItem, ListRequest};
 use rondo_server::Reservation;
 use tokio::time::Instant;
 
 use super::ListingRequest;
 use crate::admission::budget::reserve;
+use crate::admission::siblings::ExpectedSiblings;
 use crate::problem::Problem;
 use crate::state::HttpState;
 
@@ -20,6 +21,12 @@ const ROW_BYTES: usize = 512;
 const ENTRY_BYTES: usize = 256;
 /// The estimate for pages with whole values: a full page from each of two replicas.
 const FULL_PAGES_BYTES: usize = 1 << 20;
+
+/// The memory for reading or deleting a key of a page.
+pub(crate) fn value_memory(item: &ListItem) -> usize {
+    let bytes = item.bytes as usize;
+    ExpectedSiblings::of_versions(item.siblings, bytes).map_or(bytes, ExpectedSiblings::memory_bytes)
+}
 
 impl ListingRequest {
     /// Gives up the memory of the previous page, and waits for that of the next. If a group's values find no room, the request is
@@ -52,7 +59,7 @@ impl ListingRequest {
         let envelopes = page.envelopes.values().map(Bytes::len);
         let bytes = names.map(|name| ENTRY_BYTES + name.len()).chain(envelopes).sum();
         self.memory.set(bytes);
-        let largest = page.items.iter().map(|item| item.bytes as usize).max().filter(|_| self.loads_values);
+        let largest = page.items.iter().map(value_memory).max().filter(|_| self.loads_values);
         reserve(&self.memory, bytes + largest.unwrap_or(0), patience).await
     }
 

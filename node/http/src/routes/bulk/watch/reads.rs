@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_lines::Spelling;
@@ -14,7 +15,8 @@ use rondo_storage::versions::{CausalContext, Conflict, Object, Sibling};
 use tokio::task::JoinSet;
 
 use super::text::{self, Extra};
-use crate::admission::{Class, Permit};
+use crate::admission::siblings::ExpectedSiblings;
+use crate::admission::{Class, Permit, budget};
 use crate::auth::access::Client;
 use crate::problem::Problem;
 use crate::request::params::RequestOptions;
@@ -28,6 +30,36 @@ const AHEAD_MAX: usize = 1_024;
 
 /// The keys of some events, each with its object and the room that this takes.
 pub(super) type Objects = BTreeMap<String, Result<(Object, Permit), Problem>>;
+
+/// What the key of an event has.
+#[derive(Clone, Copy)]
+enum Size {
+    Bytes(usize),
+    LargeSiblings(ExpectedSiblings),
+}
+
+impl Size {
+    fn of(summary: &Object) -> Self {
+        let bytes = summary.siblings.iter().map(Sibling::summarized_bytes).sum::<u64>() as usize;
+        ExpectedSiblings::of_versions(summary.siblings.len(), bytes).map_or(Self::Bytes(bytes), Self::LargeSiblings)
+    }
+
+    /// Large siblings fill the window, because a request must not wait for the budget while it holds another part of it.
+    fn part_of(self, window: usize) -> usize {
+        if let Self::Bytes(bytes) = self { bytes } else { window }
+    }
+
+    async fn admit(self, state: &HttpState, client: &Client, patience: Duration) -> Result<Permit, Problem> {
+        match self {
+            Self::Bytes(bytes) => state.admit(Class::Response(bytes), client),
+            Self::LargeSiblings(siblings) => {
+                let memory = state.reservation(client);
+                budget::reserve(&memory, siblings.memory_bytes(), patience).await?;
+                Ok(Permit::Reserved(memory.into()))
+            }
+        }
+    }
+}
 
 /// Reads the keys for one watcher.
 pub(super) struct Reader {
@@ -53,26 +85,27 @@ impl Reader {
 
     /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.
     pub(super) async fn read(&self, events: &[Arc<WatchEvent>]) -> (usize, Objects) {
-        let (mut sizes, mut count) = (BTreeMap::<&str, u64>::new(), 0);
-        let window = self.state.shared.budget.window() as u64;
+        let (mut sizes, mut count) = (BTreeMap::<&str, Size>::new(), 0);
+        let window = self.state.shared.budget.window();
         for event in events {
             if self.needs(event) && !self.was_sent(event) {
-                let bytes = event.object.siblings.iter().map(Sibling::summarized_bytes).sum();
-                let is_full = sizes.len() >= CONCURRENT_MAX || sizes.values().sum::<u64>() + bytes > window;
+                let size = Size::of(&event.object);
+                let filled: usize = sizes.values().chain([&size]).map(|size| size.part_of(window)).sum();
+                let is_full = sizes.len() >= CONCURRENT_MAX || filled > window;
                 if is_full && !sizes.is_empty() {
                     break;
                 }
-                sizes.insert(&event.key, bytes);
+                sizes.insert(&event.key, size);
             }
             count += 1;
         }
         let (mut reads, options) = (JoinSet::new(), self.present_options());
-        for (name, bytes) in sizes {
+        for (name, size) in sizes {
             let reported = (options.is_settled || self.is_of_group).then(|| reported_of(name, &events[..count]));
             let (name, key) = (name.to_owned(), Key::new(&self.bucket, name).map_err(path::refused));
             let (state, client) = (self.state.clone(), self.client.clone());
             let read = async move {
-                let room = retried(|| async { state.admit(Class::Response(bytes as usize), &client) }).await?;
+                let room = retried(|| size.admit(&state, &client, options.timeout)).await?;
                 Ok((dump::read(&state, &client, &key?, options, reported.as_ref(), None).await?, room))
             };
             let read = async { (name, contained("a watch", read).await.unwrap_or_else(|it| Err(it.into()))) };
@@ -99,7 +132,8 @@ impl Reader {
         if self.was_sent(event) {
             return None;
         }
-        let (object, extra) = match objects.get(&event.key)? {
+        let read = objects.get(&event.key)?;
+        let (object, extra) = match read {
             Ok((object, _)) => (object, self.values.map_or(Extra::Nothing, Extra::Values)),
             Err(problem) => (&event.object, Extra::Error(problem, &self.request_id)),
         };
@@ -117,9 +151,12 @@ impl Reader {
             let (state, bucket, event, object) =
                 (self.state.clone(), self.bucket.clone(), event.clone(), object.clone());
             let bytes = object.values_bytes();
-            return Some(
-                aside(bytes, move || text::change(&state, &bucket, &event, &object, &Extra::Values(spelling))).await,
-            );
+            let text = aside(bytes, move || text::change(&state, &bucket, &event, &object, &Extra::Values(spelling)));
+            return Some(match read {
+                // Otherwise each slow watcher would keep a copy of the siblings.
+                Ok((_, Permit::Reserved(memory))) => Permit::Reserved(memory.clone()).attach(text.await),
+                _ => text.await,
+            });
         }
         Some(text::change(&self.state, &self.bucket, event, object, &extra))
     }

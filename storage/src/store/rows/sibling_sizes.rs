@@ -1,0 +1,85 @@
+//! The sizes of the large siblings that this node has met lately, in its own rows or in the replies of other nodes. With them, a
+//! request reserves its memory before it loads anything.
+//!
+//! The table has a fixed size and takes no lock, because every request looks at it. It is only an estimate: a key can displace
+//! another one. A read that meets more than it has reserved starts again.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Key;
+use crate::store::Store;
+
+const SLOTS: usize = 1_024;
+/// The bits of a slot that have the size. The others have a part of the key's hash.
+const SIZE_BITS: u64 = u32::MAX as u64;
+
+/// See the [module](self).
+pub struct SiblingSizes {
+    slots: Box<[AtomicU64]>,
+}
+
+impl Default for SiblingSizes {
+    fn default() -> Self {
+        Self { slots: (0..SLOTS).map(|_| AtomicU64::new(0)).collect() }
+    }
+}
+
+impl SiblingSizes {
+    /// The size of the key's siblings in bytes, if they were [large](crate::versions::COUNTED_SIBLINGS_BYTES) when last seen.
+    pub fn get(&self, key: &Key) -> Option<usize> {
+        let (slot, tag) = self.slot_of(key);
+        let entry = slot.load(Ordering::Relaxed);
+        let is_known = entry != 0 && entry & !SIZE_BITS == tag;
+        is_known.then_some((entry & SIZE_BITS) as usize)
+    }
+
+    /// Notes the size of the key's siblings. `None`: it has none, or they are small.
+    pub fn note(&self, key: &Key, bytes: Option<usize>) {
+        let (slot, tag) = self.slot_of(key);
+        if let Some(bytes) = bytes {
+            slot.store(tag | SIZE_BITS.min(bytes as u64), Ordering::Relaxed);
+        } else if slot.load(Ordering::Relaxed) & !SIZE_BITS == tag {
+            slot.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// The token would not do as a hash, because all keys of a group share it.
+    fn slot_of(&self, key: &Key) -> (&AtomicU64, u64) {
+        let hash = xxh3_64(key.row());
+        (&self.slots[hash as usize % SLOTS], hash & !SIZE_BITS)
+    }
+}
+
+impl Store {
+    /// The sizes of large siblings that this node has met lately.
+    pub fn sibling_sizes(&self) -> &SiblingSizes {
+        &self.inner.sibling_sizes
+    }
+
+    /// Lets clients add siblings only up to this size of a key's values. Merges and restores can exceed it.
+    pub fn limit_siblings(&self, bytes: usize) {
+        self.inner.siblings_bytes_max.store(bytes, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_keys_neither_displace_a_large_one_nor_get_its_size() {
+        let (sizes, large) = (SiblingSizes::default(), Key::new("b", "large").unwrap());
+        sizes.note(&large, Some(5 << 20));
+        for number in 0..10 * SLOTS {
+            let small = Key::new("b", &number.to_string()).unwrap();
+            assert_eq!(sizes.get(&small), None);
+            sizes.note(&small, None);
+        }
+        assert_eq!(sizes.get(&large), Some(5 << 20));
+
+        sizes.note(&large, None);
+        assert_eq!(sizes.get(&large), None);
+    }
+}
