@@ -78,7 +78,7 @@ fn a_key_above_the_limit_is_named_read_in_turn_and_resolved() {
     is_named(&cluster, false);
 }
 
-/// A client that does not read its response holds the budget, but keeps nobody from reading another bucket.
+/// A client that does not read its response holds the budget, but other clients can still read another bucket.
 fn keeps_its_memory_until_sent(node: &Node, bytes: usize) {
     let reserved = || node.metric("rondo_http_memory_reserved_bytes");
     for target in ["carts/big", "carts/big?siblings=json", "carts?values=true"] {
