@@ -1,6 +1,7 @@
 //! A key with large siblings takes its turn in the memory budget, and leaves the other limits to other keys.
 
 use rondo_ring::Random;
+use rondo_tests::watcher::Watcher;
 use rondo_tests::{Cluster, Node, RawClient, Request, eventually, holds, request, rondo};
 use serde_json::json;
 
@@ -98,4 +99,16 @@ fn is_named(cluster: &Cluster, is_expected: bool) {
         let status = rondo(["status", "--endpoint", &cluster.endpoints()]).run().text();
         holds(status.contains(r#"key "big" in bucket carts take more than 1 MiB"#) == is_expected, || status.clone())
     });
+}
+
+#[test]
+fn a_watch_sends_large_siblings_and_gives_their_memory_back() {
+    let cluster = super::small_cluster(1);
+    let node = &cluster[0];
+    let (stale, _) = pile_up(node, "carts", 2);
+    let watcher = Watcher::start(node, "carts?values=true", None);
+
+    node.object("PUT", "carts", KEY).context(&stale).body("more").send().expect(204);
+    assert_eq!(watcher.next().data["siblings"].as_array().map(Vec::len), Some(3));
+    eventually(SOON, "an empty budget", || holds(node.metric("rondo_http_memory_reserved_bytes") < 1.0, String::new));
 }
