@@ -177,6 +177,8 @@ pub enum Failure {
     Document(DocumentError),
     /// Too few owners have finished the index that a listing searches (503). The slowest one has built this percentage.
     IndexBuilding(u8),
+    /// Too few replicas remember which keys have moved within the index since the query began (503).
+    QueryTooOld,
     /// The coordinator's disk is nearly full (507). Nothing was written.
     LowDisk,
     /// Too many requests are in flight (429). Nothing was begun.

@@ -99,7 +99,7 @@ pub use bucket::{Bucket, BucketState, Conditions, FieldError, Indexes, Mode, Quo
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
-pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes};
+pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes, QueryProgress};
 pub use message::{
     ForwardedWrite, ListQuery, MovedOwners, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want,
     ZonedNode,

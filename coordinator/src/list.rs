@@ -15,8 +15,9 @@
 //! A folder is shown if one of its keys is. So a replica sends only the first key of a folder that has a value there. If
 //! that key turns out to be deleted, the replica is asked for the following ones.
 //!
-//! A search of an index is the same listing over positions in that index instead of keys. An owner that reports nothing at a
-//! position may hold the key with another value, so it is asked in the same way (docs/decisions/0091-indexes.md).
+//! A query of an index is the same listing over positions in that index instead of keys. An owner that reports nothing at a
+//! position may hold the key with another value, so it is asked in the same way. Writes move keys from one position to another,
+//! so the hits are collected and sorted in a [`Ranking`] (docs/decisions/0091-indexes.md).
 //!
 //! A listing within a group of keys covers only its partition. Its pages can have the values too, so that a dump needs no
 //! further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback are the stream of an owner that
@@ -27,14 +28,16 @@
 
 mod asking;
 mod cover;
+mod deciding;
 mod digests;
+mod judging;
 mod position;
+mod ranking;
 mod request;
 mod stream;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, View};
 use rondo_storage::store::{IndexState, ListPage, Selection};
 use smallvec::SmallVec;
@@ -48,15 +51,15 @@ use asking::asked_of_replicas;
 use cover::{Cover, GroupId};
 use digests::Comparison;
 use position::Position;
+pub use ranking::QueryProgress;
+use ranking::Ranking;
 pub use request::{ListAnswer, ListItem, ListRequest, ListVotes};
-use stream::{ReplicaStream, Row};
+use stream::ReplicaStream;
 
 /// The pause before a page is requested again, if this node does not know yet that the partitions have other owners.
 const PAUSE: Now = Now::from_millis(20);
 /// The maximum number of rows read for one answer, including those of deleted keys. After that the answer may be short.
 const KEYS_MAX: usize = 50_000;
-/// The size of the envelopes at which an answer is full.
-const ENVELOPES_BYTES_MAX: usize = 2 << 20;
 
 /// A task for the driver.
 #[derive(Clone, Debug)]
@@ -120,18 +123,22 @@ pub struct List {
     cover: Cover,
     streams: Vec<ReplicaStream>,
     comparison: Option<Comparison>,
-    /// Every key up to here is decided.
+    /// Every key up to here is decided. A query can [go back](Self::go_back_for).
     decided: Position,
     /// What the replicas are asked for. It can select more than the request.
     asked: Selection,
     /// The keys and folders so far. `next` is the position after the last one.
     found: ListAnswer,
     /// Whether more have been found than fit into the answer.
-    is_full: bool,
+    has_surplus: bool,
+    /// In a query: the hits. They enter `found` in the end.
+    ranking: Option<Ranking>,
     envelopes_bytes: usize,
     keys: usize,
     /// The lowest percentage that an owner has built of the index, if one has not finished.
     built: Option<u8>,
+    /// Whether a replica has lost its vote because it does not remember the beginning of the query.
+    is_too_old: bool,
     /// Whether a fallback has sent a page.
     is_sloppy: bool,
     answered: bool,
@@ -149,13 +156,15 @@ impl List {
             cover: Cover::new(view, &request),
             streams: Vec::new(),
             comparison: None,
-            decided: beginning(&request),
+            decided: request.beginning(),
             asked: asked_of_replicas(&request, view),
             found: ListAnswer::default(),
-            is_full: false,
+            has_surplus: false,
+            ranking: request.selection.search.is_some().then(|| Ranking::new(&request)),
             envelopes_bytes: 0,
             keys: 0,
             built: None,
+            is_too_old: false,
             is_sloppy: false,
             answered: false,
             options: options.clone(),
@@ -177,14 +186,14 @@ impl List {
         match event {
             ListEvent::Page { stream, page } => {
                 self.keep_for_digests(stream, page.as_deref());
-                self.on_page(stream, page.map(|page| *page));
+                self.on_page(stream, page.map(|page| *page), now);
             }
             ListEvent::Digest { stream, digest } => self.on_digest(stream, digest),
             ListEvent::Moved { stream, view } => self.on_moved(stream, &view, now),
             ListEvent::Wake if now >= self.request.deadline => self.time_out(&mut actions),
             ListEvent::Wake => self.hedge(now),
         }
-        self.compare_digests();
+        self.compare_digests(now);
         self.advance(now, &mut actions);
         actions
     }
@@ -200,28 +209,47 @@ impl List {
         self.answered
     }
 
-    fn on_page(&mut self, index: usize, page: Option<ListPage>) {
-        let Some(stream) = self.streams.get_mut(index).filter(|stream| stream.pending.is_some()) else { return };
-        let rows = page.as_ref().map_or(0, |page| page.rows.len());
-        match page.as_ref().and_then(|page| page.index) {
+    fn on_page(&mut self, index: usize, page: Option<ListPage>, now: Now) {
+        let Some(pending) = self.streams.get(index).and_then(|stream| stream.pending.as_ref()) else { return };
+        let Some(page) = page else { return self.fail_stream(index) };
+
+        // The page was read before now, so it has looked back far enough if that reaches from now to the required time (X7).
+        if let (Some(since), Some(departed)) = (pending.must_know_since, &page.departed)
+            && departed.looked_back.saturating_add(since) < now
+        {
+            // No page looks back far enough after the deadline. The wake-up answers with the hits so far.
+            if now >= self.request.deadline {
+                return;
+            }
+            self.is_too_old = true;
+            return self.fail_stream(index);
+        }
+
+        match page.index {
             Some(IndexState::Building(percent)) => self.built = Some(self.built.map_or(percent, |it| it.min(percent))),
             Some(IndexState::Ready { has_skipped }) => self.found.has_skipped |= has_skipped,
             None => {}
         }
-        match page.and_then(|page| stream.on_page(page, &self.request.bucket, &self.request.selection)) {
-            None => {
-                stream.fail();
-                self.cover.fail(stream.node, &stream.groups);
-            }
-            Some(lost) => {
-                stream.skip(&self.decided);
-                self.keys += rows;
-                self.is_sloppy |= stream.is_fallback;
-                if !lost.is_empty() {
-                    self.drop_partitions(index, &lost);
-                }
-            }
+
+        let rows = page.rows.len();
+        let stream = &mut self.streams[index];
+        let Some(lost) = stream.on_page(page, &self.request.bucket, &self.request.selection) else {
+            return self.fail_stream(index);
+        };
+        self.keys += rows;
+        self.is_sloppy |= stream.is_fallback;
+
+        self.go_back_for(index);
+        self.streams[index].skip(&self.decided);
+        if !lost.is_empty() {
+            self.drop_partitions(index, &lost);
         }
+    }
+
+    fn fail_stream(&mut self, index: usize) {
+        let stream = &mut self.streams[index];
+        stream.fail();
+        self.cover.fail(stream.node, &stream.groups);
     }
 
     /// Covers the partitions anew if this node knows a newer topology by now. Otherwise the page is requested again after
@@ -233,7 +261,8 @@ impl List {
             self.streams.iter_mut().for_each(ReplicaStream::fail);
             self.cover = Cover::new(view, &self.request);
         } else {
-            (stream.pending, stream.ask_from) = (None, now + PAUSE);
+            stream.pending = None;
+            stream.ask_from = now + PAUSE;
         }
     }
 
@@ -255,181 +284,81 @@ impl List {
         if self.answered {
             return;
         }
-        // An owner that is still building the index would answer a read, so no fallback takes its place.
-        if self.built.is_none() {
+
+        // A replica that is building the index, or has forgotten the query's beginning, would answer a read. So no fallback takes
+        // its place.
+        if self.built.is_none() && !self.is_too_old {
             let fallbacks = self.cover.replace_failed();
             self.open(fallbacks);
         }
         if let Some(group) = self.cover.lost() {
-            let failure = self.built.map_or_else(|| self.unavailable(group), Failure::IndexBuilding);
-            return self.answer(Err(failure), actions);
+            return self.answer(Err(self.failure_of(group)), actions);
         }
+
         let asked = self.cover.ask_as_needed();
         self.open(asked);
         self.decide();
-        match (self.decided.key(), &self.decided) {
-            _ if self.is_full => self.page(self.found.next.clone(), actions),
-            (_, Position::End) => self.page(None, actions),
-            (Some(through), _) if self.keys >= KEYS_MAX => self.page(Some(through.to_owned()), actions),
-            _ => {
-                self.pass_over_silent();
-                self.ask(now, actions);
-            }
+
+        let has_read_much = self.keys >= KEYS_MAX && self.has_advanced();
+        if self.is_full() || self.decided == Position::End || has_read_much {
+            return self.answer_with_page(actions);
         }
+
+        self.pass_over_silent();
+        self.ask(now, actions);
     }
 
-    /// Decides the keys up to the point that R owners of every partition have reported.
-    fn decide(&mut self) {
-        let (order, mut safe) = (self.request.selection.order, self.decidable());
-        while !self.is_full {
-            let heads = self.streams.iter().filter_map(ReplicaStream::head);
-            let first = heads.min_by(|one, other| order.compare(one, other));
-            let Some(key) = first.filter(|key| safe.covers(key)).map(str::to_owned) else {
-                self.pass(safe);
-                // A stream whose hole is passed votes further.
-                safe = self.decidable();
-                if safe <= self.decided {
-                    return;
-                }
-                continue;
-            };
-            if self.note_unclear(&key) {
-                safe = self.decidable();
-                continue;
-            }
-            let without_hint = self.streams.iter().filter(|stream| stream.has_no_hint_of(&key)).count();
-            let rows: SmallVec<[Row; 3]> = self.streams.iter_mut().filter_map(|stream| stream.pop(&key)).collect();
-            if rows.iter().any(|row| row.summary.intent().is_some()) {
-                self.found.locked = Some(key.clone());
-            }
-            let (envelope, held) =
-                (self.agreed_envelope(&rows, without_hint), rows.into_iter().map(|row| row.summary).collect());
-            let through = match self.request.judge(&key, held, self.cover.majority()) {
-                Some((item, is_unsettled)) => self.add(key, (item, envelope), is_unsettled),
-                None => key,
-            };
-            self.pass(Position::after(through, order));
-        }
+    /// The position up to which the answer is complete.
+    fn complete_through(&self) -> &Position {
+        self.ranking.as_ref().map_or(&self.decided, Ranking::through)
     }
 
-    /// The envelope of a key, if enough owners have sent the same one. Otherwise a read must merge and repair them.
-    /// Fallbacks `without_hint` agree with anything.
-    fn agreed_envelope(&self, rows: &[Row], without_hint: usize) -> Option<Bytes> {
-        let first = rows.first().filter(|row| row.envelope.is_some())?;
-        let is_agreed = rows.iter().all(|row| row.envelope == first.envelope);
-        let has_quorum = rows.len() + without_hint >= self.cover.votes_for(&first.summary);
-        first.envelope.clone().filter(|_| is_agreed && has_quorum)
+    /// Whether the next answer would begin further on than this one.
+    fn has_advanced(&self) -> bool {
+        *self.complete_through() > self.request.beginning()
     }
 
-    /// Adds a key to the answer, or its folder, if there is room. Returns the last key that is decided by this.
-    fn add(&mut self, position: String, (item, envelope): (ListItem, Option<Bytes>), is_unsettled: bool) -> String {
-        self.is_full = self.found.entries() >= self.request.limit || self.envelopes_bytes >= ENVELOPES_BYTES_MAX;
-        if self.is_full {
-            return position;
-        }
-        self.found.unsettled.extend(is_unsettled.then(|| (self.found.items.len(), position.clone())));
-        let folder = self.request.selection.folder_of(&item.key);
-        let through = folder.map_or(position, |folder| self.request.selection.last_in(folder));
-        match folder {
-            Some(folder) => self.found.folders.push(folder.to_owned()),
-            None => {
-                self.envelopes_bytes += envelope.as_ref().map_or(0, Bytes::len);
-                self.found.envelopes.extend(envelope.map(|envelope| (item.key.clone(), envelope)));
-                self.found.items.push(item);
-            }
-        }
-        self.found.next.get_or_insert_default().clone_from(&through);
-        through
-    }
+    fn answer_with_page(&mut self, actions: &mut ListActions) {
+        let mut page = std::mem::take(&mut self.found);
+        page.has_met_values = self.keys > 0;
 
-    /// Notes that every key up to a position is decided.
-    fn pass(&mut self, through: Position) {
-        if through > self.decided {
-            self.streams.iter_mut().for_each(|stream| stream.skip(&through));
-            self.decided = through;
+        if let Some(ranking) = self.ranking.take() {
+            ranking.finish(&self.request, &mut page);
+        } else if !self.has_surplus {
+            page.next = self.decided.key().map(str::to_owned);
         }
-    }
 
-    /// Finds the replicas that may have deleted this key, the next one to decide, and notes what they must be asked.
-    /// Returns whether there are any. They do not vote until they have answered.
-    fn note_unclear(&mut self, key: &str) -> bool {
-        let ListRequest { bucket, selection, now_us, .. } = &self.request;
-        // In a search every row counts: one owner may have the field of a document, and another its renewal.
-        let now_us = Some(*now_us).filter(|_| selection.search.is_none());
-        let may_have = |stream: &ReplicaStream, key: &str| {
-            let sends_tombstones = stream.is_fallback && selection.search.is_none();
-            !sends_tombstones && stream.may_have_deleted(key, selection.token_of(bucket, key))
-        };
-        let is_live = self.streams.iter().any(|stream| stream.live_keys(now_us).next() == Some(key));
-        if !is_live || !self.streams.iter().any(|stream| may_have(stream, key)) {
-            return false;
+        if self.request.group().is_some() {
+            let quorum = self.cover.quorum(0);
+            page.votes = Some(ListVotes { acks: quorum.required(), n: quorum.n(), sloppy: self.is_sloppy });
         }
-        // Later keys of the same kind are asked for as well, so that one round trip is enough for a page.
-        let mut live: Vec<&str> = self.streams.iter().flat_map(|stream| stream.live_keys(now_us)).collect();
-        live.sort_by(|one, other| self.request.selection.order.compare(one, other));
-        live.dedup();
-        let unclear = |stream: &ReplicaStream| -> Vec<String> {
-            let unclear = live.iter().filter(|key| may_have(stream, key)).take(ListQuery::KEYS_MAX);
-            unclear.map(ToString::to_string).collect()
-        };
-        let all: Vec<_> = self.streams.iter().map(unclear).collect();
-        for (stream, unclear) in self.streams.iter_mut().zip(all).filter(|(_, unclear)| !unclear.is_empty()) {
-            stream.unclear = unclear;
-        }
-        true
-    }
-
-    /// Returns the point up to which R owners of every partition have reported. The streams vote, the furthest one
-    /// first. The stream that completes the last group sets the point.
-    fn decidable(&self) -> Position {
-        let mut tallies: Vec<Option<Quorum>> = (0..self.cover.len()).map(|group| self.cover.tally(group)).collect();
-        let mut has_owner = vec![false; tallies.len()];
-        let mut undecided = tallies.iter().flatten().count();
-        let alive = self.streams.iter().filter(|stream| stream.is_alive());
-        let mut voters: Vec<_> = alive.map(|stream| (stream.votes_through(&self.decided), stream)).collect();
-        voters.sort_by(|(one, _), (other, _)| other.cmp(one));
-        for (through, stream) in voters {
-            for &group in &stream.groups {
-                let Some(tally) = &mut tallies[group] else { continue };
-                tally.ack(stream.node);
-                has_owner[group] |= !stream.is_fallback;
-                if tally.decision() == Decision::Satisfied && has_owner[group] {
-                    tallies[group] = None;
-                    undecided -= 1;
-                }
-            }
-            if undecided == 0 {
-                return through.clone();
-            }
-        }
-        Position::Start
-    }
-
-    fn page(&mut self, next: Option<String>, actions: &mut ListActions) {
-        let found = std::mem::take(&mut self.found);
-        let quorum = self.request.group().map(|_| self.cover.quorum(0));
-        let votes = quorum.map(|it| ListVotes { acks: it.required(), n: it.n(), sloppy: self.is_sloppy });
-        self.answer(Ok(ListAnswer { next, has_met_values: self.keys > 0, votes, ..found }), actions);
+        self.answer(Ok(page), actions);
     }
 
     /// Answers at the deadline. A short page is better than none, because the client makes progress with each one.
     fn time_out(&mut self, actions: &mut ListActions) {
-        let began = beginning(&self.request);
-        match self.decided.key().filter(|_| self.decided > began).map(str::to_owned) {
-            Some(through) => self.page(Some(through), actions),
-            None => {
-                let group = (0..self.cover.len()).find(|&group| self.count(group).1.decision() == Decision::Undecided);
-                let (acked, tally) = self.count(group.unwrap_or_default());
-                let (required, n, outcome) = (tally.required(), tally.n(), Outcome::NotApplied);
-                self.answer(Err(Failure::TimedOut { required, acked, n, outcome }), actions);
-            }
+        if self.has_advanced() {
+            return self.answer_with_page(actions);
         }
+
+        let group = (0..self.cover.len()).find(|&group| self.count(group).1.decision() == Decision::Undecided);
+        let (acked, tally) = self.count(group.unwrap_or_default());
+        let failure =
+            Failure::TimedOut { required: tally.required(), acked, n: tally.n(), outcome: Outcome::NotApplied };
+        self.answer(Err(failure), actions);
     }
 
-    fn unavailable(&self, group: GroupId) -> Failure {
+    /// Why the group has lost its quorum.
+    fn failure_of(&self, group: GroupId) -> Failure {
+        if let Some(percent) = self.built {
+            return Failure::IndexBuilding(percent);
+        }
+        if self.is_too_old {
+            return Failure::QueryTooOld;
+        }
+
         let (acked, tally) = self.count(group);
-        let (required, n) = (tally.required(), tally.n());
-        Failure::Unavailable { required, acked, n, outcome: Outcome::NotApplied }
+        Failure::Unavailable { required: tally.required(), acked, n: tally.n(), outcome: Outcome::NotApplied }
     }
 
     /// Counts the owners that have reported the group's next key.
@@ -448,8 +377,4 @@ impl List {
             actions.push(ListAction::Answer(result));
         }
     }
-}
-
-fn beginning(request: &ListRequest) -> Position {
-    request.after.clone().map_or(Position::Start, |key| Position::after(key, request.selection.order))
 }

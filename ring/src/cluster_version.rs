@@ -110,6 +110,8 @@ impl ClusterVersion {
     pub const PARTIAL_ANSWERS: Self = Self(11);
     /// Batches and their answers say whether the disk of their sender is stuck.
     pub const STUCK_DISKS: Self = Self(11);
+    /// The page of a query names the keys that have left its part of the index.
+    pub const DEPARTURES: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

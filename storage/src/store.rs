@@ -70,7 +70,7 @@ pub use directory::{DataDirectory, FORMAT, SEEDS_FILE, folders_set_aside};
 pub use error::{DirectoryError, StoreError};
 pub use hints::{Hint, HintCount, HintPage, KeyHints, Omission};
 pub use indexes::IndexId;
-pub use list::{IndexState, ListPage, ListRange, Listed, Selection};
+pub use list::{Departed, IndexState, ListPage, ListRange, Listed, Selection};
 pub use options::StoreOptions;
 pub use partitions::fence::Fence;
 pub use partitions::removal::{BucketFilter, PartitionRemoval};
@@ -168,6 +168,7 @@ struct Inner {
     in_flight: InFlightWrites,
     buckets: arc_swap::ArcSwap<BucketRules>,
     indexes: indexes::LocalIndexes,
+    departures: indexes::Departures,
     /// See [`Store::set_agreed_time`].
     agreed_us: AtomicU64,
     /// Whether rows may have the formats of cluster version 8.
@@ -324,6 +325,7 @@ impl Store {
             dots: clock::DotClock::new(counter),
             ledger: kept::Ledger::load(&*engine, &*clock),
             sizes: buckets::sizes::SizeTable::load(&*engine, clock.now_us()),
+            departures: indexes::Departures::new(clock.steady()),
             engine,
             clock: ClusterClock::new(clock),
             serving: OnceLock::new(),

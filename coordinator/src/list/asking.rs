@@ -1,9 +1,11 @@
 //! Which nodes a listing asks, and for which pages.
 
 use rondo_ring::{ClusterVersion, View};
+use rondo_storage::index::Search;
 use rondo_storage::store::{ListRange, Selection};
 
 use super::cover::NodeGroups;
+use super::position::Position;
 use super::stream::{PendingPage, ReplicaStream};
 use super::{List, ListAction, ListActions, ListRequest};
 use crate::Now;
@@ -65,41 +67,105 @@ impl List {
 
     /// Requests the next page of every stream that is used up.
     pub(super) fn ask(&mut self, now: Now, actions: &mut ListActions) {
-        for (index, stream) in self.streams.iter_mut().enumerate() {
-            if !stream.needs_page() || now < stream.ask_from {
-                continue;
+        for index in 0..self.streams.len() {
+            let stream = &self.streams[index];
+            if stream.needs_page() && now >= stream.ask_from {
+                actions.push(self.ask_stream(index, now));
             }
-            let after = stream.reported.clone().max(self.decided.clone());
-            let timers = Timers::new(&self.options, self.view.distance(stream.node));
-            let deadline = match self.cover.is_down(stream.node) {
-                true => self.request.deadline.min(now + timers.down_patience()),
-                false => self.request.deadline,
-            };
-            let missing = self.request.limit + 1 - self.found.entries();
-            // A large folder has keys in every partition, and a group has all in one.
-            let share = match self.asked.delimiter.is_empty() && self.request.group().is_none() {
-                true => missing * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get()),
-                false => missing,
-            };
-            // Few keys have siblings, so the pages grow while none is found.
-            let share = if self.request.only_siblings { share.max(self.keys) } else { share };
-            let rows_max = (share + ROWS_SPARE).min(ROWS_MAX) as u32;
-            let (keys, late_at) = (stream.unclear.clone(), Some(now + timers.page_patience()));
-            let range = ListRange {
-                bucket: self.request.bucket.clone(),
-                selection: self.asked.clone(),
-                after: after.key().map(str::to_owned),
-                partitions: stream.partitions.clone(),
-                keys: keys.clone(),
-            };
-            let want = if stream.is_fallback { Want::Hinted } else { Want::Object };
-            let query = Box::new(ListQuery { range, rows_max, want });
-            actions.push(ListAction::Ask { from: stream.node, stream: index, query, deadline });
-            stream.pending = Some(PendingPage { after, late_at, keys });
         }
+
         let late = self.streams.iter().filter_map(|stream| stream.pending.as_ref()?.late_at);
         let paused = self.streams.iter().filter(|stream| stream.needs_page()).map(|stream| stream.ask_from);
         actions.push(ListAction::WakeAt(late.chain(paused).fold(self.request.deadline, Now::min)));
+    }
+
+    fn ask_stream(&mut self, index: usize, now: Now) -> ListAction {
+        if self.streams[index].reported == Position::Start {
+            self.streams[index].first_asked_at = now;
+        }
+
+        let stream = &self.streams[index];
+        let timers = Timers::new(&self.options, self.view.distance(stream.node));
+        let mut deadline = self.request.deadline;
+        if self.cover.is_down(stream.node) {
+            deadline = deadline.min(now + timers.down_patience());
+        }
+
+        let mut selection = self.asked.clone();
+        let mut must_know_since = None;
+        if let Some(search) = &mut selection.search
+            && self.can_look_back(stream)
+        {
+            // The request takes an unknown time to arrive, but its page is of no use after the deadline.
+            must_know_since = self.must_know_since(stream, search);
+            search.look_back = Some(must_know_since.map_or(Now::ZERO, |since| deadline.saturating_sub(since)));
+        }
+
+        let after = self.page_begins_after(stream);
+        let keys = stream.unclear.clone();
+        let range = ListRange {
+            bucket: self.request.bucket.clone(),
+            selection,
+            after: after.key().map(str::to_owned),
+            partitions: stream.partitions.clone(),
+            keys: keys.clone(),
+        };
+        let want = if stream.is_fallback { Want::Hinted } else { Want::Object };
+        let query = Box::new(ListQuery { range, rows_max: self.rows_wanted(stream), want });
+
+        let from = stream.node;
+        let late_at = Some(now + timers.page_patience());
+        self.streams[index].pending = Some(PendingPage { after, late_at, keys, must_know_since });
+        ListAction::Ask { from, stream: index, query, deadline }
+    }
+
+    fn page_begins_after(&self, stream: &ReplicaStream) -> Position {
+        // A replica that joins a query late must catch up first: see `go_back_for`.
+        let skipped = if self.ranking.is_some() { self.request.beginning() } else { self.decided.clone() };
+        skipped.max(stream.reported.clone())
+    }
+
+    /// Whether the next request to this replica is for a page that can name the keys which have left it.
+    fn can_look_back(&self, stream: &ReplicaStream) -> bool {
+        let is_for_page = stream.unclear.is_empty();
+        is_for_page && !stream.is_fallback && self.view.cluster_version() >= ClusterVersion::DEPARTURES
+    }
+
+    /// The time since which keys can have moved from the replica's next page to an earlier one. `None` if there can be no such key.
+    fn must_know_since(&self, stream: &ReplicaStream, search: &Search) -> Option<Now> {
+        // If all fields are given, the positions are the keys themselves.
+        if search.terms == 0 {
+            return None;
+        }
+
+        if let Some(progress) = &self.request.progress {
+            return Some(progress.began);
+        }
+
+        let is_first_page = stream.reported == Position::Start;
+        (!is_first_page).then_some(stream.first_asked_at)
+    }
+
+    /// The number of rows that probably complete the answer.
+    fn rows_wanted(&self, stream: &ReplicaStream) -> u32 {
+        let found = match &self.ranking {
+            None => self.found.entries(),
+            Some(ranking) if stream.reported < *ranking.through() => 0,
+            Some(ranking) => ranking.reached(),
+        };
+        let mut rows = self.request.limit + 1 - found;
+
+        // A large folder has keys in every partition, and a group has all in one. Other keys are spread evenly.
+        if self.asked.delimiter.is_empty() && self.request.group().is_none() {
+            rows = rows * stream.partitions.len() * 5 / 4 / usize::from(self.cover.of().get());
+        }
+
+        // Few keys have siblings, so the pages grow while none is found.
+        if self.request.only_siblings {
+            rows = rows.max(self.keys);
+        }
+
+        (rows + ROWS_SPARE).min(ROWS_MAX) as u32
     }
 }
 

@@ -5,6 +5,7 @@
 use rondo_storage::store::ListPage;
 
 use super::{List, ListAction, ListActions};
+use crate::Now;
 use crate::message::Want;
 
 /// The first pages of a listing, while they are compared.
@@ -23,6 +24,11 @@ pub(super) struct Comparison {
 impl List {
     /// Changes the first requests of a listing. All are equal, because a group has one partition.
     pub(super) fn ask_for_digests(&mut self, first_actions: &mut ListActions) {
+        // A digest does not tell how far its replica has looked back.
+        if self.streams.iter().filter_map(|it| it.pending.as_ref()).any(|page| page.must_know_since.is_some()) {
+            return;
+        }
+
         let this = self.view.this();
         let mut remote = first_actions.iter_mut().filter_map(|action| match action {
             ListAction::Ask { from, stream, query, .. } if *from != this => Some((*stream, query)),
@@ -56,12 +62,12 @@ impl List {
     }
 
     /// Takes the digests that can be compared by now.
-    pub(super) fn compare_digests(&mut self) {
+    pub(super) fn compare_digests(&mut self, now: Now) {
         while let Some(Comparison { page: Some((of_page, copies)), waiting, .. }) = &mut self.comparison
             && let Some((stream, digest)) = waiting.pop()
         {
             match copies.pop().filter(|_| digest == *of_page) {
-                Some(page) => self.on_page(stream, Some(page)),
+                Some(page) => self.on_page(stream, Some(page), now),
                 None => self.ask_again(stream),
             }
         }

@@ -36,6 +36,8 @@ pub(super) struct PendingPage {
     pub(super) late_at: Option<Now>,
     /// The keys that were asked for by name. Empty for an ordinary page.
     pub(super) keys: Vec<String>,
+    /// In a query: the page counts only if the replica knows of all keys that have moved since this time (X7).
+    pub(super) must_know_since: Option<Now>,
 }
 
 /// The stream of one replica.
@@ -61,6 +63,10 @@ pub(super) struct ReplicaStream {
     pub(super) ask_from: Now,
     /// Rows that were not used yet, in order, none beyond `reported`.
     rows: VecDeque<(String, Row)>,
+    /// In a query: the positions that keys have left, in order. The replica has sent no rows with them.
+    departed: VecDeque<String>,
+    /// When the first page was requested.
+    pub(super) first_asked_at: Now,
     /// True if the replica sent no page, or an invalid one.
     failed: bool,
 }
@@ -80,6 +86,8 @@ impl ReplicaStream {
             pending: None,
             ask_from: Now::ZERO,
             rows: VecDeque::new(),
+            departed: VecDeque::new(),
+            first_asked_at: Now::ZERO,
             failed: false,
         }
     }
@@ -91,7 +99,7 @@ impl ReplicaStream {
 
     /// Returns true if something must be requested, now or at `ask_from`: unclear keys or the next page.
     pub(super) fn needs_page(&self) -> bool {
-        let is_used_up = self.rows.is_empty() && self.holes.is_empty();
+        let is_used_up = self.head().is_none() && self.holes.is_empty();
         let has_more = self.reported != Position::End && is_used_up && !self.partitions.is_empty();
         self.is_alive() && self.pending.is_none() && (!self.unclear.is_empty() || has_more)
     }
@@ -121,16 +129,24 @@ impl ReplicaStream {
         self.rows.binary_search_by(|(row, _)| self.order.compare(row.as_str(), key))
     }
 
-    /// The next keys that have a value here at this time (µs since 1970). Without a time, all.
-    pub(super) fn live_keys(&self, now_us: Option<u64>) -> impl Iterator<Item = &str> {
-        let is_live = move |object: &Object| now_us.is_none_or(|now_us| object.live(now_us).next().is_some());
+    /// The next keys that have a value here at this time (µs since 1970).
+    pub(super) fn live_keys(&self, now_us: u64) -> impl Iterator<Item = &str> {
+        let is_live = move |object: &Object| object.live(now_us).next().is_some();
         self.rows.iter().filter(move |(_, row)| is_live(&row.summary)).map(|(key, _)| key.as_str())
+    }
+
+    /// In a query: the positions that were not used yet, in no order.
+    pub(super) fn nominations(&self) -> impl Iterator<Item = &str> {
+        self.rows.iter().map(|(position, _)| position).chain(&self.departed).map(String::as_str)
     }
 
     /// Discards the stream. The replica's votes no longer count.
     pub(super) fn fail(&mut self) {
-        (self.failed, self.pending) = (true, None);
+        self.failed = true;
+        self.pending = None;
+
         self.rows.clear();
+        self.departed.clear();
         self.holes.clear();
         self.unclear.clear();
     }
@@ -144,19 +160,25 @@ impl ReplicaStream {
             return self.on_clarified(page, asked, token);
         }
         let through = page.through.take().map_or(Position::End, |key| Position::after(key, self.order));
+        let departed = page.departed.take().unwrap_or_default().positions;
+
         let are_valid = |keys: Vec<&str>| {
             let is_inside = |key: &&str| selection.has_prefix(key) && !after.covers(key) && through.covers(key);
             keys.is_sorted_by(|one, next| self.order.compare(one, next).is_lt()) && keys.iter().all(is_inside)
         };
         let is_valid = are_valid(page.rows.iter().map(|row| row.key.as_str()).collect())
-            && are_valid(page.skips.iter().map(String::as_str).collect());
+            && are_valid(page.skips.iter().map(String::as_str).collect())
+            && are_valid(departed.iter().map(String::as_str).collect());
         if !is_valid || through <= after || page.untrusted.of() != self.partitions.of() {
             return None;
         }
+
+        self.departed.extend(departed);
         for key in std::mem::take(&mut page.skips) {
             let end = Position::after(selection.last_in(selection.folder_of(&key)?), self.order);
             self.holes.push_back(Hole { begin: Position::after(key, self.order), end });
         }
+
         // Below cluster version 7, replicas do not know where the listing ends.
         page.rows.retain(|row| !selection.ends_before(&row.key));
         let has_ended = through.key().is_some_and(|key| selection.ends_before(key));
@@ -197,17 +219,19 @@ impl ReplicaStream {
         lost.iter().for_each(|partition| self.partitions.remove(partition));
         let partitions = &self.partitions;
         self.rows.retain(|(key, _)| partitions.covers(token(key)));
+        self.departed.retain(|position| partitions.covers(token(position)));
         lost
     }
 
     /// Returns the next key.
     pub(super) fn head(&self) -> Option<&str> {
-        self.rows.front().map(|(key, _)| key.as_str())
+        let fronts = self.rows.front().map(|(key, _)| key).into_iter().chain(self.departed.front());
+        fronts.min_by(|one, other| self.order.compare(one, other)).map(String::as_str)
     }
 
     /// Takes what the replica holds of the key, if that is the next one.
     pub(super) fn pop(&mut self, key: &str) -> Option<Row> {
-        if self.head() != Some(key) {
+        if self.rows.front().is_none_or(|(first, _)| first != key) {
             return None;
         }
         self.rows.pop_front().map(|(_, row)| row)
@@ -216,8 +240,11 @@ impl ReplicaStream {
     /// Drops the rows and holes up to a position that is decided. If the position is in a hole, its folder has shown no
     /// key yet. The stream then goes back, so that its next page begins there.
     pub(super) fn skip(&mut self, through: &Position) {
-        while self.head().is_some_and(|key| through.covers(key)) {
+        while self.rows.front().is_some_and(|(key, _)| through.covers(key)) {
             self.rows.pop_front();
+        }
+        while self.departed.front().is_some_and(|position| through.covers(position)) {
+            self.departed.pop_front();
         }
         while self.holes.front().is_some_and(|hole| hole.end <= *through) {
             self.holes.pop_front();

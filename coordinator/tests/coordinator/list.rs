@@ -134,7 +134,7 @@ impl World {
         };
         let mut keys: Vec<&String> = held.keys().filter(is_listed).collect();
         keys.sort_by(|one, other| selection.order.compare(one, other));
-        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None };
+        let mut page = ListPage::empty(untrusted);
         let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let (mut skipped, mut looked_at) = (None, 0);
         for key in keys {
@@ -218,6 +218,7 @@ fn request(prefix: &str, after: Option<String>, limit: usize, r: ConsistencyLeve
         bucket,
         selection,
         only_siblings: false,
+        progress: None,
         after,
         limit,
         n: n.into(),
@@ -422,6 +423,7 @@ fn a_replica_that_makes_no_sense_is_not_believed() {
     let of = view.partitions();
     let page = |keys: &[&str], through: Option<&str>, q: PartitionCount| ListPage {
         index: None,
+        departed: None,
         rows: keys.iter().map(|key| row(key)).collect(),
         through: through.map(str::to_owned),
         untrusted: PartitionSet::empty(q),

@@ -165,9 +165,19 @@ fn partitions() -> impl Strategy<Value = PartitionSet> {
 
 fn search() -> impl Strategy<Value = Box<Search>> {
     let ranges = vec((vec(any::<u8>(), 0..9), vec(any::<u8>(), 0..9)), 0..3);
-    ("/[a-z]{0,9}", vec("\\PC{0,9}", 0..3), 0..4_u8, ranges).prop_map(|(pointer, stems, terms, ranges)| {
-        Box::new(Search { fields: vec![pointer].try_into().unwrap(), stems, terms, ranges, began_us: None })
-    })
+    let look_back = proptest::option::of(any::<u64>().prop_map(std::time::Duration::from_micros));
+    ("/[a-z]{0,9}", vec("\\PC{0,9}", 0..3), 0..4_u8, ranges, look_back).prop_map(
+        |(pointer, stems, terms, ranges, look_back)| {
+            Box::new(Search {
+                fields: vec![pointer].try_into().unwrap(),
+                stems,
+                terms,
+                ranges,
+                began_us: None,
+                look_back,
+            })
+        },
+    )
 }
 
 fn query() -> impl Strategy<Value = ListQuery> {
@@ -212,9 +222,14 @@ fn page() -> impl Strategy<Value = ListPage> {
         (0..100_u8).prop_map(|percent| Some(IndexState::Building(percent))),
         any::<bool>().prop_map(|has_skipped| Some(IndexState::Ready { has_skipped })),
     ];
+    let departed = (vec("\\PC{1,9}", 0..3), any::<u64>()).prop_map(|(positions, micros)| {
+        rondo_storage::store::Departed { positions, looked_back: std::time::Duration::from_micros(micros) }
+    });
+    let index = (index, proptest::option::of(departed)).boxed();
     (vec(row, 0..5), proptest::option::of("\\PC{1,30}"), partitions(), vec("\\PC{1,9}", 0..2), index).prop_map(
         // A search has no folders.
-        |(rows, through, untrusted, skips, index)| ListPage {
+        |(rows, through, untrusted, skips, (index, departed))| ListPage {
+            departed: departed.filter(|_| index.is_some() && skips.is_empty()),
             index: index.filter(|_| skips.is_empty()),
             skips,
             rows,

@@ -4,6 +4,7 @@
 //! Each index has a row with its [`Progress`]. That row alone says whether writes keep the entries up to date. If the catalogue
 //! did, a node that starts without it would spoil an index and later take it for complete (X5).
 
+mod departures;
 mod entries;
 mod progress;
 mod upkeep;
@@ -18,6 +19,7 @@ use rondo_ring::ClusterVersion;
 
 use super::Indexes;
 use crate::engine::{Damage, Engine, EngineError, Keyspace};
+pub(super) use departures::{Departure, Departures, QueuedDepartures};
 pub(super) use entries::Indexing;
 use entries::Maintained;
 pub use progress::IndexId;

@@ -1,5 +1,6 @@
 //! Listings: the keys of a bucket in order, each with a summary of its object.
 
+mod departed;
 mod hinted;
 mod names;
 mod nominations;
@@ -15,6 +16,7 @@ use crate::Key;
 use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
+pub use departed::Departed;
 use names::{Step, Walk};
 use nominations::Nominations;
 pub use selection::Selection;
@@ -68,6 +70,8 @@ pub struct ListPage {
     pub skips: Vec<String>,
     /// The state of the index, for a search.
     pub index: Option<IndexState>,
+    /// The keys that have left the page, for a search that [looks back](Search::look_back).
+    pub departed: Option<Departed>,
 }
 
 /// What a replica says of the index that a search goes through.
@@ -81,6 +85,11 @@ pub enum IndexState {
 }
 
 impl ListPage {
+    /// A page without rows, which covers its range to the end.
+    pub fn empty(untrusted: PartitionSet) -> Self {
+        Self { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None, departed: None }
+    }
+
     /// Equal pages have equal digests. Others collide with a probability of 2⁻⁶⁴.
     pub fn digest(&self) -> u64 {
         let text = |text: &String| xxh3_64(text.as_bytes());
@@ -97,6 +106,7 @@ impl ListPage {
         }
         parts.extend(self.untrusted.words());
         parts.extend(self.skips.iter().map(text));
+        parts.extend(self.departed.iter().flat_map(|departed| &departed.positions).map(text));
         xxh3_64(&Vec::from_iter(parts.into_iter().flat_map(u64::to_le_bytes)))
     }
 }
@@ -142,8 +152,7 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        let untrusted = self.uncounted(range, planned);
-        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None };
+        let mut page = ListPage::empty(self.uncounted(range, planned));
         match &range.selection.search {
             _ if !range.keys.is_empty() => self.fill_requested(&mut page, range, bytes_max),
             _ if check_bucket(&range.bucket).is_err() => {}
@@ -181,15 +190,24 @@ impl Inner {
     ) -> Result<(), StoreError> {
         let id = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() };
         let before = self.indexes.check(&id);
+
         if before.is_ok() || mutant("searches an unfinished index") {
+            let began = self.clock.steady();
             self.fill(page, range, rows_max, bytes_max)?;
-            page.index =
-                Some(IndexState::Ready { has_skipped: range.after.is_none() && self.has_skipped(range, search)? });
+
+            // This comes after the rows, because keys also move while those are read.
+            self.add_departed(page, range, search, began, bytes_max);
+
+            let has_skipped = range.after.is_none() && self.has_skipped(range, search)?;
+            page.index = Some(IndexState::Ready { has_skipped });
         }
-        if (before.is_err() || self.indexes.check(&id) != before) && !mutant("searches an unfinished index") {
+
+        let was_ready_throughout = before.is_ok() && self.indexes.check(&id) == before;
+        if !was_ready_throughout && !mutant("searches an unfinished index") {
             reached("searches of an unfinished index");
             page.untrusted = range.partitions.clone();
             page.index = Some(IndexState::Building(before.err().unwrap_or(0)));
+            page.departed = None;
         }
         Ok(())
     }

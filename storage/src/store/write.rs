@@ -14,7 +14,7 @@ use smallvec::{SmallVec, smallvec};
 use super::buckets::generations::{Gate, Writer};
 use super::directory::disk_space::AllowedWrites;
 use super::hints::{HintRow, QueuedHint, StoredHints};
-use super::indexes::Indexing;
+use super::indexes::{Departure, Indexing, QueuedDepartures};
 use super::kept::Origin;
 use super::partitions::merkle::ReplacedRow;
 use super::recovery::read_eligibility::UntrustedPartitions;
@@ -309,7 +309,8 @@ impl Inner {
             self.sync_progress.begin(interval)
         }
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
-        let entries = indexing.map(|indexing| indexing.changes(key, &object, index.has_field_entries()));
+        let (entries, departures) = indexing.map(|it| it.changes(key, &object, index.has_field_entries())).unzip();
+        let departures = departures.and_then(|departures| self.queue_departures(key, departures, cause));
         let kept = gate.rule.keep_changes.map(|_| self.kept_change(key, &object, replaced, cause));
         // Before the write is submitted: a count that has waited for it must not learn of it afterwards.
         let (bytes_before, bytes_after) = (stored_bytes.get(), object.len());
@@ -332,7 +333,10 @@ impl Inner {
         let queueing =
             WriteInFlight { id, token: key.token(), row, replaced, after, counters, turn, sync_point, hints, cause };
         let inner = self.clone();
-        let finish = Box::new(move |result| inner.finish(queueing, &result, done));
+        let finish = Box::new(move |result| {
+            inner.departures.finish(departures, &inner.clock);
+            inner.finish(queueing, &result, done);
+        });
         let submitted = match is_bulk {
             true => self.engine.submit_copy(session.generation, batch, finish),
             false => self.submit(room.get(), session.generation, batch, durability, finish),
@@ -344,12 +348,21 @@ impl Inner {
         }
         if let Err(error) = submitted {
             stripe.withdraw(id);
+            self.departures.finish(departures, &self.clock);
             self.note_size(key, bytes_after, bytes_before);
             self.withdraw_hints(&stripe, &undo);
             self.in_flight.leave(turn);
             return Err(StoreError::of_refused_batch(error));
         }
         Ok(())
+    }
+
+    /// Tells running queries how a write in a bucket with indexes moves its key (X7).
+    fn queue_departures(&self, key: &Key, departures: Vec<Arc<Departure>>, cause: Cause) -> Option<QueuedDepartures> {
+        if let (Cause::Copy(_), Some(serving)) = (cause, self.serving.get()) {
+            self.departures.note_copy(serving.trees.partitions().partition_of(key.token()), self.clock.steady());
+        }
+        self.departures.queue(departures)
     }
 
     /// Runs on the writer's thread, in the order of publication.

@@ -20,6 +20,8 @@ use serde_json::json;
 use crate::engine_hooks::{Hooks, hooked};
 use crate::store_support::*;
 
+mod departures;
+
 const KEYS: usize = 2_000;
 
 fn fields() -> IndexFields {

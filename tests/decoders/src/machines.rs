@@ -228,6 +228,7 @@ fn list(reply: &ReplicaReply, options: &CoordinatorOptions) {
         bucket: "fruit".into(),
         selection: rondo_storage::store::Selection::with_prefix("a"),
         only_siblings: false,
+        progress: None,
         after: None,
         limit: 10,
         n: n().into(),

@@ -156,6 +156,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
             untrusted: set(),
             skips: vec![],
             index: None,
+            departed: None,
         })),
         ReplicaReply::Moved(moved),
         ReplicaReply::Register(RegisterReply::Outvoted(Round(9))),

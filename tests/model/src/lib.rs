@@ -11,13 +11,14 @@
 //! - A query of an index says of each key what a GET says (`queries.rs`).
 //! - In the end, all nodes give the same answer.
 //!
-//! [`transactions`] has clients of its own.
+//! [`transactions`] has clients of its own. So has [`Leaderboard`], which judges queries while their keys move within the index.
 
 mod clients;
 mod concurrent;
 mod copy;
 mod counter;
 mod history;
+mod leaderboard;
 mod orders;
 mod queries;
 pub mod transactions;
@@ -32,6 +33,7 @@ pub use clients::{Clients, Workload};
 pub use history::{
     Answer, Bucket, Call, Condition, KeyHistory, Kind, NEVER, Operation, Quorum, Request, Time, Usage, Version,
 };
+pub use leaderboard::{BoardQuery, Leaderboard};
 pub use queries::{Paging, Query};
 
 /// What a judgement must know of the cluster.

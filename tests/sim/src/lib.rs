@@ -29,5 +29,5 @@ pub use plan::setup::{BucketPlan, Setup};
 pub use rondo_ring::Random;
 pub use run::{
     Report, advised, aftermath, crowds, deaths, groups, handover, maintenance, many, narrow_paths, pairs, quotas,
-    restores, run, sickness, sizes, slow_link, slowness, snapshots, starvation, status,
+    rankings, restores, run, sickness, sizes, slow_link, slowness, snapshots, starvation, status,
 };

@@ -12,6 +12,7 @@ pub mod many;
 pub mod narrow_paths;
 pub mod pairs;
 pub mod quotas;
+pub mod rankings;
 pub mod restores;
 pub mod sickness;
 pub mod sizes;
@@ -73,6 +74,7 @@ pub fn run(setup: Setup) -> Report {
         deaths::KIND => run_with(setup, World::live_through_deaths),
         maintenance::KIND => run_with(setup, World::live_through_maintenance),
         pairs::KIND => run_with(setup, World::live_beside_two_sick_nodes),
+        rankings::KIND => run_with(setup, World::live_with_a_leaderboard),
         sickness::KIND => run_with(setup, World::live_beside_sick_node),
         sickness::FULL_KIND => run_with(setup, World::live_with_full_disks),
         handover::KIND => run_with(setup, World::live_through_handover),

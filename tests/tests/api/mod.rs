@@ -23,6 +23,7 @@ mod http2;
 mod idle_connections;
 mod index_options;
 mod indexes;
+mod indexes_under_writes;
 mod kept_changes;
 mod lifetimes;
 mod listing;

@@ -79,7 +79,7 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
         Failure::LowDisk => out.push(5),
         Failure::IdempotencyKeyReused => out.push(8),
         // Listings and such reads are not forwarded.
-        Failure::Busy | Failure::IndexBuilding(_) | Failure::NeedsMemory(_) => out.push(6),
+        Failure::Busy | Failure::IndexBuilding(_) | Failure::QueryTooOld | Failure::NeedsMemory(_) => out.push(6),
         Failure::NotANumber => out.push(10),
         Failure::OutcomeForgotten => out.push(12),
         Failure::Overtaken => out.push(15),

@@ -1,11 +1,13 @@
 //! Encoding of listing queries and pages.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use rondo_ring::{PartitionCount, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Order;
 use rondo_storage::index::{IndexFields, Search};
-use rondo_storage::store::{IndexState, ListPage, ListRange, Listed, Selection};
+use rondo_storage::store::{Departed, IndexState, ListPage, ListRange, Listed, Selection};
 use rondo_storage::versions::Object;
 
 use crate::message::{ListQuery, Want};
@@ -25,11 +27,15 @@ pub(super) const SEARCHED_PAGE: u8 = 32;
 /// In such a page, stand for a ready index without and with skipped keys. A lower number is a percentage.
 const READY: u8 = 100;
 const READY_WITH_SKIPPED: u8 = 101;
+/// Is added to the state of the index if the page ends with the keys that have left it. Needs cluster version 11.
+const WITH_DEPARTED: u8 = 128;
 /// The flags of a query with a whole selection. All but the first need cluster version 9.
 const DESCENDING: u8 = 1;
 const WITH_VALUES: u8 = 2;
 const DIGEST: u8 = 4;
 const HINTED: u8 = 8;
+/// The query ends with the time for which a search looks back. Needs cluster version 11.
+const LOOKS_BACK: u8 = 16;
 /// The maximum number of rows in a page that is accepted.
 const ROWS_MAX: usize = 64 << 10;
 
@@ -66,8 +72,14 @@ pub(super) fn put_query(out: &mut Vec<u8>, query: &ListQuery) {
             Want::Digest => DIGEST,
             Want::Hinted => HINTED,
         };
-        out.push(order | want | if selection.with_values { WITH_VALUES } else { 0 });
+        let values = if selection.with_values { WITH_VALUES } else { 0 };
+        let look_back = selection.search.as_ref().and_then(|search| search.look_back);
+        out.push(order | want | values | look_back.map_or(0, |_| LOOKS_BACK));
+
         put_optional(out, selection.end.as_deref());
+        if let Some(look_back) = look_back {
+            put_duration(out, look_back);
+        }
     }
 }
 
@@ -90,13 +102,18 @@ pub(super) fn take_query(kind: u8, input: &mut Bytes) -> Result<ListQuery, WireE
         let flags = take_u8(input)?;
         range.selection.with_values = flags & WITH_VALUES != 0;
         range.selection.order = if flags & DESCENDING == 0 { Order::Ascending } else { Order::Descending };
-        want = match flags & !(DESCENDING | WITH_VALUES) {
+        want = match flags & !(DESCENDING | WITH_VALUES | LOOKS_BACK) {
             0 => Want::Object,
             DIGEST => Want::Digest,
             HINTED => Want::Hinted,
             _ => return Err(WireError::Value("flags of a listing")),
         };
         range.selection.end = take_optional(input)?;
+
+        if flags & LOOKS_BACK != 0 {
+            let search = range.selection.search.as_mut().ok_or(WireError::Value("flags of a listing"))?;
+            search.look_back = Some(take_duration(input)?);
+        }
     }
     Ok(ListQuery { range, rows_max, want })
 }
@@ -119,7 +136,16 @@ fn take_search(input: &mut Bytes) -> Result<Search, WireError> {
     }
     let mut end = || take_bytes(input, "range", Search::POSITION_BYTES_MAX).map(Vec::from);
     let ranges = (0..len).map(|_| Ok((end()?, end()?))).collect::<Result<_, WireError>>()?;
-    Ok(Search { fields, stems, terms, ranges, began_us: None })
+    Ok(Search { fields, stems, terms, ranges, began_us: None, look_back: None })
+}
+
+/// Writes a time in µs.
+fn put_duration(out: &mut Vec<u8>, duration: Duration) {
+    out.extend_from_slice(&u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).to_le_bytes());
+}
+
+fn take_duration(input: &mut Bytes) -> Result<Duration, WireError> {
+    take_u64(input).map(Duration::from_micros)
 }
 
 fn put_keys(out: &mut Vec<u8>, keys: &[String]) {
@@ -137,13 +163,14 @@ fn take_keys(input: &mut Bytes, max: usize) -> Result<Vec<String>, WireError> {
 
 /// Writes the kind and the page.
 pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
+    let departed = page.departed.as_ref().filter(|_| page.index.is_some());
     if let Some(index) = page.index {
         let state = match index {
             IndexState::Building(percent) => percent.min(READY - 1),
             IndexState::Ready { has_skipped: false } => READY,
             IndexState::Ready { has_skipped: true } => READY_WITH_SKIPPED,
         };
-        out.extend_from_slice(&[SEARCHED_PAGE, state]);
+        out.extend_from_slice(&[SEARCHED_PAGE, state | departed.map_or(0, |_| WITH_DEPARTED)]);
     } else if page.skips.is_empty() {
         out.push(PLAIN_PAGE);
     } else {
@@ -164,10 +191,16 @@ pub(super) fn put_page(out: &mut Vec<u8>, page: &ListPage) {
             }
         }
     }
+    if let Some(departed) = departed {
+        put_keys(out, &departed.positions);
+        put_duration(out, departed.looked_back);
+    }
 }
 
 pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireError> {
-    let index = match (kind == SEARCHED_PAGE).then(|| take_u8(input)).transpose()? {
+    let state = (kind == SEARCHED_PAGE).then(|| take_u8(input)).transpose()?;
+    let has_departed = state.is_some_and(|state| state & WITH_DEPARTED != 0);
+    let index = match state.map(|state| state & !WITH_DEPARTED) {
         None => None,
         Some(percent @ ..READY) => Some(IndexState::Building(percent)),
         Some(state @ (READY | READY_WITH_SKIPPED)) => Some(IndexState::Ready { has_skipped: state != READY }),
@@ -191,7 +224,14 @@ pub(super) fn take_page(kind: u8, input: &mut Bytes) -> Result<ListPage, WireErr
         let envelope = (kind == 2).then(|| take_bytes(input, "envelope", OBJECT_BYTES_MAX)).transpose()?;
         rows.push(Listed { key, summary, envelope });
     }
-    Ok(ListPage { rows, through, untrusted, skips, index })
+    let departed = has_departed.then(|| take_departed(input)).transpose()?;
+    Ok(ListPage { rows, through, untrusted, skips, index, departed })
+}
+
+fn take_departed(input: &mut Bytes) -> Result<Departed, WireError> {
+    let positions = take_keys(input, ROWS_MAX)?;
+    let looked_back = take_duration(input)?;
+    Ok(Departed { positions, looked_back })
 }
 
 fn take_text(input: &mut Bytes, what: &'static str, max: usize) -> Result<String, WireError> {

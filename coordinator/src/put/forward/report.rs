@@ -92,6 +92,7 @@ impl Report {
             | Failure::NotANumber
             | Failure::Locked(_)
             | Failure::IndexBuilding(_)
+            | Failure::QueryTooOld
             | Failure::NeedsMemory(_) => Self::Unknown,
         }
     }

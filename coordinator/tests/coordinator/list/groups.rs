@@ -73,7 +73,7 @@ fn reply(stream: usize, held: &[Listed], ListQuery { range, want, .. }: &ListQue
         false => range.keys.contains(&row.key),
     };
     let (rows, untrusted) = (held.iter().rev().filter(is_wanted).cloned(), PartitionSet::empty(range.partitions.of()));
-    let page = ListPage { rows: rows.collect(), through: None, untrusted, skips: Vec::new(), index: None };
+    let page = ListPage { rows: rows.collect(), ..ListPage::empty(untrusted) };
     match want {
         Want::Digest => ListEvent::Digest { stream, digest: page.digest() },
         Want::Object | Want::Hinted => ListEvent::Page { stream, page: Some(page.into()) },

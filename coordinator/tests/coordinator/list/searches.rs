@@ -14,6 +14,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod moving;
+
 struct Stopped;
 
 impl WallClock for Stopped {
@@ -67,13 +69,21 @@ fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
 }
 
 fn write_json(world: &World, dice: &mut Random, conflict: Conflict, json: &Value) {
-    let value = dice.chance(850).then(|| Bytes::from(json.to_string()));
-    let action = value.as_ref().map_or(Action::Delete, |json| Action::Patch(Fields::of_patch(json).unwrap()));
+    let json = dice.chance(850).then_some(json);
     let key = Key::new(BUCKET, &format!("k\0{}", dice.index(20))).unwrap();
     let [at, other, read] = [(); 3].map(|()| &world.stores[&NodeId(1 + u128::from(dice.below(3)))]);
     let seen = Store::decode(&read.stored(&key)).map(|object| object.context);
-    let change = Write {
-        context: seen.filter(|_| dice.chance(400)),
+    let change = change(conflict, json, seen.filter(|_| dice.chance(400)));
+    let written = at.update(&key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(Result::unwrap)));
+    copy(other, &key, &written.unwrap().object);
+}
+
+/// A write of this value, which patches a document. Without a value, a delete.
+fn change(conflict: Conflict, json: Option<&Value>, context: Option<CausalContext>) -> Write {
+    let value = json.map(|json| Bytes::from(json.to_string()));
+    let action = value.as_ref().map_or(Action::Delete, |json| Action::Patch(Fields::of_patch(json).unwrap()));
+    Write {
+        context,
         blind: BlindPut::Overwrite,
         conflict,
         condition: None,
@@ -86,9 +96,7 @@ fn write_json(world: &World, dice: &mut Random, conflict: Conflict, json: &Value
         findings: Findings { learnt: Some(Arc::default()), is_final: true, ..Findings::default() },
         beside: None,
         durability: Durability::Fsync,
-    };
-    let written = at.update(&key, &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(Result::unwrap)));
-    copy(other, &key, &written.unwrap().object);
+    }
 }
 
 /// The plain values of a field, each as its place in the order of jq.
@@ -256,8 +264,8 @@ fn a_register_is_left_to_a_get_unless_a_majority_has_its_last_version() {
     for (first_n, view) in [(3, view(3, 1, None)), (1, resized_to_three(1))] {
         let request = ListRequest { n: ReplicationFactor::new(first_n).unwrap().into(), ..everything() };
         let answer = run(&world, &view, &mut Random::new(0), request).0.unwrap();
-        let unsettled = Vec::from_iter(answer.unsettled.iter().map(|(place, _)| &answer.items[*place].key[..]));
-        assert_eq!((answer.items.len(), unsettled), (4, vec!["disputed", "disputed", "single"]), "N was {first_n}");
+        let unsettled = Vec::from_iter(answer.items.iter().filter(|item| item.is_unsettled).map(|item| &item.key[..]));
+        assert_eq!((answer.items.len(), unsettled), (3, vec!["disputed", "single"]), "N was {first_n}");
     }
 }
 

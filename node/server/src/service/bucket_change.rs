@@ -205,6 +205,7 @@ impl Changing {
             bucket: self.change.name.clone(),
             selection: Default::default(),
             only_siblings: false,
+            progress: None,
             after: None,
             limit: 1,
             n: bucket.first_n(),

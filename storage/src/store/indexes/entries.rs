@@ -7,6 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::IndexId;
+use super::departures::{Departure, IndexHead};
 use crate::Key;
 use crate::engine::{Batch, Keyspace, Write};
 use crate::index::{IndexFields, Neighbours, Versions};
@@ -15,14 +16,14 @@ use crate::versions::Object;
 /// An index whose entries follow the writes.
 pub(super) struct Maintained {
     fields: IndexFields,
-    head: Vec<u8>,
+    head: IndexHead,
     /// Whether every row has its entries already.
     is_complete: bool,
 }
 
 impl Maintained {
     pub(super) fn new(id: &IndexId, is_complete: bool) -> Self {
-        Self { fields: id.fields.clone(), head: id.head(), is_complete }
+        Self { fields: id.fields.clone(), head: id.head().into(), is_complete }
     }
 }
 
@@ -45,29 +46,66 @@ impl Indexing {
         self.before.set(Some(envelope.clone()));
     }
 
-    /// Returns the changed entries. `envelope` is empty if the row is removed. `is_known`: whether the stored row is
-    /// sure to be the one that the entries belong to.
-    pub(in crate::store) fn changes(self, key: &Key, envelope: &Bytes, is_known: bool) -> Batch {
+    /// Returns the changed entries, and the departures. `envelope` is empty if the row is removed. `is_known`: whether the stored row
+    /// is sure to be the one that the entries belong to.
+    pub(in crate::store) fn changes(self, key: &Key, envelope: &Bytes, is_known: bool) -> (Batch, Vec<Arc<Departure>>) {
         let before = self.before.take().and_then(|before| Object::decode_verified(&before).ok());
         let after = Some(envelope).filter(|it| !it.is_empty()).and_then(|it| Object::decode_verified(it).ok());
-        self.between(key, [before.as_ref(), after.as_ref()], is_known)
+        let old = self.versions_of(before.as_ref());
+        let new = self.versions_of(after.as_ref());
+
+        let batch = self.changed_entries(key, &old, &new, is_known);
+
+        let mut departures = Vec::new();
+        for ((index, old), new) in self.indexes.iter().zip(old).zip(&new) {
+            // All old entries count, also those that stay: a new item in an array can take the position from one of them.
+            // A key that enters or leaves the index does not match throughout any query that is running.
+            if old != *new && !old.is_empty() && !new.is_empty() {
+                departures.push(Arc::new(Departure {
+                    index: index.head.clone(),
+                    key: key.key().into(),
+                    versions: old,
+                }));
+            }
+        }
+        (batch, departures)
     }
 
     /// The changed entries of all indexes, if the row goes from one object to the other. Unless the first
     /// `is_known` to have its entries, all those of the second are written.
     pub(in crate::store) fn between(&self, key: &Key, objects: [Option<&Object>; 2], is_known: bool) -> Batch {
+        let [old, new] = objects.map(|object| self.versions_of(object));
+        self.changed_entries(key, &old, &new, is_known)
+    }
+
+    /// The versions of an object in each index.
+    fn versions_of(&self, object: Option<&Object>) -> SmallVec<[Versions; 1]> {
         let fields: SmallVec<[_; 2]> = self.indexes.iter().map(|index| &index.fields).collect();
-        let (nothing, mut batch) = (Object::default(), Batch::new());
-        let [old, new] = objects.map(|object| Versions::of_each(object.unwrap_or(&nothing), &fields));
-        for (index, (old, new)) in self.indexes.iter().zip(old.iter().zip(&new)) {
-            let (old, new) = (old.entries(), new.entries());
+        Versions::of_each(object.unwrap_or(&Object::default()), &fields)
+    }
+
+    fn changed_entries(&self, key: &Key, old: &[Versions], new: &[Versions], is_known: bool) -> Batch {
+        let mut batch = Batch::new();
+        for (index, (old, new)) in self.indexes.iter().zip(old.iter().zip(new)) {
+            let old = old.entries();
+            let new = new.entries();
+
             let group = IndexId::part_of(key.group().filter(|_| index.fields.is_grouped()));
-            let is_stored = |terms, neighbours| is_known && index.is_complete && old.get(terms) == Some(neighbours);
-            let gone = old.keys().filter(|terms| !new.contains_key(*terms)).map(|terms| (terms, None));
-            let missing = new.iter().filter(|(terms, neighbours)| !is_stored(*terms, *neighbours));
-            for (terms, value) in gone.chain(missing.map(|(terms, it)| (terms, Some(self.value(*it))))) {
+            let mut write = |terms: &str, value| {
                 let entry = [&index.head[..], &group, terms.as_bytes(), key.key().as_bytes()].concat();
                 batch.push(Write { keyspace: Keyspace::Names, key: entry.into(), value });
+            };
+
+            for terms in old.keys() {
+                if !new.contains_key(terms) {
+                    write(terms, None);
+                }
+            }
+            for (terms, neighbours) in &new {
+                let is_stored = is_known && index.is_complete && old.get(terms) == Some(neighbours);
+                if !is_stored {
+                    write(terms, Some(self.value(*neighbours)));
+                }
             }
         }
         batch

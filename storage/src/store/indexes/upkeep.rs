@@ -64,6 +64,10 @@ impl Indexes<'_> {
             if store.engine.generation() != generation {
                 return Err(EngineError::Write("a write failed during the step".into()).into());
             }
+            match progress.as_ref().map(|progress| progress.phase) {
+                Some(Phase::Ready) => store.departures.begin(&id.head(), store.clock.steady()),
+                _ => store.departures.remove(&id.head()),
+            }
             store.indexes.install(id, progress);
             upkeep.earlier = Some(store.in_flight.earlier());
             return Ok(Rebuild::Waiting);

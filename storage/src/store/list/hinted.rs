@@ -18,8 +18,7 @@ impl Hints<'_> {
     /// Like [`Store::list`], for the hints of one group. The page also has the keys whose hints are deletes, unless it is that of
     /// a search.
     pub fn list(&self, range: &ListRange, rows_max: usize, bytes_max: usize) -> Result<ListPage, StoreError> {
-        let untrusted = PartitionSet::empty(range.partitions.of());
-        let mut page = ListPage { rows: Vec::new(), through: None, untrusted, skips: Vec::new(), index: None };
+        let mut page = ListPage::empty(PartitionSet::empty(range.partitions.of()));
         let (positions, rows_max) = match range.keys.is_empty() {
             true => (self.first_positions(range, rows_max)?, rows_max),
             false => (range.keys.clone(), usize::MAX),

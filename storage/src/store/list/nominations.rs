@@ -2,7 +2,7 @@
 //!
 //! Of the many entries that an array gives a key, only the first in the range counts. The walk leaves out nearly all others by their
 //! [neighbours](crate::index::Neighbours), but entries from before cluster version 9 name none. So a page also remembers the
-//! positions of such keys.
+//! positions of such keys. A key that is written meanwhile and is left out here is among the [departed](super::Departed) ones.
 
 use std::collections::HashMap;
 

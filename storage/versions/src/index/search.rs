@@ -3,6 +3,8 @@
 //! The fields that must equal a value come first in an entry. They are its *stem*. The rest of the entry is its *position*:
 //! the terms of the other fields, and the key. A search can have several stems, because `42` may be a number or a text.
 
+use std::time::Duration;
+
 use super::fields::IndexFields;
 use super::term::{END, Literal, TERM_BYTES_MAX};
 use super::versions::{SKIPPED, Versions};
@@ -24,6 +26,9 @@ pub struct Search {
     /// The time of the first page, in µs since 1970. The versions that were alive then decide on a key's position. Otherwise a
     /// key would come again on a later page once its first sibling has expired. It does not travel to replicas.
     pub began_us: Option<u64>,
+    /// In the request for a page: the replica also names the keys that have left the page while it was read, or within this time
+    /// before (X7). Needs cluster version 11.
+    pub look_back: Option<Duration>,
 }
 
 /// One end of a range.
@@ -68,6 +73,7 @@ impl Search {
             terms,
             ranges: range.parts(terms),
             began_us: None,
+            look_back: None,
         }
     }
 
@@ -79,6 +85,7 @@ impl Search {
             terms: 0,
             ranges: vec![(Vec::new(), vec![ABOVE_ALL])],
             began_us: None,
+            look_back: None,
         }
     }
 
@@ -101,11 +108,15 @@ impl Search {
     /// key is outdated, or not the first one of its version.
     pub fn positions_of(&self, object: &Object, order: Order) -> (Vec<String>, usize) {
         let versions = Versions::of(object, &self.fields);
-        let positions = match self.is_for_skipped() {
-            true => Vec::from_iter(versions.has_skipped.then(String::new)),
-            false => versions.all.iter().filter_map(|entries| self.first(entries, order)).map(str::to_owned).collect(),
-        };
-        (positions, versions.entries)
+        (self.positions_in(&versions, order), versions.entries)
+    }
+
+    /// The terms of the positions that these versions have.
+    pub fn positions_in(&self, versions: &Versions, order: Order) -> Vec<String> {
+        if self.is_for_skipped() {
+            return Vec::from_iter(versions.has_skipped.then(String::new));
+        }
+        versions.all.iter().filter_map(|entries| self.first(entries, order)).map(str::to_owned).collect()
     }
 
     /// What a replica sends of a row: its summary, in which each version has its position. A document stays whole, because
@@ -117,26 +128,42 @@ impl Search {
         object.summary_with(|json| self.terms_of(json, order).map_or_else(Vec::new, |terms| [&[HIT], &*terms].concat()))
     }
 
-    /// Judges a row that was [reduced](Self::reduce), or a merge of such rows. Returns its summary if it is a hit at this
-    /// position, or at any if none is given. `now_us` is the wall clock in µs since 1970.
+    /// Judges a row that was [reduced](Self::reduce), or a merge of such rows. If it is a hit, returns the terms of its position and
+    /// its summary. `now_us` is the wall clock in µs since 1970.
     pub fn judge(
         &self,
         mut row: Object,
-        position: Option<&str>,
         order: Order,
         (now_us, conflict): (u64, Conflict),
-    ) -> Option<Object> {
+    ) -> Option<(String, Object)> {
         row.render();
-        let terms_of = |version: &Sibling| match row.is_document() {
-            true => self.terms_of(version.value.as_ref()?, order),
-            false => version.summarized_note().strip_prefix(&[HIT]).map(<[u8]>::to_vec),
-        };
-        let placed = row.shown(self.began_us.unwrap_or(now_us), conflict);
+
+        let mut first: Option<Vec<u8>> = None;
         let mut is_hit = false;
-        let terms = placed.filter_map(|version| terms_of(version).inspect(|_| is_hit |= version.is_live(now_us)));
-        let first = terms.min_by(|one, other| order.compare(one, other)).filter(|_| is_hit)?;
-        let is_here = position.is_none_or(|it| self.terms_in(it).as_bytes() == first);
-        is_here.then(|| if row.is_document() { row.summary() } else { row })
+        for version in row.shown(self.began_us.unwrap_or(now_us), conflict) {
+            let Some(terms) = self.terms_of_version(&row, version, order) else { continue };
+
+            // A version that has expired since the first page still gives the key its position.
+            is_hit |= version.is_live(now_us);
+            if first.as_ref().is_none_or(|first| order.compare(&terms, first).is_lt()) {
+                first = Some(terms);
+            }
+        }
+        if !is_hit {
+            return None;
+        }
+
+        let terms = String::from_utf8(first?).ok()?;
+        let summary = if row.is_document() { row.summary() } else { row };
+        Some((terms, summary))
+    }
+
+    /// The terms in the position of one version of a reduced row, if it is a hit.
+    fn terms_of_version(&self, row: &Object, version: &Sibling, order: Order) -> Option<Vec<u8>> {
+        if row.is_document() {
+            return self.terms_of(version.value.as_ref()?, order);
+        }
+        version.summarized_note().strip_prefix(&[HIT]).map(<[u8]>::to_vec)
     }
 
     /// The terms in the position of a value, if it is a hit.

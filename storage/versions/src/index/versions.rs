@@ -67,7 +67,7 @@ impl Terms {
 }
 
 /// The entries of some versions, without their key. Each is one term of each field.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Versions {
     /// For each version its entries, sorted.
     pub(super) all: SmallVec<[SmallVec<[String; 1]>; 1]>,
@@ -97,6 +97,16 @@ impl Versions {
         let mut reading = Reading::new(&indexes);
         reading.add_json(json);
         reading.versions.swap_remove(0)
+    }
+
+    /// Whether the key has no entry at all.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty() && !self.has_skipped
+    }
+
+    /// The approximate memory of the entries, with the overhead of their allocations.
+    pub fn heap_bytes(&self) -> usize {
+        self.all.iter().flatten().map(|entry| 2 * size_of::<String>() + entry.capacity()).sum()
     }
 
     /// The entries of all versions, and that of a key which exceeds a limit.

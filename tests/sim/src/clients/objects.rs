@@ -283,6 +283,7 @@ impl World {
             selection,
             only_siblings,
             after: None,
+            progress: None,
             limit,
             n,
             r,

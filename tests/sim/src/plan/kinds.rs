@@ -20,6 +20,7 @@ pub use crate::plan::transactions::transactions;
 pub use crate::run::deaths::deaths;
 pub use crate::run::handover::handover;
 pub use crate::run::pairs::pairs;
+pub use crate::run::rankings::rankings;
 pub use crate::run::sickness::{ailing, full, sick};
 pub use crate::run::slowness::slow;
 pub use crate::run::status::status;
@@ -29,10 +30,10 @@ pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
 #[rustfmt::skip]
-pub const ALL: [Kind; 37] = [
+pub const ALL: [Kind; 38] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
     racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating, querying, following,
-    batches, interrupted, slow, defaults, transactions, deaths, sick, ailing, full, handover, status, pairs,
+    batches, interrupted, slow, defaults, transactions, deaths, sick, ailing, full, handover, status, pairs, rankings,
 ];
 
 pub(crate) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {

@@ -116,6 +116,7 @@ impl World {
             bucket: BUCKET.into(),
             selection: Selection::default(),
             only_siblings: false,
+            progress: None,
             after: None,
             limit: KEYS as _,
             n,

@@ -38,6 +38,18 @@ fn queries_find_what_gets_show_while_indexes_come_and_go() {
 }
 
 #[test]
+fn queries_have_the_keys_that_match_while_indexed_fields_change() {
+    // Each kind of bucket, then groups with faults, then a large board during a join.
+    let summary = run_all([0, 1, 2, 3, 5, 7, 8].into_iter().map(kinds::rankings), |_| {});
+    summary.check(&[
+        "rankings judged",
+        "scores written",
+        "hits at another position than their nomination",
+        "keys that a page names for an earlier position",
+    ]);
+}
+
+#[test]
 fn bounds_and_json_patches_hold_while_leaders_change() {
     let summary = run_all((0..2).map(crate::scenes::guarded_edits), |_| {});
     summary.check(&["sums out of bounds", "failed JSON Patches", "calls that wrote when repeated"]);

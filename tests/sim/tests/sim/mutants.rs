@@ -21,7 +21,7 @@ use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, 
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, long_cuts, recovery, upgrades};
-use rondo_sim::{Setup, advised, deaths, pairs, run, sickness, slowness};
+use rondo_sim::{Setup, advised, deaths, pairs, rankings, run, sickness, slowness};
 
 use crate::{scenes, seeds};
 
@@ -104,6 +104,7 @@ scripted! {
     denies_writes: "denies writes", cut_off, phantoms::NAME;
     swallows_answers: "swallows answers", cut_off, answers::NAME;
     answers_twice: "answers twice", cut_off, answers::NAME;
+    judges_only_where_nominated: "judges a key only where it was nominated", rankings, rankings::NAME;
     keeps_hints: "keeps hints", cut_off, hints::NAME;
     never_refills: "never refills", old_disks, convergence::NAME;
     believes_its_disk: "believes its disk", old_disks, read_your_writes::NAME;
@@ -205,6 +206,7 @@ searched! {
     overwrites_without_a_majority: "overwrites without a majority", hot_key 0, overwrites::HIDDEN;
     believes_entries: "believes the entries of an index", queried_edits 2, queries::NAME;
     searches_an_unfinished_index: "searches an unfinished index", queried_edits 118, queries::NAME;
+    forgets_where_keys_were: "forgets where keys were", large_rankings 0, rankings::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
     awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
     writes_pass_intents_on_lists: "writes pass intents", contended_lists 1, transactions::SERIALIZABLE;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rondo_model::{Bucket, Kind, Usage, Workload};
-pub(crate) use rondo_sim::kinds::{batches, deaths, forks, full, links, racing, split};
+pub(crate) use rondo_sim::kinds::{batches, deaths, forks, full, links, racing, rankings, split};
 use rondo_sim::plan::faults::{Fault, FaultPlan, Rates};
 use rondo_sim::plan::members::MemberChange::{
     self, Absence, DoubleLoss, Join, Leave, Replace, Restore, Return, TwoDamages, Weight,
@@ -161,6 +161,11 @@ pub(crate) fn edits(seed: u64) -> Setup {
 pub(crate) fn queried_edits(seed: u64) -> Setup {
     let workload = Some(Workload::new(vec![Bucket::of(Kind::Merge)], (6, 8), ms(300)));
     Setup { workload, has_queries: true, heals_at: Duration::from_secs(12), ..edits(seed) }
+}
+
+/// The seeds of `rankings` whose boards take several pages from each replica.
+pub(crate) fn large_rankings(seed: u64) -> Setup {
+    rankings(28 * seed + 8 + seed % 4)
 }
 
 /// Below cluster version 8, a counter has receipts of its own.

@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
 use rondo_api::listing::{Item, Page};
 use rondo_coordinator::{
-    ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QuorumKind, Trace,
+    ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QueryProgress, QuorumKind, Trace,
 };
 use rondo_ring::KeyGroup;
 use rondo_server::{Place, Reservation, Subscription};
@@ -89,6 +89,8 @@ pub(crate) struct ListingRequest {
     pub(crate) client: Client,
     /// Whether the request reads or deletes the values of the keys.
     pub(crate) loads_values: bool,
+    /// A time before the first page was requested.
+    began: Now,
     /// For the present page.
     memory: Arc<Reservation>,
 }
@@ -113,7 +115,7 @@ struct StreamEnd {
 }
 
 fn shown(item: &ListItem) -> Item<'_> {
-    let ListItem { key, etag, siblings, bytes, modified_us } = item;
+    let ListItem { key, etag, siblings, bytes, modified_us, .. } = item;
     let (key, etag) = (key[..].into(), etag.as_str().into());
     Item { key, etag, siblings: *siblings, bytes: *bytes, modified: rfc3339(*modified_us) }
 }
@@ -155,7 +157,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let (skipped, votes) = (asked.count_skipped(state, &first).await?, first.votes);
     let mut response = match as_lines {
         _ if is_count => json(&asked.count(state, first, skipped).await?).map(Either::Left),
-        false => asked.json(&first, skipped),
+        false => asked.json(&asked.refilled(state, first).await, skipped),
         true => {
             let (pieces, response) = stream::lines();
             if parts.method == Method::GET {
@@ -203,7 +205,8 @@ impl ListingRequest {
         let limit = query.get("limit").map(limit).transpose()?;
         check_upgraded(&*state.view()?, query, "reverse")?;
         let memory = Arc::new(state.reservation(&client));
-        Ok(Self { bucket, scope, limit, values: None, options, trace, client, loads_values: false, memory })
+        let began = state.service().now();
+        Ok(Self { bucket, scope, limit, values: None, options, trace, client, loads_values: false, began, memory })
     }
 
     /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one. A group only prefers that.
@@ -235,6 +238,7 @@ impl ListingRequest {
     ) -> Result<ListAnswer, Problem> {
         let (began, limit) = (state.service().now(), self.page_limit(as_lines, 0));
         let deadline = began + self.options.timeout;
+        self.began = began;
         let turn = state.admit(Class::Page(Work { bytes: ITEM_BYTES * limit, now: began, deadline }), &self.client)?;
         let mut request = self.request(state, self.scope.after.clone(), limit, deadline);
         self.reserve_page(state, &mut request, self.options.timeout / 2).await?;
@@ -243,7 +247,7 @@ impl ListingRequest {
         turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
         let first = first.map_err(|failure| failed(&failure, self.options.timeout))?;
-        self.hold_page(&first, deadline.saturating_sub(state.service().now())).await?;
+        self.hold_page(&first, None, deadline.saturating_sub(state.service().now())).await?;
         self.confirmed(state, first).await
     }
 
@@ -280,11 +284,19 @@ impl ListingRequest {
 
     /// Reads the page after this key, for a stream that has no limit.
     pub(crate) async fn next_page(&self, state: &HttpState, after: &str) -> Result<ListAnswer, Problem> {
-        self.page(state, Some(after.to_owned()), STREAM_PAGE).await
+        self.page(state, after, None, STREAM_PAGE).await
     }
 
-    async fn page(&self, state: &HttpState, after: Option<String>, limit: usize) -> Result<ListAnswer, Problem> {
-        let mut request = self.request(state, after, limit, Now::ZERO);
+    /// Reads a later page of the response. A query needs its [progress](Self::note_progress).
+    async fn page(
+        &self,
+        state: &HttpState,
+        after: &str,
+        progress: Option<&Arc<QueryProgress>>,
+        limit: usize,
+    ) -> Result<ListAnswer, Problem> {
+        let mut request = self.request(state, Some(after.to_owned()), limit, Now::ZERO);
+        request.progress = progress.cloned();
         self.reserve_page(state, &mut request, LATER_PATIENCE).await?;
         // Otherwise streams would fill the queue that new listings wait for.
         state.service().wait_for_page(self.options.timeout).await;
@@ -293,7 +305,7 @@ impl ListingRequest {
         request.now_us = state.service().wall_us();
         let page = state.service().list(request, self.trace.clone()).await;
         let page = page.map_err(|failure| failed(&failure, self.options.timeout))?;
-        self.hold_page(&page, LATER_PATIENCE).await?;
+        self.hold_page(&page, progress, LATER_PATIENCE).await?;
         self.confirmed(state, page).await
     }
 
@@ -310,6 +322,7 @@ impl ListingRequest {
             selection: self.scope.selection.clone(),
             only_siblings: self.scope.only_siblings,
             after,
+            progress: None,
             limit,
             n: bucket.first_n(),
             r: service.level(&self.bucket, &bucket, self.options.r),
@@ -351,6 +364,7 @@ impl ListingRequest {
         pieces: &BodySender,
     ) -> Result<Vec<u8>, Stopped> {
         let (mut listed, mut count) = (0, 0);
+        let mut progress = None;
         loop {
             listed += if self.values.is_some() { page.items.len() } else { page.entries() };
             let (sent, mut lines) = match self.values {
@@ -359,26 +373,24 @@ impl ListingRequest {
             };
             count += sent;
             let full = self.limit.is_some_and(|limit| listed >= limit);
-            // The page must not outlast its reservation.
-            let next = match std::mem::take(&mut page).next {
+            let next = match page.next.take() {
                 Some(next) if !full => next,
                 next => {
                     let next = next.map(|key| self.cursor(&key));
-                    push_line(
-                        &mut lines,
-                        &StreamEnd {
-                            end: true,
-                            count,
-                            next,
-                            watch_id: self.watch_id().filter(|_| self.values.is_none()),
-                        },
-                    );
+                    let watch_id = self.watch_id().filter(|_| self.values.is_none());
+                    push_line(&mut lines, &StreamEnd { end: true, count, next, watch_id });
                     return Ok(lines);
                 }
             };
+
+            // The page must not outlast its reservation.
+            let noted = self.note_progress(&mut progress, &page);
+            drop(page);
             pieces.send(lines.into()).await.map_err(|_| Stopped::Gone)?;
+            noted.map_err(Stopped::Failed)?;
+
             let limit = self.page_limit(true, listed);
-            page = retried(|| self.page(state, Some(next.clone()), limit)).await.map_err(Stopped::Failed)?;
+            page = retried(|| self.page(state, &next, progress.as_ref(), limit)).await.map_err(Stopped::Failed)?;
         }
     }
 
@@ -427,6 +439,11 @@ fn failed(failure: &Failure, timeout: Duration) -> Problem {
         Failure::IndexBuilding(percent) => {
             let detail = format!("too few replicas have finished building the index; the slowest is at {percent} %");
             Problem::new(Kind::IndexBuilding, detail).member("progress", &percent)
+        }
+        Failure::QueryTooOld => {
+            let detail = "too few replicas remember which keys have moved within the index since this query began; \
+                          try again, or read fewer keys at a time with limit and cursor";
+            Problem::new(Kind::Unavailable, detail)
         }
         _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; the request was not started"),
     }

@@ -243,7 +243,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             Problem::new(Kind::LowDisk, "a replica's disk is nearly full; nothing was written, but reads still work"),
             Outcome::NotApplied,
         ),
-        Failure::Busy | Failure::IndexBuilding(_) | Failure::NeedsMemory(_) => telling(
+        Failure::Busy | Failure::IndexBuilding(_) | Failure::QueryTooOld | Failure::NeedsMemory(_) => telling(
             Problem::new(
                 Kind::Refused(Reason::Queues),
                 "too many requests are waiting for disks or other nodes; the request was not started",

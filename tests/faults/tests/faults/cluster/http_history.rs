@@ -85,6 +85,8 @@ pub(crate) fn listed(answer: &Answer) -> Result<ListAnswer, Failure> {
         siblings: item["siblings"].as_u64().unwrap() as usize,
         bytes: item["bytes"].as_u64().unwrap(),
         modified_us: 0,
+        position: String::new(),
+        is_unsettled: false,
     };
     let items = list["items"].as_array().unwrap().iter().map(item).collect();
     Ok(ListAnswer { items, ..ListAnswer::default() })

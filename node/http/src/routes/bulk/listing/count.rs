@@ -26,9 +26,10 @@ impl ListingRequest {
         skipped: Option<usize>,
     ) -> Result<Count, Problem> {
         let mut count = 0;
+        let mut progress = None;
         loop {
             count += page.entries();
-            let next = match page.next {
+            let next = match page.next.take() {
                 Some(next) if self.limit.is_none_or(|limit| count < limit) => next,
                 next => {
                     return Ok(Count {
@@ -39,8 +40,10 @@ impl ListingRequest {
                     });
                 }
             };
+
+            self.note_progress(&mut progress, &page)?;
             let limit = self.page_limit(true, count);
-            page = retried(|| self.page(state, Some(next.clone()), limit)).await?;
+            page = retried(|| self.page(state, &next, progress.as_ref(), limit)).await?;
         }
     }
 }

@@ -1,12 +1,13 @@
-//! What a query of an index does beyond a listing: it waits a little for a new index, confirms hits among registers, and counts
-//! the keys that the index has skipped.
+//! What a query of an index does beyond a listing: it waits a little for a new index, confirms hits among registers, remembers
+//! the keys of a long response, and counts the keys that the index has skipped.
 
-use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_coordinator::{ListAnswer, ListItem, ListRequest, Now};
+use rondo_coordinator::{ListAnswer, ListRequest, Now, QueryProgress};
 use rondo_server::aside;
 use rondo_storage::Key;
+use tokio::time::timeout;
 
 use super::{ListingRequest, failed};
 use crate::problem::{Kind, Problem};
@@ -55,22 +56,69 @@ impl ListingRequest {
         Ok(Some(skipped.items.len().max(skipped.next.is_some().into())).filter(|count| *count > 0))
     }
 
-    /// Reads the registers on which the owners differ, as a GET does, and keeps those that are hits. A key that was written
-    /// during the query can be at two positions, and keeps the first.
+    /// Reads the registers on which the replicas differ, as a GET does, and puts those that are hits at their real positions.
     pub(super) async fn confirmed(&self, state: &HttpState, mut page: ListAnswer) -> Result<ListAnswer, Problem> {
         let Some(search) = &self.scope.selection.search else { return Ok(page) };
-        for (place, position) in std::mem::take(&mut page.unsettled).into_iter().rev() {
-            let key = Key::new(&self.bucket, search.key_of(&position)).map_err(path::refused)?;
+        let order = self.scope.selection.order;
+
+        let unsettled = Vec::from_iter(page.items.extract_if(.., |item| item.is_unsettled));
+        for item in unsettled {
+            let key = Key::new(&self.bucket, &item.key).map_err(path::refused)?;
             let register = dump::read(state, &self.client, &key, self.options, None, self.trace.clone()).await?;
-            let (search, order) = (search.clone(), self.scope.selection.order);
+
+            let search = search.clone();
             let row = aside(register.values_bytes(), move || search.reduce(register, order)).await;
-            match self.request(state, None, 1, Now::ZERO).item(&position, row) {
-                Some(item) => page.items[place] = item,
-                None => drop(page.items.remove(place)),
+            if let Some(hit) = self.request(state, self.scope.after.clone(), 1, Now::ZERO).hit(&item.key, row) {
+                page.place(hit, order);
             }
         }
-        let mut seen = HashSet::new();
-        page.items.retain(|ListItem { key, .. }| seen.insert(key.clone()));
         Ok(page)
+    }
+
+    /// Fills the places that registers have left when they were [confirmed](Self::confirmed), so that a top ten has ten keys.
+    pub(super) async fn refilled(&self, state: &HttpState, mut page: ListAnswer) -> ListAnswer {
+        let selection = &self.scope.selection;
+        if selection.search.is_none() || !state.service().bucket(&self.bucket).is_linearizable() {
+            return page;
+        }
+
+        let limit = self.page_limit(false, 0);
+        while let Some(next) = &page.next
+            && page.items.len() < limit
+        {
+            let mut progress = QueryProgress::new(self.began, self.scope.after.clone());
+            progress.add(&page);
+            let progress = Arc::new(progress);
+
+            // A short page is correct too, because its cursor leads to the rest.
+            let time_left = (self.began + self.options.timeout).saturating_sub(state.service().now());
+            let reading = self.page(state, next, Some(&progress), limit - page.items.len());
+            let Ok(Ok(later)) = timeout(time_left, reading).await else { break };
+            page.append(later, selection.order);
+        }
+        page
+    }
+
+    /// Remembers the hits of a page, before the response of a query goes on to the next one. `progress` is `None` at first.
+    pub(super) fn note_progress(
+        &self,
+        progress: &mut Option<Arc<QueryProgress>>,
+        page: &ListAnswer,
+    ) -> Result<(), Problem> {
+        if self.scope.selection.search.is_none() {
+            return Ok(());
+        }
+
+        let progress = progress.get_or_insert_with(|| QueryProgress::new(self.began, self.scope.after.clone()).into());
+        Arc::make_mut(progress).add(page);
+
+        if progress.keys() >= QueryProgress::KEYS_MAX {
+            let detail = format!(
+                "one response of this query can have up to {} hits; read them in parts with limit and cursor",
+                QueryProgress::KEYS_MAX
+            );
+            return Err(Problem::new(Kind::BadRequest, detail));
+        }
+        Ok(())
     }
 }

@@ -1,9 +1,10 @@
 //! What a listing reserves in the [memory budget](crate::admission::budget): an estimate while it reads a page, and then the real size.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::{ListAnswer, ListItem, ListRequest};
+use rondo_coordinator::{ListAnswer, ListItem, ListRequest, QueryProgress};
 use rondo_server::Reservation;
 use tokio::time::Instant;
 
@@ -42,22 +43,30 @@ impl ListingRequest {
         let has_documents =
             request.selection.search.is_some() && state.service().bucket(&self.bucket).holds_documents();
         let bytes = (ROW_BYTES * request.limit).max(if has_documents { FULL_PAGES_BYTES } else { 0 });
+        let remembered = request.progress.as_ref().map_or(0, |progress| progress.bytes());
         self.memory.set(0);
         if request.selection.with_values && request.group().is_some() {
-            if self.memory.resize(bytes.max(FULL_PAGES_BYTES), patience / 4).await {
+            if self.memory.resize(remembered + bytes.max(FULL_PAGES_BYTES), patience / 4).await {
                 return Ok(());
             }
             request.selection.with_values = false;
         }
-        reserve(&self.memory, bytes, patience.saturating_sub(began.elapsed())).await
+        reserve(&self.memory, remembered + bytes, patience.saturating_sub(began.elapsed())).await
     }
 
     /// Replaces the estimate with the size of the page. If the request goes on to read or delete the values, waits for the memory
     /// of the largest one.
-    pub(super) async fn hold_page(&self, page: &ListAnswer, patience: Duration) -> Result<(), Problem> {
-        let names = page.items.iter().map(|item| &item.key).chain(&page.folders);
+    pub(super) async fn hold_page(
+        &self,
+        page: &ListAnswer,
+        progress: Option<&Arc<QueryProgress>>,
+        patience: Duration,
+    ) -> Result<(), Problem> {
+        let names = page.items.iter().chain(&page.waiting).map(|item| item.key.len() + item.position.len());
+        let names = names.chain(page.folders.iter().map(String::len));
         let envelopes = page.envelopes.values().map(Bytes::len);
-        let bytes = names.map(|name| ENTRY_BYTES + name.len()).chain(envelopes).sum();
+        let remembered = progress.map(|progress| progress.bytes());
+        let bytes = names.map(|name| ENTRY_BYTES + name).chain(envelopes).chain(remembered).sum();
         self.memory.set(bytes);
         let largest = page.items.iter().map(value_memory).max().filter(|_| self.loads_values);
         reserve(&self.memory, bytes + largest.unwrap_or(0), patience).await

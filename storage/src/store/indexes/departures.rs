@@ -1,0 +1,204 @@
+//! The entries that keys have recently had in an index (X7).
+//!
+//! A query reads an index over some time, so a key can pass it in the other direction:
+//!
+//! 1. A query has read the scores from 100 down to 50.
+//! 2. A write raises Ann's score from 20 to 80.
+//! 3. The query reads the scores from 50 down, and Ann is no longer among them.
+//!
+//! So a write that changes the entries of a key leaves the old ones here, and a page also names the keys that have left its
+//! part of the index since the query began. The log is in memory. It does not depend on any query, so a replica can take over
+//! in the middle of one.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_ring::PartitionId;
+
+use crate::index::Versions;
+use crate::store::ClusterClock;
+
+/// The memory of the departures of all indexes.
+const BYTES_MAX: usize = 16 << 20;
+/// The number of departures that a reader takes at a time. Writes wait for the same lock.
+const READ_AT_ONCE: usize = 1_024;
+
+/// The beginning of the entries of an index, which identifies it.
+pub(in crate::store) type IndexHead = Arc<[u8]>;
+
+/// The entries that a key had in one index before a write changed them.
+pub(in crate::store) struct Departure {
+    pub(in crate::store) index: IndexHead,
+    pub(in crate::store) key: Box<str>,
+    pub(in crate::store) versions: Versions,
+}
+
+impl Departure {
+    /// Its approximate size in a log.
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + size_of::<(Duration, Arc<Self>)>() + self.key.len() + self.versions.heap_bytes()
+    }
+}
+
+/// Identifies the departures of a write that is still queued.
+#[derive(Clone, Copy)]
+pub(in crate::store) struct QueuedDepartures(u64);
+
+/// The departures of all indexes. Its times are those of the steady clock.
+pub(in crate::store) struct Departures {
+    started_at: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The departures of the writes in the engine's queue, which limits their number.
+    queued: BTreeMap<u64, Vec<Arc<Departure>>>,
+    next_id: u64,
+    logs: BTreeMap<IndexHead, Log>,
+    bytes: usize,
+    /// When a row of each partition was last copied from another replica.
+    copied_at: BTreeMap<PartitionId, Duration>,
+}
+
+/// The departures of one index.
+#[derive(Default)]
+struct Log {
+    /// The oldest comes first. Each has a time at which its write was published already.
+    departures: VecDeque<(Duration, Arc<Departure>)>,
+    /// The number of departures that were dropped from the front.
+    dropped: usize,
+    bytes: usize,
+    /// The log lacks no departure after this time.
+    complete_since: Duration,
+}
+
+impl Departures {
+    pub(in crate::store) fn new(started_at: Duration) -> Self {
+        Self { started_at, state: Mutex::default() }
+    }
+
+    /// Takes the departures of a write before it is queued. Afterwards would be too late: a page could miss both the old entry
+    /// and its departure.
+    pub(in crate::store) fn queue(&self, departures: Vec<Arc<Departure>>) -> Option<QueuedDepartures> {
+        if departures.is_empty() {
+            return None;
+        }
+
+        let mut state = self.state.lock();
+        state.next_id += 1;
+        let id = state.next_id;
+        state.queued.insert(id, departures);
+        Some(QueuedDepartures(id))
+    }
+
+    /// Moves the departures of a write to their logs, once the write is published or has failed. Only now do they get their time,
+    /// because a query that began while the write was queued needs them too.
+    pub(in crate::store) fn finish(&self, write: Option<QueuedDepartures>, clock: &ClusterClock) {
+        let Some(QueuedDepartures(id)) = write else { return };
+        let mut state = self.state.lock();
+
+        // The clock is read under the lock, so that each log is in the order of time.
+        let now = clock.steady();
+        for departure in state.queued.remove(&id).unwrap_or_default() {
+            state.push(departure, now);
+        }
+
+        while state.bytes > BYTES_MAX {
+            state.drop_one();
+        }
+    }
+
+    /// Notes that a row was copied from another replica. Its earlier departures have stayed there.
+    pub(in crate::store) fn note_copy(&self, partition: PartitionId, now: Duration) {
+        self.state.lock().copied_at.insert(partition, now);
+    }
+
+    /// When a row of one of these partitions was last copied.
+    pub(in crate::store) fn last_copy(&self, partitions: impl Iterator<Item = PartitionId>) -> Duration {
+        let state = self.state.lock();
+        partitions.filter_map(|partition| state.copied_at.get(&partition).copied()).max().unwrap_or_default()
+    }
+
+    /// Begins the log of an index that has been built just now.
+    pub(super) fn begin(&self, index: &[u8], now: Duration) {
+        self.remove(index);
+        self.state.lock().logs.insert(index.into(), Log { complete_since: now, ..Log::default() });
+    }
+
+    /// Drops the log of an index that is not ready.
+    pub(super) fn remove(&self, index: &[u8]) {
+        let mut state = self.state.lock();
+        if let Some(log) = state.logs.remove(index) {
+            state.bytes -= log.bytes;
+        }
+    }
+
+    /// Visits the departures of an index from a time on. Returns the time after which none was missing.
+    pub(in crate::store) fn visit(&self, index: &[u8], since: Duration, mut visit: impl FnMut(&Departure)) -> Duration {
+        // Both are read under one lock. Otherwise a write could finish in between, and be in neither.
+        let state = self.state.lock();
+        let queued = Vec::from_iter(state.queued.values().flatten().filter(|it| *it.index == *index).cloned());
+        let numbers = state.logs.get(index).map_or(0..0, |log| log.numbers_since(since));
+        drop(state);
+
+        for departure in queued {
+            visit(&departure);
+        }
+        for first in numbers.clone().step_by(READ_AT_ONCE) {
+            for departure in self.read(index, first..numbers.end.min(first + READ_AT_ONCE)) {
+                visit(&departure);
+            }
+        }
+
+        // This comes last, because the log may have dropped departures meanwhile.
+        let complete_since = self.state.lock().logs.get(index).map(|log| log.complete_since);
+        self.started_at.max(complete_since.unwrap_or_default())
+    }
+
+    /// The departures with these numbers that the log still has.
+    fn read(&self, index: &[u8], numbers: std::ops::Range<usize>) -> Vec<Arc<Departure>> {
+        let state = self.state.lock();
+        let Some(log) = state.logs.get(index) else { return Vec::new() };
+
+        let kept = numbers.filter_map(|number| log.departures.get(number.checked_sub(log.dropped)?));
+        kept.map(|(_, departure)| departure.clone()).collect()
+    }
+}
+
+impl State {
+    fn push(&mut self, departure: Arc<Departure>, now: Duration) {
+        let bytes = departure.bytes();
+        self.bytes += bytes;
+
+        let log = self.logs.entry(departure.index.clone()).or_default();
+        log.bytes += bytes;
+        log.departures.push_back((now, departure));
+    }
+
+    /// Drops the oldest departure of the largest log, so that a busy index does not end the queries of a quiet one.
+    fn drop_one(&mut self) {
+        let log = self.logs.values_mut().max_by_key(|log| log.bytes).expect("invariant: the bytes are in a log");
+        let (at, departure) = log.departures.pop_front().expect("invariant: a log with bytes has a departure");
+
+        let bytes = departure.bytes();
+        self.bytes -= bytes;
+        log.bytes -= bytes;
+        log.dropped += 1;
+        log.complete_since = at;
+
+        if log.departures.len() < log.departures.capacity() / 4 {
+            log.departures.shrink_to_fit();
+        }
+    }
+}
+
+impl Log {
+    /// The numbers of the departures from a time on. They count from the first departure that the log ever had.
+    fn numbers_since(&self, since: Duration) -> std::ops::Range<usize> {
+        let earlier = self.departures.partition_point(|(at, _)| *at < since);
+        self.dropped + earlier..self.dropped + self.departures.len()
+    }
+}
