@@ -19,6 +19,8 @@ use super::position::Position;
 use super::{ListAnswer, ListItem, ListRequest};
 use crate::Now;
 
+/// The maximum number of keys that a response remembers.
+const KEYS_MAX: usize = 1_000_000;
 /// The memory of a key that was shown, and of a waiting hit besides its texts.
 const SHOWN_BYTES: usize = 16;
 const WAITING_BYTES: usize = 256;
@@ -34,19 +36,17 @@ pub struct QueryProgress {
     shown: BTreeSet<u64>,
     /// The hits that the last answer has left for later ones.
     waiting: Vec<ListItem>,
+    is_exact: bool,
 }
 
 impl QueryProgress {
-    /// The maximum number of keys that are remembered. They take about 150 MB.
-    pub const KEYS_MAX: usize = 10_000_000;
-
     /// Begins a response that continues after the client's cursor.
     pub fn new(began: Now, after: Option<String>) -> Self {
-        Self { began, after, shown: BTreeSet::new(), waiting: Vec::new() }
+        Self { began, after, shown: BTreeSet::new(), waiting: Vec::new(), is_exact: true }
     }
 
     /// Notes an answer that the response has used.
-    pub fn add(&mut self, answer: &ListAnswer) {
+    pub fn add(&mut self, answer: &ListAnswer, now: Now) {
         for item in &answer.items {
             // If the position is only the key, it cannot change, and no later answer has the key.
             if item.position != item.key {
@@ -54,14 +54,23 @@ impl QueryProgress {
             }
         }
         self.waiting.clone_from(&answer.waiting);
+
+        if self.shown.len() + self.waiting.len() > KEYS_MAX {
+            self.start_over(now);
+        }
     }
 
-    /// The number of keys that are remembered.
-    pub fn keys(&self) -> usize {
-        self.shown.len() + self.waiting.len()
+    /// Goes on as a new request with a cursor would. A key that moves past this point may be repeated or missed.
+    pub fn start_over(&mut self, now: Now) {
+        *self = Self { is_exact: false, ..Self::new(now, self.after.take()) };
     }
 
-    /// Their approximate memory.
+    /// Whether the response has never [started over](Self::start_over).
+    pub fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    /// The approximate memory of what is remembered.
     pub fn bytes(&self) -> usize {
         let waiting = self.waiting.iter().map(|item| WAITING_BYTES + item.key.len() + item.position.len());
         SHOWN_BYTES * self.shown.len() + waiting.sum::<usize>()

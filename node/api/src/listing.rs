@@ -59,4 +59,7 @@ pub struct Count {
     /// In a query: how many keys exceed a limit of the index, counted up to 100. Absent if none does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped: Option<usize>,
+    /// False if a query was so long that a key which moved within the index may be counted twice or not at all. Otherwise absent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exact: Option<bool>,
 }

@@ -143,7 +143,7 @@ impl Line {
     pub fn parse(text: &Bytes) -> Result<Option<Self>, LineError> {
         let fields = Fields::read(&Json::new(text))?;
         if fields.get("end").is_some_and(|end| end.raw() == b"true") {
-            return fields.check_names(&[&["end", "count", "next"]]).map(|()| None);
+            return fields.check_names(&[&["end", "count", "next", "exact"]]).map(|()| None);
         }
         fields.check_names(&[FIELDS, version::FIELDS])?;
         let required = |name| fields.text(name)?.ok_or_else(|| LineError::Malformed(format!("missing field `{name}`")));
@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn the_end_of_a_dump_is_a_line_without_effect() {
-        for end in [r#"{"end":true,"count":7}"#, r#"{"end":true,"count":7,"next":"x"}"#] {
+        for end in [r#"{"end":true,"count":7}"#, r#"{"end":true,"count":7,"next":"x","exact":false}"#] {
             assert!(parse(end).unwrap().is_none(), "{end}");
         }
         for other in [r#"{"end":false}"#, r#"{"error":{}}"#, "{}", r#"{"end":true,"key":"k"}"#] {

@@ -236,7 +236,7 @@ impl BoardQuery {
             .min_by(|one, other| self.compare(one, other))
     }
 
-    /// `None` if the query was refused, also in the middle of a stream.
+    /// `None` if the query was refused, also in the middle of a stream, or says that it is not exact.
     fn read(&self, response: &HttpResponse) -> Result<Option<Hits>, String> {
         if matches!(response.status, 429 | 503 | 504) {
             return Ok(None);
@@ -247,7 +247,7 @@ impl BoardQuery {
         let Some((last, before)) = lines.split_last().filter(|_| response.status == 200) else {
             return Err(format!("got {} {}", response.status, response.body));
         };
-        if last.get("error").is_some() {
+        if last.get("error").is_some() || last["exact"] == false {
             return Ok(None);
         }
 

@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rondo_tests::{Node, request};
+use rondo_tests::{Cluster, Node, request};
 use serde_json::{Value, json};
 
 use super::indexes::{cluster, page, put};
@@ -91,4 +93,32 @@ fn a_long_count_and_a_long_stream_have_each_key_once() {
         assert_eq!(lines.pop(), Some(json!({"end": true, "count": PLAYERS})));
         assert_eq!(distinct(&lines), PLAYERS);
     });
+}
+
+#[test]
+fn a_stream_that_outlasts_the_memory_of_the_replicas_goes_on_and_says_so() {
+    const PLAYERS: usize = 2_100;
+    let mut cluster = Cluster::start(3);
+    cluster[0].set_bucket("board", &json!({"indexes": {"score": ["/score"]}})).expect(200);
+    page(&cluster[0], "board?index=score");
+
+    // The first page is larger than the buffers of the connection, so the node waits for the client.
+    let value = |player| json!({"score": player, "text": "x".repeat(20_000)});
+    let line = |player| json!({"op": "put", "bucket": "board", "key": format!("p{player}"), "value": value(player)});
+    let lines = Vec::from_iter((0..PLAYERS).map(|player| line(player).to_string()));
+    for lines in lines.chunks(100) {
+        request("POST", &cluster[0].url("/v1/batch?w=3")).body(lines.join("\n")).send().expect(200);
+    }
+
+    let mut stream = TcpStream::connect(cluster[0].client_addr()).unwrap();
+    stream.write_all(b"GET /v1/kv/board?index=score&values=true HTTP/1.0\r\nHost: x\r\n\r\n").unwrap();
+    stream.read_exact(&mut [0]).unwrap();
+    for node in [1, 2] {
+        cluster[node].restart();
+    }
+
+    let mut rest = String::new();
+    stream.read_to_string(&mut rest).unwrap();
+    let end: Value = serde_json::from_str(rest.lines().last().unwrap()).unwrap();
+    assert_eq!(end, json!({"end": true, "count": PLAYERS, "exact": false}));
 }

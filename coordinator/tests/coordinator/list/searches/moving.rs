@@ -165,7 +165,7 @@ fn query_moving_keys() -> Result<(), String> {
                 break answer.next.is_none();
             }
 
-            progress.add(&answer);
+            progress.add(&answer, Duration::ZERO);
             request.after = answer.next;
             request.progress = Some(progress.clone().into());
         };

@@ -247,7 +247,7 @@ impl Objects {
 }
 
 fn is_end(fields: &Fields<'_>) -> bool {
-    fields.only(&["end", "count", "next"]).is_ok() && fields.read("end") == Ok(Some(true))
+    fields.only(&["end", "count", "next", "exact"]).is_ok() && fields.read("end") == Ok(Some(true))
 }
 
 /// The hit of a listing also has the version that was found. As in a batch, that is no condition.

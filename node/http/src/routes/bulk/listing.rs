@@ -12,6 +12,7 @@ use std::time::Duration;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::{Either, Full};
+use parking_lot::Mutex;
 use rondo_api::listing::{Item, Page};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QueryProgress, QuorumKind, Trace,
@@ -91,6 +92,8 @@ pub(crate) struct ListingRequest {
     pub(crate) loads_values: bool,
     /// A time before the first page was requested.
     began: Now,
+    /// What a query remembers of the earlier pages of its response.
+    progress: Mutex<Option<Arc<QueryProgress>>>,
     /// For the present page.
     memory: Arc<Reservation>,
 }
@@ -112,6 +115,9 @@ struct StreamEnd {
     /// The id from which a watch goes on. Not in a dump, which a batch must take back.
     #[serde(skip_serializing_if = "Option::is_none")]
     watch_id: Option<String>,
+    /// See [`Count::exact`](rondo_api::listing::Count::exact).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    exact: Option<bool>,
 }
 
 fn shown(item: &ListItem) -> Item<'_> {
@@ -206,7 +212,19 @@ impl ListingRequest {
         check_upgraded(&*state.view()?, query, "reverse")?;
         let memory = Arc::new(state.reservation(&client));
         let began = state.service().now();
-        Ok(Self { bucket, scope, limit, values: None, options, trace, client, loads_values: false, began, memory })
+        Ok(Self {
+            bucket,
+            scope,
+            limit,
+            values: None,
+            options,
+            trace,
+            client,
+            loads_values: false,
+            began,
+            progress: Mutex::default(),
+            memory,
+        })
     }
 
     /// Raises R to a majority, so that no acknowledged key is missing if the bucket has a lower one. A group only prefers that.
@@ -247,7 +265,7 @@ impl ListingRequest {
         turn.complete(&first, state.service().now());
         timing.quorum = Some(state.service().now().saturating_sub(began));
         let first = first.map_err(|failure| failed(&failure, self.options.timeout))?;
-        self.hold_page(&first, None, deadline.saturating_sub(state.service().now())).await?;
+        self.hold_page(&first, deadline.saturating_sub(state.service().now())).await?;
         self.confirmed(state, first).await
     }
 
@@ -284,19 +302,13 @@ impl ListingRequest {
 
     /// Reads the page after this key, for a stream that has no limit.
     pub(crate) async fn next_page(&self, state: &HttpState, after: &str) -> Result<ListAnswer, Problem> {
-        self.page(state, after, None, STREAM_PAGE).await
+        self.page(state, after, STREAM_PAGE).await
     }
 
     /// Reads a later page of the response. A query needs its [progress](Self::note_progress).
-    async fn page(
-        &self,
-        state: &HttpState,
-        after: &str,
-        progress: Option<&Arc<QueryProgress>>,
-        limit: usize,
-    ) -> Result<ListAnswer, Problem> {
+    async fn page(&self, state: &HttpState, after: &str, limit: usize) -> Result<ListAnswer, Problem> {
         let mut request = self.request(state, Some(after.to_owned()), limit, Now::ZERO);
-        request.progress = progress.cloned();
+        request.progress = self.progress.lock().clone();
         self.reserve_page(state, &mut request, LATER_PATIENCE).await?;
         // Otherwise streams would fill the queue that new listings wait for.
         state.service().wait_for_page(self.options.timeout).await;
@@ -304,8 +316,12 @@ impl ListingRequest {
         request.deadline = state.service().now() + self.options.timeout;
         request.now_us = state.service().wall_us();
         let page = state.service().list(request, self.trace.clone()).await;
+        if matches!(page, Err(Failure::QueryTooOld)) {
+            self.start_over(state);
+        }
+
         let page = page.map_err(|failure| failed(&failure, self.options.timeout))?;
-        self.hold_page(&page, progress, LATER_PATIENCE).await?;
+        self.hold_page(&page, LATER_PATIENCE).await?;
         self.confirmed(state, page).await
     }
 
@@ -364,7 +380,6 @@ impl ListingRequest {
         pieces: &BodySender,
     ) -> Result<Vec<u8>, Stopped> {
         let (mut listed, mut count) = (0, 0);
-        let mut progress = None;
         loop {
             listed += if self.values.is_some() { page.items.len() } else { page.entries() };
             let (sent, mut lines) = match self.values {
@@ -378,19 +393,18 @@ impl ListingRequest {
                 next => {
                     let next = next.map(|key| self.cursor(&key));
                     let watch_id = self.watch_id().filter(|_| self.values.is_none());
-                    push_line(&mut lines, &StreamEnd { end: true, count, next, watch_id });
+                    push_line(&mut lines, &StreamEnd { end: true, count, next, watch_id, exact: self.exact() });
                     return Ok(lines);
                 }
             };
 
             // The page must not outlast its reservation.
-            let noted = self.note_progress(&mut progress, &page);
+            self.note_progress(state, &page);
             drop(page);
             pieces.send(lines.into()).await.map_err(|_| Stopped::Gone)?;
-            noted.map_err(Stopped::Failed)?;
 
             let limit = self.page_limit(true, listed);
-            page = retried(|| self.page(state, &next, progress.as_ref(), limit)).await.map_err(Stopped::Failed)?;
+            page = retried(|| self.page(state, &next, limit)).await.map_err(Stopped::Failed)?;
         }
     }
 
@@ -441,8 +455,8 @@ fn failed(failure: &Failure, timeout: Duration) -> Problem {
             Problem::new(Kind::IndexBuilding, detail).member("progress", &percent)
         }
         Failure::QueryTooOld => {
-            let detail = "too few replicas remember which keys have moved within the index since this query began; \
-                          try again, or read fewer keys at a time with limit and cursor";
+            let detail =
+                "too few replicas remember which keys have moved within the index since this query began; try again";
             Problem::new(Kind::Unavailable, detail)
         }
         _ => Problem::new(Kind::Refused(Reason::Queues), "too many requests in flight; the request was not started"),

@@ -26,7 +26,6 @@ impl ListingRequest {
         skipped: Option<usize>,
     ) -> Result<Count, Problem> {
         let mut count = 0;
-        let mut progress = None;
         loop {
             count += page.entries();
             let next = match page.next.take() {
@@ -37,13 +36,14 @@ impl ListingRequest {
                         items: [],
                         next: next.map(|key| self.cursor(&key)),
                         skipped,
+                        exact: self.exact(),
                     });
                 }
             };
 
-            self.note_progress(&mut progress, &page)?;
+            self.note_progress(state, &page);
             let limit = self.page_limit(true, count);
-            page = retried(|| self.page(state, &next, progress.as_ref(), limit)).await?;
+            page = retried(|| self.page(state, &next, limit)).await?;
         }
     }
 }

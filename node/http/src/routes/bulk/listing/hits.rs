@@ -86,39 +86,39 @@ impl ListingRequest {
         while let Some(next) = &page.next
             && page.items.len() < limit
         {
-            let mut progress = QueryProgress::new(self.began, self.scope.after.clone());
-            progress.add(&page);
-            let progress = Arc::new(progress);
+            self.note_progress(state, &page);
 
             // A short page is correct too, because its cursor leads to the rest.
             let time_left = (self.began + self.options.timeout).saturating_sub(state.service().now());
-            let reading = self.page(state, next, Some(&progress), limit - page.items.len());
+            let reading = self.page(state, next, limit - page.items.len());
             let Ok(Ok(later)) = timeout(time_left, reading).await else { break };
             page.append(later, selection.order);
         }
         page
     }
 
-    /// Remembers the hits of a page, before the response of a query goes on to the next one. `progress` is `None` at first.
-    pub(super) fn note_progress(
-        &self,
-        progress: &mut Option<Arc<QueryProgress>>,
-        page: &ListAnswer,
-    ) -> Result<(), Problem> {
+    /// Remembers the hits of a page, before the response of a query goes on to the next one.
+    pub(super) fn note_progress(&self, state: &HttpState, page: &ListAnswer) {
         if self.scope.selection.search.is_none() {
-            return Ok(());
+            return;
         }
 
+        let mut progress = self.progress.lock();
         let progress = progress.get_or_insert_with(|| QueryProgress::new(self.began, self.scope.after.clone()).into());
-        Arc::make_mut(progress).add(page);
+        Arc::make_mut(progress).add(page, state.service().now());
+    }
 
-        if progress.keys() >= QueryProgress::KEYS_MAX {
-            let detail = format!(
-                "one response of this query can have up to {} hits; read them in parts with limit and cursor",
-                QueryProgress::KEYS_MAX
-            );
-            return Err(Problem::new(Kind::BadRequest, detail));
+    /// Lets the next attempt at a page do without the changes that the replicas have forgotten. Failing instead would make
+    /// a long export of a busy index impossible.
+    pub(super) fn start_over(&self, state: &HttpState) {
+        if let Some(progress) = &mut *self.progress.lock() {
+            Arc::make_mut(progress).start_over(state.service().now());
         }
-        Ok(())
+    }
+
+    /// The field `exact` at the end of the response. It is only there if it is false.
+    pub(super) fn exact(&self) -> Option<bool> {
+        let has_started_over = self.progress.lock().as_ref().is_some_and(|progress| !progress.is_exact());
+        has_started_over.then_some(false)
     }
 }

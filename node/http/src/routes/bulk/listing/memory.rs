@@ -1,10 +1,9 @@
 //! What a listing reserves in the [memory budget](crate::admission::budget): an estimate while it reads a page, and then the real size.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rondo_coordinator::{ListAnswer, ListItem, ListRequest, QueryProgress};
+use rondo_coordinator::{ListAnswer, ListItem, ListRequest};
 use rondo_server::Reservation;
 use tokio::time::Instant;
 
@@ -56,16 +55,11 @@ impl ListingRequest {
 
     /// Replaces the estimate with the size of the page. If the request goes on to read or delete the values, waits for the memory
     /// of the largest one.
-    pub(super) async fn hold_page(
-        &self,
-        page: &ListAnswer,
-        progress: Option<&Arc<QueryProgress>>,
-        patience: Duration,
-    ) -> Result<(), Problem> {
+    pub(super) async fn hold_page(&self, page: &ListAnswer, patience: Duration) -> Result<(), Problem> {
         let names = page.items.iter().chain(&page.waiting).map(|item| item.key.len() + item.position.len());
         let names = names.chain(page.folders.iter().map(String::len));
         let envelopes = page.envelopes.values().map(Bytes::len);
-        let remembered = progress.map(|progress| progress.bytes());
+        let remembered = self.progress.lock().as_ref().map(|progress| progress.bytes());
         let bytes = names.map(|name| ENTRY_BYTES + name).chain(envelopes).chain(remembered).sum();
         self.memory.set(bytes);
         let largest = page.items.iter().map(value_memory).max().filter(|_| self.loads_values);
