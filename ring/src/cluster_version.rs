@@ -112,6 +112,8 @@ impl ClusterVersion {
     pub const STUCK_DISKS: Self = Self(11);
     /// The page of a query names the keys that have left its part of the index.
     pub const DEPARTURES: Self = Self(11);
+    /// A receipt says whether its fallback may have forgotten an earlier attempt of the request.
+    pub const FALLBACK_RECEIPTS: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

@@ -173,6 +173,8 @@ struct Inner {
     agreed_us: AtomicU64,
     /// Whether rows may have the formats of cluster version 8.
     has_exact_writes: AtomicBool,
+    /// Whether the cluster version has reached `FALLBACK_RECEIPTS`.
+    has_fallback_receipts: AtomicBool,
     removed_receipts: RemovedReceipts,
     seconds: backoff::SecondsClock,
     eligibility: ReadEligibility,
@@ -342,6 +344,7 @@ impl Store {
             // A store without a directory has no members to agree with.
             agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
             has_exact_writes: AtomicBool::new(false),
+            has_fallback_receipts: AtomicBool::new(false),
             removed_receipts: RemovedReceipts::default(),
             seconds: backoff::SecondsClock::default(),
             eligibility: ReadEligibility::new(untrusted),

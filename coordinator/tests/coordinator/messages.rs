@@ -70,7 +70,7 @@ fn attempt() -> impl Strategy<Value = Attempt> {
         Attempt {
             is_extra,
             is_restore: is_extra && is_resent,
-            place: place.map(|(batch, index, rank)| rondo_storage::versions::Place { batch, index, rank }),
+            position: place.map(|(batch, index, rank)| rondo_storage::versions::LinePosition { batch, index, rank }),
             is_repeated: since_us.is_some(),
             is_resent,
             since_us: since_us.unwrap_or(0),
@@ -84,7 +84,7 @@ fn attempt() -> impl Strategy<Value = Attempt> {
 
 fn change() -> impl Strategy<Value = Change> {
     let version = one_version().prop_map(|it| Change {
-        attempt: Attempt { place: None, is_extra: false, is_restore: false, ..it.attempt },
+        attempt: Attempt { position: None, is_extra: false, is_restore: false, ..it.attempt },
         ..it
     });
     (one_version(), proptest::option::of(vec(version, 0..3)), any::<bool>()).prop_map(

@@ -10,7 +10,7 @@ pub(crate) const AGE: &str = "Idempotency-Age";
 pub(crate) const SERIES: &str = "Idempotency-Series";
 
 /// The caller's name for a write: 1 to 128 visible ASCII characters. Calls with the same name count as one write, for at
-/// least a minute unless 128 other writes of the key come between them.
+/// least a minute unless 128 other writes of the key come between them. At up to 100 writes a second, they do so for 20 s.
 #[derive(Clone, Debug)]
 pub struct IdempotencyKey {
     text: String,

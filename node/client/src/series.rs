@@ -1,4 +1,4 @@
-//! Numbers a client's writes, so that nodes can forget those that it has the answer to (docs/decisions/0080-receipts.md).
+//! Numbers a client's writes, so that nodes can forget those that it has the answer to (docs/internals/retries.md).
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};

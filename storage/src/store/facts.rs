@@ -57,6 +57,7 @@ impl Knowledge<'_> {
             stable: &self.contexts.stable,
             expected: self.contexts.expected.as_deref(),
             has_exact_writes: self.store.has_exact_writes.load(Ordering::Relaxed),
+            has_fallback_receipts: self.store.has_fallback_receipts.load(Ordering::Relaxed),
             is_trusted: self.store.is_trusted(self.key.token(), self.key.bucket()),
             node: self,
         }

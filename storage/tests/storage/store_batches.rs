@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use rondo_storage::store::{Attempt, Change, IoMode, Store, StoreError};
-use rondo_storage::versions::{CausalContext, Conflict, Metadata, Place, Receipts};
+use rondo_storage::versions::{CausalContext, Conflict, LinePosition, Metadata, Receipts};
 
 use crate::store_support::*;
 
@@ -16,7 +16,7 @@ fn store(actor: u64) -> Store {
 /// A line that adds a sibling, so that the row shows how often it was carried out.
 fn line(index: u16, rank: u16, value: &str) -> Change {
     let write_id = 1 << 63 | u64::from(index) << Metadata::CONTENT_BITS | u64::from(value.as_bytes()[0]);
-    let attempt = Attempt { place: Some(Place { batch: 7, index, rank: Some(rank) }), ..Attempt::default() };
+    let attempt = Attempt { position: Some(LinePosition { batch: 7, index, rank: Some(rank) }), ..Attempt::default() };
     Change { metadata: Metadata { write_id, ..Metadata::default() }, attempt, siblings_max: 1_000, ..sibling(value) }
 }
 

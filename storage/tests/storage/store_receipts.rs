@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rondo_ring::{ClusterVersion, Random};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{Attempt, Change, Condition, Findings, IoMode, Store, StoreError, Stored, Ttl};
-use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object, Receipts, Series};
+use rondo_storage::versions::{CausalContext, Conflict, ETag, Metadata, Object, Receipt, Receipts, Series};
 
 use crate::store_reaping::settle;
 use crate::store_support::*;
@@ -181,7 +181,7 @@ fn a_repetition_is_refused_only_if_its_first_attempt_may_be_forgotten() {
     let ([a, ..], clock) = owners();
     let last = Receipts::KEPT as u64;
     for request in 0..=last {
-        clock.set(NOW_US + request * 1_000);
+        clock.set(NOW_US + request * 10);
         write(&a, &key("a"), keyed(request, put(&request.to_string())));
     }
     assert_eq!(refused(&a, &key("a"), marked(NOW_US, keyed(0, put("0")))), StoreError::OutcomeForgotten);
@@ -241,7 +241,15 @@ fn repetitions_that_wait_for_an_owner_are_limited() {
         clock.set(NOW_US + request * 1_000);
         marked(NOW_US + request * 1_000, keyed(request, put("v")))
     };
-    (0..Receipts::REPEATED_MAX as u64).for_each(|request| drop(write(&a, &key("a"), repetition(request))));
+    write(&a, &key("a"), repetition(0));
+    // All but the last retry arrive in one merge, which is much quicker.
+    let (mut row, last) = (held(&a), Receipts::RETRIED_MAX as u64 - 1);
+    let mut receipts = row.receipts();
+    let first = *receipts.iter().next().unwrap();
+    (1..last).for_each(|request| receipts.add(Receipt { id: repetition(request).metadata.write_id, ..first }));
+    row.set_receipts(&receipts);
+    merge(&a, &key("a"), &row.encode());
+    write(&a, &key("a"), repetition(last));
     assert_eq!(refused(&a, &key("a"), repetition(5_000)), StoreError::OutcomeForgotten);
     write(&a, &key("a"), keyed(5_001, put("first attempts go on")));
     settle(&a, &key("a"), NOW_US + 5 * SECOND_US, &[]);

@@ -8,7 +8,7 @@ use rondo_simulation::mutant;
 
 use super::{Condition, Lifetime};
 use crate::document::{Action, Edit};
-use crate::{CausalContext, Citations, Conflict, Dot, Metadata, Object, Place, Series};
+use crate::{CausalContext, Citations, Conflict, Dot, LinePosition, Metadata, Object, Series};
 use rondo_storage_engine::Durability;
 
 /// What a bucket does with writes without a context.
@@ -57,10 +57,10 @@ pub struct Change {
     pub findings: Findings,
 }
 
-/// One attempt to carry out a request. It travels with a forwarded write.
+/// One attempt of a request. It travels with a forwarded write.
 #[derive(Clone, Debug, Default)]
 pub struct Attempt {
-    /// Whether an earlier attempt may have been carried out. Only from cluster version 8 on.
+    /// Whether this is a retry, so that an earlier attempt may have been applied. Only from cluster version 8 on.
     pub is_repeated: bool,
     /// Whether the client has said so, and not only a node that forwards the request.
     pub is_resent: bool,
@@ -72,8 +72,8 @@ pub struct Attempt {
     pub citations: Bytes,
     /// The [fingerprint](crate::Receipt::fingerprint) of the request. Only from cluster version 9 on.
     pub fingerprint: Option<NonZeroU64>,
-    /// The place of the request, if it is a line of a batch. Only from cluster version 9 on.
-    pub place: Option<Place>,
+    /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
+    pub position: Option<LinePosition>,
     /// Whether the request is one of very many that its batch has in progress. It is then refused as busy rather than hold a
     /// large value, and the batch makes an ordinary attempt. Only from cluster version 9 on.
     pub is_extra: bool,

@@ -20,10 +20,10 @@
 //! - **V17** A conditional restore ranks below a write that races it, in case two owners have each accepted one of them. In a
 //!   document this decides between the values of a field; an object still wins against any value.
 //!
-//! V10 to V16 are about repeated requests ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
+//! V10 to V16 are about retries ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.
 //!
 //! # Code map
-//! - `src/row.rs` has the rules for a client's write, `src/row/merge.rs` for a merge, `src/row/repetition.rs` for a
+//! - `src/row.rs` has the rules for a client's write, `src/row/merge.rs` for a merge, `src/row/retry.rs` for a
 //!   retry, and `src/row/register.rs` for a linearizable request. They are pure functions.
 //! - `src/document/draft.rs` applies an edit to a document.
 //! - `src/intent.rs` is what a transaction leaves in a row. `src/row/register/intents.rs` applies or removes it.
@@ -62,7 +62,7 @@ pub use etag::{ETag, ETagError};
 pub use generation::Generation;
 pub use key::Key;
 pub use object::{Concurrent, ConcurrentDots, Object};
-pub use receipts::{Citations, Place, Receipt, Receipts, Series, Turn};
+pub use receipts::{BatchProgress, Citations, LinePosition, Receipt, Receipts, Series};
 pub use register::{PastWrite, Round};
 pub use sibling::{Metadata, Sibling};
 pub use size::{COUNTED_SIBLINGS_BYTES, LARGE_ROW_BYTES, counted_siblings_bytes, siblings_bytes_max};

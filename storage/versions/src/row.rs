@@ -12,7 +12,7 @@
 //! A client's write takes these steps:
 //!
 //! 1. The row takes in what the coordinator has read from the other owners.
-//! 2. A request that was carried out before gets its first answer (`row/repetition.rs`).
+//! 2. A request that was carried out before gets its first answer (`row/retry.rs`).
 //! 3. The condition is judged.
 //! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
 
@@ -22,7 +22,7 @@ mod facts;
 mod merge;
 mod refusal;
 pub mod register;
-mod repetition;
+mod retry;
 mod value;
 
 pub use facts::{Facts, Node};
@@ -30,7 +30,7 @@ pub use merge::{Base, Merged, Row, Sender, merge};
 pub use refusal::Refusal;
 
 use crate::{Change, Condition, Object, Sibling, Updated};
-use repetition::Memory;
+use retry::Memory;
 
 /// A write that the rules have accepted.
 #[derive(Clone, Debug)]
@@ -51,7 +51,7 @@ pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Appl
         Some(learnt) => merge::learn(&mut row, learnt, facts)?,
         None => false,
     };
-    let change = &*repetition::under_stored_id(change, &row);
+    let change = &*retry::under_stored_id(change, &row);
     if row.reuses_write_id(change.metadata.write_id) {
         return Err(Refusal::IdempotencyKeyReused);
     }
@@ -70,7 +70,7 @@ fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<(Update
     let facts = &Facts { now_us, ..*facts };
     let mut memory = Memory::if_needed(row, change, facts);
     if let Some(memory) = &mut memory
-        && let Some(first_answer) = memory.repeat(row, change, facts)?
+        && let Some(first_answer) = memory.replay(row, change, facts)?
     {
         return Ok((Updated { is_replayed: true, ..first_answer }, false));
     }
@@ -116,7 +116,7 @@ fn judge<'a>(
     // A client creates a key with `If-None-Match: *`, loses the answer and repeats the request. If the row has no receipt, the
     // client would get 412 for the key that it has created itself.
     let earlier = row.written_as(change.metadata.write_id);
-    if let Some(earlier) = earlier.filter(|earlier| repetition::would_write(change, earlier)) {
+    if let Some(earlier) = earlier.filter(|earlier| retry::would_write(change, earlier)) {
         return Ok(Verdict::AlreadyWritten(earlier));
     }
     Err(Refusal::ConditionFailed {

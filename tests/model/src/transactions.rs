@@ -38,6 +38,8 @@ const ROUND_REQUESTS: usize = 80;
 const REDELIVERY_REQUESTS: usize = requests::STOCK;
 /// A key that is written once remembers that for longer, wherever it moves.
 const REMEMBERED: Duration = Duration::from_secs(30);
+/// For how long a job has waited before its first attempt. With the transit, that is longer than a busy stock remembers.
+const QUEUED: Duration = Duration::from_secs(15);
 /// After so many attempts a client gives up.
 const ATTEMPTS_MAX: usize = 12;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -207,7 +209,8 @@ impl Clients {
         let mut request = http::request(&call.request, timeout);
         if call.is_keyed {
             request.headers.push(("Idempotency-Key", format!("r{}-{}", call.round, call.index)));
-            let age = (now - call.began).as_millis();
+            let queued = if call.request.has_job() { QUEUED } else { Duration::ZERO };
+            let age = (now - call.began + queued).as_millis();
             request.headers.extend(call.tells_age.then(|| ("Idempotency-Age", age.to_string())));
         }
         let may_fail = timeout < self.mix.timeout || matches!(call.request, Request::Listing { has_index: true, .. });

@@ -2,6 +2,7 @@
 
 pub mod advised;
 pub mod aftermath;
+pub mod busy_keys;
 mod coverage;
 pub mod crowds;
 pub mod deaths;

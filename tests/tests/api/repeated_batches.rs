@@ -3,9 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
 use std::thread::scope;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use rondo_tests::{Node, request};
+use rondo_tests::{Node, for_a_while, request};
 use serde_json::{Value, json};
 
 use super::documents::{at, cluster, get};
@@ -54,9 +54,13 @@ fn no_line_is_carried_out_after_a_later_one() {
 #[test]
 fn more_lines_than_a_key_has_receipts_count_once() {
     let (cluster, lines) = (cluster(), vec![add(1); 140]);
+    let began = Instant::now();
     for bucket in ["docs", "exact"] {
-        let began = Instant::now();
-        // The first attempt has ended early.
+        send(&cluster[0], (bucket, "long"), "", &lines[..128]);
+    }
+    for_a_while(Duration::from_secs(21), "a busy key remembers more than 128 writes for 20 s");
+    for bucket in ["docs", "exact"] {
+        // The second attempt ends early too.
         send(&cluster[0], (bucket, "long"), "", &lines[..135]);
         // The age must be true: only a line that was forgotten since then may have counted.
         let age = began.elapsed().as_millis().to_string();

@@ -120,8 +120,10 @@ fn an_overtaken_renewal_without_a_majority_undoes_no_later_one() {
 }
 
 const BUSY: [&str; 4] = ["siblings", "lww", "merge", "registers"];
-/// More writes than a key remembers.
+/// More writes than a key remembers after 20 s.
 const CROWD: usize = 140;
+/// More writes than a key remembers at any age.
+const FLOOD: usize = 2_060;
 
 /// The write with this number, from 0 on. After it the value is the next number.
 fn busy_write(node: &Node, bucket: &str, key: usize) -> Request {
@@ -147,11 +149,17 @@ fn a_repetition_that_was_delayed_on_its_way_is_not_carried_out_again() {
     let cluster = busy_cluster(Cluster::builder(1));
     for bucket in BUSY {
         let began = Instant::now();
-        (0..=CROWD).for_each(|key| drop(busy_write(&cluster[0], bucket, key).send().expect_any(&[200, 204])));
+        busy_write(&cluster[0], bucket, 0).send().expect_any(&[200, 204]);
+        let line = match bucket {
+            "siblings" | "lww" => json!({"op": "put", "bucket": bucket, "key": "k", "value": FLOOD + 1}),
+            _ => json!({"op": "add", "bucket": bucket, "key": "k", "add": 1}),
+        };
+        let flood = request("POST", &cluster[0].url("/v1/batch")).header("Idempotency-Key", "flood");
+        flood.body(format!("{line}\n").repeat(FLOOD)).send().expect(200);
         let age = began.elapsed().saturating_sub(Duration::from_secs(5));
         let refusal = busy_write(&cluster[0], bucket, 0).header("Idempotency-Age", age.as_millis()).send().problem(503);
         assert_eq!(refusal["type"], "urn:rondo:problem:outcome-forgotten", "{bucket}");
-        assert_eq!(at(&cluster[0], "GET", &format!("{bucket}/k")).send().json(), json!(CROWD + 1), "{bucket}");
+        assert_eq!(at(&cluster[0], "GET", &format!("{bucket}/k")).send().json(), json!(FLOOD + 1), "{bucket}");
     }
 }
 
@@ -170,7 +178,7 @@ fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
         for bucket in BUSY {
             (1..=CROWD).for_each(|key| drop(busy_write(&cluster[1], bucket, key).send().expect_any(&[200, 204])));
         }
-        for_a_while(Duration::from_secs(11), "the requests wait for longer than their way to a running node may take");
+        for_a_while(Duration::from_secs(21), "the requests wait for longer than a busy key remembers");
         cluster[0].resume();
     });
     cluster.settled(&[0, 1, 2], "healthy");

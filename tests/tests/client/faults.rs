@@ -4,7 +4,6 @@ use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
 use rondo_client::{Client, ErrorKind, EventKind};
 use rondo_tests::{Cluster, Node, for_a_while};
 
@@ -89,27 +88,19 @@ fn a_500_of_one_node_is_survived() {
     assert_eq!((output.unwrap().key, seen.len()), ("k".into(), 2));
 }
 
-/// Each write comes from a new client. So it belongs to no series, and pushes an older request out of its key's memory.
-fn crowd<T, F: Future<Output = Result<T, rondo_client::Error>>>(
-    node: &Node,
-    writes: i32,
-    write: impl Fn(&Client) -> F,
-) {
-    for _ in 0..writes / 10 {
-        ok(try_join_all((0..10).map(|_| write(&only(&[&node.url("")])))));
-    }
-}
+/// More writes than a key remembers at any age. A batch with the caller's key belongs to no series, so all its lines count.
+const CROWD: i32 = 2_060;
 
 #[test]
 fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
-    for (bucket, others) in [("counters", 130), ("documents", 270)] {
+    for bucket in ["counters", "documents"] {
         let add = |client: &Client| client.add(bucket, "hot", 1).field("/n");
-        let crowd = || crowd(&cluster[1], others, |client| add(client).into_future());
+        let crowd = || drop(ok(db.batch_with_key("crowd", (0..CROWD).map(|_| add(&db)))));
         let (result, _) = with_proxy(losing(&cluster[1], crowd), |url| {
             wait(add(&only(&[url, &cluster[1].url("")]).retrying_for(Duration::ZERO).with_attempt_timeout(SOON)))
         });
-        assert_eq!(ok(db.get(bucket, "hot").field("/n")).json().unwrap(), Some(others + 1), "{bucket}");
+        assert_eq!(ok(db.get(bucket, "hot").field("/n")).json().unwrap(), Some(CROWD + 1), "{bucket}");
         assert!(result.is_err_and(|error| error.maybe_applied()));
     }
 }
@@ -118,7 +109,7 @@ fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
 fn a_put_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
     for bucket in ["lost", "counters", "documents"] {
-        let crowd = || crowd(&cluster[1], 130, |client| client.put(bucket, "crowded", "2").into_future());
+        let crowd = || drop(ok(db.batch_with_key("crowd", (0..CROWD).map(|_| db.put(bucket, "crowded", "2")))));
         let put = |url: &str| {
             wait(
                 only(&[url, &cluster[0].url("")])

@@ -97,13 +97,13 @@ fn a_repetition_with_an_age_is_refused_if_the_key_has_forgotten_it() {
     let (cluster, db) = shared();
     let add = || db.add("counters", "aged", 1);
     ok(add().idempotency_key("own"));
-    ok(db.batch_with_key("crowd", (0..130).map(|_| add())));
+    ok(db.batch_with_key("crowd", (0..2_060).map(|_| add())));
     assert_eq!(
         refusal(add().idempotency_key(IdempotencyKey::new("own").age(Duration::from_secs(600)))),
         Some(ErrorKind::Unavailable)
     );
     run(&cluster, "add counters/aged --idempotency-key own --idempotency-age 10m").expect(7);
-    assert_eq!(stored(&db, "counters", "aged").unwrap(), 131);
+    assert_eq!(stored(&db, "counters", "aged").unwrap(), 2_061);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rondo_storage::store::Change;
-use rondo_storage::versions::Place;
+use rondo_storage::versions::LinePosition;
 
 use super::{OF_BATCH, put_change, take_change};
 use crate::bucket::Bucket;
@@ -24,7 +24,7 @@ pub(super) fn has_parts(change: &Change) -> bool {
 
 fn flags(change: &Change) -> u8 {
     let flags = [
-        (HAS_PLACE, change.attempt.place.is_some()),
+        (HAS_PLACE, change.attempt.position.is_some()),
         (HAS_BESIDE, change.beside.is_some()),
         (IS_EXTRA, change.attempt.is_extra),
         (IS_RESTORED, change.metadata.is_restored),
@@ -36,7 +36,7 @@ fn flags(change: &Change) -> u8 {
 /// A change without such parts takes no byte, so earlier releases can read it.
 pub(super) fn put_parts(out: &mut Vec<u8>, change: &Change) {
     out.extend(has_parts(change).then(|| flags(change)));
-    if let Some(Place { batch, index, rank }) = change.attempt.place {
+    if let Some(LinePosition { batch, index, rank }) = change.attempt.position {
         out.extend_from_slice(&batch.to_le_bytes());
         out.extend_from_slice(&index.to_le_bytes());
         out.extend_from_slice(&rank.unwrap_or(NO_RANK).to_le_bytes());
@@ -57,7 +57,7 @@ pub(super) fn take_parts(input: &mut Bytes, mut change: Change) -> Result<Change
     change.metadata.is_restored = flags & IS_RESTORED != 0;
     if flags & HAS_PLACE != 0 {
         let (batch, index, rank) = (take_u64(input)?, take_u16(input)?, take_u16(input)?);
-        change.attempt.place = Some(Place { batch, index, rank: Some(rank).filter(|rank| *rank != NO_RANK) });
+        change.attempt.position = Some(LinePosition { batch, index, rank: Some(rank).filter(|rank| *rank != NO_RANK) });
     }
     if flags & HAS_BESIDE != 0 {
         let (len, max) = (take_len(input)?, usize::from(Bucket::SIBLINGS_MAX));

@@ -90,6 +90,7 @@ impl Registers {
             stable,
             expected: None,
             has_exact_writes: true,
+            has_fallback_receipts: true,
             is_trusted: true,
             node: &Leader { has_reaped: self.has_reaped },
         };

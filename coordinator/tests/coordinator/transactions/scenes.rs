@@ -260,7 +260,7 @@ fn a_quiet_key_decides_on_a_retry_wherever_the_busy_one_sorts() {
 fn a_busy_key_takes_any_number_of_jobs_that_name_their_age() {
     let mut registers = Registers::new([Some(0), None, None]);
     // The row forgets before a write, which then adds its own receipt.
-    let receipts_max = Receipts::REPEATED_MAX + Receipts::KEPT + 1;
+    let receipts_max = Receipts::RETRIED_AFTER_TRANSACTION + Receipts::KEPT + 1;
     for job in 1_000..1_010 + receipts_max as u64 {
         // Each job has a key of its own.
         registers.rows[B] = Default::default();

@@ -91,7 +91,7 @@ def test_a_retry_whose_receipt_is_forgotten_is_in_doubt(cluster, connect, db, na
     def forward_and_crowd_out(request, body):
         assert cluster.send("POST", request.path, body, "n2", **request.headers).status == 200
         line = f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n'
-        cluster.send("POST", "/v1/batch", line.encode() * 130, Idempotency_Key="crowd")
+        cluster.send("POST", "/v1/batch", line.encode() * 2060, Idempotency_Key="crowd")
 
     def repeat(request, body):
         marks = {name: request.headers[name] for name in ("Idempotency-Key", "Idempotency-Age")}
@@ -103,7 +103,7 @@ def test_a_retry_whose_receipt_is_forgotten_is_in_doubt(cluster, connect, db, na
     with crowded as (url, _), proxy(400, before=repeat) as (other, _), pytest.raises(RondoError) as raised:
         connect([url, other], timeout=120, attempt_timeout=60).add("counters", name)
     assert raised.value.maybe_applied and statuses in ([503], [504])
-    assert db.get("counters", name).value.json() == 131
+    assert db.get("counters", name).value.json() == 2061
 
 
 def test_a_node_with_a_bad_certificate_is_passed_over(cluster: Cluster, connect: type[Client], name: str) -> None:

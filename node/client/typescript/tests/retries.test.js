@@ -11,7 +11,7 @@ const counters = await bucket("counters", { mode: "linearizable" });
 const header = (name) => (init) => init.headers.get(name);
 
 test("an increment on a busy key counts once, and gets its sum", async () => {
-  // A key remembers 128 writes. Those of a series do not count once they are over.
+  // A very busy key remembers 128 writes. Those of a series do not count once they are over.
   const { client } = faulty(async (pass, number) => {
     const response = await pass();
     if (number > 1) return response;

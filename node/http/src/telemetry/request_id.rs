@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rondo_coordinator::Trace;
 use rondo_ring::Random;
-use rondo_storage::versions::{Metadata, Place, Series};
+use rondo_storage::versions::{LinePosition, Metadata, Series};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -70,7 +70,7 @@ pub(crate) struct IdempotencyKey {
     /// The `Idempotency-Age` of a repetition, and when that arrived.
     age: Option<(Duration, Instant)>,
     series: Option<Series>,
-    place: Option<Place>,
+    place: Option<LinePosition>,
     /// A hash of what a repetition must share with its first attempt, beside the value and the metadata.
     details: u64,
 }
@@ -107,7 +107,7 @@ impl IdempotencyKey {
     }
 
     /// This key for a line in this place of its batch.
-    pub(crate) fn at(self, place: Option<Place>) -> Self {
+    pub(crate) fn at(self, place: Option<LinePosition>) -> Self {
         Self { place, ..self }
     }
 
@@ -121,7 +121,7 @@ impl IdempotencyKey {
         self.hash
     }
 
-    pub(crate) fn place(self) -> Option<Place> {
+    pub(crate) fn place(self) -> Option<LinePosition> {
         self.place
     }
 

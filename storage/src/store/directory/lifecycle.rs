@@ -207,6 +207,7 @@ impl Store {
             self.inner.removed_receipts.make_durable();
         }
         self.inner.has_exact_writes.fetch_or(version >= ClusterVersion::EXACT_WRITES, Ordering::Relaxed);
+        self.inner.has_fallback_receipts.fetch_or(version >= ClusterVersion::FALLBACK_RECEIPTS, Ordering::Relaxed);
     }
 
     /// Writes everything that was accepted, saves the Merkle trees and marks the shutdown as clean. Later writes fail.

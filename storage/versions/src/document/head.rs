@@ -124,13 +124,13 @@ impl Head {
     pub(super) fn follows(&self, receipts: &Receipts, knows: impl Fn(Dot) -> bool) -> bool {
         let Some(Lineage { previous, writes, .. }) = &self.lineage else { return false };
         let is_passed = |dot: Dot| dot.actor == self.dot.actor && dot.counter > *previous && writes.contains(dot);
-        let mut passed = receipts.twins().filter(|attempts| attempts.iter().any(|it| is_passed(it.dot)));
+        let mut passed = receipts.duplicates().filter(|attempts| attempts.iter().any(|it| is_passed(it.dot)));
         (*previous == 0 || knows(Dot { counter: *previous, ..self.dot }))
             && passed.all(|attempts| attempts.iter().any(|it| knows(it.dot)))
     }
 
     pub(super) fn has_twin(&self, receipts: &Receipts) -> bool {
-        receipts.twins().any(|attempts| attempts[0].id == self.write_id)
+        receipts.duplicates().any(|attempts| attempts[0].id == self.write_id)
     }
 }
 

@@ -102,7 +102,8 @@ impl<'a> Side<'a> {
     /// delete has not seen her entry, so by the usual rule readers would get `{"count":2}` (D5).
     fn fragments(self, other: Side<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
         let has_twin_there = |dot| {
-            let mut attempts = receipts.twins().filter(|all| all.iter().any(|it| fields_dot(it.dot) == dot)).flatten();
+            let mut attempts =
+                receipts.duplicates().filter(|all| all.iter().any(|it| fields_dot(it.dot) == dot)).flatten();
             attempts.any(|attempt| other.context.contains(attempt.dot))
         };
         let partial =

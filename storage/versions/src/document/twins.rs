@@ -1,4 +1,4 @@
-//! Twins: the entries of one request that several owners have carried out. They count as one write (V11).
+//! Twins: the entries that duplicate attempts of one request have written. They count as one write (V11, `docs/internals/retries.md`).
 //!
 //! The row's [receipts](crate::receipts) name the attempts. Equal values show no conflict, so all attempts keep their
 //! entries until one of them is replaced.
@@ -61,7 +61,7 @@ pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: 
 
 fn attempts<'a>(side: Side<'a>, other: Side<'_>, receipts: &Receipts) -> Vec<Attempt<'a>> {
     let mut attempts = Vec::new();
-    for all in receipts.twins() {
+    for all in receipts.duplicates() {
         let twins: Vec<_> =
             all.iter().copied().filter(|it| other.context.contains(it.dot) && !it.is_superseded).collect();
         for &receipt in all.iter().filter(|it| !other.context.contains(it.dot) && !twins.is_empty()) {
@@ -140,7 +140,7 @@ impl Attempt<'_> {
 
 /// The dots of the attempts whose twins a client has seen.
 pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContext {
-    let attempts = receipts.twins().filter(|all| all.iter().any(|it| seen.contains(fields_dot(it.dot)))).flatten();
+    let attempts = receipts.duplicates().filter(|all| all.iter().any(|it| seen.contains(fields_dot(it.dot)))).flatten();
     attempts.map(|attempt| fields_dot(attempt.dot)).collect()
 }
 
@@ -165,7 +165,7 @@ impl Object {
                     return false;
                 }
                 let has_written_it = |attempts: &&[Receipt]| attempts.iter().any(|it| fields_dot(it.dot) == entry.dot);
-                match receipts.twins().find(has_written_it) {
+                match receipts.duplicates().find(has_written_it) {
                     // It is from a request that no other owner has carried out.
                     None => true,
                     // A tally also has the earlier increments of its instance.

@@ -101,7 +101,7 @@ pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Inte
 }
 
 fn put_receipt(sink: &mut impl Sink, receipt: &Receipt) {
-    sink.put_u8(if receipt.is_repeated { REPEATED } else { 0 } | if receipt.is_resent { RESENT } else { 0 });
+    sink.put_u8(if receipt.is_retried { REPEATED } else { 0 } | if receipt.is_resent { RESENT } else { 0 });
     sink.put_u64(receipt.id);
     sink.put_varint(receipt.at_us);
     sink.put_varint(receipt.series.map_or(0, Series::to_bits));
@@ -115,7 +115,7 @@ fn read_receipt(reader: &mut Reader<'_>) -> Result<Receipt> {
         return Err(EnvelopeError::Content("an invalid receipt in an intent"));
     }
     Ok(Receipt {
-        is_repeated: flags & REPEATED != 0,
+        is_retried: flags & REPEATED != 0,
         is_resent: flags & RESENT != 0,
         series: Series::from_bits(series),
         fingerprint: NonZeroU64::new(fingerprint),

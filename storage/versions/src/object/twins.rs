@@ -1,4 +1,4 @@
-//! Twins: the versions of one request that several owners have carried out. They count as one write.
+//! Twins: the versions that duplicate attempts of one request have written. They count as one write (`docs/internals/retries.md`).
 
 use std::cmp::Ordering;
 
@@ -10,10 +10,14 @@ use crate::{ActorId, CausalContext, Dot, Object, Receipt, Receipts, Sibling};
 impl Object {
     /// The receipts that this object has after a merge with `other`. `None` if neither has any.
     pub(crate) fn receipts_with(&self, other: &Self) -> Option<Receipts> {
-        self.receipts.as_ref().or(other.receipts.as_ref())?;
-        // A leader writes an addition on one disk only, and fails. Its successor goes on without it. If that receipt counted, the
-        // client's repetition would get a success for an addition that is not in the sum.
-        let (own, theirs) = (self.context.highest(ActorId::REGISTER), other.context.highest(ActorId::REGISTER));
+        if !self.has_receipts() && !other.has_receipts() {
+            return None;
+        }
+
+        // Of two versions of a register, only the later one has valid receipts. A leader may write an addition on one disk and
+        // fail, and its successor goes on without it. That receipt would give a retry a success for an addition that is lost.
+        let own = self.context.highest(ActorId::REGISTER);
+        let theirs = other.context.highest(ActorId::REGISTER);
         let mut receipts = if theirs > own { other.receipts() } else { self.receipts() };
         if own == theirs && self.receipts != other.receipts {
             receipts.join(&other.receipts());
@@ -35,20 +39,23 @@ impl Object {
 
     /// Removes the versions of each request that has a replaced attempt (V11).
     ///
-    /// A request is carried out at owner A, which is then cut off, and again at B. A client reads the value at B and deletes it.
-    /// Its context does not cover the attempt at A, so the value would come back with A.
+    /// 1. Ann PUTs `a` at n1, which is then cut off. She retries at n2.
+    /// 2. Bob reads `a` at n2 and deletes it. His context covers only the second attempt.
+    /// 3. n1 returns with the first attempt, so `a` would be back.
     pub(super) fn drop_replaced_twins(&mut self, receipts: &mut Receipts) {
+        // A version that is gone was replaced by a client, unless another attempt has taken its place.
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
-        let replaced = receipts.twins().filter(|attempts| attempts.iter().any(is_replaced));
+        let replaced = receipts.duplicates().filter(|attempts| attempts.iter().any(is_replaced));
         let mut void: Vec<Dot> = replaced.flatten().map(|attempt| attempt.dot).filter(|dot| self.holds(*dot)).collect();
         if void.is_empty() || mutant("keeps replaced twins") {
             return;
         }
         reached("replaced twins");
-        // Two owners carry out two blind writes in opposite orders, so each write has a replaced attempt. Both would go, and readers
+
+        // Two replicas apply two blind writes in opposite orders, so each write has a replaced attempt. Both would go, and readers
         // would get 404 although no client has deleted the key. So the last one stays.
         let are_all_void = void.len() == self.all().count();
-        if let Some(last) = self.all().max_by_key(|s| s.rank()).filter(|_| are_all_void) {
+        if are_all_void && let Some(last) = self.all().max_by_key(|s| s.rank()) {
             receipts.supersede(last.metadata.write_id, last.dot);
             void.retain(|dot| *dot != last.dot);
         }
@@ -73,7 +80,8 @@ impl Object {
         let versions = self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_twin_of(s)));
         // A document has only one version, so its receipts name the others.
         let receipts = if self.is_document() { self.receipts() } else { Receipts::default() };
-        let edits = receipts.twins().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot)).flatten();
+        let edits =
+            receipts.duplicates().filter(|attempts| attempts.iter().any(|attempt| attempt.dot == dot)).flatten();
         versions.map(|s| s.dot).chain(Vec::from_iter(edits.map(|attempt| attempt.dot)))
     }
 

@@ -1,11 +1,15 @@
 //! Receipts that travel in a client's context token. Bytes: `docs/internals/formats.md`.
 //!
-//! A context names the attempts that its client has seen by their dots, which do not tell their requests. That is not enough
-//! for an owner that lacks such an attempt. It would carry out a repetition on top of the write that has replaced it. Or it
-//! holds another attempt of the same request, and would keep that beside this write.
+//! A context names the versions that its client has seen by their dots, and a dot does not tell its request:
 //!
-//! - **V14** Every answer cites the receipts of repeated requests. A read or a refusal with versions that a majority may lack
-//!   also cites the row's latest receipts. A write with that context stores those of the attempts that it replaces
+//! 1. Ann PUTs `a`. Only n1 stores it, and her response is lost.
+//! 2. Bob reads `a` at n1, and PUTs `b` with that context. n2 and n3 store it.
+//! 3. Ann retries at n2, which has never seen her request, so `a` would replace `b`.
+//!
+//! Bob's context therefore carries the receipt of Ann's request, and n2 recognises the retry.
+//!
+//! - **V14** Every response cites the receipts of retried requests. A read or a refusal with versions that a majority may lack
+//!   also cites the row's latest receipts. A write with that context stores the receipts of the attempts that it replaces
 //!   without having them.
 
 use rondo_simulation::mutant;
@@ -14,7 +18,7 @@ use super::{Receipt, Receipts};
 use crate::wire::{Reader, Sink};
 use crate::{ActorId, Dot, Object};
 
-/// How many receipts of each of the two kinds an answer cites at most.
+/// How many retried requests a response cites at most, and how many recent ones.
 const CITED_MAX: usize = 8;
 
 /// Cited receipts, encoded.
@@ -26,30 +30,39 @@ impl Citations {
     #[must_use]
     pub fn with(&self, other: &[u8]) -> Self {
         let own = || Receipt::cited(&self.0, 0);
-        Self::of(own().chain(Receipt::cited(other, 0).filter(|it| !own().any(|cited| cited == *it))))
+        let missing = Receipt::cited(other, 0).filter(|receipt| own().all(|cited| cited != *receipt));
+        Self::of(own().chain(missing))
     }
 
     fn of(receipts: impl Iterator<Item = Receipt>) -> Self {
-        let mut cited = Vec::new();
-        let numbers = receipts.take(2 * CITED_MAX).flat_map(|it| [it.id, it.dot.actor.0, it.dot.counter]);
-        numbers.for_each(|number| cited.put_u64(number));
-        Self(cited.into())
+        let mut bytes = Vec::new();
+        for Receipt { id, dot, .. } in receipts.take(2 * CITED_MAX) {
+            bytes.put_u64(id);
+            bytes.put_u64(dot.actor.0);
+            bytes.put_u64(dot.counter);
+        }
+        Self(bytes.into())
     }
 }
 
 impl Object {
-    /// Cites the latest repeated requests of which an absent owner may hold another attempt.
+    /// Cites the latest retried requests of which an absent replica may hold another attempt.
     pub fn citations(&self) -> Citations {
         self.citable().citations()
     }
 
-    /// For an answer that a majority may lack: also cites the latest attempts whose requests may still be repeated.
+    /// For a response that a majority may lack: also cites the latest attempts whose requests may still be retried.
     pub fn weak_citations(&self, now_us: u64) -> Citations {
+        let receipts = self.citable();
+        let retried = receipts.citations();
+
         let is_recent = |at_us: u64| at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us;
-        if !self.siblings.iter().any(|it| is_recent(it.metadata.modified_us)) {
-            return self.citations();
+        if !self.siblings.iter().any(|version| is_recent(version.metadata.modified_us)) {
+            return retried;
         }
-        self.citations().with(&self.citable().cite_latest(|it| is_recent(it.at_us)).0)
+
+        let recent = receipts.cite_latest(|receipt| is_recent(receipt.at_us));
+        retried.with(&recent.0)
     }
 
     /// Documents and registers cite nothing, because their writes fetch what their context names.
@@ -61,12 +74,12 @@ impl Object {
 impl Receipts {
     /// The [citations](Object::citations) of a plain value with these receipts.
     pub(crate) fn citations(&self) -> Citations {
-        let is_open = |it: &Receipt| it.is_repeated && it.at_us > self.settled_us;
-        self.cite_latest(|it| is_open(it) && !mutant("cites no repetitions"))
+        self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us) && !mutant("cites no repetitions"))
     }
 
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {
-        Citations::of(self.iter().rev().filter(|it| is_needed(it) && !it.is_superseded).take(CITED_MAX).copied())
+        let needed = self.iter().rev().filter(|receipt| is_needed(receipt) && !receipt.is_superseded);
+        Citations::of(needed.take(CITED_MAX).copied())
     }
 }
 
@@ -74,8 +87,13 @@ impl Receipt {
     /// Reads [citations](Citations), as receipts of this time.
     pub(crate) fn cited(citations: &[u8], at_us: u64) -> impl Iterator<Item = Self> {
         let mut reader = Reader::new(citations);
-        let mut number = move || reader.u64().ok();
-        let next = move || Some(Self::new(number()?, Dot { actor: ActorId(number()?), counter: number()? }, at_us));
-        std::iter::from_fn(next).take(2 * CITED_MAX)
+        std::iter::from_fn(move || Self::read_cited(&mut reader, at_us)).take(2 * CITED_MAX)
+    }
+
+    fn read_cited(reader: &mut Reader<'_>, at_us: u64) -> Option<Self> {
+        let id = reader.u64().ok()?;
+        let actor = ActorId(reader.u64().ok()?);
+        let counter = reader.u64().ok()?;
+        Some(Self::new(id, Dot { actor, counter }, at_us))
     }
 }

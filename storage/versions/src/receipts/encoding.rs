@@ -7,11 +7,12 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Horizon, Place, Receipt, Receipts, Series};
+use super::forgetting::{Horizon, Horizons};
+use super::{LinePosition, Receipt, Receipts, Series};
 use crate::wire::{Reader, Sink, from_zigzag, zigzag};
-use crate::{ActorId, Dot, EnvelopeError, Metadata, Object};
+use crate::{ActorId, Dot, EnvelopeError, Object};
 
-const REPEATED: u64 = 1;
+const RETRIED: u64 = 1;
 const SUPERSEDED: u64 = 2;
 const SUM: u64 = 4;
 const TRACE: u64 = 8;
@@ -39,140 +40,205 @@ impl Object {
     }
 }
 
-/// What the counter of a dot is close to: the time of its receipt, or in a register the counter before it.
-fn base(actor: ActorId, at_us: u64, counter_before: u64) -> u64 {
-    if actor == ActorId::REGISTER { counter_before } else { at_us }
-}
-
 impl Receipts {
     fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(80 + 24 * self.kept.len());
-        self.forgotten.iter().flat_map(|it| [it.at_us, it.counter]).for_each(|number| out.put_varint(number));
-        out.put_varint(self.settled_us);
-        out.put_varint(self.kept.len() as u64);
-        let (mut actors, mut before, mut last_sum) = (SmallVec::<[ActorId; 8]>::new(), (0, 0), 0);
-        for &Receipt { at_us, id, dot, sum, amount, trace, is_repeated, is_resent, is_superseded, .. } in &self.kept {
-            let place = actors.iter().position(|actor| *actor == dot.actor).unwrap_or(actors.len());
-            let flags = [
-                (is_repeated, REPEATED),
-                (is_superseded, SUPERSEDED),
-                (sum.is_some(), SUM),
-                (trace != 0, TRACE),
-                (is_resent, RESENT),
-            ];
-            out.put_varint(
-                flags.iter().fold((place as u64) << FLAG_BITS, |all, (has, flag)| all | if *has { *flag } else { 0 }),
-            );
-            if place == actors.len() {
-                actors.push(dot.actor);
-                out.put_u64(dot.actor.0);
-            }
-            out.put_u64(id);
-            out.put_varint(at_us - before.0);
-            out.put_varint(zigzag(dot.counter.wrapping_sub(base(dot.actor, at_us, before.1)) as i64));
-            if let Some(sum) = sum {
-                out.put_varint(zigzag(sum.wrapping_sub(std::mem::replace(&mut last_sum, sum))));
-                if dot.actor != ActorId::REGISTER {
-                    out.put_varint(zigzag(amount.unwrap_or(0)));
-                }
-            }
-            if trace != 0 {
-                out.put_varint(trace);
-            }
-            before = (at_us, dot.counter);
+        let mut out = Vec::with_capacity(80 + 28 * self.kept.len());
+        for horizon in [self.forgotten.of_nodes, self.forgotten.of_clients] {
+            out.put_varint(horizon.at_us);
+            out.put_varint(horizon.counter);
         }
-        let with_keys = || self.iter().filter(|receipt| Metadata::is_chosen_by_client(receipt.id));
-        let has_places = with_keys().any(|receipt| receipt.place.is_some());
-        let has_fingerprints = has_places || with_keys().any(|receipt| receipt.fingerprint.is_some());
-        let has_series = self.answered_us != 0 || self.iter().any(|receipt| receipt.series.is_some());
-        // Only their position tells the optional parts apart.
-        if has_series || has_fingerprints {
+        out.put_varint(self.settled_us);
+
+        out.put_varint(self.kept.len() as u64);
+        let mut previous = Previous::default();
+        for receipt in &self.kept {
+            previous.put(&mut out, receipt);
+        }
+
+        self.put_optional_parts(&mut out);
+        out.into()
+    }
+
+    /// Only their order tells these parts apart, so each one needs all parts before it.
+    fn put_optional_parts(&self, out: &mut Vec<u8>) {
+        let of_clients = || self.iter().filter(|receipt| receipt.has_idempotency_key());
+        let has_knows_after = self.iter().any(|receipt| receipt.knows_after != 0);
+        let has_positions = has_knows_after || of_clients().any(|receipt| receipt.position.is_some());
+        let has_fingerprints = has_positions || of_clients().any(|receipt| receipt.fingerprint.is_some());
+        let has_series = has_fingerprints || self.answered_us != 0 || self.iter().any(|it| it.series.is_some());
+
+        if has_series {
             out.put_varint(self.answered_us);
-            for Receipt { series, .. } in &self.kept {
-                out.put_varint(series.map_or(0, Series::to_bits));
+            for receipt in &self.kept {
+                out.put_varint(receipt.series.map_or(0, Series::to_bits));
             }
         }
         if has_fingerprints {
-            with_keys().for_each(|receipt| out.put_u64(receipt.fingerprint.map_or(0, NonZeroU64::get)));
+            for receipt in of_clients() {
+                out.put_u64(receipt.fingerprint.map_or(0, NonZeroU64::get));
+            }
         }
-        if has_places {
-            with_keys().for_each(|receipt| put_place(&mut out, receipt.place));
+        if has_positions {
+            for receipt in of_clients() {
+                put_position(out, receipt.position);
+            }
         }
-        out.into()
+        if has_knows_after {
+            for receipt in &self.kept {
+                out.put_varint(receipt.knows_after);
+            }
+        }
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, EnvelopeError> {
         let mut reader = Reader::new(bytes);
-        let mut horizon = || Ok::<_, EnvelopeError>(Horizon { at_us: reader.varint()?, counter: reader.varint()? });
-        let (forgotten, settled_us) = ([horizon()?, horizon()?], reader.varint()?);
+        let of_nodes = Horizon { at_us: reader.varint()?, counter: reader.varint()? };
+        let of_clients = Horizon { at_us: reader.varint()?, counter: reader.varint()? };
+        let settled_us = reader.varint()?;
+
         let count = reader.count(RECEIPT_BYTES_MIN)?;
-        let (mut actors, mut kept) = (SmallVec::<[ActorId; 8]>::new(), Vec::<Receipt>::with_capacity(count + 1));
-        let mut last_sum = 0_i64;
+        // A write adds one more.
+        let mut kept = Vec::with_capacity(count + 1);
+        let mut previous = Previous::default();
         for _ in 0..count {
-            let (flags, before) = (reader.varint()?, kept.last().map_or((0, 0), |last| (last.at_us, last.dot.counter)));
-            let place = usize::try_from(flags >> FLAG_BITS).unwrap_or(usize::MAX);
-            if place == actors.len() {
-                actors.push(ActorId(reader.u64()?));
-            }
-            let actor = *actors.get(place).ok_or(EnvelopeError::Content("a receipt of an unknown actor"))?;
-            let (id, at_us) = (reader.u64()?, reader.varint()?.saturating_add(before.0));
-            let counter = base(actor, at_us, before.1).wrapping_add_signed(from_zigzag(reader.varint()?));
-            let mut number = |is_there: bool| is_there.then(|| reader.varint().map(from_zigzag)).transpose();
-            let sum = number(flags & SUM != 0)?.map(|step| last_sum.wrapping_add(step));
-            let amount = number(sum.is_some() && actor != ActorId::REGISTER)?;
-            last_sum = sum.unwrap_or(last_sum);
-            let trace = if flags & TRACE != 0 { reader.varint()? } else { 0 };
-            kept.push(Receipt {
-                at_us,
-                id,
-                dot: Dot { actor, counter },
-                sum,
-                amount,
-                trace,
-                is_repeated: flags & REPEATED != 0,
-                is_resent: flags & RESENT != 0,
-                is_superseded: flags & SUPERSEDED != 0,
-                series: None,
-                fingerprint: None,
-                place: None,
-            });
+            kept.push(previous.read(&mut reader)?);
         }
-        let mut answered_us = 0;
+
+        let mut receipts = Self { kept, forgotten: Horizons { of_nodes, of_clients }, settled_us, answered_us: 0 };
+        receipts.read_optional_parts(&mut reader)?;
+        reader.end()?;
+        Ok(receipts)
+    }
+
+    fn read_optional_parts(&mut self, reader: &mut Reader<'_>) -> Result<(), EnvelopeError> {
         if reader.remaining() > 0 {
-            answered_us = reader.varint()?;
-            for receipt in &mut kept {
+            self.answered_us = reader.varint()?;
+            for receipt in &mut self.kept {
                 receipt.series = Series::from_bits(reader.varint()?);
             }
         }
         if reader.remaining() > 0 {
-            for receipt in kept.iter_mut().filter(|receipt| Metadata::is_chosen_by_client(receipt.id)) {
+            for receipt in self.kept.iter_mut().filter(|receipt| receipt.has_idempotency_key()) {
                 receipt.fingerprint = NonZeroU64::new(reader.u64()?);
             }
         }
         if reader.remaining() > 0 {
-            for receipt in kept.iter_mut().filter(|receipt| Metadata::is_chosen_by_client(receipt.id)) {
-                receipt.place = take_place(&mut reader)?;
+            for receipt in self.kept.iter_mut().filter(|receipt| receipt.has_idempotency_key()) {
+                receipt.position = read_position(reader)?;
             }
         }
-        reader.end().map(|()| Self { kept, forgotten, settled_us, answered_us })
+        if reader.remaining() > 0 {
+            for receipt in &mut self.kept {
+                receipt.knows_after = reader.varint()?;
+            }
+        }
+        Ok(())
     }
 }
 
-fn put_place(out: &mut Vec<u8>, place: Option<Place>) {
-    let above = |number: Option<u16>| number.map_or(0, |number| u64::from(number) + 1);
-    out.put_varint(above(place.map(|place| place.index)));
-    if let Some(Place { batch, rank, .. }) = place {
-        out.put_varint(above(rank));
+/// What the receipts so far have had. The next one stores only its difference from that.
+#[derive(Default)]
+struct Previous {
+    /// In the order of their first use.
+    actors: SmallVec<[ActorId; 8]>,
+    at_us: u64,
+    counter: u64,
+    sum: i64,
+}
+
+impl Previous {
+    fn put(&mut self, out: &mut Vec<u8>, receipt: &Receipt) {
+        let Receipt { at_us, id, dot, .. } = *receipt;
+        let actor_index = self.actors.iter().position(|actor| *actor == dot.actor).unwrap_or(self.actors.len());
+        out.put_varint((actor_index as u64) << FLAG_BITS | flags_of(receipt));
+        if actor_index == self.actors.len() {
+            self.actors.push(dot.actor);
+            out.put_u64(dot.actor.0);
+        }
+
+        out.put_u64(id);
+        out.put_varint(at_us - self.at_us);
+        out.put_varint(zigzag(dot.counter.wrapping_sub(self.counter_base(dot.actor, at_us)) as i64));
+        self.at_us = at_us;
+        self.counter = dot.counter;
+
+        if let Some(sum) = receipt.sum {
+            out.put_varint(zigzag(sum.wrapping_sub(self.sum)));
+            self.sum = sum;
+            if dot.actor != ActorId::REGISTER {
+                out.put_varint(zigzag(receipt.amount.unwrap_or(0)));
+            }
+        }
+        if receipt.trace != 0 {
+            out.put_varint(receipt.trace);
+        }
+    }
+
+    fn read(&mut self, reader: &mut Reader<'_>) -> Result<Receipt, EnvelopeError> {
+        let flags = reader.varint()?;
+        let actor_index = usize::try_from(flags >> FLAG_BITS).unwrap_or(usize::MAX);
+        if actor_index == self.actors.len() {
+            self.actors.push(ActorId(reader.u64()?));
+        }
+        let actor = *self.actors.get(actor_index).ok_or(EnvelopeError::Content("a receipt of an unknown actor"))?;
+
+        let id = reader.u64()?;
+        self.at_us = self.at_us.saturating_add(reader.varint()?);
+        self.counter = self.counter_base(actor, self.at_us).wrapping_add_signed(from_zigzag(reader.varint()?));
+
+        let mut receipt = Receipt::new(id, Dot { actor, counter: self.counter }, self.at_us);
+        receipt.is_retried = flags & RETRIED != 0;
+        receipt.is_resent = flags & RESENT != 0;
+        receipt.is_superseded = flags & SUPERSEDED != 0;
+
+        if flags & SUM != 0 {
+            self.sum = self.sum.wrapping_add(from_zigzag(reader.varint()?));
+            receipt.sum = Some(self.sum);
+            if actor != ActorId::REGISTER {
+                receipt.amount = Some(from_zigzag(reader.varint()?));
+            }
+        }
+        if flags & TRACE != 0 {
+            receipt.trace = reader.varint()?;
+        }
+        Ok(receipt)
+    }
+
+    /// What the counter of a dot is close to: the time of its receipt, or in a register the counter before it.
+    fn counter_base(&self, actor: ActorId, at_us: u64) -> u64 {
+        if actor == ActorId::REGISTER { self.counter } else { at_us }
+    }
+}
+
+fn flags_of(receipt: &Receipt) -> u64 {
+    let flag = |is_set: bool, flag: u64| if is_set { flag } else { 0 };
+    flag(receipt.is_retried, RETRIED)
+        | flag(receipt.is_superseded, SUPERSEDED)
+        | flag(receipt.sum.is_some(), SUM)
+        | flag(receipt.trace != 0, TRACE)
+        | flag(receipt.is_resent, RESENT)
+}
+
+fn put_position(out: &mut Vec<u8>, position: Option<LinePosition>) {
+    put_optional(out, position.map(|position| position.index));
+    if let Some(LinePosition { batch, rank, .. }) = position {
+        put_optional(out, rank);
         out.put_u64(batch);
     }
 }
 
-fn take_place(reader: &mut Reader<'_>) -> Result<Option<Place>, EnvelopeError> {
-    let mut below = || {
-        let number = reader.varint()?.checked_sub(1).map(u16::try_from).transpose();
-        number.map_err(|_| EnvelopeError::Content("a place beyond the end of a batch"))
-    };
-    let Some(index) = below()? else { return Ok(None) };
-    let rank = below()?;
-    Ok(Some(Place { batch: reader.u64()?, index, rank }))
+fn read_position(reader: &mut Reader<'_>) -> Result<Option<LinePosition>, EnvelopeError> {
+    let Some(index) = read_optional(reader)? else { return Ok(None) };
+    let rank = read_optional(reader)?;
+    Ok(Some(LinePosition { batch: reader.u64()?, index, rank }))
+}
+
+/// Writes 1 plus the number, or 0 for none.
+fn put_optional(out: &mut Vec<u8>, number: Option<u16>) {
+    out.put_varint(number.map_or(0, |number| u64::from(number) + 1));
+}
+
+fn read_optional(reader: &mut Reader<'_>) -> Result<Option<u16>, EnvelopeError> {
+    let Some(number) = reader.varint()?.checked_sub(1) else { return Ok(None) };
+    u16::try_from(number).map(Some).map_err(|_| EnvelopeError::Content("a place beyond the end of a batch"))
 }

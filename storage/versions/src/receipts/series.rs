@@ -1,13 +1,15 @@
 //! Requests that a client sends one after the other (Ongaro, "Consensus: bridging theory and practice", 2014, section 6.3).
 //!
-//! - **V13** A later request of a series shows that the client has the answers to the earlier ones. Their receipts can go
+//! - **V13** A later request of a series shows that the client has the responses to the earlier ones. Their receipts can go
 //!   without shortening the row's memory of any other request, and a late attempt of them is refused.
 
 use std::num::NonZeroU32;
 
+use smallvec::SmallVec;
+
 use super::{Receipt, Receipts};
 
-/// The place of a request in its series.
+/// The series of a request, and its number there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Series {
     /// A hash of the name that the client has chosen.
@@ -33,8 +35,18 @@ impl Series {
     }
 }
 
+/// The requests of a row that a later one of their series follows, so that their clients have the responses. Sorted.
+pub(super) struct Answered(SmallVec<[Series; 8]>);
+
+impl Answered {
+    /// Whether the client has the response to this request, and no other attempt is known.
+    pub(super) fn contains(&self, receipt: &Receipt) -> bool {
+        !receipt.is_retried && receipt.series.is_some_and(|series| self.0.binary_search(&series).is_ok())
+    }
+}
+
 impl Receipts {
-    /// How many receipts of answered requests stay. A proxy may have repeated one without its client's knowledge.
+    /// How many receipts of answered requests stay. A proxy may have retried one without its client's knowledge.
     pub const ANSWERED_KEPT: usize = 4;
 
     /// Whether the client has gone on to a later request.
@@ -44,36 +56,36 @@ impl Receipts {
 
     /// Drops the receipts that this request shows to be answered, if the row has forgotten the answered ones of their time.
     ///
-    /// The other owners drop them when they merge the row. If the coordinator kept them, its digest would differ from theirs.
+    /// The other replicas drop them when they merge the row. If the coordinator kept them, its digest would differ from theirs.
     pub(super) fn drop_passed(&mut self, series: Series) {
-        let is_passed = |receipt: &Receipt| !receipt.is_repeated && receipt.series.is_some_and(|it| series.follows(it));
+        let is_passed = |receipt: &Receipt| !receipt.is_retried && receipt.series.is_some_and(|it| series.follows(it));
         self.kept.retain(|receipt| receipt.at_us > self.answered_us || !is_passed(receipt));
     }
 
-    /// Forgets the receipts of answered requests, except the latest. `kept` returns their number. Returns whether the time
-    /// has risen up to which they are forgotten.
-    pub(crate) fn forget_answered(&mut self, kept: impl FnOnce() -> usize) -> bool {
-        let is_answered = self.answered();
-        let mut answered = self.iter().rev().filter(|receipt| is_answered(receipt)).peekable();
-        let last_us = answered.peek().is_some().then(|| answered.nth(kept())).flatten().map(|last| last.at_us);
-        drop(answered);
-        let before_us = self.answered_us;
-        self.answered_us = before_us.max(last_us.unwrap_or(0));
-        self.drop_forgotten(is_answered);
-        self.answered_us > before_us
+    /// Forgets the receipts of answered requests, except the latest. `count_to_keep` returns their number, and is called only
+    /// if there are any. Returns whether the time has risen up to which they are forgotten.
+    pub(crate) fn forget_answered(&mut self, count_to_keep: impl FnOnce() -> usize) -> bool {
+        let answered = self.answered();
+        if answered.0.is_empty() {
+            return false;
+        }
+
+        let latest_to_go = self.iter().filter(|receipt| answered.contains(receipt)).nth_back(count_to_keep());
+        let until_us = latest_to_go.map_or(0, |receipt| receipt.at_us);
+        let has_risen = until_us > self.answered_us;
+
+        self.answered_us = self.answered_us.max(until_us);
+        self.drop_forgotten(&answered);
+        has_risen
     }
 
-    /// Tells for each of the present receipts whether its client has the answer, and no other attempt is known.
-    pub(super) fn answered(&self) -> impl Fn(&Receipt) -> bool + use<> {
+    /// The answered requests among the present receipts.
+    pub(super) fn answered(&self) -> Answered {
         let mut all = Vec::with_capacity(self.kept.len());
         all.extend(self.iter().filter_map(|receipt| receipt.series));
         all.sort_unstable();
-        // Most rows have only one request of each series, and then no receipt needs a search.
-        let has_later = all.windows(2).any(|pair| pair[1].follows(pair[0]));
-        let is_passed = move |series: Series| {
-            let next = all.partition_point(|it| *it <= series);
-            all.get(next).is_some_and(|next| next.follows(series))
-        };
-        move |receipt| has_later && !receipt.is_repeated && receipt.series.is_some_and(&is_passed)
+
+        let followed = all.windows(2).filter(|pair| pair[1].follows(pair[0]));
+        Answered(followed.map(|pair| pair[0]).collect())
     }
 }

@@ -4,8 +4,8 @@ use super::{Facts, Memory, Refusal};
 use crate::document::{Action, Author, Edit, Footing};
 use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Updated};
 
-/// Up to this number of receipts, a node without a quorum keeps those of its increments until all owners have seen them.
-const APART_MAX: usize = Receipts::REPEATED_MAX * 3 / 8;
+/// How many receipts of its increments a node without a quorum keeps until all replicas have seen them.
+const APART_MAX: usize = 384;
 
 /// Refuses an edit that needs what the other owners hold, unless the coordinator has already tried to get it.
 pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>) -> Result<(), Refusal> {
@@ -60,8 +60,8 @@ pub(super) fn write(
     };
     let (context, receipt) = row.edit_on(edit, &author, footing).map_err(Refusal::Document)?;
     if let Some(mut memory) = memory {
-        let is_repeated = author.is_apart && awaits_twin(&receipt, change, &memory.receipts);
-        memory.keep(change, Receipt { is_repeated, ..receipt });
+        let is_retried = author.is_apart && may_have_duplicate(&receipt, change, &memory.receipts);
+        memory.keep(change, Receipt { is_retried, ..receipt });
         row.set_receipts(&memory.receipts);
     }
     let live = row.live(now_us).next();
@@ -95,15 +95,15 @@ pub(super) fn write_all(row: &mut Object, change: &Change, facts: &Facts<'_>) ->
     Ok(written.expect("invariant: the write itself has an edit"))
 }
 
-/// Whether a node that misses an owner keeps this receipt like that of a repeated request: until all owners have seen it.
+/// Whether a node that misses a replica keeps this receipt like the receipt of a retry: until all replicas have seen it.
 ///
-/// A client sends an increment to one side of a partition, loses the answer, and repeats it on the other side. If the first side
+/// A client sends an increment to one side of a partition, loses the response, and retries it on the other side. If the first side
 /// has forgotten its receipt when the sides meet, because the counter is busy, the increment counts twice.
-fn awaits_twin(receipt: &Receipt, change: &Change, receipts: &Receipts) -> bool {
+fn may_have_duplicate(receipt: &Receipt, change: &Change, receipts: &Receipts) -> bool {
     let is_increment = receipt.amount.is_some();
-    // A repetition finds the receipt at a quorum.
+    // A retry finds the receipt at a quorum.
     let is_on_one_side = !change.knows_quorum();
     // In a series, the client's next request tells whether the receipt is needed.
     let is_outside_series = change.attempt.series.is_none();
-    is_increment && is_on_one_side && is_outside_series && receipts.iter().count() < APART_MAX
+    is_increment && is_on_one_side && is_outside_series && receipts.awaiting_replica().count() < APART_MAX
 }

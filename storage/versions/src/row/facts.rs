@@ -23,6 +23,8 @@ pub struct Facts<'a> {
     pub expected: Option<&'a StableContext>,
     /// Whether rows may have the formats of cluster version 8.
     pub has_exact_writes: bool,
+    /// Whether receipts may store [`knows_after`](crate::Receipt::knows_after), as from cluster version 11 on.
+    pub has_fallback_receipts: bool,
     /// Whether the node has every write of the key that it once acknowledged.
     pub is_trusted: bool,
     /// The facts that have a cost.

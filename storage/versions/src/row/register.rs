@@ -8,7 +8,7 @@ use bytes::Bytes;
 use rondo_simulation::mutant;
 use rondo_storage_engine::Durability;
 
-use super::{Facts, Memory, Refusal, repetition};
+use super::{Facts, Memory, Refusal, retry};
 use crate::document::DocumentError;
 use crate::intent::{IntentAnswer, Lock, Prepare, Step};
 use crate::register::{Bounds, number_text};
@@ -246,7 +246,7 @@ pub fn judge<'a>(
     }
     let repeated = earlier.filter(|_| change.attempt.is_repeated).zip(current.register());
     if let Some((earlier, _)) = repeated {
-        memory.note_repetition(earlier);
+        memory.note_retry(earlier);
     }
     // Before cluster version 8, the version itself remembers the past writes.
     let memory = facts.keeps_receipts(current).then_some(memory);
@@ -311,7 +311,7 @@ fn recall(
     let id = change.metadata.write_id;
     if let Some(earlier) = memory.recall(change, facts)? {
         // What a node sends again is the same request, whatever its client does with its keys.
-        let is_new_renewal = attempted_after.is_none() && repetition::renews_again(change, current, &earlier);
+        let is_new_renewal = attempted_after.is_none() && retry::renews_again(change, current, &earlier);
         let is_overlooked = change.renews() && mutant("recalls no renewal");
         if !is_new_renewal && !is_overlooked {
             return Ok(Some(earlier));
@@ -327,7 +327,7 @@ fn recall(
     if may_lack_by_time && attempted_after.is_some_and(|after| memory.receipts.may_lack_after(id, after)) {
         return Err(Refusal::OutcomeForgotten);
     }
-    if memory.may_lack_repetition(change, facts) { Err(Refusal::OutcomeForgotten) } else { Ok(None) }
+    if memory.may_lack_retry(change, facts) { Err(Refusal::OutcomeForgotten) } else { Ok(None) }
 }
 
 /// Whether an earlier request of the client has left this receipt, and not the present one at another leader or in another round.
@@ -343,7 +343,7 @@ fn has_only_id_of(current: &Object, operation: &Operation, earlier: &Receipt) ->
     // An addition stores its sum, which does not tell what was sent.
     let Operation::Write(change) = operation else { return false };
     let written = current.register().filter(|version| version.name() == earlier.dot);
-    written.is_some_and(|version| repetition::has_only_id_of(change, version))
+    written.is_some_and(|version| retry::has_only_id_of(change, version))
 }
 
 /// Whether the write's condition holds, and its client has seen the present version if it has sent a context.

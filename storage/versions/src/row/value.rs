@@ -108,18 +108,19 @@ fn adds_sibling(change: &Change) -> bool {
     }
 }
 
-/// Whether a client repeats a request at an owner that may lack the receipt of its first attempt.
+/// Whether a client retries a request at a replica that may lack the receipt of its first attempt.
 fn may_miss_first_attempt(change: &Change) -> bool {
-    let client_repeats = change.attempt.is_repeated && Metadata::is_chosen_by_client(change.metadata.write_id);
+    let client_retries = change.attempt.is_repeated && Metadata::is_chosen_by_client(change.metadata.write_id);
     let has_read_majority = !change.findings.is_weak || change.condition.is_some();
-    client_repeats && !has_read_majority
+    client_retries && !has_read_majority
 }
 
 /// Takes the versions out of `seen` that were written since the request began, unless its client has read them (V11).
 ///
-/// In a last-writer-wins bucket, a client writes "old" at owner A and loses the answer. Another client reads it, and replaces it
-/// with "new" at owner B, which A cannot reach. The first client repeats its request at B. When A and B meet, both attempts go,
-/// because one was replaced. If the repetition had replaced "new", an acknowledged write would be lost with them.
+/// 1. In a last-writer-wins bucket, Ann PUTs `a` at n1, and her response is lost.
+/// 2. Bob reads `a`, and replaces it with `b` at n2, which cannot reach n1.
+/// 3. Ann retries at n2.
+/// 4. n1 and n2 meet. Both attempts go, because one was replaced. If the retry had replaced `b`, that would be lost with them.
 fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change) {
     for version in &row.siblings {
         let is_later = version.metadata.modified_us > change.attempt.since_us;
@@ -131,21 +132,29 @@ fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change)
 }
 
 /// Keeps the receipts of the attempts that the write replaces without having them (V14). Their twins count as seen (V11).
-///
-/// A request is carried out at owner A only. A client reads it there, and replaces it at owner B. Then the request is repeated at
-/// B. Without the receipt, B would carry it out again, and the value that the client has replaced would be back.
+/// `receipts/citations.rs` tells the race.
 fn keep_cited(memory: &mut Memory, row: &Object, change: &Change, seen: &mut CausalContext, facts: &Facts<'_>) {
     if mutant("keeps no cited receipts") {
         return;
     }
-    for cited in Receipt::cited(&change.attempt.citations, facts.now_us) {
+
+    for mut cited in Receipt::cited(&change.attempt.citations, facts.now_us) {
         // The receipt of an attempt that has arrived came with it. If it is missing now, it was forgotten for a reason.
         let has_arrived = row.context.contains(cited.dot) || facts.stable.seen.contains(cited.dot);
-        if seen.contains(cited.dot) && !has_arrived {
-            reached("cited receipts");
-            row.written_as(cited.id).into_iter().for_each(|twin| seen.insert(twin.dot));
-            memory.receipts.add(cited);
+        if has_arrived || !seen.contains(cited.dot) {
+            continue;
         }
+        reached("cited receipts");
+
+        if let Some(twin) = row.written_as(cited.id) {
+            seen.insert(twin.dot);
+        }
+
+        // A citation does not say whether a fallback made the attempt, so it must stand for no earlier one.
+        if facts.has_fallback_receipts {
+            cited.knows_after = cited.dot.counter.saturating_sub(1);
+        }
+        memory.receipts.add(cited);
     }
 }
 

@@ -4,6 +4,7 @@
 
 mod orders;
 mod rows;
+mod versions_busy_keys;
 mod versions_context;
 mod versions_document;
 mod versions_envelope;

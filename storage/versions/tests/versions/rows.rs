@@ -29,6 +29,7 @@ impl Instance {
             stable,
             expected: None,
             has_exact_writes: true,
+            has_fallback_receipts: true,
             is_trusted: true,
             node: self,
         }

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use rondo_simulation::Random;
 use rondo_storage_versions::document::{Action, Edit, Path};
 use rondo_storage_versions::row::{self, Base, Facts, Merged, Row, Sender};
-use rondo_storage_versions::{Change, Conflict, Object, Series, StableContext};
+use rondo_storage_versions::{Change, Conflict, Findings, Object, Series, StableContext};
 
 use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
@@ -74,5 +74,38 @@ fn an_increment_that_one_fallback_applies_twice_counts_once() {
         let mut merged = received(held, incoming.clone(), &stable);
         merged.render();
         assert_eq!(merged.siblings[0].value.as_deref(), Some(br#"{"n":5}"#.as_slice()));
+    }
+}
+
+/// V11. The second round replaces the first on purpose, so the two are no duplicates.
+#[test]
+fn an_overwrite_stays_if_its_fallback_hands_the_first_round_over_before_the_second() {
+    let (fallback, owner, stable) = (Instance::new(1, 0), Instance::new(2, 0), StableContext::default());
+    let mut overwrite = change(Some("new"));
+    overwrite.metadata.write_id = 7;
+    let first = row::apply(Object::default(), &overwrite, &fallback.facts(SECOND, &stable)).unwrap();
+
+    overwrite.context = Some(first.updated.context);
+    overwrite.findings = Findings { first_round: Some(first.updated.dot), ..Findings::default() };
+    let facts = Facts { knows_after: 2 * SECOND, ..fallback.facts(3 * SECOND, &stable) };
+    let second = row::apply(Object::default(), &overwrite, &facts).unwrap();
+
+    let other = row::apply(Object::default(), &change(Some("other")), &owner.facts(SECOND, &stable)).unwrap();
+    let merged = received(&received(&other.row, first.row, &stable), second.row, &stable);
+    let dots = Vec::from_iter(merged.dots());
+    assert_eq!(dots, [second.updated.dot, other.updated.dot]);
+}
+
+/// The previous release would take a row with a further part for one without receipts.
+#[test]
+fn a_fallback_stores_what_it_has_forgotten_only_from_cluster_version_11_on() {
+    let stable = StableContext::default();
+    let mut write = change(Some("value"));
+    write.metadata.write_id = id_of_key(1);
+    for (has_fallback_receipts, stored) in [(false, 0), (true, SECOND)] {
+        let fallback = Instance::new(1, 0);
+        let facts = Facts { knows_after: SECOND, has_fallback_receipts, ..fallback.facts(2 * SECOND, &stable) };
+        let envelope = row::apply(Object::default(), &write, &facts).unwrap().updated.object;
+        assert_eq!(Object::decode(&envelope).unwrap().receipts().of(id_of_key(1)).unwrap().knows_after, stored);
     }
 }

@@ -2,6 +2,7 @@
 
 mod advice;
 mod aftermath;
+mod busy_keys;
 mod circles;
 mod contract;
 mod dense;

@@ -38,11 +38,11 @@ pub(crate) fn delayed_lists(seed: u64) -> Setup {
     delayed(seed, &[Data::Lists])
 }
 
-/// Each sale takes from one stock, which soon forgets it.
+/// Each sale takes from one stock. A job is delivered again after more than 20 s, when the stock has forgotten it.
 pub(crate) fn busy_stock(seed: u64) -> Setup {
-    let mut setup = contended(seed, &[Data::Jobs], 36);
+    let mut setup = contended(seed, &[Data::Jobs], 60);
     for plan in setup.transactions.iter_mut() {
-        (plan.mix.clients, plan.mix.think, plan.mix.timeout) = (3, ms(40), ms(5_000));
+        (plan.mix.clients, plan.mix.think, plan.mix.timeout) = (3, ms(150), ms(5_000));
     }
     setup
 }

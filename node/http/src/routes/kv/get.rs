@@ -9,7 +9,7 @@ use rondo_coordinator::{Failure, Now, ReadAnswer};
 use rondo_server::{Answered, aside};
 use rondo_storage::store::Condition;
 use rondo_storage::versions::document::LARGE_JSON_BYTES;
-use rondo_storage::versions::{CausalContext, Dot, ETag, Object, Sibling, Turn};
+use rondo_storage::versions::{BatchProgress, CausalContext, Dot, ETag, Object, Sibling};
 use rondo_text::counted;
 use smallvec::SmallVec;
 
@@ -234,10 +234,10 @@ pub(crate) async fn of_line(
 /// key and then deletes it would conclude that there was no value.
 fn check_turn(asked: &ObjectRequest, read: &ReadAnswer) -> Result<(), Failure> {
     let Some(place) = asked.idempotency_key.and_then(IdempotencyKey::place) else { return Ok(()) };
-    match read.object.receipts().turn_of(place) {
-        Turn::First | Turn::After(_) => Ok(()),
-        Turn::Passed(_) => Err(Failure::Overtaken),
-        Turn::Taken => Err(Failure::IdempotencyKeyReused),
+    match read.object.receipts().batch_progress(place) {
+        BatchProgress::Unknown | BatchProgress::Before { .. } => Ok(()),
+        BatchProgress::Beyond { .. } => Err(Failure::Overtaken),
+        BatchProgress::OtherLines => Err(Failure::IdempotencyKeyReused),
     }
 }
 

@@ -146,7 +146,7 @@ async fn attempt(
         let has_fingerprints = state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::LONG_HASHES);
         let fingerprint = name.filter(|_| has_fingerprints).map(|name| name.fingerprint);
         let place = asked.idempotency_key.and_then(IdempotencyKey::place);
-        change.attempt = Attempt { fingerprint, place, ..attempt };
+        change.attempt = Attempt { fingerprint, position: place, ..attempt };
     }
     change.attempt.is_extra = asked.has_spare_room && has_frugal_reads(state);
     change.attempt.is_restore = asked.client.restores(asked.key.bucket())

@@ -36,11 +36,11 @@ impl Increment {
 /// The entries of [`Kind::Void`] that follow from the receipts and are not stored yet. They get this dot.
 pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot: Dot) -> Entries {
     let mut voids = Entries::default();
-    let has_twins = receipts.twins().any(|attempts| attempts[0].amount.is_some());
+    let has_twins = receipts.duplicates().any(|attempts| attempts[0].amount.is_some());
     let matters = |entry: &Entry<'_>| entry.kind == Kind::Receipt || has_twins && entry.kind == Kind::Tally;
     for here in entries.chunk_by(|one, other| one.path == other.path).filter(|here| here.iter().any(matters)) {
         let counter = Counter::of(here);
-        let of_twins = receipts.twins().flat_map(|attempts| {
+        let of_twins = receipts.duplicates().flat_map(|attempts| {
             let all = attempts.iter().filter_map(Increment::of_receipt);
             let valid = all.clone().max().filter(|_| !attempts.iter().any(|attempt| counter.has_removed(attempt)));
             all.filter(move |increment| Some(*increment) != valid)

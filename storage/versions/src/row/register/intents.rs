@@ -50,7 +50,7 @@ impl Completion {
             Self::Note(receipt) => Receipt { dot, ..receipt },
         };
         let receipts = &mut memory.expect("invariant: an intent that is applied leaves a receipt (N8)").receipts;
-        if receipt.is_repeated {
+        if receipt.is_retried {
             receipts.make_room();
         }
         receipts.add(receipt);
@@ -117,7 +117,7 @@ fn recall(memory: &Memory, prepare: &Prepare, change: &Change, facts: &Facts<'_>
     let (earlier, would_remember) = match prepare.purpose {
         Purpose::Lay { .. } | Purpose::Recall => (memory.find(change, facts)?, memory.would_remember(change, facts)),
         Purpose::LayOrRefuse if prepare.primary.is_none() => match memory.recall(change, facts)? {
-            None if memory.may_lack_repetition(change, facts) => return Err(Refusal::OutcomeForgotten),
+            None if memory.may_lack_retry(change, facts) => return Err(Refusal::OutcomeForgotten),
             earlier => (earlier, true),
         },
         // The coordinator relies on other keys.
@@ -137,7 +137,7 @@ fn repeat(current: &Object, change: &Change, earlier: Receipt, mut memory: Memor
     if !change.attempt.is_repeated {
         return answer(IntentAnswer::Repeated);
     }
-    memory.note_repetition(earlier);
+    memory.note_retry(earlier);
     let origin = Origin::Present(Judgement::Intent(IntentAnswer::Repeated));
     Verdict::Write(NextVersion { version: present_version(current), origin, memory: Some(memory) })
 }
@@ -183,7 +183,7 @@ fn present_version(current: &Object) -> Sibling {
 fn receipt_of(change: &Change, now_us: u64) -> Receipt {
     let Attempt { is_repeated, is_resent, series, fingerprint, asked_us, .. } = change.attempt;
     let first = Receipt::new(change.metadata.write_id, Round(0).dot(0), asked_us.max(now_us));
-    Receipt { is_repeated, is_resent, series, fingerprint, ..first }
+    Receipt { is_retried: is_repeated, is_resent, series, fingerprint, ..first }
 }
 
 /// Carries out a step. `was_attempted`: another leader may have carried out the same one.

@@ -174,3 +174,27 @@ fn no_field_comes_back_after_its_row_is_reaped() {
         .client(&[add(10)])
         .check_and_catch(&["takes what was replaced"]);
 }
+
+/// V11: the fallback has handed the first attempt over when it gets the retry.
+#[test]
+fn an_edit_that_one_fallback_applies_twice_counts_once() {
+    let retrying = |first: Step| {
+        let first = first.keyed(1).blind().at_fallback();
+        Scenario::after(Bucket::DOCUMENTS, &[]).client(&[first.lost(), first.again()])
+    };
+    for later in [set("/a", "later"), remove("/a"), DELETE] {
+        retrying(set("/a", "first")).client(&[READ, later]).check_and_catch(&["trusts the memory of a fallback"]);
+    }
+    retrying(add(1)).client(&[add(10)]).check();
+    retrying(add(1)).client(&[READ, remove("/n")]).check();
+}
+
+/// V12: the search accepts no refusal within the first minute.
+#[test]
+fn a_retried_increment_on_a_busy_key_gets_its_true_answer() {
+    let first = add(1).keyed(1);
+    Scenario::after(Bucket::DOCUMENTS, &[])
+        .client(&[first.lost(), first.again()])
+        .client(&[add(0).keyed(2).crowd()])
+        .check_and_catch(&["keeps few receipts of a busy key"]);
+}

@@ -15,10 +15,11 @@ use rondo_storage_versions::{
 };
 use serde_json::{Value, json};
 
-use super::scenario::{COUNTER, Expects, Op, Scenario, Shown, Step};
-use crate::rows::{Instance, SECOND, change, received};
+use super::scenario::{COUNTER, CROWD_SECONDS, Expects, Op, Scenario, Shown, Step};
+use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
 pub(super) const OWNERS: usize = 3;
+const FALLBACK: u64 = 100;
 const START_US: u64 = 1 << 50;
 
 /// The number of a row. The default is that of a key without a row.
@@ -120,13 +121,27 @@ impl<'a> Owners<'a> {
     }
 
     fn carry_out(&mut self, sent: Sent) -> Result<(RowId, TokenId), Refusal> {
-        let (change, stable) = (self.change(sent), self.stable(sent.moment));
-        let mut instance = Instance::new(actor(sent.owner, sent.moment.restarts), 0);
+        let (mut change, stable) = (self.change(sent), self.stable(sent.moment));
+        let (step, mut now_us) = (self.scenario.steps[sent.place], sent.moment.clock_us(sent.place));
+        let actor = if step.is_at_fallback { FALLBACK } else { actor(sent.owner, sent.moment.restarts) };
+        let mut instance = Instance::new(actor, 0);
         // Its counters go on above those of a row that was reaped.
         *instance.last.get_mut() = stable.seen.highest(instance.actor);
-        let facts = instance.facts(sent.moment.clock_us(sent.place), &stable);
-        let facts = Facts { has_exact_writes: self.scenario.bucket.has_exact_writes, ..facts };
-        let Applied { row, updated, .. } = row::apply(self.object(sent.row), &change, &facts)?;
+        let facts = Facts {
+            has_exact_writes: self.scenario.bucket.has_exact_writes,
+            has_fallback_receipts: self.scenario.bucket.has_exact_writes,
+            knows_after: if step.is_at_fallback { now_us - 1 } else { 0 },
+            ..instance.facts(now_us, &stable)
+        };
+        let mut applied = row::apply(self.object(sent.row), &change, &facts)?;
+        if step.is_crowd {
+            for client in 1..100 * CROWD_SECONDS {
+                now_us += SECOND / 100;
+                change.metadata.write_id = id_of_key(1_000 + client);
+                applied = row::apply(applied.row, &change, &Facts { now_us, ..facts })?;
+            }
+        }
+        let Applied { row, updated, .. } = applied;
         assert_eq!(updated.object, row.encode());
         let mut notes = match change.edit.as_ref().map(|edit| &edit.action) {
             Some(Action::Replace(fields)) => fields.sight(),

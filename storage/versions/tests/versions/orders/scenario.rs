@@ -9,6 +9,9 @@ use crate::rows::{check_and_catch, id_of_key};
 /// The field of a document that is a counter.
 pub(super) const COUNTER: &str = "/n";
 
+/// For how long a crowd writes. That is more than a key remembers at any rate.
+pub(super) const CROWD_SECONDS: u64 = 2;
+
 /// What a step does. Fields are JSON pointers. Every request of a scenario writes another value or amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Op {
@@ -59,6 +62,8 @@ pub(super) struct Step {
     pub is_answered: bool,
     pub is_repeated: bool,
     pub reaches_others: bool,
+    pub is_at_fallback: bool,
+    pub is_crowd: bool,
 }
 
 pub(super) const fn step(op: Op) -> Step {
@@ -72,6 +77,8 @@ pub(super) const fn step(op: Op) -> Step {
         is_answered: true,
         is_repeated: false,
         reaches_others: true,
+        is_at_fallback: false,
+        is_crowd: false,
     }
 }
 
@@ -125,6 +132,16 @@ impl Step {
     /// Its coordinator cannot read the other owners, even if the rules ask for that.
     pub(super) fn cut_off(self) -> Self {
         Self { reaches_others: false, ..self }
+    }
+
+    /// The scenario's one fallback takes it, and hands it over to an owner. It has forgotten its earlier writes.
+    pub(super) fn at_fallback(self) -> Self {
+        Self { is_at_fallback: true, ..self.cut_off() }
+    }
+
+    /// Unrelated clients send this write for [`CROWD_SECONDS`], 100 times a second. The model takes them for one request.
+    pub(super) fn crowd(self) -> Self {
+        Self { is_crowd: true, ..self.blind() }
     }
 }
 

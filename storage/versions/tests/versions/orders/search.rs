@@ -7,7 +7,7 @@ use rondo_storage_versions::row::Refusal;
 
 use super::model::{History, Model, Told};
 use super::owners::{Moment, OWNERS, Owners, RowId, Sent, TokenId};
-use super::scenario::{Expects, Op, Scenario};
+use super::scenario::{CROWD_SECONDS, Expects, Op, Scenario};
 
 const CLIENTS_MAX: usize = 3;
 /// A scenario that grows beyond this takes too long for every run of the tests.
@@ -169,8 +169,8 @@ impl Search<'_> {
 
     /// Like a coordinator, it reads the other owners before it judges a condition, or if the rules ask for that.
     fn send(&mut self, state: &mut State, client: &mut Client, place: usize, owner: usize) -> Result<(), String> {
-        let (step, moment, Replica { row, mut history }) =
-            (self.scenario.steps[place], state.moment, state.replicas[owner]);
+        let (step, moment) = (self.scenario.steps[place], state.moment);
+        let Replica { row, mut history } = if step.is_at_fallback { Replica::default() } else { state.replicas[owner] };
         let sent = Sent { place, owner, row, learnt: None, token: client.token, moment };
         let alone = (step.expects == Expects::Anything).then(|| self.owners.write(sent));
         let outcome = match alone {
@@ -186,7 +186,12 @@ impl Search<'_> {
             Ok(_) if !holds => Err("the request was accepted although its condition does not hold".into()),
             Ok((row, token)) => {
                 let (history, told) = self.model.write(history, place, client.told);
-                state.replicas[owner] = Replica { row, history };
+                let written = Replica { row, history };
+                state.replicas[owner] =
+                    if step.is_at_fallback { self.merged(state.replicas[owner], written, moment) } else { written };
+                if step.is_crowd {
+                    state.moment.second += CROWD_SECONDS;
+                }
                 state.coordinators = state.coordinators.max(owner as u8 + 1);
                 self.accepted |= 1 << self.scenario.first_attempt(place);
                 if step.is_answered {

@@ -187,3 +187,40 @@ fn a_late_repetition_is_recognised_or_refused() {
         .client(&[DELETE.blind()])
         .check();
 }
+
+/// V11, V14: the fallback has handed the first attempt over when it gets the retry.
+#[test]
+fn a_write_that_one_fallback_applies_twice_counts_once() {
+    for bucket in [Bucket::DEFAULT, Bucket::SIBLINGS] {
+        for first in [put("a").keyed(1), put("a").keyed(1).blind(), put("a").forwarded(1)].map(Step::at_fallback) {
+            Scenario::after(bucket, &[])
+                .client(&[first.lost(), first.again()])
+                .client(&[READ, put("b")])
+                .check_and_catch(&["trusts the memory of a fallback"]);
+        }
+    }
+}
+
+/// V11: the second attempt has the latest clock, so with last writer wins it would hide the value that has replaced the first.
+#[test]
+fn a_second_attempt_at_one_fallback_hides_no_later_write() {
+    for first in [put("a"), DELETE].map(|write| write.keyed(1).at_fallback()) {
+        Scenario::after(Bucket::LWW, &[put("old")])
+            .client(&[first.lost()])
+            .client(&[READ, put("b")])
+            .client(&[first.again()])
+            .check_and_catch(&["trusts the memory of a fallback"]);
+    }
+}
+
+/// V12: the search accepts no refusal within the first minute.
+#[test]
+fn a_retry_on_a_busy_key_gets_its_true_answer() {
+    let first = put("a").keyed(1);
+    for bucket in [Bucket::DEFAULT, Bucket::LWW] {
+        Scenario::after(bucket, &[])
+            .client(&[first.lost(), first.again()])
+            .client(&[put("b").keyed(2).crowd()])
+            .check_and_catch(&["keeps few receipts of a busy key"]);
+    }
+}

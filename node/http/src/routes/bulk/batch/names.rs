@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use rondo_ring::ClusterVersion;
-use rondo_storage::versions::Place;
+use rondo_storage::versions::LinePosition;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::LINES_MAX;
@@ -55,7 +55,7 @@ impl Names {
         }
         let rank = Some(lines.count).filter(|_| !self.has_placeholders);
         lines.count += 1;
-        let place = Place { batch: batch.hash(), index: index as u16, rank };
+        let place = LinePosition { batch: batch.hash(), index: index as u16, rank };
         LineName::Key(batch.of_line(index).at((version >= Some(ClusterVersion::EXACT_BATCHES)).then_some(place)))
     }
 

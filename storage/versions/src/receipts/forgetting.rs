@@ -1,0 +1,240 @@
+//! When a row forgets a receipt, and what it still knows afterwards (V12).
+//!
+//! A row forgets its oldest receipts first, and notes how far it has come. A retry without a receipt is applied only if its first
+//! attempt began after that horizon. So the limits here decide how many retries are refused, but never whether one with an age
+//! counts twice.
+
+use rondo_simulation::mutant;
+
+use super::series::Answered;
+use super::{Receipt, Receipts};
+use crate::{ActorId, Metadata, Object, PastWrite};
+
+const SECOND_US: u64 = 1_000_000;
+/// For how long a row remembers a write that a node has forwarded. Nodes retry much sooner than clients do.
+const FORWARDED_WINDOW_US: u64 = 5 * SECOND_US;
+/// For how long a document remembers an increment with an `Idempotency-Key`.
+const INCREMENT_WINDOW_US: u64 = 300 * SECOND_US;
+/// For how long a busy key remembers a request with an `Idempotency-Key`. A retry after 5 s needs 15 s, because its node adds at
+/// least 10 s for the transit (V15). The rest is for short pauses and for clocks that differ.
+const BUSY_WINDOW_US: u64 = 20 * SECOND_US;
+/// The highest rate at which a key keeps more than [`Receipts::KEPT`] receipts for long, in writes a second.
+const BUSY_RATE_MAX: u64 = 200;
+
+/// The latest time and the highest counter among forgotten receipts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Horizon {
+    pub(super) at_us: u64,
+    pub(super) counter: u64,
+}
+
+impl Horizon {
+    fn raise(&mut self, to: Self) {
+        self.at_us = self.at_us.max(to.at_us);
+        self.counter = self.counter.max(to.counter);
+    }
+}
+
+/// Each kind of request has its own horizon, so that writes without an `Idempotency-Key` push out no client's receipt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Horizons {
+    /// For the ids that forwarding nodes have chosen.
+    pub(super) of_nodes: Horizon,
+    /// For the requests with an `Idempotency-Key`.
+    pub(super) of_clients: Horizon,
+}
+
+impl Horizons {
+    pub(super) fn both(at_us: u64, counter: u64) -> Self {
+        let horizon = Horizon { at_us, counter };
+        Self { of_nodes: horizon, of_clients: horizon }
+    }
+
+    pub(super) fn latest_us(&self) -> u64 {
+        self.of_nodes.at_us.max(self.of_clients.at_us)
+    }
+
+    pub(super) fn join(&mut self, other: Self) {
+        self.of_nodes.raise(other.of_nodes);
+        self.of_clients.raise(other.of_clients);
+    }
+
+    fn of(&self, id: u64) -> Horizon {
+        if Metadata::is_chosen_by_client(id) { self.of_clients } else { self.of_nodes }
+    }
+
+    fn of_mut(&mut self, id: u64) -> &mut Horizon {
+        if Metadata::is_chosen_by_client(id) { &mut self.of_clients } else { &mut self.of_nodes }
+    }
+}
+
+impl Receipt {
+    /// The [window](Self::window_us) of a request with an `Idempotency-Key`.
+    pub const CLIENT_WINDOW_US: u64 = 60 * SECOND_US;
+
+    /// For how long after its first attempt a request is recognised, in µs, unless its key is busy.
+    pub fn window_us(id: u64) -> u64 {
+        if Metadata::is_chosen_by_client(id) { Self::CLIENT_WINDOW_US } else { FORWARDED_WINDOW_US }
+    }
+
+    /// Whether an absent replica may still hold another attempt of this request.
+    pub(super) fn awaits_replica(&self, settled_us: u64) -> bool {
+        self.is_retried && self.at_us > settled_us
+    }
+
+    /// Whether the row may forget this receipt, which `later` ones of the same kind follow. Every replica has seen what was written
+    /// before `settled_us`.
+    fn may_go(&self, later: usize, now_us: u64, settled_us: u64) -> bool {
+        let age_us = now_us.saturating_sub(self.at_us);
+        if later >= self.pushed_out_by(age_us) {
+            return true;
+        }
+
+        // A register recognises its last writes however old they are.
+        let is_of_register = self.dot.actor == ActorId::REGISTER;
+        if is_of_register && later < PastWrite::KEPT {
+            return false;
+        }
+
+        // A client need not say that it retries, so an absent replica may hold a duplicate of any of its attempts. Without the
+        // receipt, that duplicate would come back as a sibling of the write that has replaced this attempt.
+        if !is_of_register && self.has_idempotency_key() && self.at_us > settled_us {
+            return false;
+        }
+
+        let is_increment = self.has_idempotency_key() && self.amount.is_some();
+        age_us >= if is_increment { INCREMENT_WINDOW_US } else { Self::window_us(self.id) }
+    }
+
+    /// How many later receipts push this one out at this age.
+    ///
+    /// The number grows with the age, so that a key with 100 writes a second keeps all receipts of [`BUSY_WINDOW_US`]. A much
+    /// busier key outruns that growth at once, and its row stays small. Each write copies and sends the whole row, and no
+    /// affordable number of receipts would cover the transit time of a retry there.
+    fn pushed_out_by(&self, age_us: u64) -> usize {
+        if !self.has_idempotency_key() || age_us >= BUSY_WINDOW_US || mutant("keeps few receipts of a busy key") {
+            return Receipts::KEPT;
+        }
+
+        let at_highest_rate = (age_us * BUSY_RATE_MAX / SECOND_US) as usize;
+        (Receipts::KEPT + at_highest_rate).min(Receipts::KEPT_MAX)
+    }
+}
+
+impl Object {
+    /// Whether a request of this row is still within its [window](Receipt::window_us). The row is not reaped until then.
+    ///
+    /// A client writes a value and loses the response, and another one deletes it. If the receipt went with the row, the first
+    /// client could not learn the outcome of its write.
+    pub fn awaits_repetition(&self, now_us: u64) -> bool {
+        self.receipts().iter().any(|receipt| receipt.at_us.saturating_add(Receipt::window_us(receipt.id)) >= now_us)
+    }
+}
+
+impl Receipts {
+    /// How many requests with an `Idempotency-Key` a row remembers at any rate of writes, and how many that nodes have forwarded.
+    pub const KEPT: usize = 128;
+    /// How many requests with an `Idempotency-Key` a busy key remembers at most.
+    pub const KEPT_MAX: usize = 2_048;
+    /// How many further receipts of retried requests can wait for an absent replica. Then retries are refused.
+    pub const RETRIED_MAX: usize = 4_096;
+    /// How many of those a register has at most after a retried transaction.
+    pub const RETRIED_AFTER_TRANSACTION: usize = 1_024;
+
+    /// Whether an attempt of this request from this time on may be forgotten.
+    pub fn may_lack_since(&self, id: u64, since_us: u64) -> bool {
+        // A horizon of 0 means that nothing is forgotten.
+        self.forgotten.of(id).at_us >= since_us.max(1)
+    }
+
+    /// Whether an attempt of this request with a counter above this one may be forgotten.
+    pub(crate) fn may_lack_after(&self, id: u64, counter: u64) -> bool {
+        self.forgotten.of(id).counter > counter
+    }
+
+    /// The time up to which the receipts of retried requests may be forgotten, in µs since 1970.
+    pub(crate) fn settled_us(&self) -> u64 {
+        self.settled_us
+    }
+
+    /// The time of the latest request with an `Idempotency-Key`, even if that is forgotten.
+    pub fn latest_of_clients_us(&self) -> Option<u64> {
+        let kept_us = self.iter().rfind(|receipt| receipt.has_idempotency_key()).map(|receipt| receipt.at_us);
+        let forgotten_us = Some(self.forgotten.of_clients.at_us).filter(|at_us| *at_us > 0);
+        kept_us.max(forgotten_us)
+    }
+
+    /// The receipts that stay until every replica has seen them, the oldest first.
+    pub(crate) fn awaiting_replica(&self) -> impl DoubleEndedIterator<Item = &Receipt> {
+        self.iter().filter(|receipt| receipt.awaits_replica(self.settled_us))
+    }
+
+    /// Whether there is no room for a further retried request.
+    pub(crate) fn is_full(&self) -> bool {
+        self.awaiting_replica().count() >= Self::RETRIED_MAX
+    }
+
+    /// Makes room for a retried transaction, which cannot be refused once it has committed, by giving up the oldest retried requests.
+    /// No absent replica of a register can hold a duplicate, so the row only has to refuse a first attempt that arrives even later.
+    pub(crate) fn make_room(&mut self) {
+        let given_up = self.awaiting_replica().nth_back(Self::RETRIED_AFTER_TRANSACTION - 1);
+        let Some(until_us) = given_up.map(|receipt| receipt.at_us) else { return };
+
+        self.settled_us = until_us;
+        self.drop_forgotten(&self.answered());
+    }
+
+    /// Forgets the receipts that are too old or too many. Every replica has seen what was written before `settled_us`.
+    pub(crate) fn forget(&mut self, now_us: u64, settled_us: u64) {
+        let answered = self.answered();
+
+        // The receipts that await a replica stay anyway, and have their own limit. If they counted here too, the first clients to
+        // retry after a failover would push out the receipts of those that still wait.
+        let awaited_after_us = self.settled_us.max(settled_us);
+        let counted = self.kept.iter().filter(|it| !answered.contains(it) && !it.awaits_replica(awaited_after_us));
+
+        let of_clients = horizon_of_due(counted.clone().filter(|it| it.has_idempotency_key()), now_us, settled_us);
+        let of_nodes = horizon_of_due(counted.filter(|it| !it.has_idempotency_key()), now_us, settled_us);
+        self.forgotten.join(Horizons { of_nodes, of_clients });
+
+        // This time moves only with a receipt. Otherwise every write would change it, and replicas would differ for no reason.
+        if let Some(last) = self.kept.iter().rfind(|receipt| receipt.is_retried && receipt.at_us <= settled_us) {
+            self.settled_us = self.settled_us.max(last.at_us);
+        }
+
+        self.drop_forgotten(&answered);
+    }
+
+    /// Drops the receipts that the row's times declare forgotten. `answered` must be that of the present receipts.
+    pub(super) fn drop_forgotten(&mut self, answered: &Answered) {
+        let Self { kept, forgotten, settled_us, answered_us } = self;
+        kept.retain(|receipt| {
+            // Its series keeps a late attempt out, so the horizon need not rise (V13).
+            if receipt.at_us <= *answered_us && answered.contains(receipt) {
+                return false;
+            }
+
+            let horizon = forgotten.of_mut(receipt.id);
+            if receipt.at_us > horizon.at_us || receipt.awaits_replica(*settled_us) {
+                return true;
+            }
+
+            horizon.counter = horizon.counter.max(receipt.dot.counter);
+            false
+        });
+    }
+}
+
+/// The horizon that covers the oldest of these receipts, up to the first one that must stay.
+fn horizon_of_due<'a>(receipts: impl Iterator<Item = &'a Receipt> + Clone, now_us: u64, settled_us: u64) -> Horizon {
+    let mut horizon = Horizon::default();
+    let mut later = receipts.clone().count();
+    for receipt in receipts {
+        later -= 1;
+        if !receipt.may_go(later, now_us, settled_us) {
+            break;
+        }
+        horizon.raise(Horizon { at_us: receipt.at_us, counter: receipt.dot.counter });
+    }
+    horizon
+}
