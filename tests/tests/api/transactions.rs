@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::scope;
 use std::time::Duration;
 
-use rondo_tests::{Cluster, Node, Request, advice, eventually, holds, request, rondo, ticks};
+use rondo_tests::{Cluster, Node, Request, advice, eventually, for_a_while, holds, request, rondo, ticks};
 use serde_json::{Value, json};
 
 use super::documents::{at, cluster, get};
@@ -221,18 +221,22 @@ fn a_repetition_counts_once_at_any_node() {
 #[test]
 fn a_sale_that_is_retried_after_the_stock_has_forgotten_it_is_replayed() {
     let cluster = cluster();
-    for stock in ["exact/sale-a", "exact/sale-z"] {
-        let sell = |order: &str| {
-            let guard =
-                line("put", &format!("exact/sale-of-{stock}-{order}"), json!({"value": 1, "if_none_match": "*"}));
-            let lines = [line("add", stock, json!({"add": -1, "min": 0})), guard];
-            transaction(&cluster[1], &lines).header("Idempotency-Key", order)
-        };
+    let stocks = ["exact/sale-a", "exact/sale-z"];
+    let sell_from = |stock: &str, order: &str| {
+        let guard = line("put", &format!("exact/sale-of-{stock}-{order}"), json!({"value": 1, "if_none_match": "*"}));
+        let lines = [line("add", stock, json!({"add": -1, "min": 0})), guard];
+        transaction(&cluster[1], &lines).header("Idempotency-Key", order)
+    };
+    for stock in stocks {
         at(&cluster[0], "PUT", stock).body("2").send().expect(204);
-        assert_eq!(sell("first").send().expect(200).header("Idempotency-Replayed"), None);
+        assert_eq!(sell_from(stock, "first").send().expect(200).header("Idempotency-Replayed"), None);
         for number in 0..130 {
             at(&cluster[0], "POST", &format!("{stock}?add=0")).header("Idempotency-Key", number).send().expect(200);
         }
+    }
+    for_a_while(Duration::from_secs(21), "a busy key remembers more than 128 writes for 20 s");
+    for stock in stocks {
+        let sell = |order: &str| sell_from(stock, order);
         results(sell("second").header("Idempotency-Age", 20_000));
         for retry in [sell("first"), sell("first").header("Idempotency-Age", 20_000)] {
             assert_eq!(retry.send().expect(200).header("Idempotency-Replayed"), Some("true"));
