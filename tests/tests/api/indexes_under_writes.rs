@@ -107,7 +107,7 @@ fn a_stream_that_outlasts_the_memory_of_the_replicas_goes_on_and_says_so() {
     let line = |player| json!({"op": "put", "bucket": "board", "key": format!("p{player}"), "value": value(player)});
     let lines = Vec::from_iter((0..PLAYERS).map(|player| line(player).to_string()));
     for lines in lines.chunks(100) {
-        request("POST", &cluster[0].url("/v1/batch?w=3")).body(lines.join("\n")).send().expect(200);
+        request("POST", &cluster[0].url("/v1/batch")).body(lines.join("\n")).send().expect(200);
     }
 
     let mut stream = TcpStream::connect(cluster[0].client_addr()).unwrap();
