@@ -89,6 +89,8 @@ pub struct Read {
     is_frugal: bool,
     /// Whether the read has ended because it lacks the memory for the key's siblings (`memory.rs`).
     lacks_memory: bool,
+    /// Whether the replicas are told that this node is about to evaluate a condition.
+    is_for_condition: bool,
 }
 
 /// Whether to wait for an object that is on its way.
@@ -140,6 +142,7 @@ impl Read {
             before_write: None,
             is_frugal: false,
             lacks_memory: false,
+            is_for_condition: false,
             request,
         }
     }
@@ -198,7 +201,12 @@ impl Read {
             Event::Reply { from, result } => self.on_reply(from, result, now),
             Event::Moved(owners) => self.on_moved(self.plan.this, &owners, now),
             // These are events of a write.
-            Event::CaughtUp(_) | Event::Updated(_) | Event::Durable(_) | Event::Hinted(_) | Event::OtherN(_) => {}
+            Event::CaughtUp(_)
+            | Event::Permission(_)
+            | Event::Updated(_)
+            | Event::Durable(_)
+            | Event::Hinted(_)
+            | Event::OtherN(_) => {}
         }
         self.advance(now, mode, &mut actions);
         self.schedule_wake(&mut actions);
@@ -220,6 +228,8 @@ impl Read {
                 ReplicaReply::Refused(_)
                 | ReplicaReply::Forwarded(_)
                 | ReplicaReply::Listed(_)
+                | ReplicaReply::ValueAndEvaluators { .. }
+                | ReplicaReply::MayEvaluate(_)
                 | ReplicaReply::Register(_),
             )
             | Err(_) => self.on_done(from, false),

@@ -53,6 +53,8 @@
 //!   writes, and for a node that would step down. A slow node is needed unless prompt owners make a quorum without it. One that cannot
 //!   vote is needed unless prompt or slow ones do, but a request waits only 2 s for a node that answers nothing at all.
 //! - **C30** A drained node acknowledges a write only once another node has it too, unless the key has no other replica.
+//! - **C31** Two replicas that can reach each other never evaluate conditions on one key at the same time, and the later one reads what
+//!   the earlier one has written ([`evaluators`]). A node that stops finishes its conditional writes before it closes its peer port.
 //!
 //! # Code map
 //! - Writes: `src/put.rs` lists the kinds of write and their phases. `src/put/` has a file for each side path:
@@ -71,6 +73,7 @@
 pub mod answer;
 pub mod bucket;
 pub mod consistency_level;
+pub mod evaluators;
 mod fitness;
 mod forwarder;
 pub mod get;
@@ -124,8 +127,8 @@ use std::time::Duration;
 /// Monotonic time since an arbitrary origin of this process.
 pub type Now = Duration;
 
-/// A task for the driver. It answers each `Send`, `CatchUp`, `UpdateHere`, `HintHere`, `MergeHere`, `ReadHere` and
-/// `MayHedge` with exactly one event of its kind (`UpdateHere` with `Updated`, then with `Durable` if that was `Ok`). If
+/// A task for the driver. It answers each `Send`, `CatchUp`, `RequestPermission`, `UpdateHere`, `HintHere`, `MergeHere`,
+/// `ReadHere` and `MayHedge` with exactly one event of its kind (`UpdateHere` with `Updated`, then with `Durable` if that was `Ok`). If
 /// this node's store refuses an operation because the partition has other owners, the event is [`Event::Moved`] instead.
 /// Each event goes to the machine together with the [number](Self::step) of its action.
 ///
@@ -188,6 +191,9 @@ pub enum Action {
     },
     /// Run this read, starting with its [`begin`](Read::begin).
     CatchUp(StepNumber, Box<Read>),
+    /// Ask this node's [`Evaluators`](evaluators::Evaluators) whether the write may evaluate its condition. The write gets a ticket
+    /// with its first such action, and keeps it while it [is evaluating](Write::is_evaluating).
+    RequestPermission(StepNumber, Box<evaluators::Evaluation>),
     /// Read the key from this node's store.
     ReadHere {
         /// The key to read.
@@ -232,6 +238,7 @@ impl Action {
             | Self::HintHere { step, .. }
             | Self::MergeHere { step, .. }
             | Self::CatchUp(step, _)
+            | Self::RequestPermission(step, _)
             | Self::Send { step, .. } => *step,
             Self::ReadHere { .. }
             | Self::ReadHintsHere { .. }
@@ -251,6 +258,8 @@ pub enum Event {
     Updated(Result<Updated, StoreError>),
     /// The read of `CatchUp` was answered.
     CaughtUp(Box<Result<ReadAnswer, Failure>>),
+    /// The answer to `RequestPermission`.
+    Permission(evaluators::Permission),
     /// The write of `UpdateHere` is durable here, or it failed and is not stored.
     Durable(Result<(), EngineError>),
     /// `HintHere` finished.

@@ -17,6 +17,7 @@ use crate::Now;
 use crate::answer::{Failure, WriteAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
+use crate::evaluators::Ticket;
 pub use crate::owners::{MovedOwners, ZonedNode};
 use register::{RegisterMessage, RegisterReply};
 
@@ -40,6 +41,21 @@ pub enum ReplicaRequest {
         key: Key,
         /// Whether to return the whole object or its digest.
         want: Want,
+    },
+    /// The same from a node that is about to evaluate a condition. The replica notes it as an [evaluator](crate::evaluators) of the
+    /// key, and names any others. Only from cluster version 11 on.
+    ReadForCondition {
+        /// The key to read.
+        key: Key,
+        /// Whether to return the whole object or its digest.
+        want: Want,
+    },
+    /// Say whether the sender may evaluate a condition, or has to wait for a write of this node. Only from cluster version 11 on.
+    MayEvaluate {
+        /// The key of the sender's write.
+        key: Key,
+        /// The ticket of that write.
+        ticket: Ticket,
     },
     /// Coordinate this client's write. Sent by a node that may not coordinate it.
     Forward(Box<ForwardedWrite>),
@@ -75,6 +91,7 @@ impl ReplicaRequest {
             Self::Merge { key, .. } | Self::Read { key, .. } | Self::Hint { key, .. } | Self::Deliver { key, .. } => {
                 (key.bucket(), key.key())
             }
+            Self::ReadForCondition { key, .. } | Self::MayEvaluate { key, .. } => (key.bucket(), key.key()),
             Self::Forward(write) => (write.key.bucket(), write.key.key()),
             Self::List(query) => (&query.range.bucket, &query.range.selection.prefix),
             Self::Register(message) => message.subject(),
@@ -171,6 +188,15 @@ pub enum ReplicaReply {
     MergedConcurrent(Box<Concurrent>),
     /// The reply to `Read`.
     Value(ReplicaValue),
+    /// The reply to `ReadForCondition`, if other nodes have lately evaluated conditions on the key. Otherwise it is `Value`.
+    ValueAndEvaluators {
+        /// What the replica holds.
+        value: ReplicaValue,
+        /// Those nodes.
+        evaluators: Vec<NodeId>,
+    },
+    /// The reply to `MayEvaluate`.
+    MayEvaluate(bool),
     /// The reply to `Forward`.
     Forwarded(Result<WriteAnswer, Failure>),
     /// The reply to `List`.

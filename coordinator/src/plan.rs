@@ -61,6 +61,8 @@ pub(crate) struct Plan {
     pub(crate) this: NodeId,
     /// The epoch that last changed who serves the partition. Replicas that know other owners refuse operations with it.
     pub(crate) epoch: Epoch,
+    /// How far the partition has moved.
+    pub(crate) phase: Phase,
     /// The owners that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
     /// node's zone come first, then those of its site. A local quorum puts other sites last. A node that has stalled lately comes
     /// after the others at its distance.
@@ -150,7 +152,7 @@ impl Plan {
         others.sort_by_key(|(order, _)| *order);
         others.into_iter().for_each(|(_, owner)| read_set.push(owner));
         let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(owner).collect();
-        Self { this, epoch, read_set, write_only, quorum, scope, reported: None, moves: 0 }
+        Self { this, epoch, phase, read_set, write_only, quorum, scope, reported: None, moves: 0 }
     }
 
     /// Returns a plan for the same owners without any votes.

@@ -31,7 +31,7 @@
 //! | phase | the write waits for | file |
 //! |---|---|---|
 //! | `Forwarding` | another node, which coordinates it. If none does, this node may still read and update. | `forward.rs` |
-//! | `Reading` | what a quorum holds. Most writes begin with the next phase. | `reading.rs` |
+//! | `Reading` | what a quorum holds, and with a condition for other replicas that evaluate one. Most writes begin with the next phase. | `reading.rs`, `evaluation.rs` |
 //! | `Updating` | this node's store, which gives the write its dot | this one |
 //! | `FirstRound` | W acknowledgements. Most writes end here. | `round.rs` |
 //! | `SecondRound` | W acknowledgements of a version that replaces its rivals | `second_round.rs` |
@@ -44,6 +44,7 @@
 
 mod additions;
 mod answer;
+mod evaluation;
 mod forward;
 mod hints;
 mod kind;
@@ -73,6 +74,7 @@ pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
 use crate::{Action, Actions, Event, Now, StepNumber};
 use additions::{Identity, Instructions};
+use evaluation::OtherEvaluators;
 use forward::{EarlierAttempts, Stall};
 use kind::{FirstRead, Kind};
 pub use locality::Locality;
@@ -103,6 +105,7 @@ pub struct Write {
     /// Whether a node may have the write that was asked before this one began to coordinate it.
     elsewhere: Outcome,
     earlier_attempts: Option<EarlierAttempts>,
+    other_evaluators: Option<Box<OtherEvaluators>>,
     own_disk: OwnDisk,
     /// How often the pause before a retry has doubled. `None` until a node has to be asked again.
     pause_doublings: Option<u8>,
@@ -138,6 +141,7 @@ impl Write {
             },
             elsewhere: Outcome::NotApplied,
             earlier_attempts: None,
+            other_evaluators: None,
             own_disk: OwnDisk::Usable,
             pause_doublings: None,
             has_probed: false,
@@ -189,7 +193,11 @@ impl Write {
         match self.kind.first_read {
             FirstRead::None => self.update(actions),
             FirstRead::Quorum => self.read_owners(None, now, actions),
-            FirstRead::ForCondition => self.read_for_condition(now, actions),
+            FirstRead::ForCondition => {
+                // A permission holds for one ticket, and a write that comes back from forwarding gets a new one.
+                self.other_evaluators = None;
+                self.read_for_condition(now, actions);
+            }
         }
     }
 
@@ -232,6 +240,8 @@ impl Write {
             self.give_up_retries(now, actions);
         } else if matches!(self.phase, Phase::Forwarding(_)) {
             self.on_forward_wake(now, actions);
+        } else if self.awaits_evaluators() {
+            self.on_evaluators_wake(now, actions);
         } else if self.awaits_own_sync() {
             self.check_own_sync(now, actions);
         } else {
@@ -251,6 +261,8 @@ impl Write {
             // The read before the write.
             (Task::Read, Event::CaughtUp(read)) => self.on_read(*read, now, actions),
             (Task::MergeRead, Event::MergedHere(result)) => self.on_read_merged(result, now, actions),
+            (Task::RequestPermission, Event::Permission(permission)) => self.on_permission(permission, now, actions),
+            (Task::AskEvaluator, Event::Reply { from, result }) => self.on_evaluator_reply(from, &result, now, actions),
 
             // This node's store.
             (Task::Update | Task::Merge, event) if step.is_outdated => self.on_first_round_here(&event, actions),

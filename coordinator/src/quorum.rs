@@ -301,10 +301,15 @@ impl Quorum {
         self.fallbacks.iter().any(|fallback| fallback.counts)
     }
 
+    /// Returns true if the owner has cast its vote, and not a fallback for it.
+    pub(crate) fn has_voted_itself(&self, owner: NodeId) -> bool {
+        let is_by_fallback = self.fallbacks.iter().any(|fallback| fallback.counts && fallback.owner == owner);
+        !is_by_fallback && self.owners.iter().any(|known| known.node == owner && known.vote == Vote::Cast)
+    }
+
     /// Returns the number of votes that owners cast themselves.
     pub fn acked_by_owners(&self) -> u8 {
-        let by_fallback = |node| self.fallbacks.iter().any(|fallback| fallback.counts && fallback.owner == node);
-        self.count(self.reported & self.set_of(|node| !by_fallback(node)), &[Vote::Cast])
+        self.count(self.reported & self.set_of(|node| self.has_voted_itself(node)), &[Vote::Cast])
     }
 
     /// Changes the owner's vote to `to` if it is one of `from`. Returns true if it was.

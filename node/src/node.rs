@@ -118,7 +118,7 @@ impl Node {
                 }
             }
             tracing::info!("draining");
-            server.drain();
+            server.drain().await;
             drain_node(&drain, &open).await;
             Ok::<_, ServerError>(())
         };

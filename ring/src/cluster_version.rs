@@ -114,6 +114,8 @@ impl ClusterVersion {
     pub const DEPARTURES: Self = Self(11);
     /// A receipt says whether its fallback may have forgotten an earlier attempt of the request.
     pub const FALLBACK_RECEIPTS: Self = Self(11);
+    /// Replicas that evaluate conditions on the same key wait for each other.
+    pub const EVALUATORS: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

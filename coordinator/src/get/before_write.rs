@@ -31,6 +31,16 @@ impl Read {
         Self { before_write: Some(asks), ..self }
     }
 
+    /// Makes this a read by which the [evaluators](crate::evaluators) of its key learn of each other.
+    pub(crate) fn for_condition(self) -> Self {
+        Self { is_for_condition: true, ..self }
+    }
+
+    /// Whether the driver has to send each `Read` as a [`ReadForCondition`](crate::ReplicaRequest::ReadForCondition).
+    pub fn is_for_condition(&self) -> bool {
+        self.is_for_condition
+    }
+
     pub(crate) fn frugal_if(self, is_frugal: bool) -> Self {
         Self { is_frugal, ..self }
     }

@@ -4,6 +4,7 @@
 mod answer;
 mod batch;
 mod edit;
+mod evaluators;
 mod list;
 mod moved;
 mod register;
@@ -46,14 +47,11 @@ impl ReplicaRequest {
                 put_bytes(out, object);
             }
             Self::Read { key, want } => {
-                let want = match want {
-                    Want::Object => 0,
-                    Want::Digest => 1,
-                    Want::Hinted => 2,
-                };
-                out.extend_from_slice(&[VERSION, 2, want]);
+                out.extend_from_slice(&[VERSION, 2, want_code(*want)]);
                 put_key(out, key);
             }
+            Self::ReadForCondition { key, want } => evaluators::put_read(out, key, *want),
+            Self::MayEvaluate { key, ticket } => evaluators::put_question(out, key, *ticket),
             Self::Forward(write) => {
                 out.extend_from_slice(&[VERSION, 3]);
                 put_forward(out, write);
@@ -90,15 +88,9 @@ impl ReplicaRequest {
                 let key = take_key(input)?;
                 Ok(Self::Merge { key, object: take_bytes(input, "object", OBJECT_BYTES_MAX)?, base, durability })
             }
-            2 => {
-                let want = match take_u8(input)? {
-                    0 => Want::Object,
-                    1 => Want::Digest,
-                    2 => Want::Hinted,
-                    _ => return Err(WireError::Value("kind of read")),
-                };
-                Ok(Self::Read { key: take_key(input)?, want })
-            }
+            2 => Ok(Self::Read { want: take_want(input)?, key: take_key(input)? }),
+            evaluators::READ => evaluators::take_read(input),
+            evaluators::MAY_EVALUATE => evaluators::take_question(input),
             3 => Ok(Self::Forward(Box::new(take_forward(input)?))),
             kind @ (list::PLAIN_QUERY | list::SELECTING_QUERY | list::SEARCHING_QUERY) => {
                 Ok(Self::List(Box::new(list::take_query(kind, input)?)))
@@ -124,7 +116,7 @@ impl ReplicaRequest {
             Self::Merge { key, object, .. } | Self::Hint { key, object, .. } | Self::Deliver { key, object } => {
                 (key, object.len())
             }
-            Self::Read { key, .. } => (key, 0),
+            Self::Read { key, .. } | Self::ReadForCondition { key, .. } | Self::MayEvaluate { key, .. } => (key, 0),
             Self::Forward(write) => (&write.key, write.change.value_bytes()),
             Self::List(query) => return OVERHEAD_BYTES + list::query_bytes(query),
             Self::Register(message) => return register::bytes_expected(message),
@@ -147,14 +139,9 @@ impl ReplicaReply {
                 put_context(out, &kept.dots);
                 out.extend_from_slice(&kept.values.to_le_bytes());
             }
-            Self::Value(ReplicaValue::Missing) => out.push(2),
-            Self::Value(ReplicaValue::Digest(digest)) => {
-                out.push(3);
-                out.extend_from_slice(&digest.to_le_bytes());
-            }
-            Self::Value(ReplicaValue::Object(object)) => put_object(out, 4, object),
-            Self::Value(ReplicaValue::Unknown(None)) => out.push(5),
-            Self::Value(ReplicaValue::Unknown(Some(object))) => put_object(out, 6, object),
+            Self::Value(value) => put_value(out, value),
+            Self::ValueAndEvaluators { value, evaluators } => evaluators::put_named(out, value, evaluators),
+            Self::MayEvaluate(may) => out.extend_from_slice(&[evaluators::MAY_EVALUATE, u8::from(*may)]),
             Self::Forwarded(Ok(answer)) => {
                 out.push(if answer.sum.is_some() { 16 } else { 7 });
                 put_answer(out, answer);
@@ -182,11 +169,6 @@ impl ReplicaReply {
         check_version(input)?;
         let value = match take_u8(input)? {
             1 => return Ok(Self::Merged),
-            2 => ReplicaValue::Missing,
-            3 => ReplicaValue::Digest(take_u64(input)?),
-            4 => ReplicaValue::Object(take_bytes(input, "object", OBJECT_BYTES_MAX)?),
-            5 => ReplicaValue::Unknown(None),
-            6 => ReplicaValue::Unknown(Some(take_bytes(input, "object", OBJECT_BYTES_MAX)?)),
             7 => return Ok(Self::Forwarded(Ok(take_answer(input)?))),
             8 => return Ok(Self::Forwarded(Err(take_failure(input)?))),
             9 => return Ok(Self::Refused(take_refusal(input)?)),
@@ -208,9 +190,53 @@ impl ReplicaReply {
                 let answer = take_answer(input)?;
                 return Ok(Self::Forwarded(Ok(WriteAnswer { sum: Some(take_u64(input)? as i64), ..answer })));
             }
-            _ => return Err(WireError::Value("kind of reply")),
+            evaluators::READ => return evaluators::take_named(input),
+            evaluators::MAY_EVALUATE => return evaluators::take_permission(input),
+            kind => take_value(kind, input)?,
         };
         Ok(Self::Value(value))
+    }
+}
+
+fn want_code(want: Want) -> u8 {
+    match want {
+        Want::Object => 0,
+        Want::Digest => 1,
+        Want::Hinted => 2,
+    }
+}
+
+fn take_want(input: &mut Bytes) -> Result<Want, WireError> {
+    match take_u8(input)? {
+        0 => Ok(Want::Object),
+        1 => Ok(Want::Digest),
+        2 => Ok(Want::Hinted),
+        _ => Err(WireError::Value("kind of read")),
+    }
+}
+
+/// Writes the kind of the reply, and then its fields.
+fn put_value(out: &mut Vec<u8>, value: &ReplicaValue) {
+    match value {
+        ReplicaValue::Missing => out.push(2),
+        ReplicaValue::Digest(digest) => {
+            out.push(3);
+            out.extend_from_slice(&digest.to_le_bytes());
+        }
+        ReplicaValue::Object(object) => put_object(out, 4, object),
+        ReplicaValue::Unknown(None) => out.push(5),
+        ReplicaValue::Unknown(Some(object)) => put_object(out, 6, object),
+    }
+}
+
+fn take_value(kind: u8, input: &mut Bytes) -> Result<ReplicaValue, WireError> {
+    match kind {
+        2 => Ok(ReplicaValue::Missing),
+        3 => Ok(ReplicaValue::Digest(take_u64(input)?)),
+        4 => Ok(ReplicaValue::Object(take_bytes(input, "object", OBJECT_BYTES_MAX)?)),
+        5 => Ok(ReplicaValue::Unknown(None)),
+        6 => Ok(ReplicaValue::Unknown(Some(take_bytes(input, "object", OBJECT_BYTES_MAX)?))),
+        _ => Err(WireError::Value("kind of reply")),
     }
 }
 

@@ -16,8 +16,8 @@
 //! one of them (`sloppy.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
 //!
 //! Every node sends a conditional write to the same owner: the first in the preference list that is up. That owner
-//! judges the writes of all clients one after the other (`reading.rs`). This is exact while the nodes agree on which
-//! owners are up. If they do not, two owners may each accept a write, and the key then has two versions. While
+//! judges the writes of all clients one after the other (`reading.rs`). If the nodes disagree on that owner,
+//! the owners that they choose wait for each other (`evaluation.rs`). While
 //! a restore runs, the other writes of its bucket take the same way ([`Locality::is_serial`](super::Locality::is_serial)).
 //!
 //! A node that is no owner any more refuses, and names the present owners. They are asked instead. A node that does not
@@ -78,7 +78,10 @@ impl Write {
     pub fn notice_stalls(&mut self, view: &View, now: Now) {
         match &mut self.phase {
             Phase::Forwarding(forwarding) => forwarding.nodes.pass_over_stalled(&self.plan, view, now),
-            Phase::Reading => self.notice_own_stall(view),
+            Phase::Reading => {
+                self.notice_own_stall(view);
+                self.notice_stalled_evaluators(view);
+            }
             _ => {}
         }
     }

@@ -1,6 +1,7 @@
 //! A write whose coordinator cannot write, because its disk is full or slow (C21).
 //!
 //! The write goes to the other owners. This node comes last, so it still serves or refuses the write if none of them does better.
+//! A node that is about to stop hands its conditional writes over in the same way (C31).
 
 use rondo_ring::View;
 use rondo_simulation::reached;

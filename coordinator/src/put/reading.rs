@@ -29,7 +29,11 @@ use crate::{Action, Actions, Now};
 impl Write {
     /// Reads what a quorum holds, before the condition is judged.
     pub(super) fn read_for_condition(&mut self, now: Now, actions: &mut Actions) {
-        self.begin_read(Box::new(self.quorum_read(None, self.request.deadline, now)), actions);
+        let mut read = self.quorum_read(None, self.request.deadline, now);
+        if self.excludes_other_evaluators() {
+            read = read.for_condition();
+        }
+        self.begin_read(Box::new(read), actions);
     }
 
     /// Reads the owners. `missing`: what the client has seen, if this node's store has asked for the read.
@@ -134,18 +138,18 @@ impl Write {
     /// Merges what the quorum holds into this node's store.
     fn merge_read(&mut self, theirs: &Object, now: Now, actions: &mut Actions) {
         if theirs.context.is_empty() {
-            return self.update(actions);
+            return self.evaluate(actions);
         }
         let (step, key) = (self.steps.open(self.plan.this, Task::MergeRead), self.request.key.clone());
         actions.push(Action::MergeHere { step, key, object: theirs.encode(), durability: Durability::Fsync });
         self.check_own_sync(now, actions);
     }
 
-    /// Lets the store judge the condition, now that it holds what the quorum holds.
+    /// Goes on to the condition, now that the store holds what the quorum holds.
     pub(super) fn on_read_merged(&mut self, merged: Result<(), StoreError>, now: Now, actions: &mut Actions) {
         match merged {
             Ok(()) if self.is_answered => self.fail_here(actions),
-            Ok(()) => self.update(actions),
+            Ok(()) => self.evaluate(actions),
             Err(error) => self.on_store_error(error, now, actions),
         }
     }

@@ -19,6 +19,10 @@ pub(super) enum Task {
     Read,
     /// This node's store merges what that read has found, before it judges a condition.
     MergeRead,
+    /// This node decides whether the write may evaluate its condition.
+    RequestPermission,
+    /// Another evaluator of the key says whether the write may.
+    AskEvaluator,
     /// This node's store makes a version, and then makes it durable. The only task with two results.
     Update,
     /// An owner merges the version. That can be this node.
@@ -97,6 +101,6 @@ impl Steps {
     /// Whether a result is outstanding after which this node may have to do more for a replica. A node to which the write was
     /// forwarded completes it by itself.
     pub(super) fn has_work_left(&self) -> bool {
-        self.open.iter().any(|step| !matches!(step.task, Task::Forward | Task::Probe))
+        self.open.iter().any(|step| !matches!(step.task, Task::Forward | Task::Probe | Task::AskEvaluator))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rondo_coordinator::evaluators::Permission;
 use rondo_coordinator::pace::Measure;
 use rondo_coordinator::{
     Action, Actions, CoordinatorOptions, Event, Now, ReplicaReply, ReplicaRequest, StepNumber, Write, WriteRequest,
@@ -41,6 +42,15 @@ impl DrivenWrite {
         self.answer(open.step(), event, now)
     }
 
+    /// Answers the read before the write, of a key that has no other evaluator.
+    pub(crate) fn on_read(&mut self, result: Event, now: Now) -> Actions {
+        let actions = self.on_event(result, now);
+        match actions[..] {
+            [Action::RequestPermission(step, _)] => self.answer(step, Event::Permission(Permission::Granted), now),
+            _ => actions,
+        }
+    }
+
     /// Wakes the write while this is the newest view.
     pub(crate) fn wake_in(&mut self, view: &View, now: Now) -> Actions {
         self.write.compare(Measure { view, probe: &|_, _, _| {}, pace_of: &|_| Now::ZERO }, now);
@@ -76,6 +86,10 @@ impl DrivenWrite {
         self.write.abandon();
     }
 
+    pub(crate) fn is_evaluating(&self) -> bool {
+        self.write.is_evaluating()
+    }
+
     pub(crate) fn is_finished(&self) -> bool {
         self.write.is_finished()
     }
@@ -99,6 +113,7 @@ impl Open {
             | (Action::UpdateHints { .. }, Event::Updated(_) | Event::Moved(_))
             | (Action::MergeHere { .. }, Event::MergedHere(_) | Event::Moved(_))
             | (Action::HintHere { .. }, Event::Hinted(_))
+            | (Action::RequestPermission(..), Event::Permission(_))
             | (Action::CatchUp(..), Event::CaughtUp(_)) => true,
             _ => false,
         }

@@ -7,6 +7,7 @@ mod registers;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use rondo_coordinator::evaluators::Ticket;
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
@@ -249,7 +250,9 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
     prop_oneof![
         (key(), bytes(300), any::<Option<u64>>(), durability())
             .prop_map(|(key, object, base, durability)| ReplicaRequest::Merge { key, object, base, durability }),
-        (key(), want).prop_map(|(key, want)| ReplicaRequest::Read { key, want }),
+        (key(), want.clone()).prop_map(|(key, want)| ReplicaRequest::Read { key, want }),
+        (key(), want).prop_map(|(key, want)| ReplicaRequest::ReadForCondition { key, want }),
+        (key(), any::<u64>()).prop_map(|(key, ticket)| ReplicaRequest::MayEvaluate { key, ticket: Ticket(ticket) }),
         query().prop_map(|query| ReplicaRequest::List(Box::new(query))).boxed(),
         (any::<u128>(), key(), bytes(300), durability()).prop_map(|(target, key, object, durability)| {
             ReplicaRequest::Hint { target: NodeId(target), key, object, durability }
@@ -347,7 +350,10 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             values,
             document: None
         }))),
-        value.prop_map(ReplicaReply::Value),
+        value.clone().prop_map(ReplicaReply::Value),
+        (value, proptest::collection::vec(any::<u128>().prop_map(NodeId), 0..4))
+            .prop_map(|(value, evaluators)| ReplicaReply::ValueAndEvaluators { value, evaluators }),
+        any::<bool>().prop_map(ReplicaReply::MayEvaluate),
         proptest::result::maybe_err(answer, failure()).prop_map(ReplicaReply::Forwarded),
         proptest::sample::select(refusals.to_vec()).prop_map(ReplicaReply::Refused),
         page().prop_map(|page| ReplicaReply::Listed(Box::new(page))).boxed(),

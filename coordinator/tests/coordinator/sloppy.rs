@@ -124,7 +124,9 @@ impl World {
                         self.store(node).hints().update(&key, &change, &hint_for, Epoch::ANY, || Some(done))
                     }));
                 }
-                Action::CatchUp(..) => panic!("these tests have no condition that an owner judges"),
+                Action::CatchUp(..) | Action::RequestPermission(..) => {
+                    panic!("these tests have no condition that an owner judges")
+                }
                 Action::HintHere { target, key, object, durability, .. } => {
                     events.push(Event::Hinted(self.keep(node, target, &key, &object, durability)));
                 }
@@ -183,6 +185,9 @@ impl World {
             }
             ReplicaRequest::Read { key, want } => {
                 ReplicaReply::Value(ReplicaValue::of(self.store(node).stored(&key), want))
+            }
+            ReplicaRequest::ReadForCondition { .. } | ReplicaRequest::MayEvaluate { .. } => {
+                panic!("no condition is evaluated")
             }
             ReplicaRequest::Register(_) => panic!("there are no registers"),
             ReplicaRequest::Forward(write) => match write.into_request(Now::ZERO, Now::ZERO) {

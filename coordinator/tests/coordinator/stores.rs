@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rondo_coordinator::evaluators::Permission;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, Now, Origin, Outcome, QuorumKind, Read,
     ReadAnswer, ReadRequest, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, StepNumber, Write, WriteAnswer,
@@ -99,6 +100,7 @@ impl Cluster {
                     let actions = read.begin(|_| Some(Now::from_millis(1)), Now::ZERO);
                     events.push(Event::CaughtUp(Box::new(self.run_read(node, *read, actions))));
                 }
+                Action::RequestPermission(..) => events.push(Event::Permission(Permission::Granted)),
                 Action::HintHere { target, key, object, durability, .. } => {
                     let kept =
                         self.store(node).hints().keep(target, &key, &object, durability, || Some(Box::new(|_| ())));
@@ -151,10 +153,12 @@ impl Cluster {
                 ReplicaReply::Value(ReplicaValue::of(self.store(node).stored(&key), want))
             }
             ReplicaRequest::List(_)
+            | ReplicaRequest::ReadForCondition { .. }
+            | ReplicaRequest::MayEvaluate { .. }
             | ReplicaRequest::Hint { .. }
             | ReplicaRequest::Deliver { .. }
             | ReplicaRequest::Register(_) => {
-                panic!("these tests list no keys and have no registers, and every quorum is strict")
+                panic!("these tests list no keys, have no registers and only one evaluator, and every quorum is strict")
             }
             ReplicaRequest::Forward(write) => {
                 let request = write.into_request(Now::ZERO, Now::ZERO).unwrap();

@@ -252,8 +252,10 @@ pub(super) fn encode_replies(
         match result {
             Some(Ok(reply)) => {
                 reply.encode_into(&mut out);
-                if matches!(reply, ReplicaReply::Value(_) | ReplicaReply::Listed(_))
-                    && at > ANSWER_HEAD_BYTES
+                if matches!(
+                    reply,
+                    ReplicaReply::Value(_) | ReplicaReply::ValueAndEvaluators { .. } | ReplicaReply::Listed(_)
+                ) && at > ANSWER_HEAD_BYTES
                     && out.len() > values_bytes_max
                 {
                     out.truncate(at + 5);

@@ -46,7 +46,9 @@ impl TrafficClass {
     /// The class of an operation.
     pub fn of(request: &ReplicaRequest) -> Self {
         match request {
-            ReplicaRequest::Read { .. } => Self::Read,
+            ReplicaRequest::Read { .. }
+            | ReplicaRequest::ReadForCondition { .. }
+            | ReplicaRequest::MayEvaluate { .. } => Self::Read,
             // A hint replaces the write to an absent owner, so it is as urgent as a write.
             ReplicaRequest::Merge { .. } | ReplicaRequest::Hint { .. } => Self::Write,
             ReplicaRequest::Forward(write) if write.is_local => Self::LocalForward,

@@ -2,6 +2,7 @@
 
 pub(crate) mod disk;
 pub(crate) mod drive;
+pub(crate) mod evaluators;
 pub(crate) mod list;
 pub(crate) mod local_store;
 pub(crate) mod mailbox;

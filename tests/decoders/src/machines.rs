@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rondo_coordinator::evaluators::Permission;
 use rondo_coordinator::{
     Action, Actions, ConsistencyLevel, CoordinatorOptions, Event, Failure, List, ListAction, ListEvent, ListRequest,
     Now, Origin, QuorumKind, Read, ReadRequest, ReplicaReply, ReplicaRequest, StepNumber, Want, Write, WriteRequest,
@@ -115,7 +116,10 @@ fn serve_from(store: &Store, request: ReplicaRequest) {
             drop(store.hints().page(target, None, 10, PAGE_BYTES_MAX));
         }
         ReplicaRequest::Read { key, want: Want::Hinted } => drop(store.hints().stored(&key)),
-        ReplicaRequest::Read { key, .. } => drop(store.read(&key, Epoch::ANY)),
+        ReplicaRequest::Read { key, .. } | ReplicaRequest::ReadForCondition { key, .. } => {
+            drop(store.read(&key, Epoch::ANY))
+        }
+        ReplicaRequest::MayEvaluate { .. } => {}
         ReplicaRequest::List(query) => {
             drop(store.list(&query.range, Epoch::ANY, query.rows_max as usize, PAGE_BYTES_MAX));
         }
@@ -190,6 +194,7 @@ fn drive(first: Actions, reply: &ReplicaReply, mut on_event: impl FnMut(StepNumb
             Some(Action::HintHere { .. }) => Event::Hinted(Ok(())),
             Some(Action::MergeHere { .. }) => Event::MergedHere(Ok(())),
             Some(Action::CatchUp(..)) => Event::CaughtUp(Box::new(Err(Failure::Busy))),
+            Some(Action::RequestPermission(..)) => Event::Permission(Permission::Granted),
             Some(Action::MayHedge { .. }) => Event::MayHedge(true),
             None => match wake.take() {
                 Some(at) => {

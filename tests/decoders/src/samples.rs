@@ -1,6 +1,7 @@
 //! Operations and replies of all kinds, as seeds.
 
 use bytes::Bytes;
+use rondo_coordinator::evaluators::Ticket;
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
@@ -94,6 +95,8 @@ pub(crate) fn requests() -> Vec<ReplicaRequest> {
         ReplicaRequest::Merge { key: key.clone(), object: object.clone(), base: None, durability },
         ReplicaRequest::Merge { key: key.clone(), object: object.clone(), base: Some(7), durability },
         ReplicaRequest::Read { key: key.clone(), want: Want::Digest },
+        ReplicaRequest::ReadForCondition { key: key.clone(), want: Want::Digest },
+        ReplicaRequest::MayEvaluate { key: key.clone(), ticket: Ticket(7) },
         ReplicaRequest::Forward(Box::new(write)),
         ReplicaRequest::List(Box::new(ListQuery { range, rows_max: 10, want: Want::Object })),
         ReplicaRequest::Hint { target, key: key.clone(), object, durability },
@@ -149,6 +152,8 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         ReplicaReply::Merged,
         ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1, document: None })),
         ReplicaReply::Forwarded(Ok(answer.clone())),
+        ReplicaReply::ValueAndEvaluators { value: ReplicaValue::Digest(7), evaluators: vec![NodeId(2)] },
+        ReplicaReply::MayEvaluate(true),
         ReplicaReply::Refused(Refusal::Busy),
         ReplicaReply::Listed(Box::new(ListPage {
             rows,

@@ -3,6 +3,7 @@
 pub mod advised;
 pub mod aftermath;
 pub mod busy_keys;
+pub mod conditions;
 mod coverage;
 pub mod crowds;
 pub mod deaths;
@@ -72,6 +73,7 @@ pub struct Report {
 #[must_use]
 pub fn run(setup: Setup) -> Report {
     match setup.kind {
+        conditions::KIND => run_with(setup, World::live_with_racing_conditions),
         deaths::KIND => run_with(setup, World::live_through_deaths),
         maintenance::KIND => run_with(setup, World::live_through_maintenance),
         pairs::KIND => run_with(setup, World::live_beside_two_sick_nodes),

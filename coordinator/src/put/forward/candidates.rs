@@ -75,7 +75,7 @@ impl Write {
     }
 
     /// Whether an owner may coordinate the write. One in another site could only pass a local write back, unless fallbacks count.
-    fn may_coordinate(&self, owner: NodeId) -> bool {
+    pub(in crate::put) fn may_coordinate(&self, owner: NodeId) -> bool {
         let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
         takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(owner)
     }

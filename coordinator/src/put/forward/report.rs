@@ -65,6 +65,8 @@ impl Report {
                 | ReplicaReply::MergedConcurrent(_)
                 | ReplicaReply::Value(_)
                 | ReplicaReply::Listed(_)
+                | ReplicaReply::ValueAndEvaluators { .. }
+                | ReplicaReply::MayEvaluate(_)
                 | ReplicaReply::Moved(_)
                 | ReplicaReply::Register(_),
             ) => Self::Unknown,

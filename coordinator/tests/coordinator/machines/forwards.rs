@@ -228,7 +228,7 @@ fn a_condition_is_judged_by_the_next_owner_in_the_order_of_all_nodes() {
     let (view, owners) = (1..=3).find_map(with_alone).expect("the second owner is alone in its zone");
     let (mut write, _) = put_if(&view, 2, client(), Some(Condition::Absent));
     let read = voted(Object::default(), 2, 3);
-    write.on_event(Event::CaughtUp(Box::new(Ok(read))), ms(1));
+    write.on_read(Event::CaughtUp(Box::new(Ok(read))), ms(1));
     let actions = write.on_event(Event::Updated(Err(StoreError::Distrusted)), ms(1));
     assert_eq!(forwards(&actions).pop().unwrap().0, owners[1]);
 }

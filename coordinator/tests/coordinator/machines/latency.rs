@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rondo_coordinator::HedgeBudget;
+use rondo_coordinator::evaluators::Permission;
 use rondo_storage::versions::document::{self, Edit, Fields};
 
 use super::*;
@@ -126,6 +127,7 @@ impl Surroundings {
                 let (at, answer) = self.run(now, actions, &mut |event, now| read.on_event(event, now));
                 return (at, Event::CaughtUp(Box::new(read_answer(&vec![answer]).unwrap())));
             }
+            Action::RequestPermission(..) => return (now, Event::Permission(Permission::Granted)),
             Action::MayHedge { .. } => {
                 let may = self.budget.spend();
                 self.hedges += u32::from(may);

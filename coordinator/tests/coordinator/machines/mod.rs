@@ -4,6 +4,7 @@
 
 mod distance;
 mod earlier_versions;
+mod evaluators;
 mod extra_lines;
 mod forwards;
 mod large_siblings;

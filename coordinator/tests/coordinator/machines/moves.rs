@@ -314,7 +314,7 @@ fn a_condition_is_judged_by_a_present_owner() {
     let (mut write, actions) = put_if(&view, 2, client(), Some(Condition::Absent));
     assert!(matches!(actions.last(), Some(Action::CatchUp(..))), "{actions:?}");
     let read = voted(Object::default(), 2, 3);
-    write.on_event(Event::CaughtUp(Box::new(Ok(read))), ms(1));
+    write.on_read(Event::CaughtUp(Box::new(Ok(read))), ms(1));
     let others: Vec<ZonedNode> =
         [moving.receiver, moving.outsider].map(|node| ZonedNode { node, zone: "z".into() }).into();
     let moved = MovedOwners { read_set: others, ..*moving.refusal(3, write.planned()) };

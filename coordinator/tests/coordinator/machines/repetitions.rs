@@ -136,7 +136,7 @@ fn a_forwarded_write_may_begin_late_only_if_a_receipt_would_stop_it() {
         let change = &mut request.change;
         (change.metadata.write_id, change.condition, change.attempt.is_repeated) = (1 << 63, condition, is_repeated);
         let (mut write, _) = DrivenWrite::start(request, &views(0).0);
-        let actions = write.on_event(found(Object::default()), ms(500));
+        let actions = write.on_read(found(Object::default()), ms(500));
         let limit = |a: &Action| if let Action::UpdateHere { begin_until, .. } = a { Some(*begin_until) } else { None };
         assert_eq!(actions.iter().find_map(limit), Some(expected));
     }

@@ -55,7 +55,7 @@ fn catch_up(write: &mut DrivenWrite, mut actions: Actions) -> (Vec<NodeId>, Chan
     let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
     let asked = sends(&read.begin(|_| None, Now::ZERO)).into_iter().map(|(to, _)| to).collect();
     let answer = voted(Object::default(), 2, 6);
-    let mut actions = write.on_event(Event::CaughtUp(Box::new(Ok(answer))), ms(1));
+    let mut actions = write.on_read(Event::CaughtUp(Box::new(Ok(answer))), ms(1));
     let Some(Action::UpdateHere { change, .. }) = actions.pop() else { panic!("no update in {actions:?}") };
     (asked, *change)
 }

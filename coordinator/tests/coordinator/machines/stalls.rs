@@ -58,7 +58,7 @@ fn a_failed_condition_is_reported_once_the_stalled_judge_has_declined() {
     let (_, _, owners) = views(0);
     let (mut write, _) = put_if(&measured(owners[1], &[]), 2, client(), Some(Condition::Present));
     write.wake_in(&measured(owners[1], &owners[..1]), ms(50));
-    write.on_event(found(Object::default()), ms(51));
+    write.on_read(found(Object::default()), ms(51));
     let failed = StoreError::ConditionFailed { etag: None, context: Default::default(), citations: Default::default() };
     assert_eq!(write_answer(&write.on_event(Event::Updated(Err(failed)), ms(52))), None);
     let actions = write.on_event(reply(owners[0], ReplicaReply::Refused(Refusal::Expired)), ms(300));

@@ -51,6 +51,7 @@ use crate::observe::transactions::TransactionMetrics;
 use crate::problem::Problem;
 use crate::request::disk::Disk;
 use crate::request::drive::Driver;
+use crate::request::evaluators::SharedEvaluators;
 use crate::request::local_store::LocalStore;
 use crate::request::mailbox::Acknowledgements;
 use crate::request::pages::Pages;
@@ -76,6 +77,7 @@ pub struct Server {
     peers: Arc<PeerControl>,
     hedged_total: Arc<AtomicU64>,
     elections: Arc<Elections>,
+    evaluators: Arc<SharedEvaluators>,
     /// The addresses of the ports.
     bound: (SocketAddr, SocketAddr),
 }
@@ -293,8 +295,20 @@ impl Server {
         });
         let (ready, elections) = (Arc::new(ready), Arc::<Elections>::default());
         let local = LocalStore::new(store, disk);
-        let server =
-            Self { settings, credentials, clock, local, shared, ready, network, peers, hedged_total, elections, bound };
+        let server = Self {
+            settings,
+            credentials,
+            clock,
+            local,
+            shared,
+            ready,
+            network,
+            peers,
+            hedged_total,
+            elections,
+            evaluators: Arc::default(),
+            bound,
+        };
         server.shared.anti_entropy.set_registers(server.drivers()());
         if !server.shared.access.given_up.is_empty() {
             let without = server.shared.access.given_up.join(", ");
@@ -335,6 +349,7 @@ impl Server {
         let pages = Pages::new(usize::from(self.settings.worker_threads));
         let replies = Budget::new(self.settings.limits.body_bytes_in_flight as usize);
         let (membership, elections) = (self.shared.membership.clone(), self.elections.clone());
+        let evaluators = self.evaluators.clone();
         let slow = self.settings.log.slow();
         let newest_view: Arc<dyn Fn() -> Option<Arc<View>> + Send + Sync> =
             Arc::new(move || membership.now().view.clone());
@@ -353,6 +368,7 @@ impl Server {
                 acks: Acknowledgements::start(),
                 buckets: shared.buckets.clone(),
                 elections: elections.clone(),
+                evaluators: evaluators.clone(),
                 transactions: shared.transactions.clone(),
                 drain: shared.membership.drain.clone(),
                 slow,
@@ -454,10 +470,16 @@ impl Server {
         Service::new(self.shared.clone(), self.drivers()())
     }
 
-    /// Reports this node as draining.
-    pub fn drain(&self) {
-        self.network.announce_shutdown();
+    /// Reports this node as draining. The peer port must stay open until this has ended, because the next evaluator of a key
+    /// asks there whether this node has finished its conditional writes.
+    pub fn drain(&self) -> impl Future<Output = ()> + Send + use<> {
         self.ready.send_replace(Readiness::Draining);
+
+        let (evaluators, network) = (self.evaluators.clone(), self.network.clone());
+        async move {
+            evaluators.hand_over().await;
+            network.announce_shutdown();
+        }
     }
 
     /// Closes the store. The workers must have ended.

@@ -17,7 +17,7 @@ use rondo_coordinator::get::{Read, ReadRequest, SettledRead};
 use rondo_coordinator::pace::{self, Measure};
 use rondo_coordinator::put::{Write, WriteRequest};
 use rondo_coordinator::{
-    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas,
+    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas, ReplyTo,
     StepNumber, Trace, WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
@@ -30,6 +30,7 @@ use tokio::time::Sleep;
 use crate::base::budget::Budget;
 use crate::base::drain::DrainState;
 use crate::catalogue::buckets::Buckets;
+use crate::request::evaluators::{HeldTicket, SharedEvaluators};
 use crate::request::local_store::LocalStore;
 use crate::request::mailbox::{Acknowledgements, Mailbox};
 use crate::request::pages::Pages;
@@ -66,6 +67,8 @@ pub(crate) struct Driver {
     pub(crate) buckets: Arc<Buckets>,
     /// The elections in linearizable buckets, of all workers.
     pub(crate) elections: Arc<Elections>,
+    /// The evaluators of conditions in eventual buckets, of all workers.
+    pub(crate) evaluators: Arc<SharedEvaluators>,
     /// The transactions of all workers.
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) drain: Arc<DrainState>,
@@ -199,6 +202,7 @@ impl Driver {
             mailbox,
             answer: None,
             has_answered: false,
+            ticket: None,
             wake_at: None,
             timer: None,
             began,
@@ -249,6 +253,8 @@ struct RunningMachine<M: Machine> {
     mailbox: Arc<Mailbox>,
     answer: Option<Result<M::Answer, Failure>>,
     has_answered: bool,
+    /// Set while other evaluators of the key may have to wait for this write.
+    ticket: Option<HeldTicket>,
     wake_at: Option<Now>,
     /// Set for `wake_at` once the machine has to wait.
     timer: Option<Pin<Box<Sleep>>>,
@@ -324,6 +330,10 @@ impl<M: Machine> RunningMachine<M> {
     /// Carries out actions. If memory is enough to update the key, the machine gets the result at once, and the write
     /// is sent to the other owners before this returns.
     fn carry_out(&mut self, actions: Actions) {
+        if self.ticket.is_some() && !self.machine.is_evaluating() {
+            self.ticket = None;
+        }
+
         let mut updated = None;
         for action in actions {
             match M::answer(action) {
@@ -385,8 +395,15 @@ impl<M: Machine> RunningMachine<M> {
                 let caught_up = self.deliver(step, |read| Event::CaughtUp(Box::new(read)));
                 rondo_host::spawn(async move { caught_up(reading.await.result) });
             }
-            Action::Send { to, request, deadline, .. } => {
-                let reply = Box::new(self.deliver(step, move |result| Event::Reply { from: to, result }));
+            Action::RequestPermission(_, evaluation) => {
+                let ticket = self.ticket.get_or_insert_with(|| self.driver.evaluators.take_ticket(evaluation.token));
+                self.mailbox.put(step, Event::Permission(ticket.permission_for(&evaluation, self.now)));
+            }
+            Action::Send { to, mut request, deadline, .. } => {
+                let mut reply: ReplyTo = Box::new(self.deliver(step, move |result| Event::Reply { from: to, result }));
+                if self.machine.reads_for_condition() {
+                    (request, reply) = self.driver.evaluators.mark_read(request, reply, self.driver.clock);
+                }
                 self.steps.ask(self.now.saturating_sub(self.began), to);
                 self.driver.replicas.send(to, request, planned, self.trace.as_deref(), deadline, reply);
             }

@@ -74,6 +74,8 @@ fn time_queued(request: &ReplicaRequest, remaining: Duration) -> Duration {
         ReplicaRequest::Forward(write) => Duration::from_millis(write.remaining_ms.into()).saturating_sub(remaining),
         ReplicaRequest::Merge { .. }
         | ReplicaRequest::Read { .. }
+        | ReplicaRequest::ReadForCondition { .. }
+        | ReplicaRequest::MayEvaluate { .. }
         | ReplicaRequest::List(_)
         | ReplicaRequest::Hint { .. }
         | ReplicaRequest::Deliver { .. } => Duration::ZERO,
@@ -132,6 +134,14 @@ fn serve(
             driver.local.read_hints(key, read);
         }
         ReplicaRequest::Read { key, want } => read(driver, key, want, planned, reply),
+        ReplicaRequest::ReadForCondition { key, want } => {
+            let reply = driver.evaluators.on_read(key.token(), from, reply, driver.clock.now());
+            read(driver, key, want, planned, reply);
+        }
+        ReplicaRequest::MayEvaluate { key, ticket } => {
+            let may = driver.evaluators.permits(view.this(), key.token(), (ticket, from), driver.clock.now());
+            reply(Ok(ReplicaReply::MayEvaluate(may)));
+        }
         ReplicaRequest::List(query) => listed(driver.clone(), *query, planned, reply),
         ReplicaRequest::Forward(write) => forwarded(driver, &view, from, *write, age, trace, reply),
         ReplicaRequest::Register(message) => {

@@ -48,7 +48,7 @@ impl Steps {
             Event::Reply { from, result: Err(_) } => self.push(after, Step::Failed(*from)),
             Event::Updated(Ok(_)) => self.push(after, Step::Queued),
             Event::Wake => self.push(after, Step::Retried),
-            Event::MayHedge(_) | Event::Moved(_) | Event::CaughtUp(_) => {}
+            Event::MayHedge(_) | Event::Moved(_) | Event::CaughtUp(_) | Event::Permission(_) => {}
             _ => self.push(after, Step::Disk),
         }
     }

@@ -17,6 +17,7 @@ use crate::plan::resizing::resizes;
 pub use crate::plan::resizing::{defaults, resizing};
 use crate::plan::setup::{BucketPlan, Setup};
 pub use crate::plan::transactions::transactions;
+pub use crate::run::conditions::conditions;
 pub use crate::run::deaths::deaths;
 pub use crate::run::handover::handover;
 pub use crate::run::pairs::pairs;
@@ -30,10 +31,11 @@ pub type Kind = fn(u64) -> Setup;
 
 /// All kinds. Their setups have their names.
 #[rustfmt::skip]
-pub const ALL: [Kind; 38] = [
+pub const ALL: [Kind; 39] = [
     mixed, fixed, disks, fallbacks, moving, losing, rushed, resizing, reaping, registers, links, upgrading, contract,
     racing, expiring, flapping, split, thresholds, advice, forks, zones, regions, relocating, querying, following,
     batches, interrupted, slow, defaults, transactions, deaths, sick, ailing, full, handover, status, pairs, rankings,
+    conditions,
 ];
 
 pub(crate) fn millis(random: &mut Random, low: u64, high: u64) -> Duration {

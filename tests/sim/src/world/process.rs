@@ -91,7 +91,7 @@ pub(crate) struct Process {
     /// The accepted connections. If their clients owned them, two dead processes would keep each other in memory.
     pub(crate) sessions: Vec<Arc<SimulatedSession>>,
     pub(crate) is_committing: bool,
-    _server: Server,
+    server: Server,
 }
 
 impl Node {
@@ -172,7 +172,7 @@ impl World {
         let peer_port = peer_port.behind(|inner| Tap::before(inner, service.clone(), store.clone()));
         machine.call(server.join(), move |world, end| world.on_end(ended, end));
         let (http, sessions) = Default::default();
-        Ok(Process { machine, service, http, store, peer_port, sessions, is_committing: false, _server: server })
+        Ok(Process { machine, service, http, store, peer_port, sessions, is_committing: false, server })
     }
 
     fn settings(&self, index: usize) -> Settings {
@@ -235,6 +235,15 @@ impl World {
                 world.start(node);
             }
         });
+    }
+
+    /// Does what SIGTERM does first. The node closes its peer port, and still serves its own clients.
+    pub(crate) fn begin_to_stop(&mut self, node: usize) {
+        self.trace.event(self.now, node, "drains", 0, String::new);
+
+        let process = self.process(node);
+        let machine = process.machine.clone();
+        process.machine.call(process.server.drain(), move |_, ()| machine.close());
     }
 
     /// Ends the process with a store that is closed.

@@ -4,6 +4,7 @@ mod advice;
 mod aftermath;
 mod busy_keys;
 mod circles;
+mod conditions;
 mod contract;
 mod dense;
 mod distance;

@@ -21,7 +21,7 @@ use rondo_sim::clients::{contract, followers, ledger, locality, modes, queries, 
 use rondo_sim::invariants::*;
 use rondo_sim::kinds::Kind;
 use rondo_sim::operator::{catalogue, long_cuts, recovery, upgrades};
-use rondo_sim::{Setup, advised, deaths, pairs, rankings, run, sickness, slowness};
+use rondo_sim::{Setup, advised, conditions, deaths, pairs, rankings, run, sickness, slowness};
 
 use crate::{scenes, seeds};
 
@@ -131,6 +131,8 @@ scripted! {
     waits_for_stalled_nodes: "waits for stalled nodes", stutter, sickness::PROMPT;
     leads_with_a_sick_disk: "leads with a sick disk", hung_disk, sickness::PROMPT;
     passes_over_needed_nodes: "passes over needed nodes", dead_and_slow, pairs::SERVED;
+    ignores_other_evaluators: "ignores other evaluators", races_beside_a_full_disk, conditions::ONE_WINNER;
+    evaluates_while_it_stops: "evaluates while it stops", races_through_restarts, conditions::ONE_WINNER;
     spares_the_reserve: "spares the reserve", full, sickness::READABLE;
     fails_slow_leaders: "takes slow for silent", all_disks_slow, slowness::SERVED;
     passes_over_slow_judges: "takes slow for silent", all_disks_slow, slowness::ONE_JUDGE;

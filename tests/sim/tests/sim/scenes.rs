@@ -11,6 +11,7 @@ use rondo_sim::plan::members::MemberChange::{
 use rondo_sim::{BucketPlan, Setup, kinds};
 
 pub(crate) use crate::advice::death_at_the_admission;
+pub(crate) use crate::conditions::{races_beside_a_full_disk, races_through_restarts};
 pub(crate) use crate::distance::{far_rivals, far_zones, replaced_in_a_cut};
 pub(crate) use crate::followers::scenes::*;
 pub(crate) use crate::sick_nodes::{dead_and_slow, hung_disk, slow_and_hung, stutter};

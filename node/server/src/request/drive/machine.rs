@@ -29,6 +29,14 @@ pub(super) trait Machine: Send + 'static {
     }
     /// Precedes each event while this node is drained.
     fn notice_drain(&mut self) {}
+    /// See [`Write::is_evaluating`].
+    fn is_evaluating(&self) -> bool {
+        false
+    }
+    /// See [`Read::is_for_condition`].
+    fn reads_for_condition(&self) -> bool {
+        false
+    }
     #[allow(clippy::result_large_err, reason = "an action that is not an answer is only passed on")]
     /// Takes the action that answers this kind of request. Returns any other action as the error.
     fn answer(action: Action) -> Result<Result<Self::Answer, Failure>, Action>;
@@ -61,6 +69,10 @@ impl Machine for Write {
         if !mutant("acknowledges alone while drained") {
             Self::notice_drain(self);
         }
+    }
+
+    fn is_evaluating(&self) -> bool {
+        Self::is_evaluating(self)
     }
 
     fn compare(&mut self, measure: Measure<'_>, now: Now) {
@@ -99,6 +111,10 @@ impl Machine for Read {
 
     fn notice_siblings(&mut self, sizes: &SiblingSizes) -> Actions {
         Self::notice_siblings(self, sizes.get(self.key()))
+    }
+
+    fn reads_for_condition(&self) -> bool {
+        self.is_for_condition()
     }
 
     #[allow(clippy::result_large_err, reason = "as in the trait")]

@@ -64,6 +64,7 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
         commits: Arc::default(),
         buckets: Arc::new(Buckets::new(Bucket { n: one, ..Bucket::default() })),
         elections: Arc::default(),
+        evaluators: Arc::default(),
         transactions: Arc::default(),
         drain: Arc::default(),
         slow: None,

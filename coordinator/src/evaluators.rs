@@ -1,0 +1,204 @@
+//! Keeps two replicas from evaluating conditions on one key at the same time (C31, docs/decisions/0110-conditions-change-hands.md).
+//!
+//! All nodes send a conditional write to the same replica, the key's *evaluator*. When that role moves, they learn of it at
+//! different times:
+//!
+//! 1. A steps down. It still has Ann's write, and has read from a majority that the key is absent.
+//! 2. B gets Bob's write, and reads the same.
+//! 3. Both create the key.
+//!
+//! So each replica remembers who has lately read a key for a condition, and tells the next such reader. Any two majorities share a
+//! replica, so one of the two evaluators learns of the other. It asks that one for permission, and then reads again. The other one
+//! gives permission once its own write has reached a majority. It has now heard of the first one, so it asks in turn.
+//!
+//! If both ask, the write with the lower [`Ticket`] goes first, so neither waits for ever (Ricart and Agrawala, CACM 1981).
+//!
+//! This is no consensus. Nothing is stored, and an evaluator that does not answer is left out. `put/evaluation.rs` has the steps of
+//! a write. This file has what all writes of a node share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rondo_ring::view::NodeList;
+use rondo_ring::{NodeId, ReplicationFactor, Token};
+use rondo_simulation::mutant;
+
+use crate::Now;
+
+/// An evaluator is remembered for once to twice this time. A write that takes longer from its read to a majority counts as paused.
+const REMEMBERED_FOR: Duration = Duration::from_secs(5);
+/// The most pairs of key and evaluator in one such period. More than that end it early.
+const PERIOD_ENTRIES_MAX: usize = 50_000;
+/// The most evaluators that a reply names. A key has no more replicas, even while it moves.
+pub(crate) const EVALUATORS_MAX: usize = 2 * ReplicationFactor::MAX as usize;
+
+/// The place of a conditional write among those of all nodes. It is higher than every ticket that its node had heard of.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(pub u64);
+
+/// A write that has read its key, and is ready to evaluate its condition.
+#[derive(Clone, Debug)]
+pub struct Evaluation {
+    /// This node.
+    pub this: NodeId,
+    /// The token of the key. Keys that share one count as one key here, which at worst makes a write wait.
+    pub token: Token,
+    /// Nodes that may be evaluators although no read has named them.
+    pub also_ask: NodeList,
+    /// The nodes that the write has dealt with since its last request. It has read the key again after that.
+    pub asked: NodeList,
+    /// Whether the write can still be left to another replica.
+    pub can_hand_over: bool,
+}
+
+/// Whether a write may evaluate its condition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Permission {
+    /// It may. Other evaluators wait for it from now on.
+    Granted,
+    /// It has to ask other evaluators first.
+    AskFirst {
+        /// The ticket to ask with.
+        ticket: Ticket,
+        /// The nodes to ask.
+        nodes: NodeList,
+    },
+    /// This node is about to stop, so the write goes to another replica.
+    Stopping,
+}
+
+/// What a node knows of the evaluators of keys, and its own conditional writes that others may have to wait for.
+#[derive(Debug, Default)]
+pub struct Evaluators {
+    recent: RecentEvaluators,
+    /// Each belongs to a request in progress, so the limit on requests bounds them.
+    own_writes: BTreeMap<(Token, Ticket), OwnWrite>,
+    highest_ticket: Ticket,
+    is_stopping: bool,
+}
+
+#[derive(Debug, Default)]
+struct OwnWrite {
+    /// The evaluators that need not be asked again.
+    asked: NodeList,
+    is_granted: bool,
+}
+
+impl Evaluators {
+    /// Notes that a node reads a key for a condition. Returns the other nodes that have lately done so.
+    pub fn on_read(&mut self, token: Token, reader: NodeId, now: Now) -> NodeList {
+        self.recent.note(token, reader, now);
+        self.recent.other_than(token, reader)
+    }
+
+    /// Notes the evaluators that a replica has named in its reply to such a read.
+    pub fn on_named(&mut self, token: Token, nodes: &[NodeId], now: Now) {
+        for &node in nodes {
+            self.recent.note(token, node, now);
+        }
+    }
+
+    /// Returns the ticket for a new write. Call [`finish`](Self::finish) with it in the end.
+    pub fn take_ticket(&mut self, token: Token) -> Ticket {
+        self.highest_ticket = Ticket(self.highest_ticket.0.saturating_add(1));
+
+        // The write counts from now on. Otherwise a later ticket could get this node's permission, and then give way to it too.
+        self.own_writes.insert((token, self.highest_ticket), OwnWrite::default());
+        self.highest_ticket
+    }
+
+    /// Decides whether a write of this node may evaluate its condition now.
+    pub fn permission_for(&mut self, ticket: Ticket, evaluation: &Evaluation, now: Now) -> Permission {
+        let Evaluation { this, token, .. } = *evaluation;
+
+        // A node that has closed its peer port cannot be asked, so nobody would wait for this write.
+        if self.is_stopping && evaluation.can_hand_over && !mutant("evaluates while it stops") {
+            return Permission::Stopping;
+        }
+
+        // This node is one of the replicas that the write has read.
+        let mut nodes = self.on_read(token, this, now);
+        for node in &evaluation.also_ask {
+            if *node != this && !nodes.contains(node) {
+                nodes.push(*node);
+            }
+        }
+
+        let write = self.own_writes.entry((token, ticket)).or_default();
+        write.asked.extend_from_slice(&evaluation.asked);
+        nodes.retain(|node| !write.asked.contains(node));
+
+        write.is_granted = nodes.is_empty();
+        if write.is_granted { Permission::Granted } else { Permission::AskFirst { ticket, nodes } }
+    }
+
+    /// Answers another evaluator, which asks whether its write may go ahead. It repeats the question until it may.
+    pub fn permits(&mut self, this: NodeId, token: Token, (ticket, asker): (Ticket, NodeId), now: Now) -> bool {
+        // Every write of this node that is not waited for will now ask in turn, with a later ticket.
+        self.recent.note(token, asker, now);
+        self.highest_ticket = self.highest_ticket.max(ticket);
+
+        for ((_, own_ticket), write) in self.own_writes.range((token, Ticket(0))..=(token, Ticket(u64::MAX))) {
+            let is_earlier = (*own_ticket, this) < (ticket, asker);
+            if write.is_granted || is_earlier {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Forgets a write that has reached a majority, has failed, or has gone to another replica.
+    pub fn finish(&mut self, token: Token, ticket: Ticket) {
+        self.own_writes.remove(&(token, ticket));
+    }
+
+    /// Leaves all further conditional writes to the other replicas.
+    pub fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// Whether another evaluator may have to wait for a write of this node.
+    pub fn has_writes(&self) -> bool {
+        !self.own_writes.is_empty()
+    }
+}
+
+/// The evaluators of each key in the current period and in the one before it.
+#[derive(Debug, Default)]
+struct RecentEvaluators {
+    current: BTreeSet<(Token, NodeId)>,
+    previous: BTreeSet<(Token, NodeId)>,
+    current_since: Now,
+}
+
+impl RecentEvaluators {
+    fn note(&mut self, token: Token, node: NodeId, now: Now) {
+        let age = now.saturating_sub(self.current_since);
+        if age >= REMEMBERED_FOR || self.current.len() >= PERIOD_ENTRIES_MAX {
+            self.previous = std::mem::take(&mut self.current);
+            self.current_since = now;
+        }
+        if age >= 2 * REMEMBERED_FOR {
+            self.previous.clear();
+        }
+
+        self.current.insert((token, node));
+    }
+
+    fn other_than(&self, token: Token, excluded: NodeId) -> NodeList {
+        let of_key = (token, NodeId(0))..=(token, NodeId(u128::MAX));
+
+        let mut nodes = NodeList::new();
+        for (_, node) in self.current.range(of_key.clone()).chain(self.previous.range(of_key)) {
+            if *node != excluded && !nodes.contains(node) {
+                nodes.push(*node);
+            }
+        }
+
+        nodes.truncate(EVALUATORS_MAX);
+        nodes
+    }
+}
+
+#[cfg(test)]
+mod tests;

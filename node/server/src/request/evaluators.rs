@@ -1,0 +1,95 @@
+//! Connects conditional writes and the requests of peers to this node's [`Evaluators`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_coordinator::evaluators::{Evaluation, Evaluators, Permission, Ticket};
+use rondo_coordinator::{Now, ReplicaReply, ReplicaRequest, ReplyTo};
+use rondo_ring::{NodeId, Token};
+
+use crate::time::Clock;
+
+/// The longest time for which a node that stops waits for its conditional writes.
+const STOP_PATIENCE: Duration = Duration::from_secs(2);
+const STOP_POLL: Duration = Duration::from_millis(5);
+
+/// The evaluators that this node knows of. All workers share them.
+#[derive(Default)]
+pub(crate) struct SharedEvaluators(Mutex<Evaluators>);
+
+/// The ticket of a write. Other evaluators may have to wait until it is dropped.
+pub(super) struct HeldTicket {
+    evaluators: Arc<SharedEvaluators>,
+    token: Token,
+    ticket: Ticket,
+}
+
+impl SharedEvaluators {
+    pub(super) fn take_ticket(self: &Arc<Self>, token: Token) -> HeldTicket {
+        HeldTicket { evaluators: self.clone(), token, ticket: self.0.lock().take_ticket(token) }
+    }
+
+    /// Turns a read into one for a condition. The evaluators that the replica names are noted before the read gets its value.
+    pub(super) fn mark_read(
+        self: &Arc<Self>,
+        request: ReplicaRequest,
+        reply: ReplyTo,
+        clock: Clock,
+    ) -> (ReplicaRequest, ReplyTo) {
+        let ReplicaRequest::Read { key, want } = request else { return (request, reply) };
+        let shared = self.clone();
+        let token = key.token();
+
+        let reply: ReplyTo = Box::new(move |result| match result {
+            Ok(ReplicaReply::ValueAndEvaluators { value, evaluators }) => {
+                shared.0.lock().on_named(token, &evaluators, clock.now());
+                reply(Ok(ReplicaReply::Value(value)));
+            }
+            other => reply(other),
+        });
+        (ReplicaRequest::ReadForCondition { key, want }, reply)
+    }
+
+    /// Notes a peer's read for a condition. Returns a callback that adds the other evaluators to the value, if there are any.
+    pub(super) fn on_read(&self, token: Token, reader: NodeId, reply: ReplyTo, now: Now) -> ReplyTo {
+        let evaluators = self.0.lock().on_read(token, reader, now);
+        if evaluators.is_empty() {
+            return reply;
+        }
+
+        Box::new(move |result| match result {
+            Ok(ReplicaReply::Value(value)) => {
+                reply(Ok(ReplicaReply::ValueAndEvaluators { value, evaluators: evaluators.into_vec() }));
+            }
+            other => reply(other),
+        })
+    }
+
+    /// See [`Evaluators::permits`].
+    pub(super) fn permits(&self, this: NodeId, token: Token, asker: (Ticket, NodeId), now: Now) -> bool {
+        self.0.lock().permits(this, token, asker, now)
+    }
+
+    /// Leaves further conditional writes to the other replicas, and waits for those that this node has begun.
+    pub(crate) async fn hand_over(&self) {
+        self.0.lock().stop();
+
+        let deadline = tokio::time::Instant::now() + STOP_PATIENCE;
+        while self.0.lock().has_writes() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(STOP_POLL).await;
+        }
+    }
+}
+
+impl HeldTicket {
+    pub(super) fn permission_for(&self, evaluation: &Evaluation, now: Now) -> Permission {
+        self.evaluators.0.lock().permission_for(self.ticket, evaluation, now)
+    }
+}
+
+impl Drop for HeldTicket {
+    fn drop(&mut self) {
+        self.evaluators.0.lock().finish(self.token, self.ticket);
+    }
+}
