@@ -16,7 +16,7 @@
 //! This is no consensus. Nothing is stored, and an evaluator that does not answer is left out. `put/evaluation.rs` has the steps of
 //! a write. This file has what all writes of a node share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rondo_ring::view::NodeList;
@@ -25,9 +25,9 @@ use rondo_simulation::mutant;
 
 use crate::Now;
 
-/// An evaluator is remembered for once to twice this time. A write that takes longer from its read to a majority counts as paused.
+/// An evaluator is remembered for this long. A write that takes longer from its read to a majority counts as paused.
 const REMEMBERED_FOR: Duration = Duration::from_secs(5);
-/// The most pairs of key and evaluator in one such period. More than that end it early.
+/// The most pairs of key and evaluator that are noted in this time. More than that shorten it.
 const PERIOD_ENTRIES_MAX: usize = 50_000;
 /// The most evaluators that a reply names. A key has no more replicas, even while it moves.
 pub(crate) const EVALUATORS_MAX: usize = 2 * ReplicationFactor::MAX as usize;
@@ -35,6 +35,21 @@ pub(crate) const EVALUATORS_MAX: usize = 2 * ReplicationFactor::MAX as usize;
 /// The place of a conditional write among those of all nodes. It is higher than every ticket that its node had heard of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket(pub u64);
+
+/// A node that has lately read a key for a condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Evaluator {
+    /// The node.
+    pub node: NodeId,
+    /// The time since that read.
+    pub idle: Duration,
+}
+
+impl Evaluator {
+    fn reading_now(node: NodeId) -> Self {
+        Self { node, idle: Duration::ZERO }
+    }
+}
 
 /// A write that has read its key, and is ready to evaluate its condition.
 #[derive(Clone, Debug)]
@@ -61,7 +76,7 @@ pub enum Permission {
         /// The ticket to ask with.
         ticket: Ticket,
         /// The nodes to ask.
-        nodes: NodeList,
+        others: Vec<Evaluator>,
     },
     /// This node is about to stop, so the write goes to another replica.
     Stopping,
@@ -86,15 +101,15 @@ struct OwnWrite {
 
 impl Evaluators {
     /// Notes that a node reads a key for a condition. Returns the other nodes that have lately done so.
-    pub fn on_read(&mut self, token: Token, reader: NodeId, now: Now) -> NodeList {
-        self.recent.note(token, reader, now);
-        self.recent.other_than(token, reader)
+    pub fn on_read(&mut self, token: Token, reader: NodeId, now: Now) -> Vec<Evaluator> {
+        self.recent.note(token, Evaluator::reading_now(reader), now);
+        self.recent.other_than(token, reader, now)
     }
 
     /// Notes the evaluators that a replica has named in its reply to such a read.
-    pub fn on_named(&mut self, token: Token, nodes: &[NodeId], now: Now) {
-        for &node in nodes {
-            self.recent.note(token, node, now);
+    pub fn on_named(&mut self, token: Token, evaluators: &[Evaluator], now: Now) {
+        for &evaluator in evaluators {
+            self.recent.note(token, evaluator, now);
         }
     }
 
@@ -111,31 +126,31 @@ impl Evaluators {
     pub fn permission_for(&mut self, ticket: Ticket, evaluation: &Evaluation, now: Now) -> Permission {
         let Evaluation { this, token, .. } = *evaluation;
 
-        // A node that has closed its peer port cannot be asked, so nobody would wait for this write.
-        if self.is_stopping && evaluation.can_hand_over && !mutant("evaluates while it stops") {
+        // A node that has closed its peer port cannot be asked, so no other evaluator would wait for this write.
+        if self.is_stopping && evaluation.can_hand_over {
             return Permission::Stopping;
         }
 
         // This node is one of the replicas that the write has read.
-        let mut nodes = self.on_read(token, this, now);
-        for node in &evaluation.also_ask {
-            if *node != this && !nodes.contains(node) {
-                nodes.push(*node);
+        let mut others = self.on_read(token, this, now);
+        for &node in &evaluation.also_ask {
+            if node != this && others.iter().all(|other| other.node != node) {
+                others.push(Evaluator { node, idle: REMEMBERED_FOR });
             }
         }
 
         let write = self.own_writes.entry((token, ticket)).or_default();
         write.asked.extend_from_slice(&evaluation.asked);
-        nodes.retain(|node| !write.asked.contains(node));
+        others.retain(|other| !write.asked.contains(&other.node));
 
-        write.is_granted = nodes.is_empty();
-        if write.is_granted { Permission::Granted } else { Permission::AskFirst { ticket, nodes } }
+        write.is_granted = others.is_empty();
+        if write.is_granted { Permission::Granted } else { Permission::AskFirst { ticket, others } }
     }
 
     /// Answers another evaluator, which asks whether its write may go ahead. It repeats the question until it may.
     pub fn permits(&mut self, this: NodeId, token: Token, (ticket, asker): (Ticket, NodeId), now: Now) -> bool {
         // Every write of this node that is not waited for will now ask in turn, with a later ticket.
-        self.recent.note(token, asker, now);
+        self.recent.note(token, Evaluator::reading_now(asker), now);
         self.highest_ticket = self.highest_ticket.max(ticket);
 
         for ((_, own_ticket), write) in self.own_writes.range((token, Ticket(0))..=(token, Ticket(u64::MAX))) {
@@ -154,7 +169,12 @@ impl Evaluators {
 
     /// Leaves all further conditional writes to the other replicas.
     pub fn stop(&mut self) {
-        self.is_stopping = true;
+        self.is_stopping = !mutant("evaluates while it stops");
+    }
+
+    /// Whether [`stop`](Self::stop) was called.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping
     }
 
     /// Whether another evaluator may have to wait for a write of this node.
@@ -163,40 +183,39 @@ impl Evaluators {
     }
 }
 
-/// The evaluators of each key in the current period and in the one before it.
+/// When each evaluator has last read each key. Entries are dropped in bulk, one period after the other.
 #[derive(Debug, Default)]
 struct RecentEvaluators {
-    current: BTreeSet<(Token, NodeId)>,
-    previous: BTreeSet<(Token, NodeId)>,
+    current: BTreeMap<(Token, NodeId), Now>,
+    previous: BTreeMap<(Token, NodeId), Now>,
     current_since: Now,
 }
 
 impl RecentEvaluators {
-    fn note(&mut self, token: Token, node: NodeId, now: Now) {
-        let age = now.saturating_sub(self.current_since);
-        if age >= REMEMBERED_FOR || self.current.len() >= PERIOD_ENTRIES_MAX {
+    fn note(&mut self, token: Token, Evaluator { node, idle }: Evaluator, now: Now) {
+        if now >= self.current_since + REMEMBERED_FOR || self.current.len() >= PERIOD_ENTRIES_MAX {
             self.previous = std::mem::take(&mut self.current);
             self.current_since = now;
         }
-        if age >= 2 * REMEMBERED_FOR {
-            self.previous.clear();
-        }
 
-        self.current.insert((token, node));
+        let before = self.previous.remove(&(token, node)).unwrap_or_default();
+        let read_at = self.current.entry((token, node)).or_insert(before);
+        *read_at = now.saturating_sub(idle).max(*read_at);
     }
 
-    fn other_than(&self, token: Token, excluded: NodeId) -> NodeList {
+    fn other_than(&self, token: Token, excluded: NodeId, now: Now) -> Vec<Evaluator> {
         let of_key = (token, NodeId(0))..=(token, NodeId(u128::MAX));
 
-        let mut nodes = NodeList::new();
-        for (_, node) in self.current.range(of_key.clone()).chain(self.previous.range(of_key)) {
-            if *node != excluded && !nodes.contains(node) {
-                nodes.push(*node);
+        let mut others = Vec::new();
+        for (&(_, node), &read_at) in self.current.range(of_key.clone()).chain(self.previous.range(of_key)) {
+            let idle = now.saturating_sub(read_at);
+            if node != excluded && idle < REMEMBERED_FOR {
+                others.push(Evaluator { node, idle });
             }
         }
 
-        nodes.truncate(EVALUATORS_MAX);
-        nodes
+        others.truncate(EVALUATORS_MAX);
+        others
     }
 }
 

@@ -17,7 +17,7 @@ use crate::Now;
 use crate::answer::{Failure, WriteAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
-use crate::evaluators::Ticket;
+use crate::evaluators::{Evaluator, Ticket};
 pub use crate::owners::{MovedOwners, ZonedNode};
 use register::{RegisterMessage, RegisterReply};
 
@@ -193,7 +193,7 @@ pub enum ReplicaReply {
         /// What the replica holds.
         value: ReplicaValue,
         /// Those nodes.
-        evaluators: Vec<NodeId>,
+        evaluators: Vec<Evaluator>,
     },
     /// The reply to `MayEvaluate`.
     MayEvaluate(bool),

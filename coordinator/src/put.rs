@@ -169,7 +169,7 @@ impl Write {
         if self.avoids_own_disk(&self.plan.scope.view) {
             self.hand_over(now, actions);
         } else if self.plan.owns() && !self.is_judged_elsewhere() {
-            self.coordinate(now, actions);
+            self.coordinate_unless_stopping(now, actions);
         } else if self.is_sent_to_fallback() {
             self.coordinate_as_fallback(actions);
         } else {

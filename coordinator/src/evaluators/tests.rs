@@ -1,3 +1,5 @@
+//! Random orders of the steps of competing writes, and the limits on what a node remembers.
+
 use rondo_ring::Random;
 
 use super::*;
@@ -55,7 +57,7 @@ impl Replicas {
                     Evaluation { this: id(node), token: KEY, also_ask: NodeList::new(), asked, can_hand_over: true };
                 match self.evaluators[node].permission_for(ticket, &evaluation, now) {
                     Permission::Granted => Next::Evaluate,
-                    Permission::AskFirst { nodes, .. } => Next::Ask(nodes),
+                    Permission::AskFirst { others, .. } => Next::Ask(others.iter().map(|other| other.node).collect()),
                     Permission::Stopping => panic!("no node stops"),
                 }
             }
@@ -115,16 +117,17 @@ fn one_write_wins_and_all_end_whichever_nodes_evaluate_them() {
 }
 
 #[test]
-fn an_evaluator_is_remembered_for_one_to_two_periods() {
+fn an_evaluator_is_remembered_from_its_last_read_on() {
     let mut evaluators = Evaluators::default();
-    let almost = REMEMBERED_FOR - Duration::from_millis(1);
-    evaluators.on_read(KEY, id(1), almost);
+    let second = Duration::from_secs(1);
+    evaluators.on_read(KEY, id(1), 4 * second);
 
-    assert_eq!(evaluators.on_read(KEY, id(2), REMEMBERED_FOR)[..], [id(1)]);
-    assert_eq!(evaluators.on_read(KEY, id(2), REMEMBERED_FOR + almost)[..], [id(1)]);
-    assert!(evaluators.on_read(Token(8), id(2), REMEMBERED_FOR + almost).is_empty());
-    assert!(evaluators.on_read(KEY, id(2), 2 * REMEMBERED_FOR).is_empty());
-    assert!(evaluators.on_read(KEY, id(1), 4 * REMEMBERED_FOR).is_empty());
+    // An older read that another replica reports changes nothing.
+    evaluators.on_named(KEY, &[Evaluator { node: id(1), idle: 3 * second }], 6 * second);
+
+    assert_eq!(evaluators.on_read(KEY, id(2), 8 * second), [Evaluator { node: id(1), idle: 4 * second }]);
+    assert!(evaluators.on_read(Token(8), id(2), 8 * second).is_empty());
+    assert!(evaluators.on_read(KEY, id(2), 4 * second + REMEMBERED_FOR).is_empty());
 }
 
 #[test]

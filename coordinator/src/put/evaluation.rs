@@ -15,7 +15,7 @@ use super::own_disk::OwnDisk;
 use super::{Phase, Task, Write};
 use crate::answer::Outcome;
 use crate::consistency_level::ConsistencyLevel;
-use crate::evaluators::{Evaluation, Permission, Ticket};
+use crate::evaluators::{Evaluation, Evaluator, Permission, Ticket};
 use crate::fitness::liveness;
 use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::pace::STALL_CHECK_INTERVAL;
@@ -41,6 +41,8 @@ struct Question {
     sent_at: Now,
     /// How long its reply may take.
     patience: Duration,
+    /// The earliest time at which the node may be left out.
+    awaited_until: Now,
 }
 
 impl Write {
@@ -50,6 +52,17 @@ impl Write {
         let is_local_renewal = self.request.stays_in_site() && self.request.change.renews();
         let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::EVALUATORS;
         is_understood && !is_local_renewal && !mutant("ignores other evaluators")
+    }
+
+    /// Coordinates the write, unless it has a condition that this node leaves to its successor.
+    pub(super) fn coordinate_unless_stopping(&mut self, now: Now, actions: &mut Actions) {
+        let is_unwanted = self.request.locality.is_stopping && self.kind.is_conditional();
+
+        // The write would not get permission. And after its read, the successor would take this node for one that is at work.
+        if is_unwanted && self.excludes_other_evaluators() && self.can_leave_to_successor() {
+            return self.hand_over(now, actions);
+        }
+        self.coordinate(now, actions);
     }
 
     /// Goes on to the condition, now that this node's store holds what a majority holds.
@@ -98,25 +111,21 @@ impl Write {
 
         match permission {
             Permission::Granted => self.update(actions),
-            Permission::AskFirst { ticket, nodes } => self.ask_evaluators(ticket, nodes, now, actions),
+            Permission::AskFirst { ticket, others } => self.ask_evaluators(ticket, &others, now, actions),
             Permission::Stopping => self.hand_over(now, actions),
         }
     }
 
-    fn ask_evaluators(&mut self, ticket: Ticket, nodes: NodeList, now: Now, actions: &mut Actions) {
+    fn ask_evaluators(&mut self, ticket: Ticket, evaluators: &[Evaluator], now: Now, actions: &mut Actions) {
         reached("other evaluators asked");
 
         let mut others = OtherEvaluators { ticket, awaited: Vec::new(), asked: NodeList::new() };
-        for to in nodes {
+        for &evaluator in evaluators {
             // With regional conditions, a write waits for no other site (C19).
-            if self.request.stays_in_site() && !self.plan.quorum.counts(to) {
-                others.asked.push(to);
+            if self.request.stays_in_site() && !self.plan.quorum.counts(evaluator.node) {
+                others.asked.push(evaluator.node);
             } else {
-                others.awaited.push(Question {
-                    to,
-                    sent_at: now,
-                    patience: patience_with(to, &self.plan.scope.view, &self.timers),
-                });
+                others.awaited.push(self.first_question(evaluator, now));
             }
         }
 
@@ -127,6 +136,20 @@ impl Write {
         } else {
             self.evaluate(actions);
         }
+    }
+
+    fn first_question(&self, Evaluator { node, idle }: Evaluator, now: Now) -> Question {
+        let view = &self.plan.scope.view;
+
+        // A node that has only just read the key is probably at work, whatever this node believes:
+        //
+        // 1. A has restarted, and evaluates conditions again.
+        // 2. B has failed to connect to A a moment ago, so its question fails at once, or waits for a handshake.
+        // 3. If B went on now, it would miss the write that A is about to make.
+        let at_work_for = self.timers.reaching(view.distance(node)).retry_pause();
+        let awaited_until = now + at_work_for.saturating_sub(idle);
+
+        Question { to: node, sent_at: now, patience: patience_with(node, view, &self.timers), awaited_until }
     }
 
     /// Whether the write is waiting for the permission of another evaluator.
@@ -164,7 +187,7 @@ impl Write {
         actions.push(Action::WakeAt((now + STALL_CHECK_INTERVAL).min(self.request.deadline)));
     }
 
-    /// Handles the reply of an evaluator. An error counts as permission: the node has stopped, or cannot be reached.
+    /// Handles the reply of an evaluator. After an error, the question is repeated only while the node seems to be at work.
     pub(super) fn on_evaluator_reply(
         &mut self,
         from: NodeId,
@@ -172,10 +195,18 @@ impl Write {
         now: Now,
         actions: &mut Actions,
     ) {
-        if matches!(result, Ok(ReplicaReply::MayEvaluate(false))) {
-            return reached("other evaluators waited for");
+        let Some(others) = &self.other_evaluators else { return };
+        let Some(question) = others.awaited.iter().find(|question| question.to == from) else { return };
+
+        match result {
+            Ok(ReplicaReply::MayEvaluate(true)) => self.stop_waiting_for(from, now, actions),
+            Ok(ReplicaReply::MayEvaluate(false)) => reached("other evaluators waited for"),
+            _ if now < question.awaited_until => {}
+            _ => {
+                tracing::debug!(key = ?self.request.key, node = %from, "the previous evaluator cannot be reached");
+                self.stop_waiting_for(from, now, actions);
+            }
         }
-        self.stop_waiting_for(from, now, actions);
     }
 
     /// Leaves out the evaluators whose replies are overdue.
@@ -183,14 +214,15 @@ impl Write {
         let Some(others) = &self.other_evaluators else { return };
 
         let mut silent = NodeList::new();
-        for Question { to, sent_at, patience } in others.awaited.iter().copied() {
-            if self.steps.awaits(to, Task::AskEvaluator) && now >= sent_at + patience {
+        for Question { to, sent_at, patience, awaited_until } in others.awaited.iter().copied() {
+            if self.steps.awaits(to, Task::AskEvaluator) && now >= awaited_until.max(sent_at + patience) {
                 silent.push(to);
             }
         }
 
         for node in silent {
             reached("silent evaluators left out");
+            tracing::debug!(key = ?self.request.key, %node, "the previous evaluator does not respond");
             self.stop_waiting_for(node, now, actions);
         }
     }

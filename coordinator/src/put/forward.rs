@@ -194,7 +194,11 @@ impl Write {
         self.identity.is_repeated |= self.elsewhere == Outcome::Unknown && self.marks_repetitions();
         self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
         self.decide_kind();
-        if self.plan.owns() { self.coordinate(now, actions) } else { self.coordinate_as_fallback(actions) }
+        if self.plan.owns() {
+            self.coordinate_unless_stopping(now, actions)
+        } else {
+            self.coordinate_as_fallback(actions)
+        }
     }
 
     /// Handles a rejection by this node's store while a node that was asked before may have the write. A failed condition may be the

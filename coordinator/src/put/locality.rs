@@ -21,6 +21,8 @@ pub struct Locality {
     pub conditions: Conditions,
     /// Whether the write goes to the judge of its key even without a condition, so that it cannot race with one that has one.
     pub is_serial: bool,
+    /// Whether this node is about to stop, and leaves conditions to the other replicas.
+    pub is_stopping: bool,
 }
 
 impl Locality {

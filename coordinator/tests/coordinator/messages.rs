@@ -7,7 +7,7 @@ mod registers;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use rondo_coordinator::evaluators::Ticket;
+use rondo_coordinator::evaluators::{Evaluator, Ticket};
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
@@ -335,6 +335,10 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             citations: Citations(vec![n; 24 * usize::from(acks % 3)].into()),
         },
     );
+    let evaluator = any::<(u128, u16)>().prop_map(|(node, idle_ms)| Evaluator {
+        node: NodeId(node),
+        idle: std::time::Duration::from_millis(idle_ms.into()),
+    });
     let value = prop_oneof![
         Just(ReplicaValue::Missing),
         any::<u64>().prop_map(ReplicaValue::Digest),
@@ -351,7 +355,7 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
             document: None
         }))),
         value.clone().prop_map(ReplicaReply::Value),
-        (value, proptest::collection::vec(any::<u128>().prop_map(NodeId), 0..4))
+        (value, proptest::collection::vec(evaluator, 0..4))
             .prop_map(|(value, evaluators)| ReplicaReply::ValueAndEvaluators { value, evaluators }),
         any::<bool>().prop_map(ReplicaReply::MayEvaluate),
         proptest::result::maybe_err(answer, failure()).prop_map(ReplicaReply::Forwarded),

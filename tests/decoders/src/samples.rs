@@ -1,7 +1,7 @@
 //! Operations and replies of all kinds, as seeds.
 
 use bytes::Bytes;
-use rondo_coordinator::evaluators::Ticket;
+use rondo_coordinator::evaluators::{Evaluator, Ticket};
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
     ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
@@ -152,7 +152,10 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
         ReplicaReply::Merged,
         ReplicaReply::MergedConcurrent(Box::new(Concurrent { dots: context, values: 1, document: None })),
         ReplicaReply::Forwarded(Ok(answer.clone())),
-        ReplicaReply::ValueAndEvaluators { value: ReplicaValue::Digest(7), evaluators: vec![NodeId(2)] },
+        ReplicaReply::ValueAndEvaluators {
+            value: ReplicaValue::Digest(7),
+            evaluators: vec![Evaluator { node: NodeId(2), idle: std::time::Duration::from_millis(7) }],
+        },
         ReplicaReply::MayEvaluate(true),
         ReplicaReply::Refused(Refusal::Busy),
         ReplicaReply::Listed(Box::new(ListPage {

@@ -1,13 +1,14 @@
 //! The messages by which the evaluators of a key find and ask each other.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use rondo_ring::NodeId;
 use rondo_storage::Key;
 
 use super::{put_value, take_node, take_value, take_want, want_code};
-use crate::evaluators::{EVALUATORS_MAX, Ticket};
+use crate::evaluators::{EVALUATORS_MAX, Evaluator, Ticket};
 use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, Want};
-use crate::wire::{VERSION, WireError, put_key, put_len, take_key, take_len, take_u8, take_u64};
+use crate::wire::{VERSION, WireError, put_key, put_len, take_key, take_len, take_u8, take_u16, take_u64};
 
 /// The kind of a read for a condition, and of a reply that names evaluators.
 pub(super) const READ: u8 = 20;
@@ -35,11 +36,13 @@ pub(super) fn take_question(input: &mut Bytes) -> Result<ReplicaRequest, WireErr
     Ok(ReplicaRequest::MayEvaluate { key: take_key(input)?, ticket })
 }
 
-pub(super) fn put_named(out: &mut Vec<u8>, value: &ReplicaValue, evaluators: &[NodeId]) {
+pub(super) fn put_named(out: &mut Vec<u8>, value: &ReplicaValue, evaluators: &[Evaluator]) {
     out.push(READ);
     put_len(out, evaluators.len());
-    for node in evaluators {
+    for Evaluator { node, idle } in evaluators {
+        let idle_ms = u16::try_from(idle.as_millis()).unwrap_or(u16::MAX);
         out.extend_from_slice(&node.0.to_le_bytes());
+        out.extend_from_slice(&idle_ms.to_le_bytes());
     }
     put_value(out, value);
 }
@@ -52,7 +55,9 @@ pub(super) fn take_named(input: &mut Bytes) -> Result<ReplicaReply, WireError> {
 
     let mut evaluators = Vec::with_capacity(len);
     for _ in 0..len {
-        evaluators.push(take_node(input)?);
+        let node = take_node(input)?;
+        let idle = Duration::from_millis(take_u16(input)?.into());
+        evaluators.push(Evaluator { node, idle });
     }
 
     let kind = take_u8(input)?;

@@ -1,6 +1,6 @@
 //! Conditional writes that meet another evaluator of their key (C31).
 
-use rondo_coordinator::evaluators::{Evaluation, Permission, Ticket};
+use rondo_coordinator::evaluators::{Evaluation, Evaluator, Permission, Ticket};
 use rondo_ring::{ClusterVersion, Measurements};
 
 use super::moving_partition::Move;
@@ -21,11 +21,15 @@ fn reads_again(actions: &Actions) -> bool {
 
 /// A write that has read its key at time zero, and has asked this other evaluator.
 fn asking(view: &Arc<View>, origin: Origin, other: NodeId) -> DrivenWrite {
+    asking_one_that_was_idle(view, origin, Evaluator { node: other, idle: ms(1_000) })
+}
+
+fn asking_one_that_was_idle(view: &Arc<View>, origin: Origin, other: Evaluator) -> DrivenWrite {
     let (mut write, _) = put_if(view, 2, origin, Some(Condition::Absent));
     write.on_event(found(Object::default()), Now::ZERO);
 
-    let ask_first = Permission::AskFirst { ticket: Ticket(1), nodes: [other].into_iter().collect() };
-    assert_eq!(questions(&write.on_event(Event::Permission(ask_first), Now::ZERO)), [other]);
+    let ask_first = Permission::AskFirst { ticket: Ticket(1), others: vec![other] };
+    assert_eq!(questions(&write.on_event(Event::Permission(ask_first), Now::ZERO)), [other.node]);
     write
 }
 
@@ -58,6 +62,28 @@ fn an_evaluator_that_does_not_answer_is_left_out() {
 
     let silent = View::clone(&view).with_measurements(Measurements { silent: vec![owners[1]], ..Default::default() });
     assert!(reads_again(&asking(&view, client(), owners[1]).wake_in(&silent, ms(10))));
+}
+
+#[test]
+fn an_evaluator_that_has_just_read_the_key_is_asked_again_after_an_error() {
+    let (view, _, owners) = views(0);
+    let not_sent = || Event::Reply { from: owners[1], result: Err(ReplicaError::NotSent) };
+    let mut write = asking_one_that_was_idle(&view, client(), Evaluator { node: owners[1], idle: ms(30) });
+
+    assert!(write.on_event(not_sent(), ms(1)).is_empty());
+    assert_eq!(questions(&write.wake_in(&view, ms(70))), [owners[1]]);
+    assert!(reads_again(&write.on_event(not_sent(), ms(70))));
+}
+
+#[test]
+fn a_node_that_stops_does_not_read_for_a_new_write() {
+    let (view, _, owners) = views(0);
+    let mut request = write_request(2, QuorumKind::Strict, client());
+    request.change.condition = Some(Condition::Absent);
+    request.locality.is_stopping = true;
+
+    let (_, actions) = DrivenWrite::start(request, &view);
+    assert_eq!(forwards(&actions)[0].0, owners[1]);
 }
 
 #[test]

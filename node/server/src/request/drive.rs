@@ -89,6 +89,7 @@ impl Driver {
         request.follow_n(self.buckets.first_n(request.key.bucket()));
         if request.change.condition.is_some() {
             request.locality.conditions = self.buckets.get(request.key.bucket()).conditions;
+            request.locality.is_stopping = self.evaluators.is_stopping();
         }
         let now = self.clock.now();
         let (machine, actions) = Write::start(request, view, &self.options, now);

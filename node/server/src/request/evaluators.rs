@@ -60,7 +60,7 @@ impl SharedEvaluators {
 
         Box::new(move |result| match result {
             Ok(ReplicaReply::Value(value)) => {
-                reply(Ok(ReplicaReply::ValueAndEvaluators { value, evaluators: evaluators.into_vec() }));
+                reply(Ok(ReplicaReply::ValueAndEvaluators { value, evaluators }));
             }
             other => reply(other),
         })
@@ -69,6 +69,10 @@ impl SharedEvaluators {
     /// See [`Evaluators::permits`].
     pub(super) fn permits(&self, this: NodeId, token: Token, asker: (Ticket, NodeId), now: Now) -> bool {
         self.0.lock().permits(this, token, asker, now)
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.0.lock().is_stopping()
     }
 
     /// Leaves further conditional writes to the other replicas, and waits for those that this node has begun.

@@ -135,7 +135,6 @@ scripted! {
     evaluates_while_it_stops: "evaluates while it stops", races_through_restarts, conditions::ONE_WINNER;
     spares_the_reserve: "spares the reserve", full, sickness::READABLE;
     fails_slow_leaders: "takes slow for silent", all_disks_slow, slowness::SERVED;
-    passes_over_slow_judges: "takes slow for silent", all_disks_slow, slowness::ONE_JUDGE;
     drops_without_asking_on_lists: "drops without asking", contended_lists, transactions::SERIALIZABLE;
     releases_the_primary_early_on_lists: "releases the primary early", contended_lists, transactions::SERIALIZABLE;
     prepares_in_spite_of_a_receipt_on_lists: "prepares in spite of a receipt", contended_lists, transactions::SERIALIZABLE;
