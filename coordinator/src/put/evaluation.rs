@@ -32,6 +32,8 @@ pub(super) struct OtherEvaluators {
     awaited: Vec<Question>,
     /// Those that have given it, or are left out.
     asked: NodeList,
+    /// When the write next checks on the awaited ones.
+    check_at: Now,
 }
 
 /// The last question to an evaluator.
@@ -119,7 +121,7 @@ impl Write {
     fn ask_evaluators(&mut self, ticket: Ticket, evaluators: &[Evaluator], now: Now, actions: &mut Actions) {
         reached("other evaluators asked");
 
-        let mut others = OtherEvaluators { ticket, awaited: Vec::new(), asked: NodeList::new() };
+        let mut others = OtherEvaluators { ticket, awaited: Vec::new(), asked: NodeList::new(), check_at: now };
         for &evaluator in evaluators {
             // With regional conditions, a write waits for no other site (C19).
             if self.request.stays_in_site() && !self.plan.quorum.counts(evaluator.node) {
@@ -158,6 +160,14 @@ impl Write {
     }
 
     pub(super) fn on_evaluators_wake(&mut self, now: Now, actions: &mut Actions) {
+        // A late wake-up means that this node was stopped or starved. A reply may be here already, unread, so that time does not count.
+        if let Some(others) = &mut self.other_evaluators {
+            let lost = now.saturating_sub(others.check_at);
+            for question in &mut others.awaited {
+                question.sent_at += lost;
+            }
+        }
+
         self.leave_out_silent_evaluators(now, actions);
         if self.awaits_evaluators() {
             self.send_questions(now, actions);
@@ -184,7 +194,8 @@ impl Write {
             actions.push(Action::Send { step, to: question.to, request, deadline: self.request.deadline });
         }
 
-        actions.push(Action::WakeAt((now + STALL_CHECK_INTERVAL).min(self.request.deadline)));
+        others.check_at = now + STALL_CHECK_INTERVAL;
+        actions.push(Action::WakeAt(others.check_at.min(self.request.deadline)));
     }
 
     /// Handles the reply of an evaluator. After an error, the question is repeated only while the node seems to be at work.

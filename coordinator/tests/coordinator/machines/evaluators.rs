@@ -57,8 +57,11 @@ fn an_evaluator_that_does_not_answer_is_left_out() {
     assert!(reads_again(&write.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::NotSent) }, ms(1))));
 
     let mut write = asking(&view, client(), owners[1]);
-    assert!(!reads_again(&write.wake_in(&view, ms(190))));
-    assert!(reads_again(&write.wake_in(&view, ms(200))));
+    let left_out_at = (10..1_000).step_by(10).find(|at| reads_again(&write.wake_in(&view, ms(*at))));
+    assert_eq!(left_out_at, Some(200));
+
+    // This node was stopped itself.
+    assert!(!reads_again(&asking(&view, client(), owners[1]).wake_in(&view, ms(1_000))));
 
     let silent = View::clone(&view).with_measurements(Measurements { silent: vec![owners[1]], ..Default::default() });
     assert!(reads_again(&asking(&view, client(), owners[1]).wake_in(&silent, ms(10))));
