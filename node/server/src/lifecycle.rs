@@ -4,6 +4,7 @@ pub(crate) mod copies;
 pub(crate) mod credentials;
 pub mod descriptors;
 pub(crate) mod disk_records;
+mod end;
 pub(crate) mod fork;
 mod introduction;
 pub(crate) mod join;

@@ -36,7 +36,6 @@ use crate::lifecycle::credentials::Credentials;
 use crate::lifecycle::introduction::{founding, listening, own_record};
 use crate::lifecycle::join::Joining;
 use crate::lifecycle::premises::Premises;
-use crate::lifecycle::reexec::reexec;
 use crate::lifecycle::restores::Restores;
 use crate::membership::files::Files;
 use crate::membership::successor;
@@ -70,16 +69,16 @@ pub struct Server {
     settings: Settings,
     pub(crate) credentials: Arc<Credentials>,
     clock: Clock,
-    local: LocalStore,
+    pub(super) local: LocalStore,
     pub(crate) shared: Arc<SharedServices>,
-    ready: Arc<watch::Sender<Readiness>>,
-    network: Arc<Network>,
+    pub(super) ready: Arc<watch::Sender<Readiness>>,
+    pub(super) network: Arc<Network>,
     peers: Arc<PeerControl>,
     hedged_total: Arc<AtomicU64>,
     elections: Arc<Elections>,
-    evaluators: Arc<SharedEvaluators>,
+    pub(super) evaluators: Arc<SharedEvaluators>,
     /// The addresses of the ports.
-    bound: (SocketAddr, SocketAddr),
+    pub(super) bound: (SocketAddr, SocketAddr),
 }
 
 /// How the membership of a node has ended.
@@ -451,40 +450,9 @@ impl Server {
         }
     }
 
-    /// Replaces this process by one that joins the cluster as a new node. Returns only if that fails.
-    pub fn begin_again(&self) -> ServerError {
-        tracing::warn!("this node was removed from its cluster: restarting as a new node");
-        let (client, peer) = self.bound;
-        ServerError::Removed(reexec(client, peer))
-    }
-
-    /// Replaces this process by one that knows that its disk is an old copy. Returns only if that fails.
-    pub fn start_again(&self) -> ServerError {
-        tracing::warn!("the members remember a later start of this node, so its disk is an old copy: restarting");
-        let (client, peer) = self.bound;
-        ServerError::System(reexec(client, peer))
-    }
-
     /// A service for the current thread.
     pub fn service(&self) -> Service {
         Service::new(self.shared.clone(), self.drivers()())
-    }
-
-    /// Reports this node as draining. The peer port must stay open until this has ended, because the next evaluator of a key
-    /// asks there whether this node has finished its conditional writes.
-    pub fn drain(&self) -> impl Future<Output = ()> + Send + use<> {
-        self.ready.send_replace(Readiness::Draining);
-
-        let (evaluators, network) = (self.evaluators.clone(), self.network.clone());
-        async move {
-            evaluators.hand_over().await;
-            network.announce_shutdown();
-        }
-    }
-
-    /// Closes the store. The workers must have ended.
-    pub fn close(self) -> Result<(), ServerError> {
-        Ok(self.local.store().close()?)
     }
 
     /// Adds a check to those that this node makes of itself. It must not block.
