@@ -35,7 +35,7 @@ pub fn rankings(seed: u64) -> Setup {
     // Delays give the keys time to move between two pages.
     let rates = Rates { slow: 100, slow_requests: 200, slow_max: Duration::from_millis(150), ..Rates::default() };
     let mut plan = FaultPlan { away_max: 1, rates, ..FaultPlan::default() };
-    if block % 3 != 0 {
+    if !block.is_multiple_of(3) {
         let faults = [Fault::Crash, Fault::Restart, Fault::Pause, Fault::Partition];
         plan.faults = faults.map(|fault| (fault, Duration::from_secs(6))).into();
     }

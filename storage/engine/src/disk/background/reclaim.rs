@@ -65,7 +65,7 @@ impl Load {
 }
 
 enum Rewrite {
-    Rows(Merge),
+    Rows(Box<Merge>),
     Values(Vec<ValueTable>),
 }
 
@@ -104,7 +104,7 @@ impl<'a> Reclaimer<'a> {
             (has_surveyed, self.choose(&candidates, &levels, &values, tolerated, room.available))
         };
         match rewrite {
-            Some(Rewrite::Rows(merge)) => attempt(core, work, || merges::carry_out(core, self.keyspace, merge)),
+            Some(Rewrite::Rows(merge)) => attempt(core, work, || merges::carry_out(core, self.keyspace, *merge)),
             Some(Rewrite::Values(run)) => attempt(core, work, || merges::rewrite_values(core, run)),
             None => {
                 core.signal.forget_failure(work);
@@ -212,7 +212,7 @@ impl<'a> Reclaimer<'a> {
         // A flush gives no larger table, and one of this size is never rewritten for its size.
         let full_bytes = options.table_bytes.min(options.memtable_bytes).min(available / 2);
         match candidates.iter().filter(is_due).max_by(|a, b| self.share(**a).total_cmp(&self.share(**b))) {
-            Some(Candidate::Rows(table)) => Some(Rewrite::Rows(levels.rewrite_of(table))),
+            Some(Candidate::Rows(table)) => Some(Rewrite::Rows(Box::new(levels.rewrite_of(table)))),
             Some(Candidate::Values(worst)) => {
                 let at = values.partition_point(|it| it.origins.start() < worst.origins.start());
                 Some(Rewrite::Values(self.with_neighbours(values, at, tolerated, full_bytes).to_vec()))
