@@ -120,7 +120,10 @@ fn run(kind: Kind, writes_a_minute: u64, writes: u64, delay_max_us: u64) -> Figu
 }
 
 fn retry_until(until_us: u64, pending: &mut BTreeMap<(u64, u64), Retry>, replica: &mut Replica, figures: &mut Figures) {
-    for ((now_us, _), retry) in pending.extract_if(..(until_us, 0), |_, _| true) {
+    let later = pending.split_off(&(until_us, 0));
+    let due = std::mem::replace(pending, later);
+
+    for ((now_us, _), retry) in due {
         figures.retries += 1;
         let before = replica.row.context.clone();
         match (replica.send(retry.request, Some(retry.first_us), now_us), retry.applied_as) {
