@@ -11,7 +11,7 @@ use super::{Receipt, Receipts};
 use crate::{ActorId, Metadata, Object, PastWrite};
 
 const SECOND_US: u64 = 1_000_000;
-/// For how long a row remembers a write that a node has forwarded. Nodes retry much sooner than clients do.
+/// For how long a row remembers a forwarded write that every replica has seen. Nodes retry much sooner than clients do.
 const FORWARDED_WINDOW_US: u64 = 5 * SECOND_US;
 /// For how long a document remembers an increment with an `Idempotency-Key`.
 const INCREMENT_WINDOW_US: u64 = 300 * SECOND_US;
@@ -96,9 +96,10 @@ impl Receipt {
             return false;
         }
 
-        // A client need not say that it retries, so an absent replica may hold a duplicate of any of its attempts. Without the
-        // receipt, that duplicate would come back as a sibling of the write that has replaced this attempt.
-        if !is_of_register && self.has_idempotency_key() && self.at_us > settled_us {
+        // A first attempt cannot know whether its client or its forwarding node has tried again at a replica that is absent now.
+        // A merge needs both receipts to see the duplicate. Otherwise one attempt would come back after the other was replaced.
+        let may_have_duplicate = !is_of_register && self.at_us > settled_us;
+        if may_have_duplicate && !mutant("forgets first attempts early") {
             return false;
         }
 

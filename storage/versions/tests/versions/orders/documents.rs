@@ -63,6 +63,19 @@ fn what_replaces_one_attempt_of_an_edit_replaces_all() {
         .check_and_catch(&["recalls no request", "keeps replaced twins"]);
 }
 
+/// V11, V12: the replica with the first attempt takes another write long before it hears of the second attempt.
+#[test]
+fn a_removed_field_does_not_return_with_a_replica_that_was_cut_off_for_long() {
+    let (first, other) = (set("/a/x", "first").blind(), set("/b", "other").blind().cut_off());
+    for first in [first.forwarded(1), first.keyed(1)] {
+        for later in [set("/a", "later"), remove("/a")] {
+            Scenario::after(Bucket::DOCUMENTS, &[])
+                .client(&[first.lost(), first.again(), later.blind(), wait(100), other])
+                .check_and_catch(&["forgets first attempts early"]);
+        }
+    }
+}
+
 /// D2.
 #[test]
 fn an_increment_counts_until_a_write_that_has_seen_it_sets_the_counter() {

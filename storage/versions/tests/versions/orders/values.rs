@@ -78,6 +78,19 @@ fn what_replaces_one_attempt_replaces_all() {
     }
 }
 
+/// V11, V12: the replica with the first attempt takes another write long before it hears of the second attempt.
+#[test]
+fn a_replaced_value_does_not_return_with_a_replica_that_was_cut_off_for_long() {
+    let (first, other) = (put("a").blind(), put("c").blind());
+    for first in [first.forwarded(1), first.keyed(1)] {
+        for bucket in [Bucket::DEFAULT, Bucket::SIBLINGS] {
+            Scenario::after(bucket, &[])
+                .client(&[first.lost(), first.again(), DELETE.blind(), wait(100), other])
+                .check_and_catch(&["forgets first attempts early"]);
+        }
+    }
+}
+
 /// V14: the first attempt waits in a frozen node, and is carried out at any time.
 #[test]
 fn a_client_replaces_the_attempts_of_its_own_request() {
