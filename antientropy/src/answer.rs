@@ -17,7 +17,8 @@ use crate::transfer::pass;
 pub enum Reply {
     /// Send this answer.
     Answer(Answer),
-    /// Merge these rows durably, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails.
+    /// Merge these rows durably, then answer with [`Answer::Merged`], or with [`Answer::Refused`] if that fails. See also
+    /// [`Answer::Changed`].
     Merge(Vec<(Bytes, Bytes)>),
     /// Start an exchange with the asking node soon, and answer with [`Answer::Starting`].
     StartExchange,

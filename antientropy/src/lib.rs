@@ -30,6 +30,7 @@
 //! - **A9** A node removes a partition that it owns no longer only after an owner has acknowledged all that it lacked.
 //! - **A10** A refusal, or what cannot be read, never counts as "nothing". A row that a node has seen and does not show
 //!   counts as deleted, so the other owners would remove their copies.
+//! - **A11** A round that has moved a costly page in vain waits for as long as its rows keep arriving in another way.
 
 pub mod answer;
 pub mod backlog;

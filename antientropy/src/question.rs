@@ -164,6 +164,9 @@ pub enum Answer {
     StableContexts(Vec<StableContext>),
     /// The promised rounds, one for each N.
     Rounds(Vec<Round>),
+    /// Like [`Merged`](Self::Merged), with the number of rows that were new. It answers [`Question::Merge`] from cluster
+    /// version 11 on.
+    Changed(u64),
 }
 
 /// Nodes of a partition's Merkle tree, and how far below them the requested digests are.

@@ -2,8 +2,10 @@
 //! values that one of them lacks.
 
 mod overdue;
+mod overlap;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rondo_ring::PartitionId;
@@ -16,6 +18,7 @@ use crate::listing::{self, Listing, token_of};
 use crate::question::{Answer, Question, ROWS_MAX, SPANS_MAX, Span, VALUES_BYTES_MAX, ValueRequest};
 use crate::round::Event;
 use overdue::Overdue;
+use overlap::Overlap;
 
 /// Up to this many rows are always fetched together.
 const FEW_ROWS: usize = 4;
@@ -33,6 +36,7 @@ pub(crate) enum Direction {
 pub(crate) enum Step {
     Ask(Question),
     Merge(Vec<(Bytes, Bytes)>),
+    Wait(Duration),
     Done,
     Failed,
 }
@@ -47,9 +51,27 @@ struct DifferingRow {
     is_held: bool,
 }
 
+/// The rows that a page of versions covers.
+#[derive(Clone, Debug, Default)]
+struct ListedRange {
+    spans: Vec<Span>,
+    after: Option<Bytes>,
+    upto: Option<Bytes>,
+}
+
+impl ListedRange {
+    fn question(&self) -> Question {
+        let Self { spans, after, upto } = self.clone();
+        Question::Versions { spans, after, upto }
+    }
+}
+
 #[derive(Debug)]
 enum Stage {
-    Listing { ours: Listing, spans: usize },
+    Listing { ours: Listing },
+    Yielding,
+    ListingAgain { ours: Listing },
+    Dropping,
     Fetching { asked: Vec<DifferingRow> },
     Merging { examined: Vec<DifferingRow> },
     Offering { offered: Vec<DifferingRow> },
@@ -64,8 +86,10 @@ pub(crate) struct Reconciliation {
     /// The number of leaves in the spans at the beginning.
     leaves: u64,
     overdue: Overdue,
+    overlap: Overlap,
     has_fetched: bool,
     after: Option<Bytes>,
+    listed: ListedRange,
     stage: Stage,
     /// What the other node has seen of each partition. Empty if that is not asked for.
     stable: BTreeMap<PartitionId, StableContext>,
@@ -93,11 +117,13 @@ impl Reconciliation {
             direction,
             leaves: leaves_in(&spans),
             overdue: Overdue::default(),
+            overlap: Overlap::default(),
             has_fetched: false,
             spans,
             stable,
             to_drop: Vec::new(),
             after: None,
+            listed: ListedRange::default(),
             stage: Stage::Sending,
             to_fetch: VecDeque::new(),
             to_offer: Vec::new(),
@@ -112,19 +138,34 @@ impl Reconciliation {
     pub(crate) fn step(&mut self, event: Event, pair: &Pair<'_>) -> Step {
         match (std::mem::replace(&mut self.stage, Stage::Sending), event) {
             (_, Event::Begin) => self.next_page(pair),
-            (Stage::Listing { ours, spans }, Event::Answered(Answer::Versions { rows, upto, sync_status })) => {
+            (Stage::Listing { ours }, Event::Answered(Answer::Versions { rows, upto, sync_status })) => {
                 self.sync_status = self.sync_status.max(sync_status);
-                self.on_listing(ours, Listing { rows, upto, sync_status }, spans, pair)
+                self.on_listing(ours, Listing { rows, upto, sync_status }, pair)
+            }
+            (Stage::Yielding, Event::Waited) => self.list_again(pair),
+            (Stage::ListingAgain { ours }, Event::Answered(Answer::Versions { rows, sync_status, .. })) => {
+                self.sync_status = self.sync_status.max(sync_status);
+                self.leave_out_equal_rows(&ours.rows, rows);
+                self.advance(pair)
+            }
+            (Stage::Dropping, Event::Merged(changed)) => {
+                self.keys_repaired += changed;
+                self.advance(pair)
             }
             (Stage::Fetching { asked }, Event::Answered(Answer::Values { rows, examined })) => {
                 self.on_values(asked, rows, examined as usize, pair)
             }
             (Stage::Merging { examined }, Event::Merged(changed)) => {
                 self.keys_repaired += changed;
+                self.overlap.on_page_merged(changed, pair.store.clock().now_us());
                 self.after_merge(examined, pair)
             }
             (Stage::Offering { offered }, Event::Answered(answer)) => self.on_offered(offered, &answer, pair),
             (Stage::Sending, Event::Answered(Answer::Merged)) => self.advance(pair),
+            (Stage::Sending, Event::Answered(Answer::Changed(changed))) => {
+                self.overlap.on_page_merged(changed, pair.store.clock().now_us());
+                self.advance(pair)
+            }
             _ => Step::Failed,
         }
     }
@@ -149,9 +190,38 @@ impl Reconciliation {
         }
         let spans: Vec<Span> = self.spans.iter().take(SPANS_MAX).copied().collect();
         let Ok(ours) = listing::list(pair, &spans, self.after.as_ref(), None) else { return Step::Failed };
-        let (after, upto) = (self.after.clone(), ours.upto.clone());
-        self.stage = Stage::Listing { ours, spans: spans.len() };
-        Step::Ask(Question::Versions { spans, after, upto })
+
+        self.listed = ListedRange { spans, after: self.after.clone(), upto: ours.upto.clone() };
+        self.stage = Stage::Listing { ours };
+        Step::Ask(self.listed.question())
+    }
+
+    fn list_again(&mut self, pair: &Pair<'_>) -> Step {
+        let ListedRange { spans, after, upto } = &self.listed;
+        let Ok(ours) = listing::list(pair, spans, after.as_ref(), upto.as_ref()) else { return Step::Failed };
+
+        self.stage = Stage::ListingAgain { ours };
+        Step::Ask(self.listed.question())
+    }
+
+    /// Leaves out the rows that no longer differ. None is added, or a key that is written all the time would keep the round here.
+    fn leave_out_equal_rows(&mut self, ours: &[(Bytes, u64)], theirs: Vec<(Bytes, u64)>) {
+        let theirs = BTreeMap::from_iter(theirs);
+        let equal = ours.iter().filter(|(row, digest)| theirs.get(row) == Some(digest));
+        let equal: BTreeSet<&Bytes> = equal.map(|(row, _)| row).collect();
+
+        let before = self.rows_to_move();
+        self.to_fetch.retain(|differing| !equal.contains(&differing.row));
+        self.to_offer.retain(|differing| !equal.contains(&differing.row));
+        self.to_send.retain(|row| !equal.contains(row));
+
+        let left = self.rows_to_move();
+        self.overlap.on_listed_again(before - left, left);
+    }
+
+    /// The number of rows that are left of the present page of versions.
+    fn rows_to_move(&self) -> usize {
+        self.to_fetch.len() + self.to_offer.len() + self.to_send.len()
     }
 
     /// Removes the spans that are finished.
@@ -167,7 +237,7 @@ impl Reconciliation {
     }
 
     /// Compares both listings, up to the last row that both cover.
-    fn on_listing(&mut self, ours: Listing, theirs: Listing, spans: usize, pair: &Pair<'_>) -> Step {
+    fn on_listing(&mut self, ours: Listing, theirs: Listing, pair: &Pair<'_>) -> Step {
         let bound = match (ours.upto, theirs.upto) {
             (Some(ours), Some(theirs)) => Some(ours.min(theirs)),
             (ours, theirs) => ours.or(theirs),
@@ -199,7 +269,7 @@ impl Reconciliation {
         let rows = self.to_fetch.iter().map(|pull| &pull.row).chain(&self.to_send);
         self.differing.extend(rows.map(|row| view.partition_of(token_of(row))));
         if bound.is_none() {
-            self.spans.drain(..spans);
+            self.spans.drain(..self.listed.spans.len());
         }
         self.after = bound;
         self.advance(pair)
@@ -221,8 +291,14 @@ impl Reconciliation {
 
     fn advance(&mut self, pair: &Pair<'_>) -> Step {
         if !self.to_drop.is_empty() {
-            self.stage = Stage::Merging { examined: Vec::new() };
+            self.stage = Stage::Dropping;
             return Step::Merge(std::mem::take(&mut self.to_drop));
+        }
+        if let Some(pause) = self.overlap.pause()
+            && self.rows_to_move() > 0
+        {
+            self.stage = Stage::Yielding;
+            return Step::Wait(pause);
         }
         if !self.to_fetch.is_empty() {
             return self.fetch(pair);
@@ -250,6 +326,7 @@ impl Reconciliation {
         };
         let wanted = |pull: &DifferingRow| ValueRequest { row: pull.row.clone(), summary: summary(pull) };
         let question = Question::Values(asked.iter().map(wanted).collect());
+        self.overlap.on_page_begun(pair.store.clock().now_us());
         self.stage = Stage::Fetching { asked };
         Step::Ask(question)
     }
@@ -270,6 +347,7 @@ impl Reconciliation {
         let keys: BTreeSet<&Bytes> = asked.iter().map(|pull| &pull.row).collect();
         rows.retain(|(row, _)| keys.contains(row));
         self.overdue.note_fetched(&rows, pair.store.clock().now_us());
+        self.overlap.on_page_rows(&rows);
         for (row, object) in rows.iter_mut().filter(|_| !self.stable.is_empty()) {
             let Ok(theirs) = Object::decode(object) else { return Step::Failed };
             match self.with_replaced(row, theirs, pair) {
@@ -331,7 +409,12 @@ impl Reconciliation {
                 rows.push((row, envelope));
             }
         }
-        self.overdue.note_sent(&rows, pair.store.clock().now_us());
+
+        let now_us = pair.store.clock().now_us();
+        self.overdue.note_sent(&rows, now_us);
+        self.overlap.on_page_begun(now_us);
+        self.overlap.on_page_rows(&rows);
+
         self.stage = Stage::Sending;
         if rows.is_empty() { self.next_page(pair) } else { Step::Ask(Question::Merge(rows)) }
     }

@@ -191,7 +191,7 @@ impl Round {
             {
                 self.on_confirmation(&asked, left, &theirs, pair)
             }
-            (State::Reconciling(mut reconciliation), event @ (Event::Answered(_) | Event::Merged(_))) => {
+            (State::Reconciling(mut reconciliation), event @ (Event::Answered(_) | Event::Merged(_) | Event::Waited)) => {
                 let step = reconciliation.step(event, pair);
                 self.on_reconciled(reconciliation, step)
             }
@@ -443,6 +443,10 @@ impl Round {
                 self.state = State::Reconciling(reconciliation);
                 let is_copy = matches!(self.purpose, RoundPurpose::Complete { is_refill: true, .. });
                 if is_copy { Action::Copy(rows) } else { Action::Merge(rows) }
+            }
+            Step::Wait(pause) => {
+                self.state = State::Reconciling(reconciliation);
+                Action::Wait(pause)
             }
             Step::Failed => self.finish(false),
             Step::Done => {

@@ -116,6 +116,8 @@ impl ClusterVersion {
     pub const FALLBACK_RECEIPTS: Self = Self(11);
     /// Replicas that evaluate conditions on the same key wait for each other.
     pub const EVALUATORS: Self = Self(11);
+    /// A node that has merged the rows of a repair says how many of them were new.
+    pub const CHANGED_ROWS: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

@@ -308,7 +308,7 @@ impl AntiEntropy {
         let mut round = self.on_disk(view, peer, new).await;
         let (mut moving, mut peers_pause) = (None, Duration::ZERO);
         loop {
-            if matches!(event, Event::Merged(_) | Event::Answered(Answer::Merged)) {
+            if matches!(event, Event::Merged(_) | Event::Answered(Answer::Merged | Answer::Changed(_))) {
                 self.backlogs.lock().on_rows_stored(peer, self.clock.now());
             }
             let action;

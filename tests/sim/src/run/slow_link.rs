@@ -19,17 +19,28 @@ use crate::world::http::request;
 /// Name of the invariant.
 pub const ENDS: &str = "a transfer that makes progress ends";
 /// The number of values that the replica misses.
-pub const VALUES: u64 = 4;
+pub const VALUES: u64 = 12;
 
 /// The node behind the link.
 const REMOTE: usize = 2;
 const LINK_BYTES_PER_SECOND: u32 = 20_000;
 const VALUE_BYTES: usize = 400_000;
-const PATIENCE: Duration = Duration::from_secs(600);
+const PATIENCE: Duration = Duration::from_secs(1_800);
+/// Time for the rounds that are still under way to send more.
+const AFTERWARDS: Duration = Duration::from_secs(120);
 
-/// Runs the scene until the replica has caught up, and no hint is left.
+/// How the replica gets the values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// Another node has hints for it.
+    Hints,
+    /// No node has room for a hint, so anti-entropy has to find them.
+    Repair,
+}
+
+/// Runs the scene until the replica has caught up, and nothing is on its way any more.
 #[must_use]
-pub fn catch_up(seed: u64, mutant: &'static str) -> Report {
+pub fn catch_up(seed: u64, source: Source, mutant: &'static str) -> Report {
     let setup = Setup {
         kind: "scene",
         mutant,
@@ -37,16 +48,16 @@ pub fn catch_up(seed: u64, mutant: &'static str) -> Report {
         n: 3,
         buckets: vec![BucketPlan::new(EVENTUAL, 3, 0)],
         geography: Some(Geography::with_slow_links(&[0, 0, 1], LINK_BYTES_PER_SECOND)),
-        hint_bytes: None,
+        hint_bytes: (source == Source::Repair).then_some(1),
         incidents: Vec::new(),
         members: MemberPlan::default(),
         ..advice(seed)
     };
-    run_with(setup, World::catch_up_behind_a_slow_link)
+    run_with(setup, async |world| world.catch_up_behind_a_slow_link(source).await)
 }
 
 impl World {
-    async fn catch_up_behind_a_slow_link(&mut self) {
+    async fn catch_up_behind_a_slow_link(&mut self, source: Source) {
         self.found().await;
         self.crash(REMOTE, CrashLoss::Process);
 
@@ -55,16 +66,17 @@ impl World {
             self.write_large_value(key).await;
         }
         self.run_for(Duration::from_secs(10)).await;
-        assert!(self.has_hints(), "the missed writes have left no hints");
+        assert_eq!(self.has_hints(), source == Source::Hints);
 
         let gives_up_at = self.now + PATIENCE;
         self.start(REMOTE);
         while self.has_hints() || !keys.iter().all(|key| self.is_on_all_replicas(key)) {
             if self.now >= gives_up_at {
-                return self.violated(ENDS, ["the hints are never delivered".into()]);
+                return self.violated(ENDS, ["the replica never catches up".into()]);
             }
             self.run_for(Duration::from_secs(1)).await;
         }
+        self.run_for(AFTERWARDS).await;
     }
 
     async fn write_large_value(&mut self, key: &Key) {

@@ -3,7 +3,8 @@
 use rondo_model::{Bucket, Kind, Workload};
 use rondo_sim::many::run_all;
 use rondo_sim::plan::geography::Geography;
-use rondo_sim::{Report, Setup, kinds, slow_link, starvation};
+use rondo_sim::slow_link::{self, Source};
+use rondo_sim::{Setup, kinds, starvation};
 
 use crate::scenes::{ms, slow_requests, with_faults};
 use crate::seeds::{first, run_these};
@@ -90,18 +91,32 @@ fn a_starved_link_is_no_outage() {
     }
 }
 
+fn copies_sent(seed: u64, source: Source, mutant: &'static str) -> u64 {
+    let report = slow_link::catch_up(seed, source, mutant);
+    assert!(report.violations.is_empty() || !mutant.is_empty(), "{}", report.complaint());
+
+    let times = |what| report.happened.get(what).copied().unwrap_or(0);
+    let copies = times("hints sent") + times("rows moved by exchanges");
+    println!("seed {seed}, {source:?}, mutant {mutant:?}: {copies} copies of {} values", slow_link::VALUES);
+    copies
+}
+
 #[test]
 fn large_values_cross_a_slow_link_once() {
-    let copies_sent = |report: &Report| {
-        let times = |what| report.happened.get(what).copied().unwrap_or(0);
-        times("hints sent") + times("keys repaired by exchanges")
-    };
-
     for seed in 0..3 {
-        let report = slow_link::catch_up(seed, "");
-        assert!(report.violations.is_empty(), "{}", report.complaint());
-        assert_eq!(copies_sent(&report), slow_link::VALUES, "seed {seed}: {:?}", report.happened);
+        assert_eq!(copies_sent(seed, Source::Hints, ""), slow_link::VALUES);
     }
 
-    assert!(copies_sent(&slow_link::catch_up(0, "gives a hint five seconds")) > slow_link::VALUES);
+    assert!(copies_sent(0, Source::Hints, "gives a hint five seconds") > slow_link::VALUES);
+}
+
+/// A11: each further round sends one value in vain, before it learns of the first.
+#[test]
+fn concurrent_repairs_share_a_slow_link() {
+    let copies_max = slow_link::VALUES * 3 / 2;
+    for seed in 0..3 {
+        assert!(copies_sent(seed, Source::Repair, "") <= copies_max);
+    }
+
+    assert!(copies_sent(0, Source::Repair, "never yields to another round") > copies_max);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rondo_antientropy::answer::{Reply, reply_installed};
 use rondo_antientropy::schedule::Supply;
 use rondo_antientropy::{Answer, Pair, Question};
-use rondo_ring::{Epoch, NodeId, View};
+use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
 use rondo_simulation::mutant;
 
 use super::AntiEntropy;
@@ -55,6 +55,8 @@ impl AntiEntropy {
         };
         let is_forgotten = matches!(question, Question::Keep(_)) && view.topology().is_stranger(from);
         let sender = if is_forgotten { Sender::Forgotten } else { Sender::Any };
+        let is_repair = matches!(question, Question::Merge(_));
+        let tells_changes = is_repair && view.cluster_version() >= ClusterVersion::CHANGED_ROWS;
         let turn = self.turns.answers.take(from).await;
         let read = move |pair: &Pair<'_>| (reply_installed(pair, installed, question), turn).0;
         let answer = match self.on_disk(view, from, read).await {
@@ -67,7 +69,11 @@ impl AntiEntropy {
             Reply::Answer(answer) => answer,
             Reply::Merge(rows) => {
                 self.on_rows(Supply::Round(from));
-                merged(self.merge_offered(rows, sender).await.is_some())
+                match self.merge_offered(rows, sender).await {
+                    Some(changed) if tells_changes => Answer::Changed(changed),
+                    Some(_) => Answer::Merged,
+                    None => Answer::Refused,
+                }
             }
             Reply::Standing(partitions) => Answer::Standing(Box::new(self.standing(view, from, partitions).await)),
             Reply::CompleteRound(..) if mutant("skips rounds") => Answer::Merged,

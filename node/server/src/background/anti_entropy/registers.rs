@@ -17,16 +17,20 @@ use crate::request::drive::Driver;
 const SETTLING_MAX: usize = 32;
 
 impl AntiEntropy {
-    /// Merges rows for another node. It does not wait until registers are settled: that may need the vote of the other node,
+    /// Merges rows for another node, and returns how many were new.
+    ///
+    /// It does not wait until registers are settled: that may need the vote of the other node,
     /// which may have none before this is done.
-    pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Option<()> {
+    pub(super) async fn merge_offered(self: &Arc<Self>, rows: Vec<(Bytes, Bytes)>, sender: Sender) -> Option<u64> {
         let merged = merge::merge_rows(&self.store, rows, sender, Durability::Fsync).await?;
         self.count_repaired(merged.changed);
+
+        let new_rows = merged.changed + merged.undecided.len() as u64;
         if !merged.undecided.is_empty() {
             let exchange = self.clone();
             rondo_host::spawn(async move { exchange.settle(merged.undecided).await });
         }
-        Some(())
+        Some(new_rows)
     }
 
     /// Lets all owners of these registers have the same version. `None` if this node has not reached one of the counters.
