@@ -12,8 +12,8 @@ use crate::store_support::*;
 use rondo_ring::{Epoch, NodeId, Random};
 use rondo_storage::engine::{Durability, Engine, EngineOptions, MemoryEngine};
 use rondo_storage::store::{
-    Change, DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, StartVerdict, Store, StoreError, StoreOptions,
-    Ttl, judge_start,
+    Change, DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Rebuild, StartVerdict, Store, StoreError,
+    StoreOptions, Ttl, judge_start,
 };
 
 pub(crate) fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
@@ -229,6 +229,31 @@ fn deletes_free_a_volume_on_which_another_program_has_taken_most_of_the_reserve(
 
     (0..100).for_each(|number| write_and_wait(&store, &number.to_string(), &delete()).unwrap());
     tick_until(&store, "room for values", || write_and_wait(&store, "new", &put("1")).is_ok());
+}
+
+#[test]
+#[ignore = "needs root, to mount a small file system"]
+fn saved_merkle_trees_leave_the_free_space_to_clients() {
+    let disk = SmallDisk::mount("100m").expect("root can mount a file system");
+    let dir = disk.0.path().join("data");
+    let mut store = start_on_disk(&dir, TestClock::at(NOW_US));
+    for number in 0..100 {
+        write_and_wait(&store, &number.to_string(), &put("1")).unwrap();
+    }
+
+    // The trees take 4 MiB, and the reserve is 5 MiB.
+    for (available, are_saved) in [(50 << 20, true), (8 << 20, false)] {
+        while store.recovery().rebuild() != Rebuild::Finished {}
+        fill_until(&disk, available);
+        store.close().unwrap();
+        drop(store);
+        assert_eq!(dir.join("digests").exists(), are_saved);
+
+        store = start_on_disk(&dir, TestClock::at(NOW_US));
+        store.tick();
+        assert!(fs4::available_space(&dir).unwrap() > available - (1 << 20));
+        assert_eq!(write_and_wait(&store, "new", &put("1")), Ok(()));
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The disk guard refuses writes before the disk is full. Reads always continue. Half of the reserve is kept for
 //! deletes, because otherwise a full node could not be emptied. Background copies stop earlier (`copy_room.rs`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -62,7 +62,7 @@ impl DiskGuard {
         self.copies.measure(|| {
             // In this order, a memtable that is flushed meanwhile counts twice. In the other, it would be missed.
             let engine = engine.status();
-            let (available, total) = self.space().filter(|(_, total)| *total > 0)?;
+            let (available, total) = self.space()?;
             Some(DiskFigures {
                 data_bytes: engine.table_bytes + engine.memtable_bytes,
                 free_bytes: available.saturating_sub(engine.memtable_bytes),
@@ -88,12 +88,8 @@ impl DiskGuard {
         self.reserve_bytes.unwrap_or_else(|| self.space().map_or(0, |(_, total)| share_of(total)))
     }
 
-    /// The available and the total number of bytes.
     fn space(&self) -> Option<(u64, u64)> {
-        // A simulation must not depend on the machine that runs it.
-        let path = self.path.as_ref().filter(|_| !rondo_simulation::is_running())?;
-        let space = rustix::fs::statvfs(path).ok()?;
-        Some((space.f_bavail.saturating_mul(space.f_frsize), space.f_blocks.saturating_mul(space.f_frsize)))
+        of(self.path.as_ref()?)
     }
 
     fn judge(&self, available: u64, total: u64) -> bool {
@@ -134,6 +130,17 @@ impl DiskGuard {
     pub(in crate::store) fn available_bytes(&self) -> u64 {
         self.available_bytes.load(Ordering::Relaxed)
     }
+}
+
+/// The available and the total number of bytes of a file system, if it tells them.
+pub(in crate::store) fn of(path: &Path) -> Option<(u64, u64)> {
+    // A simulation must not depend on the machine that runs it.
+    if rondo_simulation::is_running() {
+        return None;
+    }
+
+    let space = rustix::fs::statvfs(path).ok().filter(|space| space.f_blocks > 0)?;
+    Some((space.f_bavail.saturating_mul(space.f_frsize), space.f_blocks.saturating_mul(space.f_frsize)))
 }
 
 pub(super) fn share_of(total: u64) -> u64 {

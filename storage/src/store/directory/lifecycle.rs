@@ -145,6 +145,9 @@ impl Lifecycle {
         let mark =
             HighWaterMark { published: self.durable.load(Ordering::Acquire), counter: self.counter(), clean: false };
         self.mark.lock().write(mark, SyncMode::Now)?;
+
+        // The file belongs to the previous mark, so it only takes space from now on.
+        let _ = std::fs::remove_file(self.directory.file(DIGESTS_FILE));
         Ok(trees)
     }
 

@@ -3,6 +3,7 @@
 //! A clean shutdown saves one record. It names the high-water mark that it belongs to, and is valid only while that mark says that
 //! nothing was written since. [`flushed_trees`](super::flushed_trees) saves a record with each flush, for a start after a crash.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use rondo_ring::{PartitionCount, PartitionId};
@@ -10,8 +11,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::merkle::{SavedTree, Trees};
 use crate::store::DirectoryError;
-use crate::store::directory::files;
 use crate::store::directory::high_water_mark::HighWaterMark;
+use crate::store::directory::{disk_space, files};
 use crate::versions::ActorId;
 
 /// Format 3 has the counters of deleted registers. Earlier releases must not take them for those of a storage instance.
@@ -23,6 +24,8 @@ const ZEROS: u8 = 1;
 const ALL_LEAVES: u8 = 2;
 const CHANGED_LEAVES: u8 = 3;
 const LEAVES_BESIDE_ZEROS: u8 = 4;
+/// A record may take this part of the free space.
+const FREE_SPACE_SHARE: u64 = 4;
 
 /// What a record has of the trees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +40,19 @@ pub(super) enum Extent {
 
 /// Saves the trees at a clean shutdown.
 pub(in crate::store) fn save(path: &Path, trees: &Trees, mark: HighWaterMark) -> Result<(), DirectoryError> {
-    files::replace(path, &encode(trees, [mark.published, mark.counter], Extent::Dense).0)
+    let (record, _) = encode(trees, [mark.published, mark.counter], Extent::Dense);
+    check_room(path, &record)?;
+    files::replace_with_room(path, &record)
+}
+
+/// Fails if the records would take much of the free space. They only save time, but without that space the engine could not even
+/// delete keys. The trees take up to 10 MiB, which is more than the whole reserve of a small volume.
+pub(super) fn check_room(path: &Path, records: &[u8]) -> Result<(), DirectoryError> {
+    let free_bytes = path.parent().and_then(disk_space::of).map_or(u64::MAX, |(available, _)| available);
+    if records.len() as u64 > free_bytes / FREE_SPACE_SHARE {
+        return Err(DirectoryError::io("write", path)(ErrorKind::StorageFull.into()));
+    }
+    Ok(())
 }
 
 /// Loads the trees that were ready. `None` if the file does not belong to this mark or is damaged.

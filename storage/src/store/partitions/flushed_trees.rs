@@ -108,7 +108,12 @@ impl FlushedTrees {
         }
     }
 
-    fn append(&self, records: &[u8]) -> Result<(), DirectoryError> {
+    fn write(&self, records: &[u8], begins_anew: bool) -> Result<(), DirectoryError> {
+        digests::check_room(&self.path, records)?;
+        if begins_anew {
+            return files::replace_with_room(&self.path, records);
+        }
+
         let written = OpenOptions::new().append(true).open(&self.path).and_then(|mut file| {
             file.write_all(records)?;
             file.sync_data()
@@ -142,11 +147,13 @@ impl FlushObserver for FlushedTrees {
         if records.is_empty() {
             return;
         }
-        if let Err(error) =
-            if begins_anew { files::replace_with_room(&self.path, &records) } else { self.append(&records) }
-        {
+
+        if let Err(error) = self.write(&records, begins_anew) {
             tracing::warn!(%error, "the Merkle trees were not saved: after a crash they would have to be rebuilt");
             *self.chain.lock() = Chain::default();
+
+            // No earlier record describes the tables after this flush, so the file only takes space.
+            let _ = fs::remove_file(&self.path);
         }
     }
 }
