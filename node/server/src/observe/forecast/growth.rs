@@ -80,7 +80,10 @@ impl<'a> Estimate<'a> {
         changes: &[Change],
         n_of: impl Fn(&BucketClass) -> ReplicationFactor,
     ) -> BTreeMap<NodeId, Growth> {
-        let n_max = self.partition_bytes.keys().map(&n_of).fold(self.topology.n(), ReplicationFactor::max);
+        // A resize that is under way has to end before the next one can lower N again.
+        let n_of =
+            |class: &BucketClass| if class.held.changes() { n_of(class).max(class.held.after) } else { n_of(class) };
+        let n_max = self.partition_bytes.keys().map(n_of).fold(self.topology.n(), ReplicationFactor::max);
         let goal = self.topology.goal_after(changes, n_max);
 
         let mut traffic = BTreeMap::from_iter(self.disks.keys().map(|node| (*node, Traffic::default())));
@@ -132,7 +135,7 @@ impl Traffic {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rondo_ring::topology::Role;
+    use rondo_ring::topology::{Facts, Role};
     use rondo_ring::{PartitionCount, TopologyMember};
 
     fn n(n: u8) -> ReplicationFactor {
@@ -197,5 +200,15 @@ mod tests {
         let classes = |proposed| [(same, 3.0), (BucketClass { proposed: n(proposed), ..same }, 1.0)];
         assert_eq!(missing(disks(&[40; 4]), &classes(4), &[]), [60; 4]);
         assert_eq!(missing(disks(&[-40; 4]), &classes(1), &[]), [0; 4]);
+    }
+
+    #[test]
+    fn a_resize_that_is_under_way_needs_room_although_a_lower_n_is_requested() {
+        let factors = BTreeMap::from([("b".to_owned(), Replication { before: n(3), after: n(4) })]);
+        let topology = topology().advance(&Facts { factors, ..Facts::default() }).unwrap();
+        let class = BucketClass { held: topology.replication("b", n(3)), ..BucketClass::unchanged(n(3)) };
+
+        let estimate = Estimate::new(&topology, disks(&[100; 4]), BTreeMap::from([(class, 1.0)]));
+        assert_eq!(estimate.growth(&[], |class| class.requested)[&NodeId(1)].missing_bytes, 300);
     }
 }
