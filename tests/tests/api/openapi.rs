@@ -418,7 +418,31 @@ fn backups_are_answered_as_it_says() {
         let answer = document.check("GET", OWN, with_target[0].get(OWN).expect(200));
         holds(answer.json()["backups"][0]["state"] == "complete", || answer.text())
     });
+    check_late_backup_responses(&mut document);
     every_success_was_seen(&document, "Backups");
+}
+
+/// The node waits for a paused replica, so its responses are late.
+fn check_late_backup_responses(document: &mut Document) {
+    let cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 4).start();
+    let send = |part: &str, body: &[u8]| {
+        let request = request("POST", &cluster[0].url(&format!("/v1/admin/backup/{part}"))).body(body.to_vec());
+        request.header("Content-Type", "application/vnd.rondo.backup").header("Prefer", "respond-async").send()
+    };
+
+    cluster[2].pause();
+    std::thread::scope(|scope| {
+        let page = scope.spawn(|| send("3", &[0; 4]));
+        let survey = scope.spawn(|| send("survey", &[0, 4]));
+
+        // The metrics have no label of its own for a 202.
+        let have_begun = || cluster[0].get("/metrics").text().contains(r#"{operation="other",status="other"} 2"#);
+        eventually(Duration::from_secs(30), "two late responses", || holds(have_begun(), String::new));
+        cluster[2].resume();
+
+        document.check("POST", "/v1/admin/backup/{partition}", page.join().unwrap().expect(202));
+        document.check("POST", "/v1/admin/backup/survey", survey.join().unwrap().expect(202));
+    });
 }
 
 /// Two of the three voters are dead, so no change is carried out before the recovery at the end.
