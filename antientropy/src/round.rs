@@ -191,7 +191,10 @@ impl Round {
             {
                 self.on_confirmation(&asked, left, &theirs, pair)
             }
-            (State::Reconciling(mut reconciliation), event @ (Event::Answered(_) | Event::Merged(_) | Event::Waited)) => {
+            (
+                State::Reconciling(mut reconciliation),
+                event @ (Event::Answered(_) | Event::Merged(_) | Event::Waited),
+            ) => {
                 let step = reconciliation.step(event, pair);
                 self.on_reconciled(reconciliation, step)
             }
