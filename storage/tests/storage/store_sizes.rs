@@ -61,8 +61,10 @@ fn a_node_with_little_memory_takes_fewer_siblings_except_from_merges_and_restore
 
     merge(&store, &key, &write(&store_over(&Arc::default(), 2), &key, alone(1)).object);
     let attempt = Attempt { is_restore: true, ..Attempt::default() };
-    assert_eq!(write(&store, &key, Change { attempt, ..alone(1) }).siblings, 4);
+    let restored = Change { attempt, ..alone(1) };
+    assert_eq!(write(&store, &key, restored.clone()).siblings, 4);
     assert!(store.sibling_sizes().get(&key) > Some(4 << 20));
+    assert!(matches!(refused(&store, &key, restored), StoreError::TooManySiblings { count: 5, .. }));
 
     let StoreError::TooManySiblings { context, .. } = refused(&store, &key, with_quorum(1)) else { panic!() };
     assert_eq!(write(&store, &key, Change { context: Some(context), ..alone(3) }).siblings, 1);

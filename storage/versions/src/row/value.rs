@@ -217,12 +217,14 @@ fn leave_receipt(row: &mut Object, change: &Change, dot: Dot, memory: &mut Optio
 /// The size of a key's values up to which a write may add a sibling.
 fn values_bytes_max(change: &Change, facts: &Facts<'_>) -> usize {
     let of_bucket = if change.knows_quorum() { siblings_bytes_max(change.siblings_max) } else { ALONE_BYTES_MAX };
+    let of_node = facts.node.siblings_bytes_max();
 
-    // The versions in a backup were acknowledged, perhaps by nodes with more memory.
+    // Concurrent writes may have taken a saved key beyond the limit, so a restore gets more. It writes the versions one at a time,
+    // which needs less memory. A much larger key would still get the replicas killed, and is better refused.
     if change.attempt.is_restore {
-        return of_bucket;
+        return of_bucket.min(of_node.saturating_mul(2));
     }
-    of_bucket.min(facts.node.siblings_bytes_max())
+    of_bucket.min(of_node)
 }
 
 /// The size of a row before a write. Merges can take a row beyond every limit, so only a write that makes it larger is refused.

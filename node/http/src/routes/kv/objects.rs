@@ -305,7 +305,7 @@ fn too_many_siblings(
     let why = if count > max.into() {
         counted(max, "is allowed", "are allowed")
     } else {
-        "which are too large together".into()
+        "which are too large together (see limits.siblings_bytes)".into()
     };
     let detail = format!(
         "the key would have {count}, {why}; write with this context to resolve them",
