@@ -186,7 +186,11 @@ fn long_random_histories_agree_with_the_model() {
             assert_eq!(read.as_ref(), subject.model.get(&key(number)), "seed {seed}, step {step}");
         }
         check(&subject.engine, &subject.model);
-        assert!(subject.summaries() > 0 && subject.engine.damage().is_empty(), "seed {seed}");
+
+        // Only tables have summaries. On a busy machine, all keys can still be in the memtables that wait for a flush.
+        subject.flush();
+        assert!(subject.summaries() > 0, "seed {seed}");
+        assert!(subject.engine.damage().is_empty(), "seed {seed}");
     }
 }
 
