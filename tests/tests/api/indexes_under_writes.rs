@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rondo_tests::{Cluster, Node, request};
+use rondo_tests::{Cluster, Node, request, rondo};
 use serde_json::{Value, json};
 
 use super::indexes::{cluster, page, put};
@@ -47,7 +47,7 @@ fn while_scores_change(bucket: &str, mut properties: Value, players: usize, quer
             let (node, is_over) = (&cluster[player % 3], &is_over);
             scope.spawn(move || {
                 for turn in (1_i64..).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                    let score = if turn % 2 == 0 { -turn } else { 10_000 + turn };
+                    let score = if turn % 2 == 0 { -turn } else { 100_000 + turn };
                     put(node, bucket, &format!("p{player}"), json!({ "score": score }));
                 }
             });
@@ -78,6 +78,27 @@ fn a_page_is_complete_and_a_top_five_is_full_in_every_kind_of_bucket() {
             }
         });
     }
+}
+
+/// The busy keys are at the top half of the time, and no hits otherwise.
+#[test]
+fn a_top_five_with_values_is_full_although_hits_stop_matching() {
+    while_scores_change("values-board", json!({}), 20, |node| {
+        for _ in 0..10 {
+            let top = node.get("/v1/kv/values-board?index=score&gte=0&reverse&limit=5&values=true").expect(200).text();
+            assert_eq!(top.lines().filter(|line| line.contains(r#""op":"put""#)).count(), 5, "{top}");
+        }
+    });
+}
+
+/// A request can have a limit of 10,000 at most.
+#[test]
+fn the_command_counts_each_key_of_a_large_index_once() {
+    const PLAYERS: usize = 10_100;
+    while_scores_change("huge-board", json!({}), PLAYERS, |node| {
+        let counted = rondo(["ls", "huge-board", "--index", "score", "--count", "--endpoint", &node.url("")]).run();
+        assert_eq!(counted.text().trim(), PLAYERS.to_string());
+    });
 }
 
 /// The node reads 1,000 keys at a time.

@@ -87,6 +87,8 @@ enum Format {
     Table,
     /// Only the key, so that a script can read or count the lines.
     Keys,
+    /// Nothing, because the keys are only counted.
+    Nothing,
 }
 
 /// A line of the stream: a key, the end, or an error.
@@ -100,6 +102,7 @@ struct Line {
     bytes: u64,
     modified: String,
     end: bool,
+    exact: Option<bool>,
     error: Option<Problem>,
 }
 
@@ -122,7 +125,7 @@ pub(crate) async fn run(args: &LsArgs) -> Result<(), Failure> {
     print_bytes(out.as_bytes())?;
     // It comes last, so that a long listing does not push it off the screen.
     warn_of_skipped(args, lines.skipped());
-    listed
+    listed.map(drop)
 }
 
 fn warn_of_skipped(args: &LsArgs, skipped: usize) {
@@ -131,24 +134,35 @@ fn warn_of_skipped(args: &LsArgs, skipped: usize) {
     }
 }
 
-/// Counts in parts, so that no request takes long however many keys there are.
 async fn count(args: &LsArgs) -> Result<(), Failure> {
+    let total = if args.query.index.is_some() { count_hits(args).await? } else { count_keys(args).await? };
+    match args.target.output {
+        Output::Json => print_json(&serde_json::json!({ "count": total })),
+        Output::Table => print(&total.to_string()),
+    }
+}
+
+/// Counts the lines of one stream. Separate requests would miss or repeat the keys that move within the index meanwhile.
+async fn count_hits(args: &LsArgs) -> Result<u64, Failure> {
+    let mut lines = open(args).await?;
+    let total = list(args.limit, Format::Nothing, &mut lines, &mut String::new()).await?;
+    warn_of_skipped(args, lines.skipped());
+    Ok(total)
+}
+
+/// Counts in parts, so that no request takes long however many keys there are.
+async fn count_keys(args: &LsArgs) -> Result<u64, Failure> {
     let client = for_queries(&args.target.endpoint, args.timeout.as_deref().and_then(rondo_text::duration))?;
     let (mut part, mut total, mut cursor) = (args.clone(), 0_u64, None::<String>);
     loop {
         part.limit = Some(args.limit.map_or(LIMIT_MAX, |limit| LIMIT_MAX.min(limit - total)));
         let request = request(&part)?.flag("count", true).query("cursor", cursor.as_deref());
-        let Count { count, next, skipped, .. } = client.send(&request).await?.successful()?.json()?;
-        warn_of_skipped(args, skipped.filter(|_| cursor.is_none()).unwrap_or(0));
+        let Count { count, next, .. } = client.send(&request).await?.successful()?.json()?;
         total += count;
         if next.is_none() || args.limit.is_some_and(|limit| total >= limit) {
-            break;
+            return Ok(total);
         }
         (part.after, cursor) = (None, next);
-    }
-    match args.target.output {
-        Output::Json => print_json(&serde_json::json!({ "count": total })),
-        Output::Table => print(&total.to_string()),
     }
 }
 
@@ -160,7 +174,8 @@ async fn open(args: &LsArgs) -> Result<Lines, Failure> {
     Ok(for_queries(endpoints, args.timeout.as_deref().and_then(rondo_text::duration))?.open(&request).await?)
 }
 
-async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut String) -> Result<(), Failure> {
+/// Returns the number of keys and folders.
+async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut String) -> Result<u64, Failure> {
     let mut count = 0;
     while limit.is_none_or(|limit| count < limit) {
         if out.len() >= PIECE_BYTES || !lines.has_next() {
@@ -185,16 +200,20 @@ async fn list(limit: Option<u64>, format: Format, lines: &mut Lines, out: &mut S
         }
         if line.end {
             lines.watch_id().inspect(|id| say(&format!("watch-id: {id}")));
-            return Ok(());
+            if line.exact == Some(false) {
+                say("keys whose indexed fields changed during this long query may be missing or repeated");
+            }
+            return Ok(count);
         }
         match format {
             Format::Json => out.extend([&*printable_lines(&String::from_utf8_lossy(&text)), "\n"]),
             Format::Table => out.push_str(&line.row()),
             Format::Keys => out.extend([&*printable(line.folder.as_ref().unwrap_or(&line.key)), "\n"]),
+            Format::Nothing => {}
         }
         count += 1;
     }
-    Ok(())
+    Ok(count)
 }
 
 fn request(args: &LsArgs) -> Result<Request, Failure> {

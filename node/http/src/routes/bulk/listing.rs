@@ -381,12 +381,15 @@ impl ListingRequest {
     ) -> Result<Vec<u8>, Stopped> {
         let (mut listed, mut count) = (0, 0);
         loop {
-            listed += if self.values.is_some() { page.items.len() } else { page.entries() };
             let (sent, mut lines) = match self.values {
                 Some(form) => dump::send(state, self, &page, form, pieces).await?,
                 None => (page.entries(), self.lines_of(&page)),
             };
             count += sent;
+
+            // A hit can stop matching before its value is read. The next one takes its place, so that a top ten has ten keys.
+            let is_dump = self.values.is_some() && self.scope.selection.search.is_none();
+            listed += if is_dump { page.items.len() } else { sent };
             let full = self.limit.is_some_and(|limit| listed >= limit);
             let next = match page.next.take() {
                 Some(next) if !full => next,
