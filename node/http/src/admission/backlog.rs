@@ -30,6 +30,8 @@ const OBJECTS_MIN: u64 = 64;
 const LISTINGS_MIN: u64 = 4;
 /// The share of its timeout that a request may be expected to take. The rest allows for requests that are slower than the average.
 const TIMEOUT_SHARE: f64 = 2.0 / 3.0;
+/// A time comes close to another one from this share of it on.
+const CLOSE_SHARE: f64 = 0.9;
 /// A request that is completed within this time has overtaken all that are still in flight.
 const FAST: Duration = Duration::from_millis(250);
 /// How long the node remembers that requests were slow, unless it has to refuse some.
@@ -109,8 +111,7 @@ impl Backlog {
         let mut state = self.0.lock();
 
         if state.would_miss(work) && !client.has_one_request() {
-            // The overload goes on. But if no request ends any more, those in flight may only hang, and keep out others that fit.
-            state.slowest_until = state.pace.measured + SLOWEST_LASTS;
+            state.note_refusal(work);
             return None;
         }
 
@@ -134,7 +135,7 @@ impl State {
         }
 
         // Unless a request has been slow, the pace may only show how little the clients have asked for.
-        let allowed = work.deadline.saturating_sub(work.now).mul_f64(TIMEOUT_SHARE);
+        let allowed = work.timeout().mul_f64(TIMEOUT_SHARE);
         if self.slowest < allowed || work.now >= self.slowest_until {
             return false;
         }
@@ -143,12 +144,32 @@ impl State {
         queued_bytes as f64 >= bytes_in_time
     }
 
+    fn note_refusal(&mut self, work: Work) {
+        // A client with a short timeout may be refused all day. That does not show that the node is still too slow for others.
+        if !comes_close(work.timeout(), self.slowest) {
+            return;
+        }
+
+        // The overload goes on. But if no request ends any more, those in flight may only hang, and keep out others that fit.
+        self.slowest_until = self.pace.measured + SLOWEST_LASTS;
+    }
+
     fn note(&mut self, pace: Pace) {
         if pace.took >= self.slowest || pace.measured >= self.slowest_until {
             self.slowest = pace.took;
             self.slowest_until = pace.measured + SLOWEST_LASTS;
         }
         self.pace = pace;
+    }
+}
+
+fn comes_close(time: Duration, to: Duration) -> bool {
+    time >= to.mul_f64(CLOSE_SHARE)
+}
+
+impl Work {
+    fn timeout(self) -> Duration {
+        self.deadline.saturating_sub(self.now)
     }
 }
 
@@ -185,7 +206,7 @@ impl Admitted {
         } else if self.at < state.last_fast {
             // It was overtaken.
             return;
-        } else if !is_completed && took <= state.pace.took / 2 {
+        } else if !is_completed && !comes_close(took, state.pace.took) {
             // A request that gave up early does not tell how long the others take.
             return;
         }

@@ -136,6 +136,31 @@ fn an_impatient_client_keeps_no_other_one_out() {
 }
 
 #[test]
+fn an_impatient_client_does_not_prolong_an_overload() {
+    let mut node = Node { latency: Duration::from_millis(500), ..Node::new() };
+    node.run(5, 5, 0);
+
+    for _ in 0..15 {
+        node.run(1, 5, usize::MAX);
+        assert!(node.admit(0, Duration::from_millis(300)).is_none());
+    }
+    assert_eq!(node.run(1, 500, usize::MAX).refused, 0);
+}
+
+/// The disk commits nothing between two syncs, so a write that gives up before the next one sees no progress.
+#[test]
+fn a_write_with_a_short_timeout_does_not_measure_the_pace() {
+    let mut node = Node { latency: Duration::from_millis(500), ..Node::new() };
+    node.run(5, 5, 0);
+    node.run(3, 5, usize::MAX);
+
+    let impatient = node.admit(0, TIMEOUT).unwrap();
+    node.now += Duration::from_millis(300);
+    impatient.end(Ending::Failed, node.now);
+    assert!(node.admit(0, TIMEOUT).is_some());
+}
+
+#[test]
 fn a_burst_and_a_stall_are_no_overload() {
     let mut node = Node::new();
     assert_eq!(node.run(1, 100, 50).refused + node.run(5, 10, 50).refused, 0, "twice the capacity for a second");
