@@ -3,6 +3,7 @@
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod hints;
+mod inspection;
 mod lineage;
 pub(crate) mod local;
 pub(crate) mod nodes;

@@ -13,14 +13,16 @@ const VALUE_BYTES: usize = 1_000_000;
 
 type Read = fn(&Node, &str) -> Request;
 
-/// The requests that load the key of a bucket. The response to each but the last has all values.
-pub(super) const READS: [(&str, Read); 6] = [
+/// The requests that load the key of a bucket. The response to each of the first five has all values.
+pub(super) const READS: [(&str, Read); 8] = [
     ("409", |node, bucket| node.object("GET", bucket, KEY)),
     ("JSON", |node, bucket| get(node, &format!("{bucket}/{KEY}?siblings=json"))),
     ("multipart", |node, bucket| node.object("GET", bucket, KEY).header("Accept", "multipart/mixed")),
     ("batch", |node, bucket| batch(node, &[line("get", &format!("{bucket}/{KEY}"), json!({}))])),
     ("listing with values", |node, bucket| get(node, &format!("{bucket}?values=true"))),
     ("listing", |node, bucket| get(node, bucket)),
+    ("local copy", |node, bucket| request("GET", &node.url(&format!("/v1/local/{bucket}/{KEY}")))),
+    ("all copies", |node, bucket| request("GET", &node.url(&format!("/v1/replicas/{bucket}/{KEY}")))),
 ];
 
 fn get(node: &Node, target: &str) -> Request {
@@ -82,9 +84,9 @@ fn a_key_above_the_limit_is_named_read_in_turn_and_resolved() {
 /// A client that does not read its response holds the budget, but other clients can still read another bucket.
 fn keeps_its_memory_until_sent(node: &Node, bytes: usize) {
     let reserved = || node.metric("rondo_http_memory_reserved_bytes");
-    for target in ["carts/big", "carts/big?siblings=json", "carts?values=true"] {
+    for target in ["kv/carts/big", "kv/carts/big?siblings=json", "kv/carts?values=true", "replicas/carts/big"] {
         let mut slow = RawClient::connect(node.client_addr());
-        slow.send(format!("GET /v1/kv/{target} HTTP/1.1\r\nHost: x\r\n\r\n"));
+        slow.send(format!("GET /v1/{target} HTTP/1.1\r\nHost: x\r\n\r\n"));
         eventually(SOON, "a reservation", || holds(reserved() > bytes as f64, || target.into()));
         node.object("GET", "other", "k").send().expect(200);
         batch(node, &[line("get", "other/k", json!({}))]).send().expect(200);

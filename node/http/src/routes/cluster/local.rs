@@ -8,11 +8,13 @@ use rondo_storage::Key;
 use rondo_storage::versions::{Conflict, ETag, Object, Sibling};
 use serde_json::json;
 
-use crate::admission::Reason;
+use crate::admission::{Reason, budget};
+use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
+use crate::routes::cluster::inspection::{read_within_budget, row_bytes};
 use crate::routes::kv::siblings::{etag, push, push_rest, rfc3339};
 use crate::routes::{Call, HandlerResult};
 
@@ -21,9 +23,11 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let (key, service) = (path::key(rest)?, state.service());
     let slow = || Problem::new(Kind::Refused(Reason::Queues), "this node's disk did not respond in time");
-    let copy = service.overview().own_copy(key.clone()).await.ok_or_else(slow)?;
+    let read = || async { service.overview().own_copy(key.clone()).await.ok_or_else(slow) };
+    let (copy, memory) = read_within_budget(state, &Client::of(&parts.extensions), read, row_bytes).await?;
+
     let held = LocalCopy::new(service, &key, service.node_id(), &copy);
-    Ok(with_type("application/json", held.json(service.wall_us())))
+    Ok(with_type("application/json", budget::until_sent(memory, held.json(service.wall_us()))))
 }
 
 /// What one node holds of a key.

@@ -1,14 +1,18 @@
 //! `/v1/replicas`: what the disk of each member holds of a key. Repairs nothing.
 
+use std::collections::BTreeMap;
+
 use rondo_api::reports::KeyCopy;
 use rondo_ring::{NodeId, View};
 
-use crate::admission::Reason;
+use crate::admission::{Reason, budget};
+use crate::auth::access::Client;
 use crate::problem::{Kind, Problem};
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::admin::name_of;
+use crate::routes::cluster::inspection::{read_within_budget, row_bytes};
 use crate::routes::cluster::lineage;
 use crate::routes::cluster::local::LocalCopy;
 use crate::routes::kv::siblings::push;
@@ -21,7 +25,10 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     path::check_upgraded(state, key.bucket())?;
     let (view, service) = (state.view()?, state.service());
     let busy = || Problem::new(Kind::Refused(Reason::Queues), "this node is already inspecting too many keys");
-    let mut copies = service.overview().copies(&view, &key).await.ok_or_else(busy)?;
+    let read = || async { service.overview().copies(&view, &key).await.ok_or_else(busy) };
+    let size_of = |copies: &BTreeMap<NodeId, KeyCopy>| copies.values().map(row_bytes).sum();
+    let (mut copies, memory) = read_within_budget(state, &Client::of(&parts.extensions), read, size_of).await?;
+
     let owners = view.owners(key.token(), service.replication(&view, key.bucket())).to_vec();
     let mut shown: Vec<_> = owners.iter().map(|owner| (*owner, copies.remove(owner))).collect();
     shown.extend(copies.into_iter().filter(|(_, copy)| copy.envelope.is_some()).map(|(node, copy)| (node, Some(copy))));
@@ -37,7 +44,8 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
         .into_iter()
         .map(|(node, copy)| replica(&view, node, &owners, copy.map(|copy| copy.json(service.wall_us())).as_deref()));
     let list = replicas.collect::<Vec<_>>().join(&b',');
-    Ok(with_type("application/json", [&body, b",\"replicas\":[".as_slice(), &list, b"]}\n"].concat()))
+    let body = [&body, b",\"replicas\":[".as_slice(), &list, b"]}\n"].concat();
+    Ok(with_type("application/json", budget::until_sent(memory, body)))
 }
 
 /// One element of `replicas`. `copy` is JSON, or `None` if the node did not answer.
