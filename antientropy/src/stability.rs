@@ -12,8 +12,8 @@
 //! 4. The owners add to their stable contexts what was seen **in step 1**: of each instance that still writes, at most the
 //!    counter that it had used by then.
 //!
-//! A member that does not answer, a hint, or a partition that moves ends the attempt. Nothing is lost by that: the rows
-//! stay until the next one.
+//! A member that does not answer, a hint, a slow repair, or a partition that moves ends the attempt. Nothing is lost by
+//! that: the rows stay until the next one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,21 +37,27 @@ pub struct Standing {
     pub used: u64,
     /// The member's wall clock in µs since 1970.
     pub clock_us: u64,
-    /// The partitions in question for which the member keeps a hint.
+    /// The partitions in question for which the member keeps a hint, or which a slow repair may be carrying.
     pub hinted: Vec<PartitionId>,
     /// For each partition in question whose data is complete here: the highest counter of each storage instance in it.
     pub seen: Vec<(PartitionId, Vec<(ActorId, u64)>)>,
 }
 
 /// Tells how this member stands. `counters`: what [`Stability::counters_used`](rondo_storage::store::Stability::counters_used)
-/// returned before the caller waited for all earlier writes.
+/// returned before the caller waited for all earlier writes. `slow_repairs`: the nodes with which it has long been exchanging a page.
 pub fn standing(
     pair: &Pair<'_>,
     partitions: &[PartitionId],
     (instances, used): ([ActorId; 2], u64),
     clock_us: u64,
+    slow_repairs: &[NodeId],
 ) -> Standing {
-    let hinted = partitions.iter().copied().filter(|partition| pair.store.hints().oldest(Some(*partition)).is_some());
+    let has_hint = |partition| pair.store.hints().oldest(Some(partition)).is_some();
+
+    // Each of the many rounds of step 3 would send the same rows as that repair.
+    let is_repaired = |partition| slow_repairs.iter().any(|node| pair.is_in_table(*node, partition));
+
+    let hinted = partitions.iter().copied().filter(|&partition| has_hint(partition) || is_repaired(partition));
     let seen = partitions.iter().filter(|partition| pair.owns(**partition)).filter_map(|&partition| {
         let mut seen = pair.store.stability().counters_seen(partition)?;
         seen.retain(|(actor, _)| {
@@ -70,7 +76,7 @@ pub fn standing(
 pub enum Delay {
     /// The member does not answer.
     NoAnswer,
-    /// The member keeps a hint for another one.
+    /// The member keeps a hint for another one, or is busy with a slow repair.
     Hint,
     /// The member has not taken the latest topology or bucket properties yet.
     Configuration,

@@ -199,7 +199,7 @@ fn hints_that_could_not_be_counted_delay_reaping() {
     world.restart(0);
     let Node { engine, store, view } = &world.nodes[0];
     engine.answer_reads();
-    let hinted = || standing(&world.pair(0, 1), &all, store.stability().counters_used(), 0).hinted;
+    let hinted = || standing(&world.pair(0, 1), &all, store.stability().counters_used(), 0, &[]).hinted;
     assert_eq!(hinted(), all);
     store.tick();
     assert_eq!(hinted(), [view.partition_of(key(1).token())]);

@@ -3,6 +3,7 @@
 
 mod answers;
 mod backlogs;
+mod large_repairs;
 mod metrics;
 mod omissions;
 mod push;
@@ -41,7 +42,7 @@ use crate::request::drive::Driver;
 use crate::time::Clock;
 
 pub(crate) use backlogs::BacklogReport;
-use omissions::LargeRepairs;
+use large_repairs::LargeRepairs;
 
 /// How often the members and their liveness are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -385,13 +386,22 @@ impl AntiEntropy {
         self.note(question);
         let body = question.encode();
         self.totals.bytes_sent.fetch_add(body.len() as u64, Ordering::Relaxed);
+
+        let carries_values = LargeRepairs::carries_values(question);
+        let _under_way = carries_values.then(|| self.large_repairs.begin_page(peer, self.clock.now()));
         let answer = self.peers.repair(peer, &body).await?;
+
         self.totals.bytes_received.fetch_add(answer.len() as u64, Ordering::Relaxed);
-        if LargeRepairs::carries_values(question) {
+        if carries_values {
             self.large_repairs.note(peer, body.len() + answer.len(), self.clock.now());
         }
         let (pause_ms, answer) = answer.split_first_chunk::<2>()?;
         Some((Answer::decode(answer)?, Duration::from_millis(u16::from_le_bytes(*pause_ms).into())))
+    }
+
+    /// The nodes with which a page of a repair has been under way for long.
+    pub(crate) fn slow_repairs(&self) -> Vec<NodeId> {
+        self.large_repairs.slow_peers(self.clock.now())
     }
 
     fn note(&self, question: &Question) {

@@ -158,7 +158,8 @@ impl AntiEntropy {
             tokio::time::sleep(WRITES_PAUSE).await;
         }
         let now_us = SystemClock.now_us();
-        self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us)).await
+        let slow = self.slow_repairs();
+        self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us, &slow)).await
     }
 
     /// Completes a round with another owner. Returns whether this node now has all that the other one had. If the asking

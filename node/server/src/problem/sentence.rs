@@ -265,7 +265,7 @@ fn bucket_set(buckets: &BucketSet, audience: &dyn Audience) -> String {
 pub(crate) fn delay_in_words(member: &str, delay: Delay) -> String {
     match delay {
         Delay::NoAnswer => format!("{member} is not responding"),
-        Delay::Hint => format!("{member} holds hints for a member that was down"),
+        Delay::Hint => format!("{member} is waiting for a replica to catch up"),
         Delay::Configuration => format!("{member} has not learned of a configuration change yet"),
         Delay::Incomplete => format!("{member} may be missing writes, or is still reading its disk"),
         Delay::Round => format!("{member} could not compare its data with another replica"),

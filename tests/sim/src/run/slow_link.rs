@@ -19,13 +19,13 @@ use crate::world::http::request;
 /// Name of the invariant.
 pub const ENDS: &str = "a transfer that makes progress ends";
 /// The number of values that the replica misses.
-pub const VALUES: u64 = 12;
+pub const VALUES: u64 = 32;
 
 /// The node behind the link.
 const REMOTE: usize = 2;
 const LINK_BYTES_PER_SECOND: u32 = 20_000;
 const VALUE_BYTES: usize = 400_000;
-const PATIENCE: Duration = Duration::from_secs(1_800);
+const PATIENCE: Duration = Duration::from_secs(3_600);
 /// Time for the rounds that are still under way to send more.
 const AFTERWARDS: Duration = Duration::from_secs(120);
 

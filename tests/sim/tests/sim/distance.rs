@@ -103,14 +103,16 @@ fn copies_sent(seed: u64, source: Source, mutant: &'static str) -> u64 {
 
 #[test]
 fn large_values_cross_a_slow_link_once() {
+    // The replica without hints sends one page of two values in vain, before it notices them.
+    let copies_max = slow_link::VALUES + 2;
     for seed in 0..3 {
-        assert_eq!(copies_sent(seed, Source::Hints, ""), slow_link::VALUES);
+        assert!(copies_sent(seed, Source::Hints, "") <= copies_max);
     }
 
-    assert!(copies_sent(0, Source::Hints, "gives a hint five seconds") > slow_link::VALUES);
+    assert!(copies_sent(0, Source::Hints, "gives a hint five seconds") > copies_max);
 }
 
-/// A11: each further round sends one value in vain, before it learns of the first.
+/// A11: each further round sends one page in vain, before it learns of the first.
 #[test]
 fn concurrent_repairs_share_a_slow_link() {
     let copies_max = slow_link::VALUES * 3 / 2;

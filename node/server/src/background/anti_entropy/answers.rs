@@ -11,7 +11,7 @@ use rondo_ring::{ClusterVersion, Epoch, NodeId, View};
 use rondo_simulation::mutant;
 
 use super::AntiEntropy;
-use super::omissions::LargeRepairs;
+use super::large_repairs::LargeRepairs;
 use crate::background::merge::Sender;
 
 impl AntiEntropy {

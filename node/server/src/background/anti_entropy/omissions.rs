@@ -3,14 +3,10 @@
 //! The usual rounds bring them too, but only the node that begins a round knows what it has covered. Until this node knows that the
 //! writes have arrived, the other one counts as behind.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use rondo_antientropy::Question;
 use rondo_antientropy::round::PARTITIONS_MAX;
-use rondo_coordinator::Now;
 use rondo_ring::topology::Role;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 
@@ -19,34 +15,6 @@ use crate::base::workers::Worker;
 
 /// How often a node looks for such writes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Rounds that move this much at once are repairing a backlog, and not just a few busy keys.
-const LARGE_PAGE_BYTES: usize = 64 << 10;
-/// Such a repair counts as going on for this long after its last page.
-const REPAIR_LASTS: Duration = Duration::from_secs(2);
-
-/// When this node has last exchanged a large page of values with each peer.
-#[derive(Debug, Default)]
-pub(super) struct LargeRepairs(Mutex<BTreeMap<NodeId, Now>>);
-
-impl LargeRepairs {
-    pub(super) fn carries_values(question: &Question) -> bool {
-        matches!(question, Question::Values(_) | Question::Merge(_))
-    }
-
-    /// Notes a message with values.
-    pub(super) fn note(&self, peer: NodeId, bytes: usize, now: Now) {
-        if bytes >= LARGE_PAGE_BYTES {
-            self.0.lock().insert(peer, now);
-        }
-    }
-
-    fn is_going_on(&self, peer: NodeId, now: Now) -> bool {
-        let mut last_pages = self.0.lock();
-
-        last_pages.retain(|_, at| now < *at + REPAIR_LASTS);
-        last_pages.contains_key(&peer)
-    }
-}
 
 impl AntiEntropy {
     /// Runs for as long as the process lives.
