@@ -54,7 +54,9 @@ impl Overlap {
     pub(super) fn on_page_merged(&mut self, changed: u64, now_us: u64) {
         let took = Duration::from_micros(now_us.saturating_sub(self.page_began_us));
         let was_costly = self.page_bytes >= PAGE_BYTES_MIN && took >= PAGE_TIME_MIN;
-        let was_duplicate = 2 * changed < self.page_rows as u64;
+
+        // The pages of two rounds need not begin at the same row. If they overlap by half, one round must still yield.
+        let was_duplicate = 2 * changed <= self.page_rows as u64;
 
         // The other transfer has shared the link with this page, so twice the time is ample for its next one.
         if was_costly && was_duplicate && !mutant("never yields to another round") {
@@ -92,9 +94,9 @@ mod tests {
 
     #[test]
     fn a11_only_a_costly_duplicate_makes_a_round_yield() {
-        assert_eq!(after_page(10_000, SECOND, 4).pause(), Some(2 * SECOND));
+        assert_eq!(after_page(10_000, SECOND, 5).pause(), Some(2 * SECOND));
 
-        assert_eq!(after_page(10_000, SECOND, 5).pause(), None);
+        assert_eq!(after_page(10_000, SECOND, 6).pause(), None);
         assert_eq!(after_page(10_000, SECOND / 10, 0).pause(), None);
         assert_eq!(after_page(100, SECOND, 0).pause(), None);
     }
