@@ -339,6 +339,8 @@ impl AntiEntropy {
                     }
                 }
                 Action::Wait(pause) => {
+                    // A round that waits after it has begun to move rows is yielding to another one (A11), so its repair goes on.
+                    let _under_way = moving.is_some().then(|| self.large_repairs.begin_page(peer, self.clock.now()));
                     tokio::time::sleep(pause).await;
                     Event::Waited
                 }

@@ -35,7 +35,7 @@ impl LargeRepairs {
         matches!(question, Question::Values(_) | Question::Merge(_))
     }
 
-    /// Notes that this node begins to send or fetch values.
+    /// Notes that this node begins to send or fetch values, or to wait for those of another round.
     pub(super) fn begin_page(&self, peer: NodeId, now: Now) -> PageUnderWay<'_> {
         self.under_way.lock().push((peer, now));
         PageUnderWay { repairs: self, entry: (peer, now) }
