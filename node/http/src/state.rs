@@ -88,7 +88,7 @@ impl SharedHttpState {
             counters,
             in_flight,
             budget,
-            writes: Backlog::of_objects(),
+            writes: Backlog::of_writes(settings.engine.queue_bytes),
             transactions: Backlog::of_objects(),
             listings: Backlog::of_listings(),
             spare_room: SpareRoom::new(settings),

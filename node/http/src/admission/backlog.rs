@@ -1,4 +1,4 @@
-//! Refuses a request that would probably miss its timeout (`docs/decisions/0050-overload.md`).
+//! Refuses a request that would probably miss its timeout or find a full queue (`docs/decisions/0050-overload.md`).
 //!
 //! The fixed limits of [`in_flight`](super::in_flight) protect the memory. With a slow disk, large values or long listings, a node
 //! needs many seconds for that much. Each request then ends after its deadline, and the node works in vain.
@@ -6,6 +6,9 @@
 //! Many requests in flight are not yet a queue: a disk with slow syncs commits any number of writes together. So nothing is refused
 //! until a request has actually come close to the timeout. From then on, the node admits what it can complete in time at its
 //! present rate, until it has refused nothing for a while.
+//!
+//! Large writes can fill the queues of disks and peers before any of them is late. A write that finds such a queue full may
+//! already be on another replica, so its outcome is unknown. It is better refused here, before it begins.
 //!
 //! Requests that a fast one has overtaken do not count. They wait for something of their own, such as a missing replica.
 
@@ -44,6 +47,8 @@ pub(crate) struct Backlog(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     requests_min: u64,
+    /// The size of the values that may wait, however fast the node is.
+    value_bytes_max: Option<u64>,
     requests_in_flight: u64,
     bytes_in_flight: u64,
     /// The bytes of all requests that were ever completed.
@@ -92,9 +97,17 @@ pub(crate) struct Admitted {
 }
 
 impl Backlog {
-    /// For reads, for writes, or for transactions.
+    /// For reads, or for transactions.
     pub(crate) fn of_objects() -> Arc<Self> {
         Arc::new(Self(Mutex::new(State { requests_min: OBJECTS_MIN, ..State::default() })))
+    }
+
+    /// For writes, which wait in queues of this size for the disk and for each peer.
+    pub(crate) fn of_writes(queue_bytes: u64) -> Arc<Self> {
+        // The queues also hold the writes of other coordinators, and those that only a slower replica still lacks.
+        let value_bytes_max = Some(queue_bytes / 2);
+
+        Arc::new(Self(Mutex::new(State { requests_min: OBJECTS_MIN, value_bytes_max, ..State::default() })))
     }
 
     pub(crate) fn of_listings() -> Arc<Self> {
@@ -106,13 +119,19 @@ impl Backlog {
         self.0.lock().is_short()
     }
 
-    /// Admits a request unless it would probably miss its deadline. An access token may always have one.
+    /// Admits a request unless it would probably fail. An access token may always have one.
     pub(super) fn admit(self: &Arc<Self>, work: Work, client: &Client) -> Option<Admitted> {
         let mut state = self.0.lock();
 
-        if state.would_miss(work) && !client.has_one_request() {
-            state.note_refusal(work);
-            return None;
+        if !state.is_short() && !client.has_one_request() {
+            if state.would_miss(work) {
+                state.note_refusal(work);
+                return None;
+            }
+
+            if state.would_fill_queues(work) {
+                return None;
+            }
         }
 
         let bytes = REQUEST_BYTES + work.bytes as u64;
@@ -130,7 +149,7 @@ impl State {
 
     fn would_miss(&self, work: Work) -> bool {
         let queued_bytes = self.bytes_in_flight.min(self.bytes_since_fast);
-        if self.is_short() || queued_bytes < BYTES_MIN {
+        if queued_bytes < BYTES_MIN {
             return false;
         }
 
@@ -142,6 +161,18 @@ impl State {
 
         let bytes_in_time = self.pace.bytes as f64 * allowed.div_duration_f64(self.pace.took);
         queued_bytes as f64 >= bytes_in_time
+    }
+
+    fn would_fill_queues(&self, work: Work) -> bool {
+        // Small writes take little room. They also show whether the large ones only hang, by overtaking them.
+        if work.bytes as u64 <= REQUEST_BYTES {
+            return false;
+        }
+
+        let value_bytes = self.bytes_in_flight - self.requests_in_flight * REQUEST_BYTES;
+        let queued_bytes = value_bytes.min(self.bytes_since_fast);
+
+        self.value_bytes_max.is_some_and(|max| queued_bytes >= max)
     }
 
     fn note_refusal(&mut self, work: Work) {

@@ -7,6 +7,7 @@ use super::*;
 const STEP: Duration = Duration::from_millis(10);
 const STEPS_PER_SECOND: usize = 100;
 const TIMEOUT: Duration = Duration::from_secs(5);
+const QUEUE_BYTES: u64 = 64 << 20;
 
 /// What became of the writes in some time.
 #[derive(Debug, Default)]
@@ -31,7 +32,7 @@ struct Node {
 impl Node {
     fn new() -> Self {
         Self {
-            backlog: Backlog::of_objects(),
+            backlog: Backlog::of_writes(QUEUE_BYTES),
             now: Duration::from_secs(100),
             queue: VecDeque::new(),
             latency: Duration::ZERO,
@@ -173,7 +174,7 @@ fn writes_that_hang_do_not_keep_out_fast_ones() {
     let mut hanging = VecDeque::new();
 
     for second in 0..30 {
-        hanging.push_back(Vec::from_iter((0..500).map(|_| node.admit(1 << 20, TIMEOUT).unwrap())));
+        hanging.push_back(Vec::from_iter((0..500).map_while(|_| node.admit(1 << 20, TIMEOUT))));
         assert_eq!(node.run(1, 1, 1).refused, 0);
 
         if second >= 4 {
@@ -216,4 +217,24 @@ fn a_few_large_writes_are_always_admitted() {
 
     drop(held);
     assert!(node.admit(0, TIMEOUT).is_some());
+}
+
+#[test]
+fn large_writes_are_refused_before_they_fill_the_queues() {
+    let node = Node::new();
+
+    let mut held = Vec::from_iter((0..8_000).map_while(|_| node.admit(32 << 10, TIMEOUT)));
+    assert_eq!(held.len() as u64 * (32 << 10), QUEUE_BYTES / 2);
+
+    held.pop();
+    assert!(node.admit(32 << 10, TIMEOUT).is_some());
+}
+
+#[test]
+fn small_writes_count_in_the_queues_with_their_own_size() {
+    let node = Node { backlog: Backlog::of_writes(1 << 20), ..Node::new() };
+
+    let held = Vec::from_iter((0..5_000).map_while(|_| node.admit(100, TIMEOUT)));
+    assert_eq!(held.len(), 5_000);
+    assert!(node.admit(32 << 10, TIMEOUT).is_some());
 }
