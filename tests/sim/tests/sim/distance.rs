@@ -96,9 +96,7 @@ fn copies_sent(seed: u64, source: Source, mutant: &'static str) -> u64 {
     assert!(report.violations.is_empty() || !mutant.is_empty(), "{}", report.complaint());
 
     let times = |what| report.happened.get(what).copied().unwrap_or(0);
-    let copies = times("hints sent") + times("rows moved by exchanges");
-    println!("seed {seed}, {source:?}, mutant {mutant:?}: {copies} copies of {} values", slow_link::VALUES);
-    copies
+    times("hints sent") + times("rows moved by exchanges")
 }
 
 #[test]
@@ -106,7 +104,8 @@ fn large_values_cross_a_slow_link_once() {
     // The replica without hints sends one page of two values in vain, before it notices them.
     let copies_max = slow_link::VALUES + 2;
     for seed in 0..3 {
-        assert!(copies_sent(seed, Source::Hints, "") <= copies_max);
+        let copies = copies_sent(seed, Source::Hints, "");
+        assert!(copies <= copies_max, "seed {seed}: {copies} copies");
     }
 
     assert!(copies_sent(0, Source::Hints, "gives a hint five seconds") > copies_max);
@@ -117,7 +116,8 @@ fn large_values_cross_a_slow_link_once() {
 fn concurrent_repairs_share_a_slow_link() {
     let copies_max = slow_link::VALUES * 3 / 2;
     for seed in 0..3 {
-        assert!(copies_sent(seed, Source::Repair, "") <= copies_max);
+        let copies = copies_sent(seed, Source::Repair, "");
+        assert!(copies <= copies_max, "seed {seed}: {copies} copies");
     }
 
     assert!(copies_sent(0, Source::Repair, "never yields to another round") > copies_max);
