@@ -139,7 +139,8 @@ impl Store {
     /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file system does
     /// not tell its size. Does not wait for the disk.
     pub fn copy_room_bytes(&self) -> Option<i64> {
-        self.inner.guard.copies.bytes()
+        let engine = self.inner.engine.status();
+        self.inner.guard.copies.bytes(engine.table_bytes + engine.memtable_bytes)
     }
 
     /// The state and counters of the store.

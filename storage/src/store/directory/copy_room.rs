@@ -55,6 +55,8 @@ pub(in crate::store) struct CopyRoom {
 struct State {
     /// The room at the last measurement. `None` if the file system does not tell its size.
     measured_bytes: Option<i64>,
+    /// The size of the node's data at that time.
+    data_bytes: u64,
     /// What copies have taken since.
     taken_bytes: u64,
     refusal: Option<Refusal>,
@@ -78,10 +80,11 @@ impl CopyRoom {
     pub(in crate::store) fn measure(&self, figures: impl FnOnce() -> Option<DiskFigures>) {
         // The figures may miss the copies that are admitted while they are read.
         let taken_before = self.state.lock().taken_bytes;
-        let measured_bytes = figures().map(|figures| figures.copy_room_bytes(self.margin_bytes));
+        let figures = figures();
 
         let mut state = self.state.lock();
-        state.measured_bytes = measured_bytes;
+        state.measured_bytes = figures.map(|figures| figures.copy_room_bytes(self.margin_bytes));
+        state.data_bytes = figures.map_or(0, |figures| figures.data_bytes);
         state.taken_bytes = state.taken_bytes.saturating_sub(taken_before);
         if let Some(refusal) = &mut state.refusal {
             refusal.age += 1;
@@ -103,9 +106,14 @@ impl CopyRoom {
         true
     }
 
-    /// The room at the last measurement. See [`DiskFigures::copy_room_bytes`].
-    pub(in crate::store) fn bytes(&self) -> Option<i64> {
-        self.state.lock().measured_bytes
+    /// The room, now that the node's data has this size. See [`DiskFigures::copy_room_bytes`].
+    pub(in crate::store) fn bytes(&self, data_bytes: u64) -> Option<i64> {
+        let state = self.state.lock();
+
+        // A command may follow a bulk load before the next measurement. Data that has shrunk may not have freed its files yet.
+        let grown_bytes = data_bytes.saturating_sub(state.data_bytes);
+
+        Some(state.measured_bytes?.saturating_sub(signed(grown_bytes)))
     }
 
     /// Whether a copy was refused lately, and would be refused again after the next measurement.
@@ -146,6 +154,15 @@ mod tests {
 
         measure(&room, 2_000);
         assert_eq!((0..100).filter(|_| room.take(100)).count(), 2);
+    }
+
+    #[test]
+    fn data_written_since_the_measurement_is_deducted_from_the_room() {
+        let room = CopyRoom::new(Some(500));
+        room.measure(|| Some(DiskFigures { data_bytes: 300, free_bytes: 2_500, reserve_bytes: 1_000 }));
+
+        let rooms = [0, 300, 900, 1_500].map(|data_bytes| room.bytes(data_bytes));
+        assert_eq!(rooms, [1_000, 1_000, 400, -200].map(Some));
     }
 
     #[test]
