@@ -102,6 +102,8 @@ impl ClusterVersion {
     pub const GROUPS: Self = Self(9);
     /// Members report their problems as values instead of sentences.
     pub const PROBLEMS: Self = Self(11);
+    /// A member that is asked for its copy of a key sends only the size of one that is too large.
+    pub const BOUNDED_COPIES: Self = Self(11);
     /// A forwarded write says whether it belongs to a restore, which may exceed a node's limit on the size of siblings.
     pub const RESTORED_SIBLINGS: Self = Self(11);
     /// Members check whether packets of full size reach each other.

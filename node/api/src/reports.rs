@@ -54,6 +54,9 @@ pub enum Question {
     Backlogs,
     /// Asks for its [`DiskSpace`]. Releases up to 0.5.0 send an empty answer.
     DiskSpace,
+    /// Like [`Question::Copy`], with the size of the largest row to send. The answer is an `Option<BoundedCopy>`.
+    /// From cluster version 11 on.
+    BoundedCopy(Bytes, usize),
 }
 
 /// How much data a member has, and how much a move may add.
@@ -260,4 +263,43 @@ pub struct KeyCopy {
     pub hint_for: Option<u128>,
     /// The data cannot be read or may be incomplete, so it does not count as a vote.
     pub is_damaged: bool,
+}
+
+impl KeyCopy {
+    /// The size of the stored object.
+    pub fn row_bytes(&self) -> usize {
+        self.envelope.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// This copy, or only its size if that is above the limit.
+    pub fn bounded(self, bytes_max: usize) -> BoundedCopy {
+        if self.row_bytes() > bytes_max { BoundedCopy::TooLarge(self.row_bytes()) } else { BoundedCopy::Whole(self) }
+    }
+}
+
+/// What a disk holds of a key, for a node that has only so much memory for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BoundedCopy {
+    /// The copy is within the limit.
+    Whole(KeyCopy),
+    /// The size of a copy that is above the limit.
+    TooLarge(usize),
+}
+
+impl BoundedCopy {
+    /// The size of the stored object.
+    pub fn row_bytes(&self) -> usize {
+        match self {
+            Self::Whole(copy) => copy.row_bytes(),
+            Self::TooLarge(bytes) => *bytes,
+        }
+    }
+
+    /// The copy, unless it was too large.
+    pub fn whole(self) -> Option<KeyCopy> {
+        match self {
+            Self::Whole(copy) => Some(copy),
+            Self::TooLarge(_) => None,
+        }
+    }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rondo_api::backup::{decode, encode};
 use rondo_api::nodes::{NodePoint, Nodes, Point};
-use rondo_api::reports::{KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen, Vitals};
+use rondo_api::reports::{BoundedCopy, KeyCopy, NodeReport, PeerReport, Question, RequestCounts, Seen, Vitals};
 use rondo_coordinator::Now;
 use rondo_gossip::health::Totals;
 use rondo_host::spawn_blocking;
@@ -255,6 +255,10 @@ impl Reporter {
                 Ok(key) => encode(&read_copy(local, key).await),
                 Err(_) => Vec::new(),
             },
+            Some(Question::BoundedCopy(row, bytes_max)) => match Key::from_row(row) {
+                Ok(key) => encode(&read_copy(local, key).await.map(|copy| copy.bounded(bytes_max))),
+                Err(_) => Vec::new(),
+            },
             Some(Question::Drain(drain)) => {
                 self.on_drain(&drain);
                 encode(&true)
@@ -375,14 +379,27 @@ impl Overview<'_> {
     }
 
     /// What the members hold of a key, as far as they answer within a second. All are asked, because any of them may
-    /// keep a hint. `None` if too many such requests are in progress.
-    pub async fn copies(&self, view: &View, key: &Key) -> Option<BTreeMap<NodeId, KeyCopy>> {
-        let _permit =
-            tokio::time::timeout(INSPECTION_PATIENCE, self.reporter.inspections.acquire()).await.ok()?.ok()?;
-        let question = Question::Copy(key.row().clone());
-        let asking = self.ask::<Option<KeyCopy>>(view, others(view), &question);
-        let (answers, own) = tokio::join!(asking, self.own_copy(key.clone()));
-        Some(answers.into_iter().chain([(view.this(), own)]).filter_map(|(node, copy)| Some((node, copy?))).collect())
+    /// keep a hint. Of a copy above `bytes_max`, only the size is returned. `None` if too many such requests are in progress.
+    pub async fn copies(&self, view: &View, key: &Key, bytes_max: usize) -> Option<BTreeMap<NodeId, BoundedCopy>> {
+        let turn = tokio::time::timeout(INSPECTION_PATIENCE, self.reporter.inspections.acquire());
+        let _permit = turn.await.ok()?.ok()?;
+
+        let reading = async { Some(self.own_copy(key.clone()).await?.bounded(bytes_max)) };
+        let (mut answers, own) = tokio::join!(self.ask_for_copies(view, key, bytes_max), reading);
+        answers.insert(view.this(), own);
+
+        Some(answers.into_iter().filter_map(|(node, copy)| Some((node, copy?))).collect())
+    }
+
+    /// Asks the other members for their copies, in the form that all members of this cluster version know.
+    async fn ask_for_copies(&self, view: &View, key: &Key, bytes_max: usize) -> BTreeMap<NodeId, Option<BoundedCopy>> {
+        let row = key.row().clone();
+        if view.cluster_version() >= ClusterVersion::BOUNDED_COPIES {
+            return self.ask(view, others(view), &Question::BoundedCopy(row, bytes_max)).await;
+        }
+
+        let answers = self.ask::<Option<KeyCopy>>(view, others(view), &Question::Copy(row)).await;
+        answers.into_iter().map(|(node, copy)| (node, copy.map(|copy| copy.bounded(bytes_max)))).collect()
     }
 
     /// Host names of other nodes that do not resolve, each with the reason.

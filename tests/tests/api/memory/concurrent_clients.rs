@@ -68,8 +68,15 @@ fn manual_keys_with_large_siblings_serve_64_clients_within_256_mib() {
     let (stale, written) = siblings::pile_up(&trial.cluster[0], "new", LARGER_SIBLINGS);
     assert_eq!(written, 8);
 
-    let mut failed = trial.siblings("old", &context);
-    failed.extend(trial.siblings("new", &stale));
+    // Three copies of the larger key do not fit into one response.
+    let (all_copies, of_one_copy) = siblings::READS.split_last().unwrap();
+    let nodes = trial.cluster.nodes();
+    let refusals =
+        together(CLIENTS, |client| all_copies.1(&nodes[client % nodes.len()], "old").send().expect(429).text());
+    assert!(refusals.iter().all(|text| text.contains("/v1/local")), "{refusals:#?}");
+
+    let mut failed = trial.siblings("old", of_one_copy, &context);
+    failed.extend(trial.siblings("new", &siblings::READS, &stale));
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
@@ -150,12 +157,12 @@ impl Trial {
         failed.into_iter().flatten().collect()
     }
 
-    /// Reads the key of this bucket in every form and through every node, writes to it with a stale context, and resolves it.
-    fn siblings(&self, bucket: &str, stale: &str) -> Vec<String> {
+    /// Reads the key of this bucket in these forms and through every node, writes to it with a stale context, and resolves it.
+    fn siblings(&self, bucket: &str, reads: &[(&str, siblings::Read)], stale: &str) -> Vec<String> {
         let nodes = self.cluster.nodes();
         let node_of = |client: usize| &nodes[client % nodes.len()];
         let mut failed = Vec::new();
-        for (form, read) in siblings::READS {
+        for (form, read) in reads {
             let name = format!("{bucket} siblings: {form}");
             failed.extend(self.beside_another_bucket(&name, |client| read(node_of(client), bucket)));
         }

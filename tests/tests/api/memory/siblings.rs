@@ -11,7 +11,7 @@ use crate::api::transactions::line;
 pub(super) const KEY: &str = "big";
 const VALUE_BYTES: usize = 1_000_000;
 
-type Read = fn(&Node, &str) -> Request;
+pub(super) type Read = fn(&Node, &str) -> Request;
 
 /// The requests that load the key of a bucket. The response to each of the first five has all values.
 pub(super) const READS: [(&str, Read); 8] = [

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use rondo_api::reports::KeyCopy;
 use rondo_server::{Budget, Reservation};
 
+use crate::admission::Reason;
 use crate::admission::budget::reserve;
 use crate::auth::access::Client;
-use crate::problem::Problem;
+use crate::problem::{Kind, Problem};
 use crate::state::HttpState;
 
 /// A copy exists as a row, as JSON, and as a part of the response.
@@ -16,10 +16,11 @@ const FORMS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Reads copies whose size is not known beforehand. If they are large, it drops them, waits for the memory, and reads them again.
+/// `read` gets the size that there is memory for.
 pub(super) async fn read_within_budget<Copies, Reading>(
     state: &HttpState,
     client: &Client,
-    read: impl Fn() -> Reading,
+    read: impl Fn(usize) -> Reading,
     size_of: impl Fn(&Copies) -> usize,
 ) -> Result<(Copies, Reservation), Problem>
 where
@@ -30,18 +31,30 @@ where
 
     // Each further attempt is for a larger size, and rows have a limit.
     loop {
-        let copies = read().await?;
+        let copies = read(allowed_bytes).await?;
         let bytes = size_of(&copies);
         if bytes <= allowed_bytes {
             return Ok((copies, memory));
         }
 
         drop(copies);
+        check_fits_in_node(bytes)?;
+
         allowed_bytes = bytes + bytes / 8;
         reserve(&memory, FORMS * allowed_bytes, PATIENCE).await?;
     }
 }
 
-pub(super) fn row_bytes(copy: &KeyCopy) -> usize {
-    copy.envelope.as_ref().map_or(0, |envelope| envelope.len())
+/// The budget lets one request at a time take any size. But all copies of a key that was written with more memory can exceed the node.
+fn check_fits_in_node(bytes: usize) -> Result<(), Problem> {
+    if (FORMS * bytes) as u64 <= rondo_config::memory_bytes() / 2 {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "this node has too little memory to show {} MiB of stored copies. Ask one replica at a time with /v1/local, or \
+         resolve the key's siblings",
+        bytes >> 20
+    );
+    Err(Problem::new(Kind::Refused(Reason::MemoryBudget), detail))
 }

@@ -14,7 +14,7 @@ use crate::problem::{Kind, Problem};
 use crate::request::path;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
-use crate::routes::cluster::inspection::{read_within_budget, row_bytes};
+use crate::routes::cluster::inspection::read_within_budget;
 use crate::routes::kv::siblings::{etag, push, push_rest, rfc3339};
 use crate::routes::{Call, HandlerResult};
 
@@ -23,8 +23,8 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let (key, service) = (path::key(rest)?, state.service());
     let slow = || Problem::new(Kind::Refused(Reason::Queues), "this node's disk did not respond in time");
-    let read = || async { service.overview().own_copy(key.clone()).await.ok_or_else(slow) };
-    let (copy, memory) = read_within_budget(state, &Client::of(&parts.extensions), read, row_bytes).await?;
+    let read = |_| async { service.overview().own_copy(key.clone()).await.ok_or_else(slow) };
+    let (copy, memory) = read_within_budget(state, &Client::of(&parts.extensions), read, KeyCopy::row_bytes).await?;
 
     let held = LocalCopy::new(service, &key, service.node_id(), &copy);
     Ok(with_type("application/json", budget::until_sent(memory, held.json(service.wall_us()))))
@@ -62,35 +62,41 @@ impl LocalCopy {
         self.object.as_ref()
     }
 
-    pub(crate) fn json(&self, now_us: u64) -> Bytes {
-        let mut out = vec![b'{'];
-        push(&mut out, "found", &self.object.is_some());
+    fn json(&self, now_us: u64) -> Bytes {
+        let mut out = Vec::new();
+        self.push_json(&mut out, now_us);
+        out.push(b'\n');
+        out.into()
+    }
+
+    pub(crate) fn push_json(&self, out: &mut Vec<u8>, now_us: u64) {
+        out.push(b'{');
+        push(out, "found", &self.object.is_some());
         let etag = self.object.as_ref().and_then(|object| object.etag(now_us, self.conflict));
         let etag = etag.as_ref().map(ETag::as_str);
         out.push(b',');
-        push(&mut out, "owner", &self.owner);
+        push(out, "owner", &self.owner);
         out.push(b',');
-        push(&mut out, "hint_for", &self.hint_for);
+        push(out, "hint_for", &self.hint_for);
         out.push(b',');
-        push(&mut out, "damaged", &self.damaged);
+        push(out, "damaged", &self.damaged);
         out.push(b',');
-        push(&mut out, "etag", &etag);
+        push(out, "etag", &etag);
         out.push(b',');
-        push(&mut out, "context", &self.context);
+        push(out, "context", &self.context);
         out.push(b',');
         let clock = self.object.iter().flat_map(|object| object.context.actors());
         let clock = clock.map(|(actor, counter)| json!({"actor": actor.to_string(), "counter": counter}));
-        push(&mut out, "clock", &clock.collect::<Vec<_>>());
+        push(out, "clock", &clock.collect::<Vec<_>>());
         out.extend_from_slice(b",\"versions\":[");
         let siblings = self.object.iter().flat_map(|object| &object.siblings);
         for (index, sibling) in siblings.enumerate() {
             if index > 0 {
                 out.push(b',');
             }
-            push_version(&mut out, sibling);
+            push_version(out, sibling);
         }
-        out.extend_from_slice(b"]}\n");
-        out.into()
+        out.extend_from_slice(b"]}");
     }
 }
 
