@@ -150,6 +150,13 @@ pub struct EngineStatus {
     pub published: u64,
 }
 
+impl EngineStatus {
+    /// The size of the data, including what has yet to be written to a table.
+    pub fn data_bytes(&self) -> u64 {
+        self.table_bytes + self.memtable_bytes
+    }
+}
+
 /// A range of keys that the engine cannot read completely, because a checksum does not match. Rows outside the range
 /// are intact.
 #[derive(Clone, Debug, PartialEq, Eq)]

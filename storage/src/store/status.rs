@@ -140,7 +140,7 @@ impl Store {
     /// not tell its size. Does not wait for the disk.
     pub fn copy_room_bytes(&self) -> Option<i64> {
         let engine = self.inner.engine.status();
-        self.inner.guard.copies.bytes(engine.table_bytes + engine.memtable_bytes)
+        self.inner.guard.copies.bytes(engine.data_bytes())
     }
 
     /// The state and counters of the store.

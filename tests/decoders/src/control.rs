@@ -74,7 +74,14 @@ fn reports() -> Vec<Vec<u8>> {
     };
     let copy = KeyCopy { envelope: Some(Bytes::from("envelope")), hint_for: Some(2), is_damaged: false };
     let drain = Question::Drain(Drain { node: 2, is_drained: true, by: "ada".into() });
-    vec![encoded(&report), encoded(&Some(copy)), encoded(&Question::Copy(Bytes::from("key"))), encoded(&drain)]
+    let bounded = Question::BoundedCopy(Bytes::from("key"), 65_536);
+    vec![
+        encoded(&report),
+        encoded(&Some(copy)),
+        encoded(&Question::Copy(Bytes::from("key"))),
+        encoded(&drain),
+        encoded(&bounded),
+    ]
 }
 
 fn encoded(message: &impl Serialize) -> Vec<u8> {

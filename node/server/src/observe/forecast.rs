@@ -191,7 +191,7 @@ impl Forecaster {
     pub(crate) fn own_disk(&self) -> DiskSpace {
         let engine = self.parts.store.status().engine;
         DiskSpace {
-            data_bytes: engine.table_bytes + engine.memtable_bytes,
+            data_bytes: engine.data_bytes(),
             arrived_bytes: self.parts.transfers.machine.lock().merged_bytes(),
             room_bytes: self.parts.store.copy_room_bytes(),
         }

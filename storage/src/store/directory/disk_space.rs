@@ -64,7 +64,7 @@ impl DiskGuard {
             let engine = engine.status();
             let (available, total) = self.space()?;
             Some(DiskFigures {
-                data_bytes: engine.table_bytes + engine.memtable_bytes,
+                data_bytes: engine.data_bytes(),
                 free_bytes: available.saturating_sub(engine.memtable_bytes),
                 reserve_bytes: self.reserve_bytes.unwrap_or(share_of(total)),
             })

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use rondo_server::{Budget, Reservation};
 
-use crate::admission::Reason;
 use crate::admission::budget::reserve;
 use crate::auth::access::Client;
-use crate::problem::{Kind, Problem};
+use crate::problem::Problem;
 use crate::state::HttpState;
 
-/// A copy exists as a row, as JSON, and as a part of the response.
-const FORMS: usize = 3;
+/// A copy exists as a member's reply, as a row, and as a part of the response.
+pub(super) const FORMS: usize = 3;
 /// How long a request waits for its memory.
 const PATIENCE: Duration = Duration::from_secs(3);
 
@@ -38,23 +37,7 @@ where
         }
 
         drop(copies);
-        check_fits_in_node(bytes)?;
-
         allowed_bytes = bytes + bytes / 8;
         reserve(&memory, FORMS * allowed_bytes, PATIENCE).await?;
     }
-}
-
-/// The budget lets one request at a time take any size. But all copies of a key that was written with more memory can exceed the node.
-fn check_fits_in_node(bytes: usize) -> Result<(), Problem> {
-    if (FORMS * bytes) as u64 <= rondo_config::memory_bytes() / 2 {
-        return Ok(());
-    }
-
-    let detail = format!(
-        "this node has too little memory to show {} MiB of stored copies. Ask one replica at a time with /v1/local, or \
-         resolve the key's siblings",
-        bytes >> 20
-    );
-    Err(Problem::new(Kind::Refused(Reason::MemoryBudget), detail))
 }
