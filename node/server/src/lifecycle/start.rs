@@ -347,6 +347,7 @@ impl Server {
         let (options, hedged_total) = (self.settings.coordinator.clone(), self.hedged_total.clone());
         let pages = Pages::new(usize::from(self.settings.worker_threads));
         let replies = Budget::new(self.settings.limits.body_bytes_in_flight as usize);
+        let forwarded_writes = Budget::new(self.settings.limits.body_bytes_in_flight as usize);
         let (membership, elections) = (self.shared.membership.clone(), self.elections.clone());
         let evaluators = self.evaluators.clone();
         let slow = self.settings.log.slow();
@@ -361,6 +362,7 @@ impl Server {
                 options: options.clone(),
                 pages: pages.clone(),
                 replies: replies.clone(),
+                forwarded_writes: forwarded_writes.clone(),
                 hedges: HedgeBudget::default(),
                 hedged_total: hedged_total.clone(),
                 commits: shared.staleness.shard(),

@@ -56,6 +56,9 @@ pub(crate) struct Driver {
     /// The memory for large siblings in replies to other nodes. It is apart from the budget of clients: a request that held that
     /// one here would keep requests on other nodes from ending, and they would do the same to it.
     pub(crate) replies: Arc<Budget>,
+    /// The memory for large siblings that forwarded writes rewrite. It is apart from that for replies, because such a write may need
+    /// the reply of another node that leads one too.
+    pub(crate) forwarded_writes: Arc<Budget>,
     /// Budget for the hedged reads of this worker.
     pub(crate) hedges: HedgeBudget,
     /// Reads, of all workers, that asked an additional owner.

@@ -16,7 +16,7 @@ use rondo_storage::engine::Durability;
 use rondo_storage::store::{KeyHints, StoreError, Stored};
 use rondo_storage::versions::counted_siblings_bytes;
 
-use crate::base::budget::Reservation;
+use crate::base::budget::{Budget, Reservation};
 use crate::request::drive::Driver;
 use crate::request::register;
 use rondo_traces::{Place, Span};
@@ -221,7 +221,41 @@ fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo)
     });
 }
 
+/// Leads a forwarded write. If its key has large siblings, it first waits for their memory, because its sender may not know of them.
 fn forwarded(
+    driver: &Arc<Driver>,
+    view: &Arc<View>,
+    from: NodeId,
+    write: ForwardedWrite,
+    age: Duration,
+    trace: Option<Arc<Trace>>,
+    reply: ReplyTo,
+) {
+    let Some(siblings_bytes) = driver.local.store().sibling_sizes().get(&write.key) else {
+        return lead(driver, view, from, write, age, trace, reply);
+    };
+
+    // The refusal must reach the sender before it gives up on this node, or it could not tell that nothing was written.
+    let patience = Duration::from_millis(write.start_within_ms.into()).saturating_sub(age) / 2;
+    let arrived_at = driver.clock.now();
+
+    let (driver, view) = (driver.clone(), view.clone());
+    rondo_host::spawn(async move {
+        let memory = driver.forwarded_writes.reservation(None);
+        if !memory.resize(Budget::WRITE_COPIES * siblings_bytes, patience).await {
+            return reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
+        }
+
+        let age = age + driver.clock.now().saturating_sub(arrived_at);
+        let release_and_reply = Box::new(move |result| {
+            drop(memory);
+            reply(result);
+        });
+        lead(&driver, &view, from, write, age, trace, release_and_reply);
+    });
+}
+
+fn lead(
     driver: &Arc<Driver>,
     view: &Arc<View>,
     from: NodeId,

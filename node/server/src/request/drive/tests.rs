@@ -2,8 +2,13 @@
 
 use super::*;
 use crate::request::disk::Disk;
+use crate::request::replica;
 use crate::time::SystemClock;
-use rondo_coordinator::{Bucket, ConsistencyLevel, Origin, QuorumKind, ReplicaRequest, ReplyTo};
+use rondo_coordinator::message::Refusal;
+use rondo_coordinator::{
+    Bucket, ConsistencyLevel, ForwardedWrite, Origin, QuorumKind, ReplicaReply, ReplicaRequest, ReplyTo,
+};
+use rondo_peers::Arrival;
 use rondo_ring::{Layout, Liveness, Member, PartitionCount, PartitionId, ReplicationFactor};
 use rondo_storage::engine::MemoryEngine;
 use rondo_storage::store::{Fence, Store};
@@ -38,9 +43,8 @@ impl Replicas for NoReplicas {
     }
 }
 
-/// The memory engine acknowledges before `update` returns. The disk's writer can do the same.
-#[tokio::test]
-async fn an_acknowledgement_that_overtakes_its_update_counts() {
+/// The driver of the only node of a cluster.
+fn single_node() -> (Arc<Driver>, Arc<View>) {
     let (one, this) = (ReplicationFactor::new(1).unwrap(), NodeId(1));
     let partitions = PartitionCount::new(8).unwrap();
     let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(SystemClock), ActorId(1), partitions);
@@ -59,6 +63,7 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
         options: CoordinatorOptions::default(),
         pages: Pages::new(1),
         replies: Budget::new(1 << 20),
+        forwarded_writes: Budget::new(1 << 20),
         hedges: HedgeBudget::default(),
         hedged_total: Arc::default(),
         commits: Arc::default(),
@@ -69,24 +74,35 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
         drain: Arc::default(),
         slow: None,
     });
+    (driver, view)
+}
+
+fn put() -> rondo_storage::store::Change {
+    rondo_storage::store::Change {
+        context: None,
+        blind: rondo_storage::store::BlindPut::Overwrite,
+        conflict: rondo_storage::versions::Conflict::Siblings,
+        condition: None,
+        value: Some("red".into()),
+        metadata: rondo_storage::versions::Metadata::default(),
+        ttl: None,
+        siblings_max: 100,
+        edit: None,
+        attempt: Default::default(),
+        findings: Default::default(),
+        beside: None,
+        durability: rondo_storage::engine::Durability::Fsync,
+    }
+}
+
+/// The memory engine acknowledges before `update` returns. The disk's writer can do the same.
+#[tokio::test]
+async fn an_acknowledgement_that_overtakes_its_update_counts() {
+    let (driver, view) = single_node();
     let request = WriteRequest {
         key: Key::new("fruit", "apple").unwrap(),
-        change: rondo_storage::store::Change {
-            context: None,
-            blind: rondo_storage::store::BlindPut::Overwrite,
-            conflict: rondo_storage::versions::Conflict::Siblings,
-            condition: None,
-            value: Some("red".into()),
-            metadata: rondo_storage::versions::Metadata::default(),
-            ttl: None,
-            siblings_max: 100,
-            edit: None,
-            attempt: Default::default(),
-            findings: Default::default(),
-            beside: None,
-            durability: rondo_storage::engine::Durability::Fsync,
-        },
-        n: one.into(),
+        change: put(),
+        n: ReplicationFactor::new(1).unwrap().into(),
         w: ConsistencyLevel::Count(1),
         quorum: QuorumKind::Strict,
         deadline: driver.clock.now() + Duration::from_secs(5),
@@ -95,4 +111,42 @@ async fn an_acknowledgement_that_overtakes_its_update_counts() {
     };
     let answer = driver.write(request, &view, None).await.result.unwrap();
     assert_eq!((answer.acks, answer.n), (1, 1));
+}
+
+async fn forward(driver: &Arc<Driver>, view: &Arc<View>, key: &Key) -> ReplicaReply {
+    let write = ForwardedWrite {
+        key: key.clone(),
+        change: put(),
+        n: ReplicationFactor::new(1).unwrap(),
+        w: ConsistencyLevel::Count(1),
+        quorum: QuorumKind::Strict,
+        remaining_ms: 60_000,
+        start_within_ms: 2_000,
+        is_first: true,
+        is_local: false,
+    };
+    let request = ReplicaRequest::Forward(Box::new(write));
+    let remaining = Duration::from_secs(60);
+    let arrival = Arrival { planned: Epoch::ANY, remaining, travelled: Duration::ZERO, trace: None };
+
+    let (sender, replied) = tokio::sync::oneshot::channel();
+    let reply = Box::new(move |result| drop(sender.send(result)));
+    replica::receive(driver, Some(view.clone()), NodeId(2), request, arrival, reply);
+    replied.await.unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_forwarded_write_needs_memory_for_large_siblings() {
+    let (driver, view) = single_node();
+    let (large, small) = (Key::new("b", "large").unwrap(), Key::new("b", "small").unwrap());
+    driver.local.store().sibling_sizes().note(&large, Some(8 << 20));
+
+    let of_another_write = driver.forwarded_writes.reservation(None);
+    assert!(of_another_write.resize_at_once(24 << 20));
+    assert!(matches!(forward(&driver, &view, &large).await, ReplicaReply::Refused(Refusal::Busy)));
+    assert!(matches!(forward(&driver, &view, &small).await, ReplicaReply::Forwarded(Ok(_))));
+
+    drop(of_another_write);
+    assert!(matches!(forward(&driver, &view, &large).await, ReplicaReply::Forwarded(Ok(_))));
+    assert_eq!(driver.forwarded_writes.reserved(), 0);
 }
