@@ -70,7 +70,7 @@ impl Settings {
         limits.value_bytes = part(limits.value_bytes, MIB);
         // Each write of a key rewrites all its siblings, and memtables, queues and peers hold several of these rows at a time.
         // So this limit keeps growing above 1 GiB.
-        limits.siblings_bytes = (memory_bytes / 32).clamp(2 * MIB, limits.siblings_bytes);
+        limits.siblings_bytes = (memory_bytes / 64).clamp(2 * MIB, limits.siblings_bytes);
         limits.connections = part(limits.connections, 100);
         limits.requests_in_flight = part(limits.requests_in_flight, 100);
         // A value is copied for the log, the peers and the response.
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn the_limit_on_siblings_follows_the_memory_but_admits_two_values() {
         let limit = |memory| Settings::sized_for(memory).limits.siblings_bytes_max() as u64;
-        assert_eq!([MEMORY_MIN, FULL, 64 * FULL].map(limit), [8 * MIB, 32 * MIB, 192 * MIB]);
+        assert_eq!([MEMORY_MIN, FULL, 64 * FULL].map(limit), [4 * MIB, 16 * MIB, 192 * MIB]);
 
         let mut limits = Settings::sized_for(MEMORY_MIN).limits;
         limits.value_bytes = 10 * MIB;

@@ -62,9 +62,11 @@ fn a_node_with_little_memory_takes_fewer_siblings_except_from_merges_and_restore
     merge(&store, &key, &write(&store_over(&Arc::default(), 2), &key, alone(1)).object);
     let attempt = Attempt { is_restore: true, ..Attempt::default() };
     let restored = Change { attempt, ..alone(1) };
-    assert_eq!(write(&store, &key, restored.clone()).siblings, 4);
-    assert!(store.sibling_sizes().get(&key) > Some(4 << 20));
-    assert!(matches!(refused(&store, &key, restored), StoreError::TooManySiblings { count: 5, .. }));
+    for count in 4..=8 {
+        assert_eq!(write(&store, &key, restored.clone()).siblings, count);
+    }
+    assert!(store.sibling_sizes().get(&key) > Some(8 << 20));
+    assert!(matches!(refused(&store, &key, restored), StoreError::TooManySiblings { count: 9, .. }));
 
     let StoreError::TooManySiblings { context, .. } = refused(&store, &key, with_quorum(1)) else { panic!() };
     assert_eq!(write(&store, &key, Change { context: Some(context), ..alone(3) }).siblings, 1);

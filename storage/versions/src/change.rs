@@ -77,7 +77,7 @@ pub struct Attempt {
     /// Whether the request is one of very many that its batch has in progress. It is then refused as busy rather than hold a
     /// large value, and the batch makes an ordinary attempt. Only from cluster version 9 on.
     pub is_extra: bool,
-    /// Whether an operator restores the key. The node's own limit on the size of siblings is then doubled. Only from cluster
+    /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high. Only from cluster
     /// version 11 on.
     pub is_restore: bool,
     /// For a register: a time in µs since 1970 that all attempts of one node share, and below which none leaves its receipt. 0 if

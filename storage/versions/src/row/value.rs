@@ -222,7 +222,7 @@ fn values_bytes_max(change: &Change, facts: &Facts<'_>) -> usize {
     // Concurrent writes may have taken a saved key beyond the limit, so a restore gets more. It writes the versions one at a time,
     // which needs less memory. A much larger key would still get the replicas killed, and is better refused.
     if change.attempt.is_restore {
-        return of_bucket.min(of_node.saturating_mul(2));
+        return of_bucket.min(of_node.saturating_mul(4));
     }
     of_bucket.min(of_node)
 }

@@ -21,7 +21,7 @@ const MEMORY_BYTES: usize = 256 * MIB;
 const CLIENTS: usize = 64;
 /// The number of keys that a request on many keys has.
 const KEYS: usize = 8;
-/// The number of siblings of 1 MB in a key that was written with more memory: three times what the limit allows.
+/// The number of siblings of 1 MB in a key that was written with more memory: six times what the limit allows.
 const LARGER_SIBLINGS: usize = 24;
 
 /// A cluster with values of one size.
@@ -66,7 +66,7 @@ fn manual_keys_with_large_siblings_serve_64_clients_within_256_mib() {
 
     let trial = Trial { cluster, value: Value::Null, may_refuse: true };
     let (stale, written) = siblings::pile_up(&trial.cluster[0], "new", LARGER_SIBLINGS);
-    assert_eq!(written, 8);
+    assert_eq!(written, 4);
 
     // Three copies of the larger key do not fit into one response.
     let (all_copies, of_one_copy) = siblings::READS.split_last().unwrap();
