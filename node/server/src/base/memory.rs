@@ -13,7 +13,7 @@ static IS_SCARCE: AtomicBool = AtomicBool::new(false);
 
 /// How often freed memory is returned to the operating system.
 const GIVE_BACK_EVERY: Duration = Duration::from_secs(10);
-/// The same for a process above half of its limit. Above three quarters it returns memory at each check.
+/// The same for a process above half of its limit. Above five eighths it returns memory at each check.
 const GIVE_BACK_SOON: Duration = Duration::from_secs(1);
 /// How often the log says that requests are refused.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -46,7 +46,9 @@ pub fn watch(give_back: impl Fn()) -> ! {
         std::thread::sleep(pause);
         let mut used = resident_bytes();
         let every = if used > limit_bytes / 2 { GIVE_BACK_SOON } else { GIVE_BACK_EVERY };
-        if used > limit_bytes / 4 * 3 || given_back.elapsed() > every {
+
+        // This begins well below the point of refusal, so that freed memory does not get requests refused.
+        if used > limit_bytes / 8 * 5 || given_back.elapsed() > every {
             give_back();
             // The limit of a control group can change while its processes run.
             limit_bytes = memory_bytes();
