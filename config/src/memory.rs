@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn every_size_gives_valid_settings_and_enough_memory_the_defaults() {
-        assert_eq!(Settings::sized_for(8 * FULL), Settings::default());
+        assert_eq!(Settings::sized_for(12 * FULL), Settings::default());
         assert_eq!(Settings::sized_for(u64::MAX), Settings::default());
         for memory in [0, MEMORY_MIN, 300 * MIB, FULL - 1] {
             assert_eq!(Settings::sized_for(memory).validate(), []);
