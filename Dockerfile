@@ -3,7 +3,7 @@
 # Both base images can be replaced, for a private registry or for the tests (tests/tests/deploy/containers):
 #   BUILDER needs Rust, bash, a C compiler, and a C library that is not newer than the one in RUNTIME
 #   RUNTIME needs that C library, libgcc_s and libm, but no shell
-ARG BUILDER=rust:1.95-slim-bookworm
+ARG BUILDER=rust:1.100-slim-bookworm
 ARG RUNTIME=gcr.io/distroless/cc-debian12
 
 FROM ${BUILDER} AS build

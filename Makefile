@@ -228,6 +228,9 @@ bench-instructions: ## counts the instructions of a GET, a patch, and plain and 
 bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server; BENCH_ROWS=headline: only etcd; BENCH_SYSTEMS)
 	$(BENCH_SUITE) peers
 
+bench-cold: ## compares three nodes with MongoDB, with data of ten times the memory, on a real and a slow disk (needs root and mongod; options: tests/bench/src/cold/options.rs)
+	$(BENCH_SUITE) cold
+
 bench-faults: ## latency and failures while one node is sick, beside etcd (needs python3, etcd and strace; BENCH_FAULTS, BENCH_NODES, BENCH_SYSTEMS=rondo)
 	$(if $(BENCH_PYTHON),,python3 -m venv $(TARGET_DIR)/bench-python && $(TARGET_DIR)/bench-python/bin/pip install --quiet ./node/client/python)
 	export BENCH_PYTHON='$(or $(BENCH_PYTHON),$(TARGET_DIR)/bench-python/bin/python)'; $(BENCH_SUITE) faults

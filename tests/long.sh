@@ -36,7 +36,7 @@ tests() {
     local program=$1 settings all order runs=0 first
     read -ra settings <<<"$2"
     shift 2
-    list() { "$(grep -m 1 "/deps/$program-" <<<"$executables")" --list "$@" | sed -n 's/: test$//p' | sort; }
+    list() { "$(grep -m 1 "/out/$program-" <<<"$executables")" --list "$@" | sed -n 's/: test$//p' | sort; }
     mapfile -t all < <(comm -23 <(list "$@") <(list --ignored --skip ::long_))
     if ((${#all[@]} == 0)); then
         covered="no test of $program matches $*"

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId};
-use rondo_storage::store::{PartitionSyncStatus, StableContext, StoreError};
+use rondo_storage::store::{PartitionSyncStatus, RowPart, StableContext, StoreError};
 use rondo_storage::versions::Object;
 
 use crate::compare::{Pair, Roots, digests};
@@ -141,6 +141,9 @@ fn values(pair: &Pair<'_>, wanted: &[ValueRequest]) -> Answer {
     if wanted.is_empty() || wanted.len() > ROWS_MAX {
         return Answer::Refused;
     }
+
+    pair.store.prefetch(wanted.iter().map(|request| &request.row), RowPart::Whole);
+
     let (mut rows, mut bytes, mut examined) = (Vec::new(), 0, 0);
     for ValueRequest { row, summary } in wanted {
         if bytes >= VALUES_BYTES_MAX {
@@ -194,6 +197,9 @@ fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
     if offered.len() > ROWS_MAX || !(pair.is_peer_forgotten() || offered.iter().all(belongs)) {
         return Answer::Refused;
     }
+
+    pair.store.prefetch(offered.iter().map(|offer| &offer.row), RowPart::Whole);
+
     let is_lacking = |offer: &ValueRequest| match pair.store.row(&offer.row) {
         Ok(Some(held)) => adds_to(&offer.summary, &held),
         // A row that cannot be read is replaced.

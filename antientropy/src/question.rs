@@ -276,7 +276,8 @@ impl Answer {
     pub fn encode_after(&self, mut bytes: Vec<u8>) -> Vec<u8> {
         // A buffer that grows would copy the rows several times.
         bytes.reserve(self.bytes_expected());
-        postcard::to_extend(self, bytes).expect("writing to a vector cannot fail")
+        postcard::to_extend(self, &mut bytes).expect("writing to a vector cannot fail");
+        bytes
     }
 
     /// About the encoded size of an answer with rows, which can be large.
@@ -299,7 +300,7 @@ impl Answer {
 }
 
 fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("writing to a vector cannot fail")
+    postcard::to_vec(message).expect("writing to a vector cannot fail")
 }
 
 /// Encodes digests for the wire.

@@ -116,7 +116,13 @@ impl Sources {
         for flag in &self.flags {
             layers.add_text(flag.key, &flag.value, Origin::Flag(flag.key.replace('_', "-")));
         }
-        layers.finish()
+
+        let mut loaded = layers.finish()?;
+        let has_default_cache = matches!(loaded.origins.get("storage.cache_bytes"), None | Some(Origin::Memory(_)));
+        if let Some(memory) = self.memory_bytes.filter(|_| has_default_cache) {
+            loaded.settings.fit_block_cache(memory);
+        }
+        Ok(loaded)
     }
 }
 

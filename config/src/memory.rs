@@ -12,6 +12,10 @@ pub const MEMORY_MIN: u64 = 256 * MIB;
 /// By default, a node has no more workers than it has this much memory for. Each has its own buffers and connections.
 const WORKER_BYTES: u64 = 32 * MIB;
 
+/// The block cache gets one part in so many of the memory. It then indexes data of about four times the memory.
+const CACHE_SHARE: u64 = 32;
+const CACHE_BYTES_MAX: u64 = 4 << 30;
+
 /// Returns the memory limit of this process's container or service, or the machine's memory if that is less.
 pub fn memory_bytes() -> u64 {
     usable(rondo_platform::memory_limits())
@@ -32,7 +36,7 @@ pub enum MemoryError {
     #[error(
         "storage.cache_bytes, disk.recent_bytes, storage.queue_bytes and five times storage.memtable_bytes add up to \
          {} MiB; this node may use {} MiB of memory, so at most {} MiB are allowed",
-        .settings >> 20, .memory >> 20, (.memory / 8 * 5) >> 20
+        .settings >> 20, .memory >> 20, settings_bytes_max(*.memory) >> 20
     )]
     Settings {
         /// Bytes that these settings allow.
@@ -42,19 +46,35 @@ pub enum MemoryError {
     },
 }
 
+/// Caches and memtables may take five eighths of the memory.
+fn settings_bytes_max(memory: u64) -> u64 {
+    memory / 8 * 5
+}
+
 impl Settings {
-    /// Checks that a node with these settings can work with this much memory. Caches and memtables may take five eighths
-    /// of it.
+    /// Checks that a node with these settings can work with this much memory.
     pub fn check_memory(&self, memory: u64) -> Result<(), MemoryError> {
         if memory < MEMORY_MIN {
             return Err(MemoryError::TooLittle(memory));
         }
+
+        let settings = self.cache_and_memtable_bytes();
+        if settings > settings_bytes_max(memory) { Err(MemoryError::Settings { settings, memory }) } else { Ok(()) }
+    }
+
+    fn cache_and_memtable_bytes(&self) -> u64 {
         let Self { engine, store, .. } = self;
+
         // While the disk cannot keep up, there are up to five memtables.
         let parts =
             [engine.cache_bytes, store.recent_bytes, engine.queue_bytes, engine.memtable_bytes.saturating_mul(5)];
-        let settings = parts.into_iter().fold(0, u64::saturating_add);
-        if settings > memory / 8 * 5 { Err(MemoryError::Settings { settings, memory }) } else { Ok(()) }
+        parts.into_iter().fold(0, u64::saturating_add)
+    }
+
+    /// Shrinks the block cache to the room that the other settings leave. Its default must not keep a node from starting.
+    pub(crate) fn fit_block_cache(&mut self, memory: u64) {
+        let excess = self.cache_and_memtable_bytes().saturating_sub(settings_bytes_max(memory));
+        self.engine.cache_bytes = self.engine.cache_bytes.saturating_sub(excess).max(MIB);
     }
 
     /// Returns the defaults for a node that may use this much memory. Below 1 GiB, all settings that take memory shrink
@@ -75,7 +95,7 @@ impl Settings {
         limits.requests_in_flight = part(limits.requests_in_flight, 100);
         // A value is copied for the log, the peers and the response.
         limits.body_bytes_in_flight = limits.body_bytes_in_flight.min(memory_bytes / 16).max(2 * limits.value_bytes);
-        engine.cache_bytes = part(engine.cache_bytes, MIB);
+        engine.cache_bytes = (memory_bytes / CACHE_SHARE).clamp(MIB, CACHE_BYTES_MAX);
         engine.memtable_bytes = part(engine.memtable_bytes, MIB);
         engine.log_segment_bytes = part(engine.log_segment_bytes, MIB);
         engine.log_bytes_max = part(engine.log_bytes_max, 12 * MIB);
@@ -98,8 +118,12 @@ mod tests {
 
     #[test]
     fn every_size_gives_valid_settings_and_enough_memory_the_defaults() {
-        assert_eq!(Settings::sized_for(12 * FULL), Settings::default());
-        assert_eq!(Settings::sized_for(u64::MAX), Settings::default());
+        for (memory, cache_bytes) in [(12 * FULL, 384 * MIB), (u64::MAX, 4 * FULL)] {
+            let mut expected = Settings::default();
+            expected.engine.cache_bytes = cache_bytes;
+            assert_eq!(Settings::sized_for(memory), expected);
+        }
+        assert_eq!(Settings::sized_for(FULL).engine, Settings::default().engine);
         for memory in [0, MEMORY_MIN, 300 * MIB, FULL - 1] {
             assert_eq!(Settings::sized_for(memory).validate(), []);
             assert_eq!(Settings::sized_for(memory).check_memory(memory.max(MEMORY_MIN)), Ok(()), "{memory}");
@@ -116,6 +140,22 @@ mod tests {
         let mut limits = Settings::sized_for(MEMORY_MIN).limits;
         limits.value_bytes = 10 * MIB;
         assert_eq!(limits.siblings_bytes_max() as u64, 20 * MIB);
+    }
+
+    #[test]
+    fn only_the_default_block_cache_yields_to_other_settings() {
+        let memory = 64 * FULL;
+        let recent_bytes = memory / 8 * 5 - (16 + 64 + 5 * 64) * MIB;
+        let load = |cache_bytes: &str| {
+            let environment = vec![
+                ("RONDO_DISK__RECENT_BYTES".to_owned(), recent_bytes.to_string()),
+                ("RONDO_STORAGE__CACHE_BYTES".to_owned(), cache_bytes.to_owned()),
+            ];
+            crate::Sources { environment, memory_bytes: Some(memory), ..Default::default() }.load().unwrap().settings
+        };
+
+        assert_eq!((load("").engine.cache_bytes, load("").check_memory(memory)), (16 * MIB, Ok(())));
+        assert!(load(&FULL.to_string()).check_memory(memory).is_err());
     }
 
     #[test]

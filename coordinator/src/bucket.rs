@@ -2,22 +2,33 @@
 //!
 //! The enums here contain only the values that this release implements. Any other value is refused with an error that
 //! names it, so a bucket never promises what it does not do.
+//!
+//! To add a property, give [`Bucket`] a field. The compiler then asks for its default, its place in the JSON, and its row
+//! in the table in `properties.rs`.
 
 mod indexes;
+mod kind;
+mod levels;
+mod properties;
+mod values;
 
 use std::num::NonZeroU64;
 
 use rondo_ring::{FirstN, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
 use rondo_storage::store::kept::KeptSince;
-use rondo_storage::store::{BlindPut, Footprint, Ttl, TtlError};
-use rondo_storage::versions::{Conflict, Generation};
+use rondo_storage::store::{BlindPut, Footprint, Ttl};
+use rondo_storage::versions::{Conflict, Generation, Round};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use crate::consistency_level::{ConsistencyLevel, LevelUse};
-use crate::traffic_limits::{TrafficLimits, integer};
+use crate::conversion::Conversion;
+use crate::traffic_limits::TrafficLimits;
 pub use indexes::Indexes;
+pub use kind::BucketKind;
+pub use levels::RequestedLevel;
+pub use properties::Property;
 
 /// The nodes that may count towards R and W.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +142,28 @@ pub struct BucketState {
     /// bucket became linearizable after it.
     #[serde(skip_serializing_if = "is_none_yet")]
     pub accepted_loss: u16,
+    /// The conversion that is under way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Conversion>,
+    /// When the last conversion ended, in µs since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub converted_us: Option<u64>,
+    /// When the last conversion to a higher N closed the bucket, in µs since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub widened_us: Option<u64>,
+    /// The most keys that were lost when an operator cancelled the last conversion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_keys: Option<u64>,
+    /// A round above those of all registers that the bucket had before a conversion.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_round: Option<Round>,
+}
+
+impl BucketState {
+    /// Whether the bucket refuses clients, because it is being converted.
+    pub fn is_closed(&self) -> bool {
+        self.conversion.is_some_and(|conversion| conversion.closes_bucket())
+    }
 }
 
 fn is_none_yet(loss: &u16) -> bool {
@@ -201,13 +234,34 @@ impl Serialize for Bucket {
             conditions: Option<Conditions>,
             max_siblings: u16,
         }
-        let Self { n, r, w, quorum, mode, conflict, blind_put, durability, ttl, max_siblings, .. } = *self;
-        let conditions = Some(self.conditions).filter(|conditions| *conditions != Conditions::Global);
+
+        // Without `..`, so that a new property does not compile until it is shown. The catalogue stores this JSON.
+        let Self {
+            n,
+            r,
+            w,
+            quorum,
+            mode,
+            conflict,
+            blind_put,
+            conditions,
+            durability,
+            ttl,
+            max_siblings,
+            lease_reads,
+            limits,
+            quota,
+            keep_changes,
+            ref indexes,
+            strict,
+            state: _,
+        } = *self;
+
+        let conditions = Some(conditions).filter(|conditions| *conditions != Conditions::Global);
         let eventual = Eventual { r, w, quorum, conflict, blind_put, conditions, max_siblings };
         let eventual = (mode == Mode::Eventual).then_some(eventual);
-        let lease_reads = self.is_linearizable().then_some(self.lease_reads);
-        let limits = Some(self.limits).filter(TrafficLimits::are_set);
-        let Self { quota, keep_changes, ref indexes, strict, .. } = *self;
+        let lease_reads = self.is_linearizable().then_some(lease_reads);
+        let limits = Some(limits).filter(TrafficLimits::are_set);
         Shown { n, eventual, mode, durability, ttl, lease_reads, limits, quota, keep_changes, indexes, strict }
             .serialize(serializer)
     }
@@ -233,28 +287,8 @@ impl FieldError {
 }
 
 impl Bucket {
-    /// All fields, in the order in which they are shown.
-    pub const FIELDS: [&str; 17] = [
-        "n",
-        "r",
-        "w",
-        "quorum",
-        "mode",
-        "conflict",
-        "blind_put",
-        "conditions",
-        "durability",
-        "ttl",
-        "max_siblings",
-        "lease_reads",
-        "limits",
-        "quota",
-        "keep_changes",
-        "indexes",
-        "strict",
-    ];
-    /// The fields that a linearizable bucket does not have: a majority decides, and there are no siblings.
-    const EVENTUAL_FIELDS: [&str; 7] = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
+    /// The names of all properties.
+    pub const FIELDS: &[&str] = properties::NAMES;
     /// The highest value of `max_siblings`.
     pub const SIBLINGS_MAX: u16 = 1_000;
 
@@ -269,43 +303,41 @@ impl Bucket {
         let mut bucket = self.clone();
         let mut errors: Vec<FieldError> = Vec::new();
         for (field, value) in fields {
-            if let Err(allowed) = bucket.set(field, value) {
+            let result = match Property::named(field) {
+                Some(property) => property.set(&mut bucket, value),
+                None => Err(no_such_field(field)),
+            };
+            if let Err(allowed) = result {
                 errors.push(FieldError::new(field, value, allowed));
             }
         }
+
+        bucket.resolve_strong(fields);
         for (field, level, usage) in [("r", bucket.r, LevelUse::Read), ("w", bucket.w, LevelUse::Write)] {
-            let named = errors.iter().any(|e| e.field == field || e.field == "n");
-            if let (false, Err(e)) = (named, level.check(bucket.n, usage)) {
+            let is_named = errors.iter().any(|e| e.field == field || e.field == "n");
+            let is_dropped = bucket.is_linearizable() && !fields.contains_key(field);
+            if !is_named
+                && !is_dropped
+                && let Err(e) = level.check(bucket.n, usage)
+            {
                 errors.push(FieldError { field: field.into(), value: level.to_string(), allowed: e.allowed });
             }
         }
-        if bucket.mode == Mode::Linearizable {
+
+        if bucket.is_linearizable() {
             if self.is_linearizable() && self.n != bucket.n {
-                let allowed = format!("{}: the N of a linearizable bucket cannot change", self.n.get());
+                let allowed =
+                    format!("{}: only `rondo bucket convert` changes the N of a linearizable bucket", self.n.get());
                 errors.push(FieldError { field: "n".into(), value: bucket.n.get().to_string(), allowed });
             }
             if fields.contains_key("durability") && bucket.durability != Durability::Fsync {
                 errors.push(FieldError::new("durability", &fields["durability"], "\"fsync\" in a linearizable bucket"));
             }
-            for field in Self::EVENTUAL_FIELDS.iter().filter(|field| fields.contains_key(**field)) {
-                let allowed = format!(
-                    "{field} only in eventual buckets; a linearizable bucket has n, mode, durability, ttl, \
-                     lease_reads, limits, quota, keep_changes, indexes and strict"
-                );
-                errors.push(FieldError::new(field, &fields[*field], allowed));
-            }
-            let Self { n, mode, ttl, lease_reads, limits, quota, keep_changes, indexes, strict, state, .. } = bucket;
-            let rest = Self::default();
-            bucket = Self { n, mode, ttl, lease_reads, limits, quota, keep_changes, indexes, strict, state, ..rest };
-        } else if fields.get("lease_reads").is_some_and(|value| boolean(value) != Some(false)) {
-            errors.push(FieldError::new(
-                "lease_reads",
-                &fields["lease_reads"],
-                "true or false in a linearizable bucket",
-            ));
-        } else {
-            bucket.lease_reads = false;
+            bucket.durability = Durability::Fsync;
         }
+
+        errors.extend(bucket.refuse_other_kinds(fields));
+        bucket.reset_other_kinds();
         if errors.is_empty() { Ok(bucket) } else { Err(errors) }
     }
 
@@ -359,103 +391,16 @@ impl Bucket {
     pub fn stores_like(&self, other: &Self) -> bool {
         (self.mode, self.holds_documents()) == (other.mode, other.holds_documents())
     }
-
-    /// Sets one field, or returns the allowed values.
-    fn set(&mut self, field: &str, value: &Value) -> Result<(), String> {
-        match field {
-            "n" => self.n = number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas)?,
-            "r" => self.r = level(value, LevelUse::Read)?,
-            "w" => self.w = level(value, LevelUse::Write)?,
-            "quorum" => {
-                self.quorum = keyword(value, &[("strict", QuorumKind::Strict), ("sloppy", QuorumKind::Sloppy)])?
-            }
-            "mode" => {
-                self.mode = keyword(value, &[("eventual", Mode::Eventual), ("linearizable", Mode::Linearizable)])?
-            }
-            "conflict" => {
-                self.conflict = keyword(
-                    value,
-                    &[("siblings", Conflict::Siblings), ("lww", Conflict::Lww), ("merge", Conflict::Merge)],
-                )?;
-            }
-            "blind_put" => {
-                self.blind_put = keyword(value, &[("overwrite", BlindPut::Overwrite), ("sibling", BlindPut::Sibling)])?;
-            }
-            "conditions" => {
-                self.conditions =
-                    keyword(value, &[("global", Conditions::Global), ("regional", Conditions::Regional)])?;
-            }
-            "durability" => {
-                self.durability = keyword(value, &[("fsync", Durability::Fsync), ("interval", Durability::Interval)])?;
-            }
-            "ttl" => self.ttl = lifetime(value, "no expiry")?,
-            "max_siblings" => self.max_siblings = number(value, 1, Self::SIBLINGS_MAX)?,
-            "lease_reads" => self.lease_reads = boolean(value).ok_or("true, false")?,
-            "limits" => self.limits = self.limits.changed(value)?,
-            "quota" => self.quota = quota(value)?,
-            "keep_changes" => self.keep_changes = lifetime(value, "none")?,
-            "indexes" => self.indexes = indexes::parse(value)?,
-            "strict" if value.is_null() => self.strict = None,
-            "strict" => self.strict = Some(boolean(value).ok_or("true, false; null for the default")?),
-            unknown => return Err(no_such_field(unknown)),
-        }
-        Ok(())
-    }
-}
-
-fn number(value: &Value, min: u16, max: u16) -> Result<u16, String> {
-    let inside = |n: &u64| (u64::from(min)..=u64::from(max)).contains(n);
-    integer(value).filter(inside).map(|n| n as u16).ok_or_else(|| format!("{min} to {max}"))
-}
-
-fn boolean(value: &Value) -> Option<bool> {
-    value.as_str().map_or(value.as_bool(), rondo_text::boolean)
-}
-
-fn replicas(n: u16) -> Result<ReplicationFactor, String> {
-    u8::try_from(n).ok().and_then(|n| ReplicationFactor::new(n).ok()).ok_or_else(|| "1 to 9".into())
-}
-
-/// Reads a choice that is valid for some N. The caller checks it against this bucket's N once all fields are known.
-fn level(value: &Value, usage: LevelUse) -> Result<ConsistencyLevel, String> {
-    let most = ReplicationFactor::new(ReplicationFactor::MAX).expect("the maximum is in range");
-    let parsed = match value {
-        Value::String(text) => text.parse(),
-        number => integer(number).map_or_else(|| number.to_string(), |whole| whole.to_string()).parse(),
-    };
-    let refused = |_| ConsistencyLevel::allowed(most, usage);
-    let level: ConsistencyLevel = parsed.map_err(refused)?;
-    level.check(most, usage).map_err(|e| e.allowed)?;
-    Ok(level)
-}
-
-/// `null`: what that value means, for the error.
-fn lifetime(value: &Value, null: &str) -> Result<Option<Ttl>, String> {
-    let ttl = match value {
-        Value::Null => return Ok(None),
-        Value::String(text) => text.parse(),
-        number => integer(number).ok_or(TtlError).and_then(Ttl::new),
-    };
-    ttl.map(Some).map_err(|allowed| format!("{allowed}; null for {null}"))
-}
-
-fn quota(value: &Value) -> Result<Option<NonZeroU64>, String> {
-    if value.is_null() {
-        return Ok(None);
-    }
-    let bytes = value.as_str().map_or_else(|| integer(value), rondo_text::size).and_then(NonZeroU64::new);
-    bytes.map(Some).ok_or_else(|| "a positive number of bytes, or a size such as 500MB or 10GiB; null for none".into())
-}
-
-fn keyword<T: Copy>(value: &Value, words: &[(&str, T)]) -> Result<T, String> {
-    let sent = value.as_str().map(rondo_text::word);
-    let found = words.iter().find(|(word, _)| sent.as_deref() == Some(word)).map(|(_, meaning)| *meaning);
-    found.ok_or_else(|| words.iter().map(|(word, _)| format!("{word:?}")).collect::<Vec<_>>().join(", "))
 }
 
 fn no_such_field(field: &str) -> String {
-    // `W` is `w`, and no more like `n` than any other letter.
     let lower = field.to_lowercase();
+    if matches!(&*lower, "kind" | "type" | "consistency") {
+        let fields = Bucket::FIELDS.join(", ");
+        return format!("choose the kind with mode=linearizable or conflict=merge. The fields are {fields}");
+    }
+
+    // `W` is `w`, and no more like `n` than any other letter.
     let distance = |known: &&&str| strsim::damerau_levenshtein(known, &lower);
     let is_near = |known: &&&str| distance(known) <= 2.max(known.len() / 3) && distance(known) < lower.chars().count();
     let near = Bucket::FIELDS.iter().min_by_key(distance).filter(is_near);

@@ -8,6 +8,9 @@ use rondo_ring::ReplicationFactor;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// The word for [`RequestedLevel::Strong`](crate::RequestedLevel::Strong).
+pub(crate) const STRONG: &str = "strong";
+
 /// The number of owners that must vote (R) or acknowledge (W). Its order is only for sorting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsistencyLevel {
@@ -53,12 +56,6 @@ impl ConsistencyLevel {
         ("local-quorum", Self::LocalQuorum),
         ("each-quorum", Self::EachQuorum),
     ];
-
-    /// Parses a request's R or W and checks it against N.
-    pub fn parse(text: &str, n: ReplicationFactor, usage: LevelUse) -> Result<Self, ConsistencyLevelError> {
-        let refused = |_| ConsistencyLevelError { value: cut(text), allowed: Self::allowed(n, usage) };
-        text.parse::<Self>().map_err(refused)?.check(n, usage)
-    }
 
     /// Returns the choice if it is valid for this N and this use.
     pub fn check(self, n: ReplicationFactor, usage: LevelUse) -> Result<Self, ConsistencyLevelError> {
@@ -119,7 +116,7 @@ impl ConsistencyLevel {
         let words: Vec<&str> = words.map(|(word, _)| *word).collect();
         let most = n.get();
         let numbers = if most == 1 { "1".into() } else { format!("1 to {most}") };
-        format!("{numbers}, {}", words.join(", "))
+        format!("{numbers}, {}, {STRONG}", words.join(", "))
     }
 
     /// Encodes the choice as one byte, for the wire and for compact formats.
@@ -274,13 +271,13 @@ mod tests {
         for text in ["", "0", "10", "-1", "+1", "01", "Quorums", "two", "1 1"] {
             assert!(text.parse::<ConsistencyLevel>().is_err(), "{text:?}");
         }
-        let error = ConsistencyLevel::parse("4", n(3), LevelUse::Write).unwrap_err();
+        let error = ConsistencyLevel::Count(4).check(n(3), LevelUse::Write).unwrap_err();
         assert_eq!(
             error.to_string(),
-            "\"4\" is not allowed; allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum"
+            "\"4\" is not allowed; allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum, strong"
         );
-        let error = ConsistencyLevel::parse("each-quorum", n(1), LevelUse::Read).unwrap_err();
-        assert_eq!(error.allowed, "1, one, quorum, all, local-quorum");
+        let error = ConsistencyLevel::EachQuorum.check(n(1), LevelUse::Read).unwrap_err();
+        assert_eq!(error.allowed, "1, one, quorum, all, local-quorum, strong");
         assert!((0..=255).filter_map(ConsistencyLevel::from_code).count() == 14);
     }
 }

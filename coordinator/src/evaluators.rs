@@ -140,7 +140,7 @@ impl Evaluators {
         }
 
         let write = self.own_writes.entry((token, ticket)).or_default();
-        write.asked.extend_from_slice(&evaluation.asked);
+        write.asked.extend(&evaluation.asked);
         others.retain(|other| !write.asked.contains(&other.node));
 
         write.is_granted = others.is_empty();

@@ -33,9 +33,9 @@ pub(crate) struct Forwarder {
     /// Nodes that were not asked yet, the next one last.
     pub(crate) candidates: NodeList,
     /// All nodes that were asked, in that order.
-    pub(crate) asked: SmallVec<[NodeId; 2]>,
+    pub(crate) asked: SmallVec<NodeId, 2>,
     /// Those that have not replied.
-    pub(crate) waiting: SmallVec<[NodeId; 3]>,
+    pub(crate) waiting: SmallVec<NodeId, 3>,
     /// When the next node is asked.
     pub(crate) next_ask_at: Now,
     /// The node that may begin the request until then.

@@ -67,7 +67,7 @@ pub struct Read {
     plan: Plan,
     timers: Timers,
     /// The owners, nearest first, then the fallbacks that were asked.
-    replicas: SmallVec<[Replica; 3]>,
+    replicas: SmallVec<Replica, 3>,
     /// Fallbacks that may be asked for their hints. Empty in a strict quorum.
     fallbacks: Fallbacks,
     merged: MergedReplies,
@@ -371,7 +371,7 @@ impl Read {
     /// asks the fallbacks, which may keep it for an owner. The read fails once no reply is outstanding, or if only
     /// owners that are not believed to be up are outstanding and stay silent.
     fn ask_all(&mut self, now: Now, actions: &mut Actions) {
-        let fallbacks: SmallVec<[NodeId; 4]> = self.fallbacks.available().iter().rev().copied().collect();
+        let fallbacks: SmallVec<NodeId, 4> = self.fallbacks.available().iter().rev().copied().collect();
         self.fallbacks.exclude(&fallbacks);
         for node in fallbacks {
             self.ask_fallback(node, now, actions);

@@ -25,12 +25,12 @@ impl HedgeBudget {
     pub fn earn(&self) {
         let more = |credit| (credit < CREDIT_MAX).then_some(credit + 1);
         // An error means that the credit is at its maximum.
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 
     /// Takes the credit of one hedge. Returns false if there is too little.
     pub fn spend(&self) -> bool {
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |credit| credit.checked_sub(PRICE)).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |credit| credit.checked_sub(PRICE)).is_ok()
     }
 }
 

@@ -73,6 +73,7 @@
 pub mod answer;
 pub mod bucket;
 pub mod consistency_level;
+mod conversion;
 pub mod evaluators;
 mod fitness;
 mod forwarder;
@@ -98,8 +99,11 @@ mod visibility;
 pub mod wire;
 
 pub use answer::{Failure, Outcome, ReadAnswer, WriteAnswer};
-pub use bucket::{Bucket, BucketState, Conditions, FieldError, Indexes, Mode, QuorumKind};
+pub use bucket::{
+    Bucket, BucketKind, BucketState, Conditions, FieldError, Indexes, Mode, Property, QuorumKind, RequestedLevel,
+};
 pub use consistency_level::{ConsistencyLevel, ConsistencyLevelError, LevelUse};
+pub use conversion::{Conversion, Extent, Holdup};
 pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
 pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes, QueryProgress};
@@ -147,7 +151,7 @@ pub enum Action {
         /// The N that the write was planned for. If the bucket has got another one, the event is [`Event::OtherN`].
         n: FirstN,
         /// Owners that are down. A hint for each is kept here, in the same batch. Mostly empty.
-        hint_for: SmallVec<[NodeId; 1]>,
+        hint_for: SmallVec<NodeId, 1>,
         /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },
@@ -161,7 +165,7 @@ pub enum Action {
         /// The client's write.
         change: Box<Change>,
         /// The owners to keep the result for.
-        hint_for: SmallVec<[NodeId; 1]>,
+        hint_for: SmallVec<NodeId, 1>,
         /// See `UpdateHere`.
         begin_until: Now,
     },

@@ -111,7 +111,7 @@ pub enum ListEvent {
 }
 
 /// The actions that follow from one event.
-pub type ListActions = SmallVec<[ListAction; 4]>;
+pub type ListActions = SmallVec<ListAction, 4>;
 
 /// The state machine of one listing. Feed it events until it has answered.
 #[derive(Debug)]

@@ -66,9 +66,9 @@ pub(crate) struct Plan {
     /// The owners that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
     /// node's zone come first, then those of its site. A local quorum puts other sites last. A node that has stalled lately comes
     /// after the others at its distance.
-    pub(crate) read_set: SmallVec<[Owner; 3]>,
+    pub(crate) read_set: SmallVec<Owner, 3>,
     /// The owners that only take writes. Mostly none.
-    pub(crate) write_only: SmallVec<[Owner; 1]>,
+    pub(crate) write_only: SmallVec<Owner, 1>,
     pub(crate) quorum: Quorum,
     pub(crate) scope: Scope,
     /// The owners that a replica has reported. They replace those of the view.
@@ -144,7 +144,7 @@ impl Plan {
             let remoteness = (is_far, view.distance(owner.node), is_lagging, zone != own_zone);
             (is_local && !quorum.counts(owner.node), owner.liveness, view.is_stalled(owner.node), remoteness)
         };
-        let (mut read_set, mut others) = (SmallVec::<[Owner; 3]>::new(), SmallVec::<[_; 3]>::new());
+        let (mut read_set, mut others) = (SmallVec::<Owner, 3>::new(), SmallVec::<_, 3>::new());
         for owner in read.iter().enumerate().map(owner) {
             if owner.node == this { read_set.push(owner) } else { others.push((order(&owner), owner)) }
         }

@@ -68,8 +68,8 @@ struct Owner {
 #[derive(Clone, Debug)]
 pub struct Quorum {
     n: u8,
-    owners: SmallVec<[Owner; 3]>,
-    needs: SmallVec<[RequiredVotes; 3]>,
+    owners: SmallVec<Owner, 3>,
+    needs: SmallVec<RequiredVotes, 3>,
     /// The first set of owners, as bits. The answer to the client reports its votes.
     reported: u32,
     /// The owners that are in every set, as bits.
@@ -164,7 +164,7 @@ impl Quorum {
             }
             ConsistencyLevel::Quorum | ConsistencyLevel::LocalQuorum => self.needs.push(counted(n / 2 + 1)),
             ConsistencyLevel::EachQuorum => {
-                let sites: SmallVec<[u32; 7]> = owners.iter().map(|&node| in_site(site_of(node))).collect();
+                let sites: SmallVec<u32, 7> = owners.iter().map(|&node| in_site(site_of(node))).collect();
                 let first_of_site = |(index, site): &(usize, &u32)| !sites[..*index].contains(site);
                 self.needs.extend(sites.iter().enumerate().filter(first_of_site).map(|(_, &site)| majority_of(site)));
             }

@@ -189,7 +189,7 @@ pub enum RegisterEvent {
 }
 
 /// The actions that follow from one event.
-pub type RegisterActions = SmallVec<[RegisterAction; 4]>;
+pub type RegisterActions = SmallVec<RegisterAction, 4>;
 
 /// The state machine of one request.
 #[derive(Debug)]

@@ -111,13 +111,13 @@ pub fn fresh_from_ms(trial: &[Delays], r: usize, w: usize, reads_from: ReadsFrom
 }
 
 fn acknowledged_ms(trial: &[Delays], w: usize) -> f64 {
-    let mut trips: SmallVec<[f64; 7]> = trial.iter().map(Delays::write_trip_ms).collect();
+    let mut trips: SmallVec<f64, 7> = trial.iter().map(Delays::write_trip_ms).collect();
     trips.sort_unstable_by(f64::total_cmp);
     trips[w - 1]
 }
 
-fn answers_used(trial: &[Delays], r: usize, reads_from: ReadsFrom) -> SmallVec<[Delays; 7]> {
-    let mut used = SmallVec::from_slice(trial);
+fn answers_used(trial: &[Delays], r: usize, reads_from: ReadsFrom) -> SmallVec<Delays, 7> {
+    let mut used = SmallVec::from(trial);
     if reads_from == ReadsFrom::Fastest {
         used.sort_unstable_by(|one: &Delays, other| one.read_trip_ms().total_cmp(&other.read_trip_ms()));
     }

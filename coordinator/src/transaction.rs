@@ -34,8 +34,9 @@
 //!   its intents. A read may ignore an intent that was laid after it began, so it waits for one transaction at most.
 //! - **N13** A transaction with many keys would never find them all free. So a reader that needs locks, and a writer that has met
 //!   several locked keys, have precedence: they abort an undecided transaction of a lower rank that holds one of their secondaries.
-//!   The one with more keys ranks higher. No two ranks are equal, so two transactions never abort each other.
-//! - **N14** A leader keeps a free key for a request that was overtaken several times. It tells later transactions that the key is
+//!   One that was aborted before ranks higher, and otherwise the one with more keys. No two ranks are equal, so two transactions
+//!   never abort each other.
+//! - **N14** A leader keeps a free key for a request that was overtaken or aborted. It tells other transactions that the key is
 //!   locked (`storage/src/store/register/waiters.rs`).
 
 mod ending;
@@ -169,7 +170,9 @@ pub struct Transaction {
     /// The entries whose replies are awaited, in the order of the calls.
     asked: Vec<usize>,
     restarts: u32,
-    /// How often it has found a secondary locked.
+    /// Whether another request has aborted one of its attempts.
+    was_aborted: bool,
+    /// How often this attempt has found a secondary locked.
     conflicts: usize,
     /// The entries that are to be locked if the present attempt fails, which tries without their locks.
     deferred: Vec<usize>,
@@ -271,6 +274,7 @@ impl Transaction {
             phase,
             asked,
             restarts: 0,
+            was_aborted: false,
             conflicts: 0,
             deferred,
         };
@@ -311,6 +315,7 @@ impl Transaction {
     fn begin_again(&mut self, moment: Moment) -> Turn {
         reached("transactions begun again");
         self.attempt = self.attempt.wrapping_add(1);
+        self.conflicts = 0;
         self.restarts += u32::from(self.deferred.is_empty());
         self.deferred.drain(..).for_each(|entry| self.entries[entry].locks = true);
         if self.restarts > OPTIMISTIC_RESTARTS_MAX {

@@ -185,7 +185,8 @@ impl Message {
         let trailer = self.trailer();
         let format = if trailer.is_empty() || self.is_for_every_release() { FORMAT } else { FORMAT_VERSIONED };
         let format = if self.joins_a_region() { FORMAT_REGION } else { format };
-        let mut bytes = postcard::to_extend(self, vec![format]).expect("writing to a vector cannot fail");
+        let mut bytes = vec![format];
+        postcard::to_extend(self, &mut bytes).expect("writing to a vector cannot fail");
         bytes.extend(trailer);
         bytes
     }

@@ -13,6 +13,9 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+// The crate has no code. Without this line, Cargo warns that it is unused.
+#[cfg(any(test, feature = "test-libraries"))]
+use rondo_features as _;
 use rondo_server::{memory, panics};
 
 #[global_allocator]

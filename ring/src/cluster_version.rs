@@ -116,10 +116,16 @@ impl ClusterVersion {
     pub const DEPARTURES: Self = Self(11);
     /// A receipt says whether its fallback may have forgotten an earlier attempt of the request.
     pub const FALLBACK_RECEIPTS: Self = Self(11);
+    /// The leader of a register can refuse an increment that would remove the TTL.
+    pub const TTL_GUARDS: Self = Self(11);
     /// Replicas that evaluate conditions on the same key wait for each other.
     pub const EVALUATORS: Self = Self(11);
     /// A node that has merged the rows of a repair says how many of them were new.
     pub const CHANGED_ROWS: Self = Self(11);
+    /// A bucket with data can be converted to another kind.
+    pub const CONVERSIONS: Self = Self(11);
+    /// The reference to a large value has the head of its row.
+    pub const ROW_HEADS: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

@@ -174,8 +174,7 @@ impl TryFrom<StoredLayout> for Layout {
         if owners.len() != expected {
             return Err(LayoutError::OwnerCount { expected, found: owners.len() });
         }
-        let rows: Vec<Owners> =
-            owners.chunks_exact(width).map(|places| Owners::from_slice(without_gaps(places))).collect();
+        let rows: Vec<Owners> = owners.chunks_exact(width).map(|places| Owners::from(without_gaps(places))).collect();
         for (partition, row) in (0..).zip(&rows) {
             check_row(&members, partition, row)?;
         }

@@ -7,7 +7,7 @@ use crate::balance::UnitExchange;
 use crate::share::{Share, ZoneRules};
 
 /// The owners of one partition, as indexes into the members.
-pub(crate) type Owners = SmallVec<[u16; 7]>;
+pub(crate) type Owners = SmallVec<u16, 7>;
 
 /// The rows of the table, with the counts that balancing needs.
 pub(crate) struct Table<'a> {

@@ -65,7 +65,7 @@ pub struct View {
 pub type Distances = BTreeMap<NodeId, Duration>;
 
 /// A list of nodes. It does not allocate for up to seven nodes.
-pub type NodeList = SmallVec<[NodeId; 7]>;
+pub type NodeList = SmallVec<NodeId, 7>;
 
 impl View {
     /// Creates a view. `liveness` is asked about every member except `this`, which is always up.
@@ -237,7 +237,7 @@ impl View {
     /// The nodes that may hold keys of a partition, in buckets with an N of up to `n_max`: owners before and after a move.
     pub fn holders(&self, partition: PartitionId, n_max: impl Into<Replication>) -> NodeList {
         let placement = self.placement_of(partition, n_max);
-        let mut holders = NodeList::from_slice(placement.read_set());
+        let mut holders = NodeList::from(placement.read_set());
         let others = placement.other_set().into_iter().flatten().filter(|node| !placement.read_set().contains(node));
         holders.extend(others.copied());
         holders

@@ -58,7 +58,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{ClusterVersion, Epoch, PartitionCount, PartitionId, Token};
 
-pub use buckets::generations::{BucketRule, BucketRules};
+pub use buckets::deleted_keys::DeletedKeys;
+pub use buckets::generations::{BucketRule, BucketRules, ConversionStep};
 pub use buckets::late_writes::LateWrite;
 pub use buckets::sizes::{Footprint, SizeReport, Sizes};
 pub use directory::copy_room::DiskFigures;
@@ -86,8 +87,10 @@ pub use register::snapshot::RegisterSnapshot;
 pub use register::{Consulted, Proposal, Proposed};
 pub use rounds::{Candidacy, Group, LEASE, PROMISE_PAUSE};
 pub use rows::clock::{ClusterClock, ClusterTime, WallClock};
+pub use rows::heads::Found;
 pub use rows::in_flight::EarlierWrites;
 pub use rows::observer::WriteObserver;
+pub use rows::prefetch::RowPart;
 pub use rows::session::instances_from;
 pub use rows::sibling_sizes::SiblingSizes;
 pub use scan::{IoMode, ScanPage};
@@ -100,7 +103,7 @@ pub use crate::versions::{
 };
 
 use crate::Key;
-use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions, Keyspace};
+use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions};
 use crate::versions::{ActorId, Object};
 use directory::disk_space;
 use directory::lifecycle::Lifecycle;
@@ -400,15 +403,6 @@ impl Store {
         self.inner.unless_moved(key, planned, stored)
     }
 
-    /// The approximate size of a key's row, without reading a large value. `None` if it cannot be read in this mode.
-    pub fn size(&self, key: &Key, mode: IoMode) -> Option<usize> {
-        let cached = self.inner.value_cache.get(key.row()).map(|envelope| envelope.len());
-        cached.or_else(|| match mode {
-            IoMode::NonBlocking => self.inner.engine.size_from_memory(Keyspace::Objects, key.row()),
-            IoMode::Blocking => self.inner.engine.size(Keyspace::Objects, key.row()),
-        })
-    }
-
     /// The published state of a key, whatever the topology. For inspections and tests. May wait for the disk.
     pub fn stored(&self, key: &Key) -> Stored {
         self.inner.read(key, IoMode::Blocking).unwrap_or(Stored::Unknown(None))
@@ -443,20 +437,6 @@ impl Store {
     /// merges. Does not use the cache of recent values.
     pub fn row(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.inner.published_row(row)
-    }
-
-    /// Returns a page of a bucket's keys in byte order, each with a summary of its object. It contains the keys of the
-    /// requested partitions that have a value, even if that has expired, or the requested keys. The page ends at
-    /// `rows_max` rows, once it has `bytes_max` bytes, or after many keys of other partitions. It does not cover
-    /// partitions that have moved on since the epoch `planned`.
-    pub fn list(
-        &self,
-        range: &ListRange,
-        planned: Epoch,
-        rows_max: usize,
-        bytes_max: usize,
-    ) -> Result<ListPage, StoreError> {
-        self.inner.list(range, planned, rows_max, bytes_max)
     }
 
     /// Makes all earlier writes durable, including those with the durability `Interval`. `done` gets an error if this

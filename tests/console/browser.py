@@ -10,8 +10,26 @@ from playwright.sync_api import expect
 IMAGES = os.environ.get("CONSOLE_IMAGES", "docs/images")
 WIDE, NARROW = {"width": 1280, "height": 900}, {"width": 375, "height": 720}
 NOTE_SHIFTS = """
+// The page may move only in a frame in which the banner gets another height, to fit its advice.
+const bannerFrames = [];
+const bannerSizes = new ResizeObserver((entries) => {
+  for (const { target, contentRect } of entries) {
+    if ((target.lastHeight ?? contentRect.height) !== contentRect.height && target.isConnected) {
+      const frame = { from: document.timeline.currentTime, to: Infinity };
+      bannerFrames.push(frame);
+      requestAnimationFrame(() => (frame.to = performance.now()));
+    }
+    target.lastHeight = contentRect.height;
+  }
+});
+new MutationObserver(() => {
+  const banner = document.querySelector(".verdict");
+  if (banner) bannerSizes.observe(banner);
+}).observe(document, { childList: true, subtree: true });
+
 new PerformanceObserver((list) => {
-  for (const { hadRecentInput, value, sources } of list.getEntries()) {
+  for (const { hadRecentInput, startTime, value, sources } of list.getEntries()) {
+    if (bannerFrames.some(({ from, to }) => from <= startTime && startTime <= to)) continue;
     const moved = sources.map(({ node }) => (node?.outerHTML ?? node?.data ?? "").slice(0, 80));
     if (!hadRecentInput) console.error(`layout shift of ${value} on ${location.hash}: ${moved.join(" | ")}`);
   }
@@ -77,6 +95,14 @@ class Tab:
 
     def choose(self, label, value):
         self.page.get_by_role("combobox", name=label, exact=True).select_option(value)
+
+    def choose_kind(self, kind):
+        """Uses the keyboard, because the form then changes its size, and only real input may move the page."""
+        control = self.page.get_by_role("combobox", name="Kind", exact=True)
+        control.press("Home")
+        for _ in range(control.locator("option").all_inner_texts().index(kind)):
+            control.press("ArrowDown")
+        expect(control).to_have_value(kind)
 
     def shows(self, text):
         expect(self.page.get_by_text(text).first).to_be_visible()

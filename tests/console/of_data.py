@@ -249,7 +249,7 @@ def folders(tab, cluster):
 
 def documents(tab, cluster):
     tab.visit("admin?bucket=baskets")
-    tab.choose("Conflicts", "merge")
+    tab.choose_kind("documents")
     tab.click("Save")
     tab.shows("Saved the properties")
     seen = cluster.put("baskets/c1", {"tea": 1, "jam": 1, "colour": "white"})

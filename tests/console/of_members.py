@@ -5,7 +5,7 @@ import time
 
 from playwright.sync_api import expect
 
-from browser import Tab
+from browser import NARROW, WIDE, Tab
 from cluster import ADMIN_TOKEN, Cluster, eventually
 
 SHOWN_AS_DOWN_SECONDS = 5
@@ -41,6 +41,16 @@ def kill_and_watch(tab, cluster, name):
     took = time.monotonic() - killed
     print(f"a killed node is shown as down after {took:.1f} s")
     assert took <= SHOWN_AS_DOWN_SECONDS
+
+
+def check_whole_banner(tab):
+    """Every line of advice is inside the banner, on a wide and on a narrow screen."""
+    for size in [NARROW, WIDE]:
+        tab.page.set_viewport_size(size)
+        assert tab.page.locator(".verdict").evaluate("""(banner) => {
+            const last = banner.querySelector("p:last-child");
+            return last.getBoundingClientRect().bottom <= banner.getBoundingClientRect().bottom;
+        }"""), size
 
 
 def sick_member(tab: Tab, cluster: Cluster) -> None:
@@ -101,6 +111,7 @@ def failure(tab, cluster):
     tab.shows(re.compile(r"\d+ of \d+ partitions copied"))
     tab.check_access("a degraded cluster")
     tab.picture("degraded", "dark")
+    check_whole_banner(tab)
     tab.visit("ring")
     traveller = tab.page.locator(".traveller").first
     first = traveller.bounding_box()

@@ -127,7 +127,14 @@ def properties(tab, cluster):
     tab.shows("After reset")
     tab.confirm("Restore")
     assert cluster.get("/v1/buckets/ledger") == defaults
-    tab.choose("Mode", "linearizable")
+    labels = tab.page.locator("form:has(.kind) label > span")
+    expect(labels.first).to_have_text("Kind")
+    for kind, shown in [("plain", ["W", "Max siblings"]), ("documents", ["W"]), ("linearizable", ["Lease reads"])]:
+        tab.choose_kind(kind)
+        expect(labels.filter(has_text=re.compile("^(W|Max siblings|Lease reads)$"))).to_have_text(shown)
+        if kind == "plain":
+            # The node would refuse this in a linearizable bucket, so a hidden field must not be sent.
+            tab.field("W").fill("1")
     tab.choose("Lease reads", "true")
     tab.click("Save")
     eventually("the other mode", lambda: cluster.get("/v1/buckets/ledger").get("lease_reads"))

@@ -24,8 +24,8 @@ pub fn binary() -> &'static Path {
 
 fn built() -> PathBuf {
     let test = std::env::current_exe().expect("a running program has a path");
-    // <target>/<profile>/deps/<test>
-    let profile = test.parent().and_then(Path::parent).expect("test binaries are in <profile>/deps");
+    // <target>/<profile>/build/<package>/<hash>/out/<test>
+    let profile = test.ancestors().nth(5).expect("test binaries are inside the directory of their profile");
     let binary = profile.join(format!("rondo{}", std::env::consts::EXE_SUFFIX));
     if is_stale(&binary) {
         build(profile);

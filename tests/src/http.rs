@@ -101,7 +101,7 @@ impl Request {
 
     /// Adds a header.
     pub fn header(mut self, name: &str, value: impl ToString) -> Self {
-        self.builder = self.builder.header(name, value.to_string());
+        self.builder = self.builder.header(name, value.to_string().into_bytes());
         self
     }
 

@@ -63,6 +63,14 @@ fn every_bad_field_is_named_with_what_is_allowed() {
 }
 
 #[test]
+fn a_guess_at_the_kind_gets_the_properties_that_choose_it() {
+    for sent in ["kind", "Type", "consistency"] {
+        let errors = Bucket::parse(&fields(json!({ sent: "merge" }))).unwrap_err();
+        assert!(errors[0].allowed.contains("mode=linearizable or conflict=merge"), "{sent}");
+    }
+}
+
+#[test]
 fn a_whole_number_may_be_written_with_a_fraction() {
     let bucket = Bucket::parse(&fields(json!({"n":5.0,"w":4.0,"max_siblings":7.0,"ttl":60.0}))).unwrap();
     assert_eq!((bucket.n.get(), bucket.w, bucket.max_siblings), (5, ConsistencyLevel::Count(4), 7));

@@ -32,7 +32,7 @@ pub(crate) struct MergedReplies {
     envelope: Option<(Bytes, u64)>,
     /// The same, decoded. `None` again once the answer has taken it.
     object: Option<Box<Object>>,
-    included: SmallVec<[u64; 4]>,
+    included: SmallVec<u64, 4>,
     /// Objects that their replicas do not trust, by digest. An answer includes one only if a vote names the same state.
     untrusted: Vec<(u64, Bytes)>,
 }

@@ -25,11 +25,11 @@ pub(super) type NodeGroups = BTreeMap<NodeId, Vec<GroupId>>;
 struct Group {
     partitions: PartitionSet,
     /// The owners, nearest first.
-    owners: SmallVec<[NodeId; 7]>,
+    owners: SmallVec<NodeId, 7>,
     /// The owners that were asked or failed. Votes are counted in a copy, because they change from key to key.
     quorum: Quorum,
     /// The nodes that do not vote.
-    failed: SmallVec<[NodeId; 2]>,
+    failed: SmallVec<NodeId, 2>,
     fallbacks: Fallbacks,
 }
 

@@ -79,7 +79,7 @@ impl List {
     /// Decides the key at the next position. All replicas that vote have said what they hold of it.
     fn decide_at(&mut self, position: String) {
         let without_hint = self.streams.iter().filter(|stream| stream.has_no_hint_of(&position)).count();
-        let rows: SmallVec<[Row; 3]> = self.streams.iter_mut().filter_map(|stream| stream.pop(&position)).collect();
+        let rows: SmallVec<Row, 3> = self.streams.iter_mut().filter_map(|stream| stream.pop(&position)).collect();
         if rows.iter().any(|row| row.summary.intent().is_some()) {
             self.found.locked = Some(position.clone());
         }

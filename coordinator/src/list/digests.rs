@@ -1,4 +1,4 @@
-//! Only one page with the values of a group crosses the network. Further owners send a digest of theirs, as in a read.
+//! Only one replica of a group provides a page with the values. The others send a digest of theirs, as in a read.
 //!
 //! An equal digest stands for the same page. Otherwise its owner is asked for the page itself, and for all later ones.
 
@@ -29,14 +29,30 @@ impl List {
             return;
         }
 
+        if !self.asked.with_values {
+            return;
+        }
+
+        let mut asked = Vec::new();
+        for action in first_actions {
+            if let ListAction::Ask { from, stream, query, .. } = action {
+                asked.push((*from, *stream, query));
+            }
+        }
+
+        // If this node is a replica, its own page serves. But while the group is being written, a digest can differ and cost
+        // a second round trip. With a far replica that takes too long, so one of the others sends its whole page.
         let this = self.view.this();
-        let mut remote = first_actions.iter_mut().filter_map(|action| match action {
-            ListAction::Ask { from, stream, query, .. } if *from != this => Some((*stream, query)),
-            _ => None,
-        });
-        let Some((source, _)) = remote.next().filter(|_| self.asked.with_values) else { return };
+        if asked.iter().any(|(node, ..)| self.view.is_far(*node)) {
+            asked.retain(|(node, ..)| *node != this);
+        }
+        asked.sort_by_key(|(node, ..)| *node != this);
+
+        let mut asked = asked.into_iter();
+        let Some((_, source, _)) = asked.next() else { return };
+
         let mut others = 0;
-        for (_, query) in remote {
+        for (_, _, query) in asked {
             query.want = Want::Digest;
             others += 1;
         }

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::{ListItem, ListRequest};
 
 /// What the replicas hold of one key, in the form in which they send it.
-pub(super) type Rows = SmallVec<[Object; 3]>;
+pub(super) type Rows = SmallVec<Object, 3>;
 
 impl ListRequest {
     /// Judges a key of a listing without an index.
@@ -72,7 +72,7 @@ impl ListRequest {
     }
 
     fn shown(&self, key: &str, object: &Object) -> Option<ListItem> {
-        let live: SmallVec<[&Sibling; 4]> = object.shown(self.now_us, self.conflict).collect();
+        let live: SmallVec<&Sibling, 4> = object.shown(self.now_us, self.conflict).collect();
         if self.only_siblings && live.len() < 2 {
             return None;
         }

@@ -132,7 +132,7 @@ impl Plan {
     pub(crate) fn pace_without(&self, node: NodeId, view: &View, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
         let others = self.write_set().map(|owner| owner.node).filter(|other| *other != node);
         let voters = others.filter(|other| Fitness::of(*other, view).can_vote());
-        let mut paces: SmallVec<[_; 7]> = voters.map(|voter| (pace_of(voter), voter)).collect();
+        let mut paces: SmallVec<_, 7> = voters.map(|voter| (pace_of(voter), voter)).collect();
         paces.sort_unstable();
 
         let majority = self.quorum_of(Votes::Majority);

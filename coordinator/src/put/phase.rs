@@ -33,7 +33,7 @@ pub(super) struct Round {
     pub(super) version: Updated,
     pub(super) here: Here,
     /// Owners that get a hint here as soon as the write is durable here.
-    pub(super) missed_owners: SmallVec<[NodeId; 1]>,
+    pub(super) missed_owners: SmallVec<NodeId, 1>,
     /// Hints kept so far, except those in the batch of this node's own write.
     pub(super) hinted: u8,
     /// The most values that an owner keeps beside the write, and that this node lacks.

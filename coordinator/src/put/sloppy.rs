@@ -29,7 +29,7 @@ impl Write {
     /// Sends a new version to the fallbacks that were chosen so far, and requests a wake-up to check for silent owners.
     pub(super) fn send_to_fallbacks(&mut self, now: Now, actions: &mut Actions) {
         let this = self.plan.this;
-        let asked: SmallVec<[(NodeId, NodeId); 2]> = self.fallbacks.asked().iter().copied().collect();
+        let asked: SmallVec<(NodeId, NodeId), 2> = self.fallbacks.asked().iter().copied().collect();
         for (to, owner) in asked.into_iter().filter(|&(to, _)| to != this) {
             self.send_hint(to, owner, now, actions);
         }

@@ -50,7 +50,7 @@ pub(super) struct Step {
 #[derive(Debug, Default)]
 pub(super) struct Steps {
     /// There is room for one step on each owner, with the greatest N.
-    open: SmallVec<[Step; 7]>,
+    open: SmallVec<Step, 7>,
     last: StepNumber,
 }
 

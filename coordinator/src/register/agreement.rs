@@ -24,9 +24,9 @@ pub(super) struct Agreement {
     needed: Quorum,
     /// Which owners were asked, have answered or have failed.
     asked: Quorum,
-    copies: SmallVec<[(NodeId, Copy); 7]>,
+    copies: SmallVec<(NodeId, Copy), 7>,
     /// The versions that were received, each with its digest.
-    objects: SmallVec<[(u64, Bytes); 1]>,
+    objects: SmallVec<(u64, Bytes), 1>,
     /// The owner that was asked for the object behind its digest.
     fetching: Option<NodeId>,
 }

@@ -69,7 +69,7 @@ pub enum ElectionEvent {
 }
 
 /// The actions that follow from one event.
-pub type ElectionActions = SmallVec<[ElectionAction; 7]>;
+pub type ElectionActions = SmallVec<ElectionAction, 7>;
 
 /// The state machine of one election.
 #[derive(Debug)]

@@ -74,23 +74,27 @@ impl Register {
         !up.any(|owner| self.leaders.candidates.contains(&owner) || self.leaders.waiting.contains(&owner))
     }
 
-    /// Takes the newest verdicts on the owners, so that the request turns to the same leader as newer requests do.
+    /// Takes the newest order of the owners, so that the request turns to the same leader as newer requests do.
     fn follow_health(&mut self, view: &Arc<View>) {
         if Arc::ptr_eq(view, &self.plan.scope.view) || mutant("keeps an outdated order of leaders") {
             return;
         }
 
-        // Other owners need a new beginning, which their refusals bring about.
         let newest = plan(&self.request, view);
         let order = newest.leaders();
-        if newest.epoch != self.plan.epoch || order == self.plan.leaders() {
+        if order == self.plan.leaders() {
             return;
         }
 
-        self.plan = newest;
-        self.sort_candidates(&order);
         if let Step::Forwarding(forwarding) = &mut self.step {
             forwarding.may_have_missed_leader = true;
+        }
+
+        // Another topology needs a new beginning, which comes when the present owner refuses or fails. That owner may still have
+        // the key after a new one has come first. If it were asked again, the two would keep outvoting each other.
+        if newest.epoch == self.plan.epoch {
+            self.plan = newest;
+            self.sort_candidates(&order);
         }
     }
 
@@ -228,7 +232,7 @@ impl Register {
                 if owners.since > forwarding.moved_in.unwrap_or(self.plan.epoch).max(self.plan.epoch) {
                     let present = owners.read_set.iter().take(self.request.n.get().into()).map(|owner| owner.node);
                     let is_new = |node: &NodeId| *node != self.plan.this && !self.plan.reads_from(*node);
-                    self.leaders.candidates.insert_many(0, present.filter(is_new).rev());
+                    self.leaders.candidates.splice(..0, present.filter(is_new).rev());
                 }
                 forwarding.moved_in = forwarding.moved_in.max(Some(owners.since));
             }

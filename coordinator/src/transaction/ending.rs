@@ -33,9 +33,7 @@ impl Transaction {
                 self.note_result(self.primary, reply);
                 return self.apply(self.held_after(self.primary));
             }
-            Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => {
-                return self.remove_secondaries(Sequel::BeginAgain, moment);
-            }
+            Ok(RegisterAnswer::Intent(IntentAnswer::Gone)) => return self.on_lost_primary(moment),
             // If it was this attempt, its secondaries are applied by now, and the removal does nothing.
             Ok(RegisterAnswer::Intent(IntentAnswer::Repeated)) => {
                 return self.remove_secondaries(Sequel::Recall(Committer::This), moment);
@@ -116,13 +114,19 @@ impl Transaction {
             (_, Ending::Failed) => self.remove_secondaries(Sequel::End, moment),
             (Ok(RegisterAnswer::Intent(IntentAnswer::Removed)), ending) => self.conclude(ending, moment),
             (Ok(_), ending) if mutant("refuses without its primary") => self.conclude(ending, moment),
-            (Ok(_), _) => self.remove_secondaries(Sequel::BeginAgain, moment),
+            (Ok(_), _) => self.on_lost_primary(moment),
             (failed, ending) => {
                 let outcome = if matches!(ending, Ending::Repeated) { Outcome::Unknown } else { Outcome::NotApplied };
                 let failure = self.failure(self.primary, failed, outcome);
                 self.remove_secondaries(Sequel::End, moment).after(Err(failure))
             }
         }
+    }
+
+    /// Another request has aborted this attempt.
+    fn on_lost_primary(&mut self, moment: Moment) -> Turn {
+        self.was_aborted = true;
+        self.remove_secondaries(Sequel::BeginAgain, moment)
     }
 
     fn conclude(&mut self, ending: Ending, moment: Moment) -> Turn {

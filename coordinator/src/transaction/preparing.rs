@@ -26,6 +26,9 @@ impl Transaction {
                 // The rank (N13). The rest of the number is random, and breaks ties.
                 let keys = self.entries_where(|entry| entry.locks).len() as u64;
                 self.attempt = (keys << 56) | (self.attempt & (u64::MAX >> 8));
+                if self.was_aborted {
+                    self.attempt |= Prepare::AFTER_ABORT;
+                }
                 self.wait_for(lowest)
             }
             None => self.validate(moment),

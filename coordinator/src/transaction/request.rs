@@ -172,8 +172,12 @@ impl TransactionRequest {
             let (locks, Line { key, operation }) = (locks(&line), line);
             let mut operation = if operation.writes() { operation } else { Operation::check(None) };
             let change = operation.change_mut().expect("invariant: a line is a write, an addition or a check");
-            // An intent that a power cut could take from a majority would leave half of a transaction.
-            (change.metadata.write_id, change.attempt, change.durability) = (id, attempt.clone(), Durability::Fsync);
+            change.metadata.write_id = id;
+            change.attempt = Attempt { guards_ttl: change.attempt.guards_ttl, ..attempt.clone() };
+
+            // If a power cut took an intent from a majority, half of the transaction would remain.
+            change.durability = Durability::Fsync;
+
             Entry { line: place, key, operation, locks, held: None, is_in_doubt: false, sighting: None, written: None }
         };
         let mut entries = Vec::from_iter(self.lines.into_iter().enumerate().map(entry));

@@ -71,6 +71,7 @@ fn attempt() -> impl Strategy<Value = Attempt> {
         Attempt {
             is_extra,
             is_restore: is_extra && is_resent,
+            guards_ttl: is_extra && !is_resent,
             position: place.map(|(batch, index, rank)| rondo_storage::versions::LinePosition { batch, index, rank }),
             is_repeated: since_us.is_some(),
             is_resent,
@@ -78,6 +79,7 @@ fn attempt() -> impl Strategy<Value = Attempt> {
             series: series.and_then(Series::from_bits),
             citations: cited.into_iter().flatten().collect(),
             fingerprint: fingerprint.and_then(std::num::NonZeroU64::new),
+            inherited: cited.filter(|_| is_extra).into_iter().flatten().collect(),
             asked_us: 0,
         }
     })
@@ -85,7 +87,14 @@ fn attempt() -> impl Strategy<Value = Attempt> {
 
 fn change() -> impl Strategy<Value = Change> {
     let version = one_version().prop_map(|it| Change {
-        attempt: Attempt { position: None, is_extra: false, is_restore: false, ..it.attempt },
+        attempt: Attempt {
+            position: None,
+            is_extra: false,
+            is_restore: false,
+            guards_ttl: false,
+            inherited: Default::default(),
+            ..it.attempt
+        },
         ..it
     });
     (one_version(), proptest::option::of(vec(version, 0..3)), any::<bool>()).prop_map(

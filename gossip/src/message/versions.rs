@@ -32,14 +32,15 @@ impl Message {
         if versions.clone().all(|version| version.is_first()) {
             return Vec::new();
         }
-        let bytes = versions.map(|version| version.0).collect();
+        let mut bytes = Vec::from_iter(versions.map(|version| version.0));
         let written = match self.topology().map(|it| (it.former_members(), it.places(), it.losses())) {
-            Some(all @ (.., losses)) if !losses.is_empty() => postcard::to_extend(&all, bytes),
-            Some((former, places, _)) if !places.is_empty() => postcard::to_extend(&(former, places), bytes),
-            Some((former, ..)) if !former.is_empty() => postcard::to_extend(former, bytes),
-            _ => Ok(bytes),
+            Some(all @ (.., losses)) if !losses.is_empty() => postcard::to_extend(&all, &mut bytes),
+            Some((former, places, _)) if !places.is_empty() => postcard::to_extend(&(former, places), &mut bytes),
+            Some((former, ..)) if !former.is_empty() => postcard::to_extend(former, &mut bytes),
+            _ => Ok(()),
         };
-        written.expect("writing to a vector cannot fail")
+        written.expect("writing to a vector cannot fail");
+        bytes
     }
 
     /// Sets what [`trailer`](Self::trailer) has returned.

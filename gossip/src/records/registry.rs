@@ -47,7 +47,7 @@ impl Entry {
     }
 
     fn hash(&self) -> u64 {
-        xxh3_64(&postcard::to_stdvec(self).expect("writing to a vector cannot fail"))
+        xxh3_64(&postcard::to_vec(self).expect("writing to a vector cannot fail"))
     }
 
     /// The approximate encoded size, in bytes.

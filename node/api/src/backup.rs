@@ -341,7 +341,7 @@ pub struct ListedBackup {
 
 /// Encodes a [`PageRequest`] or a [`Page`].
 pub fn encode<T: Serialize>(message: &T) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("writing to a vector cannot fail")
+    postcard::to_vec(message).expect("writing to a vector cannot fail")
 }
 
 /// Decodes a [`PageRequest`] or a [`Page`]. `None` if the bytes are not one of this release.

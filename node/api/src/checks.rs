@@ -49,6 +49,8 @@ checks! {
     Quota = "quota", "warning";
     /// A bucket has reached its quota, and refuses writes.
     QuotaReached = "quota_reached", "warning";
+    /// A bucket refuses requests, because it is being converted.
+    Conversion = "conversion", "warning";
     /// A disk fails, or its data is incomplete.
     Disk = "disk", "warning";
     /// The syncs of a disk are slow.

@@ -9,6 +9,7 @@ pub mod admin;
 pub mod backup;
 pub mod buckets;
 mod checks;
+pub mod conversions;
 pub mod defaults;
 mod fields;
 pub mod indexes;

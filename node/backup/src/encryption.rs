@@ -1,4 +1,5 @@
 //! Encrypts files to public keys, in the format of age (<https://age-encryption.org/v1>).
+#![expect(deprecated, reason = "existing backups and settings have X25519 keys")]
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;

@@ -11,6 +11,7 @@ use crate::bulk::backup::arguments::{BackupArgs, RestoreArgs};
 use crate::bulk::load::arguments::LoadArgs;
 use crate::catalogue::apply::ApplyArgs;
 use crate::catalogue::bucket::accept_loss::AcceptLossArgs;
+use crate::catalogue::bucket::convert::ConvertArgs;
 use crate::catalogue::bucket::drop::DropArgs;
 use crate::catalogue::defaults::DefaultsOptions;
 use crate::catalogue::index::IndexCommand;
@@ -378,6 +379,8 @@ pub(super) enum BucketCommand {
         #[command(flatten)]
         options: DefaultsOptions,
     },
+    /// Change the kind of a bucket that has keys, or the N of a linearizable bucket. The bucket pauses meanwhile
+    Convert(ConvertArgs),
     /// Delete all keys in a bucket. Its properties stay; `rondo bucket reset` resets them
     Drop(DropArgs),
     /// Reopen a linearizable bucket after `rondo recover`, accepting that some of its keys are lost

@@ -28,7 +28,7 @@ use rondo_config::Settings;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use terminal::failure::Failure;
-use terminal::{completions, help, man, typed};
+use terminal::{completions, guesses, help, man, typed};
 
 /// Runs a node until it is stopped. The binary provides it, so that this crate does not depend on the server.
 pub type RunServer = fn(Settings) -> Result<(), Box<dyn Error>>;
@@ -38,7 +38,11 @@ pub type Fork = fn(&str, &std::path::Path) -> Result<u128, Box<dyn Error>>;
 
 /// Parses the arguments and runs the command. `version` is what `--version` prints after the name.
 pub fn main(version: &'static str, fork: Fork, server: RunServer) -> ExitCode {
-    let matches = typed::in_any_case(help::grouped(Arguments::command())).version(version).get_matches();
+    let matches = typed::in_any_case(help::grouped(Arguments::command())).version(version).try_get_matches();
+    let matches = matches.unwrap_or_else(|error| {
+        let line = Vec::from_iter(std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()));
+        guesses::advised(error, &line).exit()
+    });
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(arguments.command, fork, server) {
         Ok(()) => ExitCode::SUCCESS,

@@ -43,13 +43,19 @@ pub async fn before_file() {
     simulated::wait_for(DiskWork::File).await;
 }
 
-/// A thread with a runtime of its own, which has timers but no sockets.
+/// A thread with a runtime of its own, which has timers, and sockets only on request.
 pub struct Thread(Option<Runtime>);
 
 impl Thread {
     /// Creates the runtime.
     pub fn new() -> io::Result<Self> {
         let runtime = || Builder::new_current_thread().enable_time().build();
+        host().is_none().then(runtime).transpose().map(Self)
+    }
+
+    /// Like [`new`](Self::new), for work that connects to other nodes.
+    pub fn with_sockets() -> io::Result<Self> {
+        let runtime = || Builder::new_current_thread().enable_all().build();
         host().is_none().then(runtime).transpose().map(Self)
     }
 

@@ -18,7 +18,8 @@ const WARNINGS_MAX: usize = 4;
 const WARNING_BYTES_MAX: usize = 300;
 
 /// The labels of the metric. Each warning begins with one.
-const KINDS: [&str; 4] = ["empty-key", "empty-prefix", "empty-condition", "ignored-header"];
+const KINDS: [&str; 6] =
+    ["empty-key", "empty-prefix", "empty-condition", "ignored-header", "removed-ttl", "keys-remain"];
 static COUNTS: [AtomicU64; KINDS.len()] = [const { AtomicU64::new(0) }; KINDS.len()];
 
 /// A likely mistake. Most come from a variable that is not set.
@@ -32,6 +33,12 @@ pub(crate) enum Mistake {
     EmptyCondition(&'static str),
     /// A header looks like an option, but has no effect.
     IgnoredHeader { name: String, advice: String },
+    /// The same for a header of S3.
+    IgnoredS3Header { name: String, advice: String },
+    /// `?add=1` removes the TTL of a linearizable key, whereas Redis keeps it.
+    RemovedTtl,
+    /// `DELETE /v1/buckets/orders` deletes no keys.
+    KeysRemain,
 }
 
 /// What a client is told of its mistake, in `Rondo-Warning` or in the result of a line. Printable ASCII.
@@ -43,10 +50,20 @@ pub(crate) struct Warning(String);
 pub(crate) struct Mistakes(Vec<Mistake>);
 
 impl Mistake {
-    /// Counts the mistake, and returns its warning. In a strict bucket, returns a 400.
+    /// Counts the mistake, and returns its warning. If the bucket refuses it, returns a 400.
     pub(crate) fn check(&self, bucket: &Bucket) -> Result<Warning, Problem> {
         self.count();
-        if bucket.is_strict() { Err(self.refusal()) } else { Ok(self.warning()) }
+        if self.is_refused_by(bucket) { Err(self.refusal()) } else { Ok(self.warning()) }
+    }
+
+    fn is_refused_by(&self, bucket: &Bucket) -> bool {
+        match self {
+            // There is no other way to reset a bucket.
+            Self::KeysRemain => false,
+            // Programs written for 0.5.0 may send these headers to strict buckets.
+            Self::IgnoredS3Header { .. } => false,
+            _ => bucket.is_strict(),
+        }
     }
 
     /// Each kind, with its count since the start.
@@ -69,7 +86,9 @@ impl Mistake {
             Self::EmptyKey => 0,
             Self::EmptyPrefix => 1,
             Self::EmptyCondition(_) => 2,
-            Self::IgnoredHeader { .. } => 3,
+            Self::IgnoredHeader { .. } | Self::IgnoredS3Header { .. } => 3,
+            Self::RemovedTtl => 4,
+            Self::KeysRemain => 5,
         }
     }
 
@@ -86,16 +105,28 @@ impl Mistake {
                     "{name} is null or empty, so the write is unconditional; send the value from a read, or omit it"
                 )
             }
-            Self::IgnoredHeader { name, advice } => format!("{name} has no effect; {advice}"),
+            Self::IgnoredHeader { name, advice } | Self::IgnoredS3Header { name, advice } => {
+                format!("{name} has no effect; {advice}")
+            }
+            Self::RemovedTtl => {
+                "a plain increment removes the key's TTL; send keep_ttl (--keep-ttl) to keep it, or ttl=none to remove it"
+                    .into()
+            }
+            Self::KeysRemain => "the bucket's properties were reset, but it still has keys; to delete them, send \
+                DELETE /v1/kv/{bucket}?all=true, or run rondo bucket drop"
+                .into(),
         }
     }
 
-    fn refusal(&self) -> Problem {
+    /// The 400 of a strict bucket.
+    pub(crate) fn refusal(&self) -> Problem {
         let parameter = match self {
             Self::EmptyKey => "key",
             Self::EmptyPrefix => "prefix",
             Self::EmptyCondition(name) => name,
-            Self::IgnoredHeader { name, .. } => name.as_str(),
+            Self::IgnoredHeader { name, .. } | Self::IgnoredS3Header { name, .. } => name.as_str(),
+            Self::RemovedTtl => "keep_ttl",
+            Self::KeysRemain => "bucket",
         };
         let detail = format!("{}. The bucket is strict, so nothing was done", self.explanation());
         Problem::new(Kind::BadParameter, detail).naming(parameter, "")
@@ -128,11 +159,11 @@ impl Mistakes {
         Ok(self.0.iter().map(Mistake::warning).collect())
     }
 
-    /// Returns a 400 for the first mistake if the bucket is strict.
+    /// Returns a 400 for the first mistake that the bucket refuses.
     pub(crate) fn refuse_if_strict(&self, bucket: &Bucket) -> Result<(), Problem> {
-        match self.0.first() {
-            Some(mistake) if bucket.is_strict() => Err(mistake.refusal()),
-            _ => Ok(()),
+        match self.0.iter().find(|mistake| mistake.is_refused_by(bucket)) {
+            Some(mistake) => Err(mistake.refusal()),
+            None => Ok(()),
         }
     }
 }

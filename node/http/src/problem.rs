@@ -97,6 +97,7 @@ kinds! {
     ContextNotReached = 503, "context-not-reached", "No reachable replica has the write in the context";
     OutcomeForgotten = 503, "outcome-forgotten", "The outcome of the first attempt is no longer known";
     BucketLost = 503, "bucket-lost", "The bucket has lost keys and needs operator action";
+    BucketConverting = 503, "bucket-converting", "The bucket is being converted";
     IndexBuilding = 503, "index-building", "The index is being built";
     TransactionsHeld = 503, "transactions-held", "Transactions are paused for a backup";
     NotReady = 503, "not-ready", "The node is not ready";
@@ -133,7 +134,7 @@ pub(crate) struct Problem(Box<Inner>);
 struct Inner {
     kind: Kind,
     members: Members,
-    headers: SmallVec<[(HeaderName, HeaderValue); 4]>,
+    headers: SmallVec<(HeaderName, HeaderValue), 4>,
     /// Further JSON members, each with a comma before it.
     tail: Vec<u8>,
 }

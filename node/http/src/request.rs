@@ -7,6 +7,7 @@ pub(crate) mod content_negotiation;
 pub(crate) mod cursor;
 pub(crate) mod digests;
 pub(crate) mod field_conditions;
+pub(crate) mod guesses;
 pub(crate) mod json_body;
 pub(crate) mod metadata;
 pub(crate) mod min_version;

@@ -129,7 +129,8 @@ impl Http {
                 warnings = mistakes.check(bucket.as_deref())?;
             }
             if route.refuses_body() && !incoming.is_end_stream() {
-                Box::pin(body::refuse(&mut incoming, self.state.limits().body_stall())).await?;
+                let checked = Box::pin(body::refuse(&mut incoming, self.state.limits().body_stall())).await;
+                checked.map_err(|refusal| route.explain_body(refusal))?;
             }
             let (state, rest, rare) = (&self.state, found.rest(parts.uri.path()), rare.among(&parts.headers));
             let (incoming, timing, permit) = (&mut incoming, &mut timing, &mut permit);

@@ -80,7 +80,7 @@ function verdict({ verdict, verdict_sentences: sentences, advice, health, member
     el("span", { class: "sign", "aria-hidden": "true" }, tone === "good" ? "✓" : "!"),
     el(
       "div",
-      { tabindex: 0, role: "group", "aria-label": "Health", "aria-live": "polite" },
+      { role: "group", "aria-label": "Health", "aria-live": "polite" },
       el("h1", {}, headline),
       consequences.map((sentence) => line(sentence, sentence)),
       lines.length ? lines : line("facts", facts),

@@ -1,7 +1,7 @@
 // The form for the properties of a bucket. It sends only what was changed.
 
 import { get, send } from "./api.js";
-import { bucketPath } from "./buckets.js";
+import { bucketPath, kindOf } from "./buckets.js";
 import { restoreDefaults, UNSHOWN } from "./defaults.js";
 import { attempt, openDialog, tell } from "./dialog.js";
 import { button, el, field, form, select } from "./dom.js";
@@ -9,15 +9,22 @@ import { duration } from "./format.js";
 import { indexesCard } from "./indexes.js";
 import { address } from "./page.js";
 
+/** The properties that make each kind, and its hint. */
+const KINDS = {
+  plain: [{ mode: "eventual", conflict: "siblings" }, "Concurrent writes are kept as siblings, for you to merge."],
+  "last writer wins": [{ mode: "eventual", conflict: "lww" }, "Of two concurrent writes, one is lost."],
+  documents: [{ mode: "eventual", conflict: "merge" }, "Values are JSON. Concurrent writes merge field by field."],
+  linearizable: [{ mode: "linearizable" }, "A majority agrees on every write. For stock, money and locks."],
+};
+const KIND_LABELS = { mode: ["Mode"], conflict: ["Conflicts"] };
+const KIND_RULE = "A bucket with keys can switch here only between plain and last writer wins.";
+
 /** The label, the hint, and perhaps the allowed values of each property. */
 const PROPERTIES = {
-  mode: ["Mode", "Can be changed only while the bucket is empty.", ["eventual", "linearizable"]],
   n: ["N", "Replication factor, from 1 to 9."],
-  r: ["R", "A number, one, quorum, all or local-quorum."],
+  r: ["R", "A number, one, quorum, all, local-quorum or strong."],
   w: ["W", "Same values as R, or each-quorum."],
   quorum: ["Quorum", "With sloppy, fallback nodes stand in for unreachable replicas.", ["strict", "sloppy"]],
-  conflict: ["Conflicts", "lww discards concurrent writes. Switching to merge (JSON) requires an empty bucket.",
-    ["siblings", "lww", "merge"]],
   blind_put: ["Writes without a context", "Overwrite existing versions, or add a sibling.", ["overwrite", "sibling"]],
   conditions: ["Conditions", "With regional and local-quorum, each region evaluates conditions on its own.",
     ["global", "regional"]],
@@ -34,7 +41,19 @@ const LIMITS = {
   bytes_per_second: ["Bytes per second", "Per node. Leave empty for no limit."],
   value_bytes: ["Max value size", "In bytes. Leave empty to use the node's limit."],
 };
-const ONLY_EVENTUAL = ["r", "w", "quorum", "conflict", "blind_put", "conditions", "max_siblings"];
+
+const EVENTUAL = ["plain", "last writer wins", "documents"];
+/** The kinds in which a property has an effect, unless that is all of them. */
+const KINDS_WITH = {
+  r: EVENTUAL,
+  w: EVENTUAL,
+  quorum: EVENTUAL,
+  conditions: EVENTUAL,
+  durability: EVENTUAL,
+  blind_put: ["plain"],
+  max_siblings: ["plain"],
+  lease_reads: ["linearizable"],
+};
 
 export async function propertiesPart(page) {
   const { buckets, defaults } = await get("/v1/buckets");
@@ -62,14 +81,20 @@ export async function propertiesPart(page) {
 function editor(bucket, properties, show) {
   const controls = controlsOf(PROPERTIES, properties);
   const limits = controlsOf(LIMITS, properties.limits ?? {});
-  const enable = () => {
-    const isEventual = controls.get("mode").value === "eventual";
-    ONLY_EVENTUAL.forEach((name) => (controls.get(name).disabled = !isEventual));
-    controls.get("lease_reads").disabled = isEventual;
+  const kind = select(Object.keys(KINDS), kindOf(properties));
+  const kindHint = el("span");
+  const grid = el("div", { class: "grid" });
+  const showKind = () => {
+    const applies = ([name]) => KINDS_WITH[name]?.includes(kind.value) ?? true;
+    kindHint.textContent = `${KINDS[kind.value][1]} ${KIND_RULE}`;
+    grid.replaceChildren(...fieldsOf(Object.entries(PROPERTIES).filter(applies), controls));
   };
-  enable();
+  kind.onchange = showKind;
+  showKind();
+
   const save = attempt(async () => {
-    const changed = valuesOf(controls, (control) => !control.disabled && isChanged(control));
+    const changed = valuesOf(controls, (control) => control.isConnected && isChanged(control));
+    if (kind.value !== kindOf(properties)) Object.assign(changed, KINDS[kind.value][0]);
     if ([...limits.values()].some(isChanged)) changed.limits = valuesOf(limits, isChanged);
     const run = async () => {
       show(await send("PUT", bucketPath(bucket), changed));
@@ -78,23 +103,25 @@ function editor(bucket, properties, show) {
     if (properties.keep_changes && "keep_changes" in changed) confirmKeeping(properties, changed, run);
     else await run();
   });
-  const fields = (specs, made) =>
-    Object.entries(specs).map(([name, [label, hint]]) => field(label, made.get(name), hint));
+  const labels = { ...KIND_LABELS, ...PROPERTIES, ...LIMITS };
   return form(
-    { onchange: enable },
+    {},
     save,
     el("h2", {}, `Properties of ${bucket}`),
-    el("div", { class: "grid" }, fields(PROPERTIES, controls)),
+    el("div", { class: "kind" }, field("Kind", kind, kindHint)),
+    grid,
     el("h3", {}, "Limits"),
-    el("div", { class: "grid" }, fields(LIMITS, limits)),
+    el("div", { class: "grid" }, fieldsOf(Object.entries(LIMITS), limits)),
     el(
       "div",
       { class: "buttons" },
       el("button", { class: "primary" }, "Save"),
-      button("Restore defaults", attempt(() => restoreDefaults(bucket, { ...PROPERTIES, ...LIMITS }, show))),
+      button("Restore defaults", attempt(() => restoreDefaults(bucket, labels, show))),
     ),
   );
 }
+
+const fieldsOf = (specs, controls) => specs.map(([name, [label, hint]]) => field(label, controls.get(name), hint));
 
 function confirmKeeping({ keep_changes: before }, { keep_changes: after }, run) {
   const dropped = after ? `Changes older than ${after}${typeof after === "number" ? " s" : ""}` : "All changes";

@@ -19,7 +19,7 @@ pub(crate) struct Configuration {
 
 /// How many steps of each kind have happened that have no answer. Steps of one kind have the same guard and effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Spent(SmallVec<[(u32, u32); 2]>);
+pub(crate) struct Spent(SmallVec<(u32, u32), 2>);
 
 impl Spent {
     pub(crate) fn of(&self, kind: u32) -> u32 {
@@ -40,7 +40,7 @@ impl Spent {
 
 /// The configurations that were found, without those that are never better than another one.
 #[derive(Default)]
-pub(crate) struct Found(HashMap<(usize, State, Slots), SmallVec<[Spent; 1]>>);
+pub(crate) struct Found(HashMap<(usize, State, Slots), SmallVec<Spent, 1>>);
 
 impl Found {
     /// Returns false if an equal or a better configuration was found at the same event: one that differs only in that

@@ -37,7 +37,7 @@ pub(crate) fn successors(now: &Now<'_>, from: &Configuration, ending: usize) -> 
         Some(next)
     });
     let waiting = moves.waiting.iter().filter(|one| moves.is_worth_trying(one)).filter_map(|one| {
-        let mut next = moves.after(one.step, Some(one.index).filter(|_| one.is_finished))?;
+        let mut next = moves.after(one.step, one.is_finished.then_some(one.index))?;
         next.done.insert(one.slot);
         Some(next)
     });

@@ -102,7 +102,7 @@ mod tests {
         for seed in 0..20_000 {
             let mut dice = Dice::new(seed);
             let mix = MIXES[seed as usize % MIXES.len()];
-            let values = Some(3).filter(|_| dice.chance(500));
+            let values = dice.chance(500).then_some(3);
             let load = Load { clients: 2 + seed as usize % 6, operations: 20, values, mix, lost: dice.below(3) * 100 };
             let whole = Part::whole(crate::step::steps(&record(load, &mut dice)));
             let from = dice.below(30) as Moment;

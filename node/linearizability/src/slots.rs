@@ -4,7 +4,7 @@ use smallvec::SmallVec;
 
 /// A set of slots. Two sets with the same slots are equal: the last word is never 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Slots(SmallVec<[u64; 2]>);
+pub(crate) struct Slots(SmallVec<u64, 2>);
 
 impl Slots {
     pub(crate) fn contains(&self, slot: usize) -> bool {

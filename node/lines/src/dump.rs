@@ -163,7 +163,7 @@ mod tests {
         let metadata = Metadata {
             content_type: Bytes::from("text/x"),
             content_encoding: Bytes::from("br"),
-            user: SmallVec::from_vec(user),
+            user: SmallVec::from(user),
             expires_us: 1_000_002,
             ..Metadata::default()
         };

@@ -7,8 +7,9 @@
 //!
 //! They only save time, so one that cannot be opened says nothing about the peer. The usual connections find that out.
 
+mod slow_writes;
+
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use rondo_simulation::mutant;
@@ -19,6 +20,7 @@ use super::connection::Connection;
 use super::connection::opening::{Opening, until};
 use super::connection_worker::{Channel, CloseReason, TICK, WorkerConnection};
 use super::traffic_class::TrafficClass;
+pub(super) use slow_writes::SlowWrites;
 
 /// Maximum number of further connections of one queue whose batches take long. As many batches leave during one trip.
 const PER_QUEUE_MAX: usize = 8;
@@ -30,25 +32,6 @@ const PER_NODE_MAX: usize = 1_024;
 const OPENING_MAX: usize = 16;
 /// How often a worker looks for far peers without a connection, and an idle connection checks whether it is still of use.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Quicker batches of writes share one connection, which costs less.
-const SLOW_WRITE: Duration = Duration::from_millis(100);
-
-/// The time of a queue's batches of writes while they are slow, and otherwise zero. Each operation reads it, so it takes no lock.
-#[derive(Default)]
-pub(super) struct SlowWrites {
-    micros: AtomicU64,
-}
-
-impl SlowWrites {
-    fn time(&self) -> Duration {
-        Duration::from_micros(self.micros.load(Relaxed))
-    }
-
-    fn set_time(&self, time: Duration) {
-        let time = if time >= SLOW_WRITE { time } else { Duration::ZERO };
-        self.micros.store(time.as_micros() as u64, Relaxed);
-    }
-}
 
 /// The further connections that a node may still open.
 pub(super) struct Allowance {
@@ -99,13 +82,9 @@ impl Channel {
     /// Takes the time of a batch that has got a reply. Others do not count, because more connections would not help with a disk
     /// that hangs.
     pub(super) fn note_write_time(&self, took: Duration) {
-        let is_quick = took < SLOW_WRITE && self.slow_writes.time().is_zero();
-        if self.class != TrafficClass::Write || is_quick || mutant("queues writes behind a slow sync") {
-            return;
+        if self.class == TrafficClass::Write && !mutant("queues writes behind a slow sync") {
+            self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time());
         }
-
-        // The pace outlasts a single quick batch, so the connections are not closed and opened again all the time.
-        self.slow_writes.set_time(self.stats.answered_write_time());
     }
 
     fn has_stuck_forwards(&self) -> bool {

@@ -326,7 +326,7 @@ impl InFlightBatch {
     pub(super) fn refresh(&self) {
         let older = |held: u64| (held == 0 || held > self.since).then_some(self.since);
         // An error means that the cell already holds an older batch.
-        let _ = self.cell().fetch_update(Relaxed, Relaxed, older);
+        let _ = self.cell().try_update(Relaxed, Relaxed, older);
     }
 
     fn cell(&self) -> &AtomicU64 {

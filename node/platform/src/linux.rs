@@ -104,6 +104,14 @@ pub fn read_without_waiting(file: &File, into: &mut [u8], offset: u64) -> io::Re
     if read == wanted { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
 }
 
+/// Lets the kernel begin to read a part of the file into the page cache. Waits only if the disk accepts no more requests.
+pub fn begin_read(file: &File, offset: u64, len: u64) {
+    // Without a length, the kernel would read to the end of the file.
+    if let Some(len) = std::num::NonZeroU64::new(len) {
+        let _ = rustix::fs::fadvise(file, offset, Some(len), Advice::WillNeed);
+    }
+}
+
 /// Lets the kernel begin to write the file from `offset` on. Pages that are being written stay in the page cache, and
 /// the others leave it. The next sync reports any error.
 pub fn begin_write_back(file: &File, offset: u64) {

@@ -64,6 +64,9 @@ pub fn read_without_waiting(_file: &File, _into: &mut [u8], _offset: u64) -> io:
     Err(io::ErrorKind::Unsupported.into())
 }
 
+/// Leaves the reading to the call that needs the data.
+pub fn begin_read(_file: &File, _offset: u64, _len: u64) {}
+
 /// Leaves the writing to the next sync.
 pub fn begin_write_back(_file: &File, _offset: u64) {}
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rondo_antientropy::Question;
 use rondo_antientropy::transfer::Progress;
 use rondo_gossip::{Message, MessageError, NodeInfo};
 use rondo_peers::{Cause, Control, PeerError};
@@ -53,6 +54,8 @@ pub(crate) const NOTICE: u8 = 22;
 pub(crate) const SIZES: u8 = 24;
 /// Precedes bytes that the receiver sends back, to test the path. From cluster version 11 on.
 pub(crate) const ECHO: u8 = 30;
+/// Precedes the question whether a step of a conversion is in force, or its answer. From cluster version 11 on.
+pub(crate) const CONVERSION: u8 = 34;
 /// Time limit for a control message, except those below. All limits grow with the distance.
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 /// Time limit for an answer about buckets, which the receiver may have to count, and for events.
@@ -61,6 +64,8 @@ const USAGE_LIMIT: Duration = Duration::from_secs(5);
 const WATCH_LIMIT: Duration = Duration::from_secs(3);
 /// Time limit for an answer of anti-entropy, which may have to be read from disk.
 const REPAIR_LIMIT: Duration = Duration::from_secs(10);
+/// The same for a complete round. Its caller gives up much earlier (`background/stability/rounds.rs`).
+const ROUND_LIMIT: Duration = Duration::from_secs(86_400);
 
 pub(crate) fn framed(channel: u8, message: &[u8]) -> Bytes {
     [&[channel], message].concat().into()
@@ -89,7 +94,7 @@ pub(crate) fn decode_answer(network: &rondo_peers::Network, from: NodeId, answer
 }
 
 pub(crate) fn encode<T: serde::Serialize>(message: &T) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("invariant: writing to a vector cannot fail")
+    postcard::to_vec(message).expect("invariant: writing to a vector cannot fail")
 }
 
 /// The client side, for the control thread.
@@ -193,6 +198,12 @@ impl PeerControl {
         (answer.first() == Some(&SIZES)).then(|| answer.slice(1..))
     }
 
+    /// Returns the answer to the question of a conversion. `None` if there was none.
+    pub(crate) async fn conversion(&self, node: NodeId, question: &[u8]) -> Option<Bytes> {
+        let answer = self.control.call_node(node, framed(CONVERSION, question), USAGE_LIMIT).await.ok()?;
+        (answer.first() == Some(&CONVERSION)).then(|| answer.slice(1..))
+    }
+
     /// Returns the answer to a question about backups. `None` if there was none within the limit.
     pub(crate) async fn backup(&self, node: NodeId, question: &[u8], limit: Duration) -> Option<Bytes> {
         let answer = self.control.call_node(node, framed(BACKUP, question), limit).await.ok()?;
@@ -225,9 +236,15 @@ impl PeerControl {
         postcard::from_bytes(answer.strip_prefix(&[ORIGINS])?).ok()
     }
 
+    /// The time limit for an ordinary question of anti-entropy. The setting `peer_timeout_min_ms` can raise it.
+    pub(crate) fn repair_limit(&self) -> Duration {
+        REPAIR_LIMIT.max(self.network.options().control_timeout_min)
+    }
+
     /// Returns the answer to a question of anti-entropy. `None` if there was none.
-    pub(crate) async fn repair(&self, node: NodeId, question: &[u8]) -> Option<Bytes> {
-        let answer = self.control.call_node(node, framed(REPAIR, question), REPAIR_LIMIT).await.ok()?;
+    pub(crate) async fn repair(&self, node: NodeId, question: &Question, encoded: &[u8]) -> Option<Bytes> {
+        let limit = if matches!(question, Question::CompleteRound { .. }) { ROUND_LIMIT } else { REPAIR_LIMIT };
+        let answer = self.control.call_node(node, framed(REPAIR, encoded), limit).await.ok()?;
         (answer.first() == Some(&REPAIR)).then(|| answer.slice(1..))
     }
 }

@@ -29,7 +29,7 @@
 //!   `background/transfers.rs`. `observe/forecast.rs` estimates beforehand whether that data fits.
 //! - Buckets: `service/bucket_change.rs` builds the edits, `membership/catalogue.rs` stores the decisions, and
 //!   `catalogue/buckets.rs` puts them into force. Below cluster version 7, `membership/registry.rs` gossips them
-//!   instead.
+//!   instead. `service/conversion.rs` gives a bucket with data another kind.
 //! - Backups: in `background/backup/`, `survey.rs` lets replicas catch up, `source.rs` serves the rows, `snapshot.rs`
 //!   covers transactions, and `job.rs` runs a node's own backup.
 //! - Node health: `membership/health.rs` drives the monitor, and publishes its verdict.
@@ -99,5 +99,6 @@ pub use request::watch::{
 };
 pub use service::admin::{Admin, MemberTransfers, MovePlan};
 pub use service::bucket_change::{BucketRequest, ChangedBucket};
+pub use service::conversion::Cancellation;
 pub use service::deletes::RangeDelete;
 pub use service::{Access, Copies, Readiness, Service, StopOutlook};

@@ -19,6 +19,7 @@ use std::time::Duration;
 use rondo_antientropy::Delay;
 use rondo_antientropy::transfer::Obstacle;
 use rondo_api::{Advice, Behind, Check};
+use rondo_coordinator::Holdup;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use sentence::{bytes_in_words, delay_in_words};
@@ -48,6 +49,8 @@ pub enum Problem {
     NoQuorum { buckets: BucketSet, shortage: Shortage, failing: usize, partitions: usize, sites: Vec<String> },
     /// A recovery gave up most replicas of some keys of a linearizable bucket.
     BucketLost { bucket: String },
+    /// A conversion has closed a bucket. `written` is `None` until the bucket has its new kind.
+    BucketConverting { bucket: String, copied: u64, written: Option<u64>, waits_for: Option<Holdup> },
     /// The cluster is too small for the default N.
     DefaultNTooHigh { n: u8, room: Room },
     /// The cluster is too small for the N of a bucket.
@@ -308,6 +311,7 @@ impl Problem {
             Self::LargeKey { .. } | Self::DamagedKey { .. } => Check::Keys,
             Self::IndexUnfinished { .. } => Check::Index,
             Self::LargeGroup { .. } => Check::Group,
+            Self::BucketConverting { .. } => Check::Conversion,
             Self::QuotaNear { .. } => Check::Quota,
             Self::QuotaReached { .. } => Check::QuotaReached,
             Self::BackupFailed { .. }
@@ -351,6 +355,7 @@ impl Problem {
             Self::NoQuorum { .. }
             | Self::Behind { .. }
             | Self::BucketLost { .. }
+            | Self::BucketConverting { .. }
             | Self::DefaultNTooHigh { .. }
             | Self::BucketNTooHigh { .. }
             | Self::LinkDown { .. }

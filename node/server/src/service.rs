@@ -4,6 +4,7 @@
 mod access;
 pub(crate) mod admin;
 pub(crate) mod bucket_change;
+pub(crate) mod conversion;
 mod defaults;
 pub(crate) mod deletes;
 mod listings;
@@ -47,6 +48,7 @@ use crate::request::drive::Driver;
 use crate::request::transaction::Transactions;
 use crate::request::watch::Watches;
 use crate::service::admin::Admin;
+use crate::service::conversion::Conversions;
 use crate::service::deletes::RecentDeletes;
 use crate::service::notices::Notices;
 use crate::time::Clock;
@@ -82,6 +84,7 @@ pub(crate) struct SharedServices {
     pub(crate) history: EventLog,
     pub(crate) notices: Arc<Notices>,
     pub(crate) recent_deletes: RecentDeletes,
+    pub(crate) conversions: Conversions,
     pub(crate) watches: Arc<Watches>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) workers: Workers,

@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use rcgen::{Certificate, CertificateParams, DistinguishedName, DnType, DnValue, KeyIdMethod, KeyPair};
+use rcgen::{
+    CertificateParams, CertifiedIssuer, DistinguishedName, DnType, DnValue, KeyIdMethod, KeyPair, PublicKeyData,
+};
 use tokio_rustls::rustls::pki_types::{PrivateKeyDer, UnixTime};
 use yasna::{parse_der, tags};
 
@@ -14,7 +16,7 @@ const BASIC_CONSTRAINTS: [u64; 4] = [2, 5, 29, 19];
 
 /// Reads an authority and its key. The returned certificate has only the name and the key identifier of the original,
 /// which is all that signing needs. The file may have further authorities.
-pub fn read_authority(file: &Path, key_file: &Path) -> Result<(Certificate, KeyPair), TlsError> {
+pub fn read_authority(file: &Path, key_file: &Path) -> Result<CertifiedIssuer<'static, KeyPair>, TlsError> {
     let (all, key) = (Fields::of(file, &pem::chain(file)?)?, pem::key(key_file)?);
     let refused = |why: &str| TlsError::new(file, why);
     let fitting = all.iter().filter_map(|fields| Some((fields, key_of(fields, &key)?)));
@@ -33,9 +35,9 @@ pub fn read_authority(file: &Path, key_file: &Path) -> Result<(Certificate, KeyP
     if let Some(id) = fields.extension(&KEY_IDENTIFIER).and_then(|id| parse_der(&id, |id| id.read_bytes()).ok()) {
         params.key_identifier_method = KeyIdMethod::PreSpecified(id);
     }
-    let issuer = params.self_signed(&key).map_err(|error| TlsError::new(key_file, error))?;
+    let issuer = CertifiedIssuer::self_signed(params, key).map_err(|error| TlsError::new(key_file, error))?;
     // Names are compared byte by byte, and rcgen keeps only one attribute of each type.
-    if Fields::of(file, &[issuer.der()])?[0].subject == fields.subject { Ok((issuer, key)) } else { Err(unusual()) }
+    if Fields::of(file, &[issuer.der()])?[0].subject == fields.subject { Ok(issuer) } else { Err(unusual()) }
 }
 
 fn is_authority(fields: &Fields) -> bool {
@@ -56,7 +58,7 @@ fn key_of(fields: &Fields, key: &PrivateKeyDer<'_>) -> Option<KeyPair> {
             });
         }),
     };
-    KeyPair::try_from(pkcs8).ok().filter(|key| key.public_key_der() == fields.key)
+    KeyPair::try_from(pkcs8).ok().filter(|key| key.subject_public_key_info() == fields.key)
 }
 
 fn name(der: &[u8]) -> Option<DistinguishedName> {

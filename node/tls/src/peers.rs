@@ -165,9 +165,9 @@ mod tests {
         let (authority_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = params.self_signed(&authority_key).unwrap();
+        let authority = rcgen::CertifiedIssuer::self_signed(params, authority_key).unwrap();
         let params = CertificateParams::new([name.to_string()]).unwrap();
-        let certificate = params.signed_by(&key, &authority, &authority_key).unwrap();
+        let certificate = params.signed_by(&key, &authority).unwrap();
         let write = |part: &str, text: String| {
             let file = folder.join(format!("{name}{part}.pem"));
             fs::write(&file, text).unwrap();

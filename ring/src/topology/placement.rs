@@ -121,7 +121,7 @@ impl<'a> Placement<'a> {
             return self.new.len() < self.old.len();
         }
         let regions =
-            |owners: &[NodeId]| SmallVec::<[_; 7]>::from_iter(owners.iter().map(|owner| self.topology.region(*owner)));
+            |owners: &[NodeId]| SmallVec::<_, 7>::from_iter(owners.iter().map(|owner| self.topology.region(*owner)));
         let (old, new) = (regions(self.old), regions(self.new));
         old.iter()
             .any(|region| new.iter().filter(|it| *it == region).count() < old.iter().filter(|it| *it == region).count())
@@ -171,7 +171,7 @@ impl<'a> Placement<'a> {
             let source = near.map(|index| leave.remove(index)).or(old.first().copied()).filter(|_| takes_over);
             let can_send = |owner: &NodeId| *owner != receiver && !topology.has_role(*owner, Role::Lost);
             let sources = match source.filter(|source| !topology.has_role(*source, Role::Lost)) {
-                Some(source) => NodeList::from_slice(&[source]),
+                Some(source) => NodeList::from([source]),
                 None => old.iter().copied().filter(can_send).collect(),
             };
             Handover { receiver, sources }

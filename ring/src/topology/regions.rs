@@ -216,7 +216,8 @@ impl Topology {
 
     /// Puts members without a region into the only one of `places`, or into that with the name of their zone.
     pub(super) fn name_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
-        let only = Some(places.first().ok_or(RegionRefused::NoPlaces)?).filter(|_| places.iter().len() == 1);
+        let first = places.first().ok_or(RegionRefused::NoPlaces)?;
+        let only = (places.iter().len() == 1).then_some(first);
         if places.total() > self.version.owners_max().into() {
             return Err(RegionRefused::TooManyPlaces);
         }

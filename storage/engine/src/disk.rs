@@ -56,7 +56,7 @@ use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 
 use self::background::Erasure;
@@ -67,11 +67,11 @@ use self::log::Log;
 use self::row::{IoMode, ReadError};
 use self::scrub::Scrub;
 use self::space::{Claim, Purpose};
-use self::writer::{Command, QueuedBatch, Reply, Writer};
+use self::writer::{Command, QueuedBatch, Writer};
 use super::{
     Batch, BatchCallback, Damage, Durability, Engine, EngineError, EngineOptions, EngineStatus, ErasureError,
-    FlushObserver, KEY_BYTES_MAX, Keyspace, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart, Scanned,
-    ScrubProgress, Summarize,
+    FlushObserver, KEY_BYTES_MAX, Keyspace, NeedsValue, Order, PinnedObjects, Replay, Rows, SCAN_BYTES_MAX, ScanPart,
+    Scanned, ScrubProgress, SizeInSummary, Summarize,
 };
 
 /// The engine on disk. The caller must ensure that a directory is opened only once at a time.
@@ -98,7 +98,7 @@ impl DiskEngine {
     /// [`EngineError::Unopenable`]: an option is out of range, or the disk returned an error. [`EngineError::Damaged`]:
     /// no manifest is intact, so it is unknown which tables exist.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
-        Self::open_with_summaries(dir, options, |_| None).inspect(|engine| drop(engine.take_replay()))
+        Self::open_with_summaries(dir, options, |_, _| None).inspect(|engine| drop(engine.take_replay()))
     }
 
     /// Like [`open`](Self::open). A value that is [kept apart](Engine::keep_values_apart) leaves its summary with its key.
@@ -160,60 +160,6 @@ impl DiskEngine {
     fn check_open(&self) -> Result<(), EngineError> {
         if self.core.closed.load(Ordering::SeqCst) { Err(EngineError::Closed) } else { Ok(()) }
     }
-
-    /// Registers a command that is about to enter the queue. `close` waits for it.
-    fn enter(&self) -> Result<QueueEntry<'_>, EngineError> {
-        self.core.entering.fetch_add(1, Ordering::SeqCst);
-        let entry = QueueEntry(&self.core);
-        self.check_open().map(|()| entry)
-    }
-
-    fn ask_writer<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> Result<T, EngineError> {
-        let entry = self.enter()?;
-        let (reply, answer) = bounded(1);
-        self.queue.send(command(reply)).map_err(|_| EngineError::Closed)?;
-        drop(entry);
-        answer.recv().map_err(|_| EngineError::Closed)?
-    }
-
-    /// Reserves space in the queue for a batch. Fails if there is not enough. Half of the queue is enough for any batch,
-    /// or a large row would have to wait until no client writes.
-    fn reserve(&self, bytes: u64) -> Result<(), EngineError> {
-        let before = self.core.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let bytes_max = self.core.options.queue_bytes;
-        if before + bytes.min(bytes_max / 2) > bytes_max {
-            self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(EngineError::Busy);
-        }
-        Ok(())
-    }
-
-    fn enqueue(&self, pending: QueuedBatch) -> Result<(), EngineError> {
-        let (_entry, bytes) = (self.enter()?, pending.bytes);
-        tracing::trace!(target: "rondo::step", "queue {bytes} bytes for the writer");
-        if pending.generation != self.generation() {
-            return Err(super::stale());
-        }
-        self.reserve(bytes)?;
-
-        let queued = self.send_with_claim(pending);
-        if queued.is_err() {
-            self.core.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        }
-        queued
-    }
-
-    fn send_with_claim(&self, pending: QueuedBatch) -> Result<(), EngineError> {
-        let claim = pending.claim;
-        self.core.space.claim(claim)?;
-
-        let Err(refused) = self.queue.try_send(Command::Batch(pending)) else { return Ok(()) };
-        self.core.space.settle(claim.bytes);
-        match refused {
-            TrySendError::Full(_) => Err(EngineError::Busy),
-            TrySendError::Disconnected(_) => Err(EngineError::Closed),
-        }
-    }
 }
 
 /// Refuses a directory of format 1. Only this format has a file `FORMAT`.
@@ -226,15 +172,6 @@ fn check_format(dir: &Path) -> Result<(), EngineError> {
         ));
     }
     Ok(())
-}
-
-/// A command that is about to enter the queue.
-struct QueueEntry<'a>(&'a Core);
-
-impl Drop for QueueEntry<'_> {
-    fn drop(&mut self) {
-        self.0.entering.fetch_sub(1, Ordering::SeqCst);
-    }
 }
 
 impl Engine for DiskEngine {
@@ -251,14 +188,14 @@ impl Engine for DiskEngine {
         }
     }
 
-    fn size_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+    fn size_from_memory(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         self.check_open().ok()?;
-        self.core.catalogue.now().size(keyspace, key, IoMode::NonBlocking)
+        self.core.catalogue.now().size(key, size_in, IoMode::NonBlocking)
     }
 
-    fn size(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
+    fn size(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
         self.check_open().ok()?;
-        self.core.catalogue.now().size(keyspace, key, IoMode::Blocking)
+        self.core.catalogue.now().size(key, size_in, IoMode::Blocking)
     }
 
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
@@ -267,6 +204,27 @@ impl Engine for DiskEngine {
             return Ok(None);
         }
         Ok(self.core.get(keyspace, key, IoMode::Blocking)?)
+    }
+
+    fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
+        self.check_open()?;
+        Ok(self.core.get_summary(key, IoMode::Blocking)?)
+    }
+
+    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<Scanned>, EngineError>> {
+        if let Err(closed) = self.check_open() {
+            return Some(Err(closed));
+        }
+
+        match self.core.get_summary(key, IoMode::NonBlocking) {
+            Err(ReadError::NeedsDisk) => None,
+            found => Some(found.map_err(EngineError::from)),
+        }
+    }
+
+    fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
+        let contents = Arc::clone(&self.core.catalogue.now());
+        contents.prefetch(keys, needs_value);
     }
 
     fn scan_bytes(
@@ -315,12 +273,20 @@ impl Engine for DiskEngine {
         let _ = self.core.observer.set(observer);
     }
 
+    fn request_flush(&self) {
+        self.core.wants_flush.store(true, Ordering::Relaxed);
+    }
+
     fn take_replay(&self) -> Option<Replay> {
         self.replay.lock().take()
     }
 
     fn keep_values_apart(&self) {
         self.core.keeps_values_apart.store(true, Ordering::SeqCst);
+    }
+
+    fn summarize_with(&self, summarize: Summarize) {
+        *self.core.summarize.lock() = summarize;
     }
 
     fn set_reserve(&self, bytes: u64) {
@@ -425,6 +391,7 @@ impl Engine for DiskEngine {
             last_write_failed: self.core.failing.load(Ordering::Relaxed),
             trouble,
             published: of(&self.core.published),
+            flushed: of(&self.core.catalogue.released),
         }
     }
 

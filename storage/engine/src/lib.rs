@@ -24,6 +24,7 @@ pub mod disk;
 mod erasure;
 pub mod memory;
 mod options;
+mod reads;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub use disk::DiskEngine;
 pub use erasure::ErasureError;
 pub use memory::MemoryEngine;
 pub use options::EngineOptions;
+pub use reads::{NeedsValue, Order, Rows, ScanPart, Scanned, SizeInSummary, Summarize};
 
 /// Maximum length of a key in bytes. The minimum is 1.
 pub const KEY_BYTES_MAX: usize = 4_096;
@@ -78,7 +80,7 @@ pub struct Write {
 }
 
 /// Writes that are applied completely or not at all (E1).
-pub type Batch = SmallVec<[Write; 2]>;
+pub type Batch = SmallVec<Write, 2>;
 
 /// How durable a batch is when `done` reports success.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -148,6 +150,8 @@ pub struct EngineStatus {
     pub trouble: Option<String>,
     /// Highest published sequence number. A restart continues from the last batch on disk.
     pub published: u64,
+    /// The tables have the batches up to this one.
+    pub flushed: u64,
 }
 
 impl EngineStatus {
@@ -191,21 +195,6 @@ pub struct ScrubProgress {
     pub left_bytes: u64,
 }
 
-/// Keys and values of one page of a scan, in byte order of the keys.
-pub type Rows = Vec<(Bytes, Bytes)>;
-
-/// What [`Engine::scan_summaries`] has read of a row.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Scanned {
-    /// The value.
-    Value(Bytes),
-    /// What [`Summarize`] returned for the value.
-    Summary(Bytes),
-}
-
-/// Returns a few bytes that stand for a large value in [`Engine::scan_summaries`], or `None` if it has to be read.
-pub type Summarize = fn(&Bytes) -> Option<Vec<u8>>;
-
 /// Saves something that follows from the rows whenever these are flushed, so that a start after a crash need not read them all.
 pub trait FlushObserver: Send + Sync {
     /// The memtables are closed after the batch `published`. Its `done` and all earlier ones have been called, and no later one.
@@ -234,46 +223,6 @@ pub struct ReplayedRow {
     pub after: Option<Bytes>,
 }
 
-/// The order in which keys are read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Order {
-    /// Byte order.
-    #[default]
-    Ascending,
-    /// The highest key first.
-    Descending,
-}
-
-impl Order {
-    /// Compares two keys. The one that comes first is the lesser.
-    pub fn compare<T: Ord + ?Sized>(self, one: &T, other: &T) -> std::cmp::Ordering {
-        match self {
-            Self::Ascending => one.cmp(other),
-            Self::Descending => other.cmp(one),
-        }
-    }
-
-    /// The other order.
-    #[must_use]
-    pub fn reversed(self) -> Self {
-        match self {
-            Self::Ascending => Self::Descending,
-            Self::Descending => Self::Ascending,
-        }
-    }
-}
-
-/// The result of [`Engine::scan_part`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ScanPart {
-    /// The rows, in the order of the scan.
-    pub rows: Rows,
-    /// The last key that was examined, if their limit ended the scan.
-    pub stopped_at: Option<Bytes>,
-    /// The number of rows examined, removed ones included.
-    pub examined: usize,
-}
-
 /// The rows of [`Keyspace::Objects`] as they were when [`Engine::pin_objects`] was called.
 pub trait PinnedObjects: Send + Sync {
     /// Returns the value that a key had. May wait for the disk.
@@ -290,18 +239,39 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// The approximate length of a key's value, or 0 if it has none. A large value is not read. `None` if a read fails.
-    fn size(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
-        Some(self.get(keyspace, key).ok()?.map_or(0, |value| value.len()))
+    /// The approximate length of a value in [`Keyspace::Objects`], or 0 if there is none. A large value is not read. `None` if a
+    /// read fails.
+    fn size(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
+        let _ = size_in;
+        Some(self.get(Keyspace::Objects, key).ok()?.map_or(0, |value| value.len()))
     }
 
     /// Like [`size`](Self::size), but returns `None` instead of waiting for the disk.
-    fn size_from_memory(&self, keyspace: Keyspace, key: &[u8]) -> Option<usize> {
-        Some(self.get_from_memory(keyspace, key)?.ok()?.map_or(0, |value| value.len()))
+    fn size_from_memory(&self, key: &[u8], size_in: SizeInSummary) -> Option<usize> {
+        let _ = size_in;
+        Some(self.get_from_memory(Keyspace::Objects, key)?.ok()?.map_or(0, |value| value.len()))
     }
 
     /// Returns the last published value of a key.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+
+    /// Like [`get`](Self::get) in [`Keyspace::Objects`], but does not read a value that has a summary. So it does not find the
+    /// damage of such a value.
+    fn get_summary(&self, key: &[u8]) -> Result<Option<Scanned>, EngineError> {
+        Ok(self.get(Keyspace::Objects, key)?.map(Scanned::Value))
+    }
+
+    /// Like [`get_summary`](Self::get_summary), but returns `None` instead of waiting for the disk.
+    fn get_summary_from_memory(&self, key: &[u8]) -> Option<Result<Option<Scanned>, EngineError>> {
+        let found = self.get_from_memory(Keyspace::Objects, key)?;
+        Some(found.map(|value| value.map(Scanned::Value)))
+    }
+
+    /// Loads these rows of [`Keyspace::Objects`] into the page cache, many at a time. A loop that then reads them does not wait
+    /// for the disk once for each. May wait for the disk itself. It is only advice, and changes no result.
+    fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
+        let _ = (keys, needs_value);
+    }
 
     /// Returns up to `limit` rows with `from <= key < to`, in order and from one published state. Without `to` the
     /// range has no upper end. A page also ends at about 4 MiB of values. The caller continues after the last key, so a
@@ -367,6 +337,9 @@ pub trait Engine: Send + Sync + 'static {
         let _ = observer;
     }
 
+    /// Asks for a flush of the memtables, and does not wait for it. An engine that is busy may ignore this.
+    fn request_flush(&self) {}
+
     /// Returns the replay, once. The files of the tables that it reads take space until it is dropped.
     fn take_replay(&self) -> Option<Replay> {
         None
@@ -374,6 +347,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Lets the engine keep large values apart from their keys, also after a restart. Release f0c303f cannot read such files.
     fn keep_values_apart(&self) {}
+
+    /// Sets the function that summarises the large values which are written from now on.
+    fn summarize_with(&self, summarize: Summarize) {
+        let _ = summarize;
+    }
 
     /// Sets the free bytes of the file system below which the caller refuses writes. Near them, the engine tolerates less
     /// garbage.

@@ -47,7 +47,7 @@ impl Header {
         if *stored.first()? < 16 {
             Some(stored)
         } else {
-            lz4_flex::decompress(&stored, self.content_bytes as usize).ok()
+            lz4_flex::block::decompress(&stored, self.content_bytes as usize).ok()
         }
     }
 }

@@ -47,7 +47,7 @@ use row::StoredHint;
 const ROWS_AT_ONCE: usize = 256;
 
 /// The stored hint of a key for each of several nodes.
-pub(super) type StoredHints = SmallVec<[(NodeId, Option<StoredHint>); 1]>;
+pub(super) type StoredHints = SmallVec<(NodeId, Option<StoredHint>), 1>;
 
 /// A hint for delivery to its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -128,6 +128,7 @@ impl Hints<'_> {
         let access = inner.access(key, planned, IoMode::Blocking)?;
         access.room.set(room);
         access.gate.check_kind(change)?;
+        access.gate.check_author(&change.metadata)?;
         access.gate.check(Writer::Eventual, None)?;
         let kept = inner.stored_hints(&access, key, &inner.candidates(targets), IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
@@ -139,7 +140,7 @@ impl Hints<'_> {
         let knowledge = inner.knowledge_of(key)?;
         let facts = knowledge.facts(standing_in, inner.clock.now_us());
         let mut updated = apply_to_hints(held.clone(), change, &facts).map_err(|it| inner.refused(it))?;
-        let mut rows: SmallVec<[HintRow; 1]> = SmallVec::new();
+        let mut rows: SmallVec<HintRow, 1> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
             match inner.hint(target, key, &updated.object, None, hint) {
                 Ok(row) => rows.push(row),
@@ -178,7 +179,7 @@ impl Hints<'_> {
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let held = kept.into_iter().next().and_then(|(_, held)| held);
         let row = inner.hint(target, key, incoming, Some(&object), held)?;
-        let queued = inner.queue_hints(access, key, smallvec::smallvec![row], durability, done);
+        let queued = inner.queue_hints(access, key, SmallVec::from([row]), durability, done);
         if queued == Err(StoreError::LowDisk) {
             self.omit(target, inner.clock.now_us());
         }
@@ -206,7 +207,7 @@ impl Hints<'_> {
         let removes = Some(HintEntry { target, token: key.token(), bytes, since_us: held.since_us });
         access.stripe.forget_hint(inner.dots.last());
         let removal = HintRow { row, value: Bytes::new(), adds: None, removes };
-        inner.queue_hints(access, key, smallvec::smallvec![removal], Durability::Fsync, done)?;
+        inner.queue_hints(access, key, SmallVec::from([removal]), Durability::Fsync, done)?;
         Ok(true)
     }
 
@@ -242,7 +243,7 @@ impl Inner {
 
     /// The hints to queue together with a write of this node (H1). If there is no room for a hint, the write proceeds
     /// without it.
-    pub(super) fn hints_for_batch(&self, key: &Key, envelope: &Bytes, kept: StoredHints) -> SmallVec<[HintRow; 1]> {
+    pub(super) fn hints_for_batch(&self, key: &Key, envelope: &Bytes, kept: StoredHints) -> SmallVec<HintRow, 1> {
         let admitted = kept.into_iter().filter(|(target, _)| self.admit_missed_write(*target, envelope));
         admitted.filter_map(|(target, held)| self.hint(target, key, envelope, None, held).ok()).collect()
     }
@@ -357,7 +358,7 @@ impl Inner {
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         key: &Key,
-        rows: SmallVec<[HintRow; 1]>,
+        rows: SmallVec<HintRow, 1>,
         durability: Durability,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
@@ -387,10 +388,10 @@ impl Inner {
         &self,
         exclusive: &StripeGuard<'_>,
         session: Session,
-        rows: SmallVec<[HintRow; 1]>,
+        rows: SmallVec<HintRow, 1>,
         durability: Durability,
         batch: &mut Batch,
-    ) -> SmallVec<[QueuedHint; 1]> {
+    ) -> SmallVec<QueuedHint, 1> {
         let push = |hint: HintRow| {
             let HintRow { row, value, adds, removes } = hint;
             let is_removal = value.is_empty();

@@ -117,6 +117,11 @@ impl LocalIndexes {
         self.maintained.load().get(bucket).cloned().map(|indexes| Indexing::new(indexes, self.are_lean()))
     }
 
+    /// Whether writes of the bucket have entries to keep up to date.
+    pub(super) fn are_maintained_for(&self, bucket: &str) -> bool {
+        self.maintained.load().contains_key(bucket)
+    }
+
     pub(super) fn follow_cluster_version(&self, version: ClusterVersion) {
         self.are_lean.fetch_or(version >= ClusterVersion::LEAN_INDEXES, Ordering::Relaxed);
     }

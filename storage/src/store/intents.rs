@@ -57,7 +57,7 @@ impl Inner {
                 object.intent().map(|intent| intent.lock.clone())
             }
             // The repair of a damaged row writes its entry again.
-            StoredState::Found { .. } | StoredState::Nothing | StoredState::Unreadable => None,
+            _ => None,
         };
         if lock.is_none() {
             self.remove_entry(entry, access.session.generation)?;

@@ -4,6 +4,7 @@ mod departed;
 mod hinted;
 mod names;
 mod nominations;
+mod reader;
 mod selection;
 
 use bytes::Bytes;
@@ -11,22 +12,18 @@ use rondo_ring::{Epoch, PartitionId, PartitionSet};
 use rondo_simulation::{mutant, reached};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{IndexId, Inner, StoreError, Stored};
-use crate::Key;
+use super::{IndexId, Inner, Store, StoreError};
 use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
 pub use departed::Departed;
 use names::{Step, Walk};
 use nominations::Nominations;
+use reader::RowReader;
 pub use selection::Selection;
 
 /// The maximum number of names examined for one page, including those of other partitions.
 const NAMES_MAX: usize = 16 << 10;
-/// The approximate size of one version in a summary.
-const SUMMARY_BYTES: usize = 80;
-/// The maximum size of an envelope in a page. Every owner sends it, so for a larger one a read of the key is cheaper.
-const ENVELOPE_BYTES_MAX: usize = 16 << 10;
 
 /// The keys of a bucket to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,6 +89,11 @@ impl ListPage {
 
     /// Equal pages have equal digests. Others collide with a probability of 2⁻⁶⁴.
     pub fn digest(&self) -> u64 {
+        self.digest_with(|_| None)
+    }
+
+    /// `unread` returns the digest of an envelope that belongs into the page, but was not read.
+    fn digest_with(&self, unread: impl Fn(&str) -> Option<u64>) -> u64 {
         let text = |text: &String| xxh3_64(text.as_bytes());
         let index = match self.index {
             None => 0,
@@ -101,8 +103,11 @@ impl ListPage {
         let mut parts = vec![index, self.through.as_ref().map_or(0, text), self.rows.len() as u64];
         for Listed { key, summary, envelope } in &self.rows {
             // The summary follows from the envelope.
-            let row = envelope.clone().or_else(|| summary.as_ref().map(Object::encode));
-            parts.extend([text(key), row.and_then(|row| Object::digest(&row)).unwrap_or(0)]);
+            let digest = match envelope {
+                Some(envelope) => Object::digest(envelope),
+                None => unread(key).or_else(|| Object::digest(&summary.as_ref()?.encode())),
+            };
+            parts.extend([text(key), digest.unwrap_or(0)]);
         }
         parts.extend(self.untrusted.words());
         parts.extend(self.skips.iter().map(text));
@@ -112,39 +117,58 @@ impl ListPage {
 }
 
 impl ListRange {
-    /// What a page has of a stored row, and about its size there.
-    fn row_at(&self, position: &str, stored: Stored, nominations: Option<&mut Nominations>) -> Option<(Listed, usize)> {
-        let (selection, key) = (&self.selection, position.to_owned());
-        let found = match stored {
-            Stored::Missing => return None,
-            Stored::Found(envelope) => Object::decode(&envelope).ok().zip(Some(envelope)),
-            Stored::Unknown(_) => None,
-        };
-        let Some((object, stored)) = found else {
-            return Some((Listed { key, summary: None, envelope: None }, position.len() + SUMMARY_BYTES));
-        };
-        let (summary, further) = match &selection.search {
-            None => (object.summary(), 0),
-            Some(search) => {
-                if nominations.is_some_and(|known| !known.confirm(search, &object, position, selection.order)) {
-                    return None;
-                }
-                let reduced = search.reduce(object, selection.order);
-                let further = if reduced.is_document() { stored.len() } else { reduced.values_bytes() };
-                (reduced, further)
-            }
-        };
-        let envelope = Some(stored).filter(|it| selection.with_values && it.len() <= ENVELOPE_BYTES_MAX);
-        let further = further + envelope.as_ref().map_or(0, Bytes::len);
-        let size = position.len() + SUMMARY_BYTES * summary.siblings.len() + further;
-        Some((Listed { key, summary: Some(summary), envelope }, size))
+    /// Whether the key at this position is in one of the requested partitions.
+    fn covers(&self, position: &str) -> bool {
+        self.partitions.covers(self.selection.token_of(&self.bucket, position))
+    }
+
+    /// Up to `count` positions whose rows a page will probably read next.
+    fn next_to_read<'a>(&self, names: &'a Walk<'_>, count: usize) -> Vec<&'a str> {
+        let mut positions = names.upcoming();
+        positions.retain(|position| self.covers(position));
+
+        // A page usually needs only the first key of each folder.
+        let folder_of = |position: &&'a str| self.selection.folder_of(position);
+        positions.dedup_by(|next, last| folder_of(next).is_some() && folder_of(next) == folder_of(last));
+
+        positions.truncate(count);
+        positions
+    }
+}
+
+impl Store {
+    /// Returns a page of a bucket's keys in byte order, each with a summary of its object. It contains the keys of the
+    /// requested partitions that have a value, even if that has expired, or the requested keys. The page ends at
+    /// `rows_max` rows, once it has `bytes_max` bytes, or after many keys of other partitions. It does not cover
+    /// partitions that have moved on since the epoch `planned`.
+    pub fn list(
+        &self,
+        range: &ListRange,
+        planned: Epoch,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<ListPage, StoreError> {
+        self.inner.list(&mut RowReader::for_page(&self.inner, range), planned, rows_max, bytes_max)
+    }
+
+    /// Returns the [digest](ListPage::digest) of the page that [`list`](Self::list) would return, without reading large values.
+    pub fn list_digest(
+        &self,
+        range: &ListRange,
+        planned: Epoch,
+        rows_max: usize,
+        bytes_max: usize,
+    ) -> Result<u64, StoreError> {
+        let mut reader = RowReader::for_digest(&self.inner, range);
+        let page = self.inner.list(&mut reader, planned, rows_max, bytes_max)?;
+        Ok(page.digest_with(|key| reader.digest_of_unread(key)))
     }
 }
 
 impl Inner {
-    pub(super) fn list(
+    fn list(
         &self,
-        range: &ListRange,
+        reader: &mut RowReader<'_>,
         planned: Epoch,
         rows_max: usize,
         bytes_max: usize,
@@ -152,12 +176,14 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
+
+        let range = reader.range;
         let mut page = ListPage::empty(self.uncounted(range, planned));
         match &range.selection.search {
-            _ if !range.keys.is_empty() => self.fill_requested(&mut page, range, bytes_max),
+            _ if !range.keys.is_empty() => self.fill_requested(&mut page, reader, bytes_max),
             _ if check_bucket(&range.bucket).is_err() => {}
-            Some(search) => self.fill_hits(&mut page, range, search, rows_max, bytes_max)?,
-            None => self.fill(&mut page, range, rows_max, bytes_max)?,
+            Some(search) => self.fill_hits(&mut page, reader, search, rows_max, bytes_max)?,
+            None => self.fill(&mut page, reader, rows_max, bytes_max)?,
         }
         // A partition that was distrusted or moved meanwhile may have lost rows before they were read.
         self.uncounted(range, planned).iter().for_each(|partition| page.untrusted.insert(partition));
@@ -167,9 +193,14 @@ impl Inner {
     }
 
     /// The answer to a search can end early, because its documents are whole.
-    fn fill_requested(&self, page: &mut ListPage, range: &ListRange, bytes_max: usize) {
+    fn fill_requested(&self, page: &mut ListPage, reader: &mut RowReader<'_>, bytes_max: usize) {
+        let range = reader.range;
         let mut bytes = 0;
-        for (row, size) in range.keys.iter().filter_map(|key| self.listed(range, key, None)) {
+
+        for (index, key) in range.keys.iter().enumerate() {
+            let upcoming = |count| range.keys[index + 1..].iter().take(count).map(String::as_str).collect();
+            let Some((row, size)) = reader.read(key, None, upcoming) else { continue };
+
             bytes += size;
             page.through = (bytes >= bytes_max && range.selection.search.is_some()).then(|| row.key.clone());
             page.rows.push(row);
@@ -183,17 +214,18 @@ impl Inner {
     fn fill_hits(
         &self,
         page: &mut ListPage,
-        range: &ListRange,
+        reader: &mut RowReader<'_>,
         search: &Search,
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<(), StoreError> {
+        let range = reader.range;
         let id = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() };
         let before = self.indexes.check(&id);
 
         if before.is_ok() || mutant("searches an unfinished index") {
             let began = self.clock.steady();
-            self.fill(page, range, rows_max, bytes_max)?;
+            self.fill(page, reader, rows_max, bytes_max)?;
 
             // This comes after the rows, because keys also move while those are read.
             self.add_departed(page, range, search, began, bytes_max);
@@ -221,10 +253,11 @@ impl Inner {
     fn fill(
         &self,
         page: &mut ListPage,
-        range: &ListRange,
+        reader: &mut RowReader<'_>,
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<(), StoreError> {
+        let range = reader.range;
         let (selection, now_us, mut names) = (&range.selection, self.clock.now_us(), Walk::new(&*self.engine, range));
         if names.may_lack_some() {
             return Err(StoreError::Damaged);
@@ -232,6 +265,10 @@ impl Inner {
         // A page begins inside a folder if its first keys were deleted elsewhere. So may be the next ones: all are listed.
         let entered = range.after.as_deref().and_then(|after| selection.folder_of(after));
         let (mut looked_at, mut bytes, mut nominations) = (0, 0, Nominations::default());
+        if selection.delimiter.is_empty() {
+            names.expect(rows_max);
+        }
+
         page.through = loop {
             let key = match names.next().map_err(|error| self.damaged_or(error))? {
                 Step::Key(key) => key,
@@ -239,7 +276,9 @@ impl Inner {
                 Step::End => break None,
             };
             looked_at += 1;
-            let (row, size) = self.listed(range, &key, Some(&mut nominations)).unzip();
+            let rows_left = rows_max.saturating_sub(page.rows.len() + 1);
+            let upcoming = |count: usize| range.next_to_read(&names, count.min(rows_left));
+            let (row, size) = reader.read(&key, Some(&mut nominations), upcoming).unzip();
             let summary = row.as_ref().and_then(|row| row.summary.as_ref());
             let is_live = summary.is_some_and(|object| object.live(now_us).next().is_some());
             bytes += size.unwrap_or(0);
@@ -254,24 +293,6 @@ impl Inner {
             }
         };
         Ok(())
-    }
-
-    /// The row at a position, and about its size in a page. `None` if its partition was not requested or the object does not
-    /// exist. With `nominations`, also for an entry of an index that nominates no version.
-    fn listed(
-        &self,
-        range: &ListRange,
-        position: &str,
-        nominations: Option<&mut Nominations>,
-    ) -> Option<(Listed, usize)> {
-        let selection = &range.selection;
-        let known = selection.search.as_ref().zip(nominations.as_ref());
-        let is_ruled_out = known.is_some_and(|(search, known)| known.rule_out(search, position));
-        if is_ruled_out || !range.partitions.covers(selection.token_of(&range.bucket, position)) {
-            return None;
-        }
-        let stored = self.read_uncached(&Key::new(&range.bucket, selection.key_of(position)).ok()?);
-        range.row_at(position, stored, nominations)
     }
 
     /// The partitions of the range whose reads do not count, or that have moved on since the listing was planned.

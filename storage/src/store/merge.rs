@@ -12,7 +12,9 @@ use super::directory::disk_space::AllowedWrites;
 use super::kept::Origin;
 use super::partitions::merkle::ReplacedRow;
 use super::partitions::stable::KeyContexts;
+use super::partitions::summary::Head;
 use super::reclaim::removed_receipts::Removal;
+use super::rows::heads::OldValues;
 use super::rows::index::{IndexChange, IndexEntries};
 use super::rows::large_json::Sent;
 use super::scan::IoMode;
@@ -161,7 +163,9 @@ impl Inner {
         };
         let is_short = object.register().is_some() && inner.check_space(needed).is_err();
         inner.check_space(if is_short { AllowedWrites::Deletes } else { needed })?;
-        let (access, state) = inner.admit(key, writer(sender, planned), Some(object.generation), planned, mode)?;
+        let old_values = OldValues::ReplacedBy(&object);
+        let (access, state) =
+            inner.admit_for(key, writer(sender, planned), Some(object.generation), old_values, planned, mode)?;
         if is_short && !resolves_intent(&state, &object) {
             return Err(StoreError::LowDisk);
         }
@@ -256,7 +260,9 @@ impl Inner {
             StoredState::Nothing if incoming.register().is_some() => {
                 Cause::of_register(Appearance::default(), incoming.appearance())
             }
-            StoredState::Found { object, .. } if incoming.register().is_some() => {
+            StoredState::Found { object, .. } | StoredState::Head(Head { object, .. })
+                if incoming.register().is_some() =>
+            {
                 let after = if object.context.covers(&incoming.context) { object } else { incoming };
                 Cause::of_register(object.appearance(), after.appearance())
             }
@@ -302,8 +308,8 @@ impl Inner {
 /// What the store needs of the row that a merge replaces.
 struct OldRow {
     replaced: ReplacedRow,
-    /// Empty unless the row was found.
-    envelope: Bytes,
+    /// `None` unless the whole row was read.
+    envelope: Option<Bytes>,
     /// `None` if the row is unreadable.
     entries: Option<IndexEntries>,
     queued_write: Option<(u64, Durability)>,
@@ -312,13 +318,17 @@ struct OldRow {
 impl OldRow {
     /// Separates the row, which goes to the rules, from the rest.
     fn take_apart(state: StoredState) -> (Row, Self) {
-        let without_object = |replaced, entries| Self { replaced, envelope: Bytes::new(), entries, queued_write: None };
+        let without_object = |replaced, entries| Self { replaced, envelope: None, entries, queued_write: None };
         match state {
             StoredState::Nothing => (Row::Missing, without_object(ReplacedRow::Nothing, Some(IndexEntries::default()))),
             StoredState::Unreadable => (Row::Unreadable, without_object(ReplacedRow::Unreadable, None)),
             StoredState::Found { envelope, object, queued_write } => {
                 let (replaced, entries) = (digest_of(&envelope), Some(IndexEntries::of(&object)));
-                (Row::Found(object), Self { replaced, envelope, entries, queued_write })
+                (Row::Found(object), Self { replaced, envelope: Some(envelope), entries, queued_write })
+            }
+            StoredState::Head(Head { digest, object, .. }) => {
+                let entries = Some(IndexEntries::of(&object));
+                (Row::Found(object), without_object(ReplacedRow::Digest(digest), entries))
             }
         }
     }
@@ -353,7 +363,8 @@ impl MergedObject {
             Merged::Missing => return None,
             Merged::Unchanged { concurrent } => {
                 let entries = old.entries.clone().expect("invariant: only a row that was found has all of an object");
-                (old.envelope, entries, concurrent, Some(old.queued_write))
+                let envelope = old.envelope.expect("invariant: a head is used only if the merge replaces its versions");
+                (envelope, entries, concurrent, Some(old.queued_write))
             }
             Merged::Replaced { ref row, is_as_sent } => {
                 let envelope = is_as_sent.then(as_sent).flatten().unwrap_or_else(|| row.encode());

@@ -113,7 +113,7 @@ impl Held {
             StoredState::Found { envelope, object, queued_write, .. } => {
                 Ok(Self { envelope: Some(envelope), object, queued_write })
             }
-            StoredState::Unreadable => Err(StoreError::Damaged),
+            StoredState::Unreadable | StoredState::Head(_) => Err(StoreError::Damaged),
         }
     }
 
@@ -145,6 +145,9 @@ impl Registers<'_> {
         inner.check_space(proposal.room())?;
         let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
         let (access, state) = inner.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
+        if let Some(change) = proposal.change() {
+            access.gate.check_author(&change.metadata)?;
+        }
         access.room.set(proposal.room());
         inner.check_json(&access, key, &state, Sent::Change(proposal.change()), mode)?;
         if !inner.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
@@ -152,6 +155,12 @@ impl Registers<'_> {
         }
         let round =
             serving.rounds.led(serving.rounds.group(key.token(), proposal.n), planned, access.session.generation)?;
+
+        // Each N has its own rounds. After a conversion to another N, fencing tokens would otherwise go back.
+        if round < access.gate.rule.first_round && !mutant("converts to lower rounds") {
+            return Err(StoreError::Outvoted(access.gate.rule.first_round));
+        }
+
         let held = Held::of(state, access.gate.generation())?;
         if inner.engine.generation() != access.session.generation {
             // A write has failed since. It may have been the latest version of this key.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 use rondo_simulation::{mutant, reached};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{EarlierWrites, Inner, Registers, ServingState, StoreError, WriteCallback};
@@ -188,7 +188,7 @@ fn place(group: Group) -> usize {
 
 fn promises_row(partition: PartitionId, groups: &[GroupRounds; N_VALUES]) -> Batch {
     let row = groups.iter().flat_map(|group| group.promised.0.to_le_bytes()).collect();
-    smallvec![Write { keyspace: Keyspace::Meta, key: row_of(partition), value: Some(row) }]
+    SmallVec::from([Write { keyspace: Keyspace::Meta, key: row_of(partition), value: Some(row) }])
 }
 
 fn row_of(partition: PartitionId) -> Bytes {

@@ -1,8 +1,11 @@
 //! Reads of single keys, and of pages of rows for anti-entropy.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use rondo_ring::Token;
 
+use super::rows::heads::{EngineRow, Found};
 use super::{Inner, StoreError, Stored};
 use crate::Key;
 use crate::engine::{EngineError, Keyspace};
@@ -49,12 +52,28 @@ pub(super) fn bounds(first: Token, last: Token, after: Option<&[u8]>) -> (Vec<u8
 impl Inner {
     /// Reads a key. A row that cannot be read, or that may be older than an acknowledged write, is unknown (S3).
     pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<Stored> {
+        let look_up = || self.row(key, mode).map(Found::<Infallible, _>::Row);
+        let Found::Row(stored) = self.read_cached(key, look_up)?;
+        Some(stored)
+    }
+
+    /// Takes a key from the cache of recent values, or else calls `look_up` and adds the row to the cache.
+    pub(super) fn read_cached<T>(
+        &self,
+        key: &Key,
+        look_up: impl FnOnce() -> Option<Found<T, EngineRow>>,
+    ) -> Option<Found<T>> {
         tracing::trace!(target: "rondo::step", "read {key:?}");
         if let Some(envelope) = self.value_cache.get(key.row()) {
-            return Some(self.counted(key, Stored::Found(envelope)));
+            return Some(Found::Row(self.counted(key, Stored::Found(envelope))));
         }
+
         let moment = self.value_cache.is_enabled().then(|| self.stripes.version(key.token())).flatten();
-        let found = self.search(key, mode)?;
+        let found = match look_up()? {
+            Found::InSummary(answer) => return Some(Found::InSummary(answer)),
+            Found::Row(row) => self.verified(row),
+        };
+
         if let (Some(moment), Stored::Found(envelope)) = (moment, &found) {
             // Copies, because the row may be a slice of a network buffer, and the envelope a slice of a table block.
             let row = Bytes::copy_from_slice(key.row());
@@ -62,14 +81,23 @@ impl Inner {
                 if envelope.len() > COPIED_BYTES_MAX { envelope.clone() } else { Bytes::copy_from_slice(envelope) };
             self.stripes.if_unchanged(key.token(), moment, || self.value_cache.put(row, copy));
         }
-        Some(self.counted(key, found))
+        Some(Found::Row(self.counted(key, found)))
     }
 
     /// Like [`read`](Self::read), for calls that read many keys once. It bypasses the cache, so that frequently read
     /// values stay there.
     pub(super) fn read_uncached(&self, key: &Key) -> Stored {
-        let found = self.search(key, IoMode::Blocking).unwrap_or(Stored::Unknown(None));
-        self.counted(key, found)
+        self.row(key, IoMode::Blocking).map_or(Stored::Unknown(None), |row| self.stored_as(key, row))
+    }
+
+    /// What a row from the engine counts as in a request.
+    pub(super) fn stored_as(&self, key: &Key, row: EngineRow) -> Stored {
+        self.counted(key, self.verified(row))
+    }
+
+    /// False if this node may lack acknowledged writes of the key (S3).
+    pub(super) fn reads_count(&self, key: &Key) -> bool {
+        self.serving.get().is_some() && self.is_trusted(key.token(), key.bucket())
     }
 
     /// Reads the published envelope of a row. The row key may come from a peer.
@@ -90,15 +118,15 @@ impl Inner {
         let found =
             if matches!(&found, Stored::Found(envelope) if has_ended(envelope)) { Stored::Missing } else { found };
         match found {
-            counted if self.serving.get().is_some() && self.is_trusted(key.token(), bucket) => counted,
+            counted if self.reads_count(key) => counted,
             Stored::Found(envelope) => Stored::Unknown(Some(envelope)),
             _ => Stored::Unknown(None),
         }
     }
 
-    /// Reads the key from the engine.
-    fn search(&self, key: &Key, mode: IoMode) -> Option<Stored> {
-        Some(match self.row(key, mode)? {
+    /// Checks the envelope of a row.
+    fn verified(&self, row: EngineRow) -> Stored {
+        match row {
             Ok(None) => Stored::Missing,
             Ok(Some(envelope)) if Object::decode(&envelope).is_ok() => Stored::Found(envelope),
             Ok(Some(_)) | Err(EngineError::Damaged(_)) => {
@@ -106,11 +134,11 @@ impl Inner {
                 Stored::Unknown(None)
             }
             Err(_) => Stored::Unknown(None),
-        })
+        }
     }
 
     /// `None` only if the disk has to be read and `mode` does not allow it.
-    pub(super) fn row(&self, key: &Key, mode: IoMode) -> Option<Result<Option<Bytes>, EngineError>> {
+    pub(super) fn row(&self, key: &Key, mode: IoMode) -> Option<EngineRow> {
         let row = match mode {
             IoMode::NonBlocking => self.engine.get_from_memory(Keyspace::Objects, key.row())?,
             IoMode::Blocking => self.engine.get(Keyspace::Objects, key.row()),

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId};
 use rondo_simulation::{mutant, tell};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::buckets::generations::{Gate, Writer};
 use super::directory::disk_space::AllowedWrites;
@@ -17,8 +17,10 @@ use super::hints::{HintRow, QueuedHint, StoredHints};
 use super::indexes::{Departure, Indexing, QueuedDepartures};
 use super::kept::Origin;
 use super::partitions::merkle::ReplacedRow;
+use super::partitions::summary::Head;
 use super::recovery::read_eligibility::UntrustedPartitions;
 use super::recovery::troubled_keys;
+use super::rows::heads::{Found, OldValues};
 use super::rows::in_flight::{EnteredWrite, Turn};
 use super::rows::index::{Counters, IndexChange, IndexEntries};
 use super::rows::large_json::Sent;
@@ -54,6 +56,8 @@ pub(super) struct KeyAccess<'a> {
 #[allow(clippy::large_enum_variant, reason = "one value lives on the stack of a write for a short time")]
 pub(super) enum StoredState {
     Nothing,
+    /// A published row whose values were not read. Only for a write that removes all of them ([`OldValues`]).
+    Head(Head),
     /// An envelope and its object. `queued_write` identifies the write that stores it, if that is still in the queue.
     Found {
         envelope: Bytes,
@@ -69,7 +73,7 @@ pub(super) struct QueuedRow {
     /// The new envelope. Empty if the row is removed.
     pub(super) object: Bytes,
     pub(super) durability: Durability,
-    pub(super) hints: SmallVec<[HintRow; 1]>,
+    pub(super) hints: SmallVec<HintRow, 1>,
     pub(super) index: IndexChange,
     pub(super) cause: Cause,
 }
@@ -107,7 +111,7 @@ struct WriteInFlight {
     /// Set for a write with an fsync.
     sync_point: Option<SyncPoint>,
     /// The hints in the same batch, for owners that are down.
-    hints: SmallVec<[QueuedHint; 1]>,
+    hints: SmallVec<QueuedHint, 1>,
     cause: Cause,
 }
 
@@ -147,6 +151,7 @@ impl Store {
         access.room.set(room);
         inner.check_json(&access, key, &state, Sent::Change(Some(change)), mode)?;
         access.gate.check_kind(change)?;
+        access.gate.check_author(&change.metadata)?;
         let hints = inner.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
         inner.update_from(access, state, hints, key, change, done)
@@ -166,7 +171,7 @@ impl Inner {
         let (replaced, object) = match state {
             StoredState::Nothing => (ReplacedRow::Nothing, Object::empty(access.gate.generation())),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), object),
-            StoredState::Unreadable => return Err(StoreError::Damaged),
+            StoredState::Unreadable | StoredState::Head(_) => return Err(StoreError::Damaged),
         };
         let before = IndexEntries::of(&object);
         let knowledge = self.knowledge_of(key)?;
@@ -252,6 +257,17 @@ impl Inner {
         key: &Key,
         mode: IoMode,
     ) -> Result<StoredState, StoreError> {
+        self.stored_state_for(access, key, OldValues::Needed, mode)
+    }
+
+    /// Like [`stored_state`](Self::stored_state), but does not read large values that the write removes.
+    pub(super) fn stored_state_for(
+        &self,
+        access: &KeyAccess<'_>,
+        key: &Key,
+        old_values: OldValues<'_>,
+        mode: IoMode,
+    ) -> Result<StoredState, StoreError> {
         // Queued and recent envelopes were already encoded or decoded by this process.
         let (verified, unverified): (Decode, Decode) = (Object::decode_verified, Object::decode);
         let (envelope, queued_write, decode) = match access.stripe.latest(key, access.session.generation) {
@@ -259,11 +275,15 @@ impl Inner {
             Some(latest) => (latest.object, Some((latest.id, latest.durability)), verified),
             None => match self.value_cache.get(key.row()) {
                 Some(envelope) => (envelope, None, verified),
-                None => match self.row(key, mode).ok_or(StoreError::NeedsDisk)? {
-                    Ok(Some(envelope)) => (envelope, None, unverified),
-                    Ok(None) => return Ok(StoredState::Nothing),
-                    Err(EngineError::Damaged(_)) => return self.unreadable(mode),
-                    Err(error) => return Err(error.into()),
+                None => match self.head_or_row_for_write(access, key, old_values, mode).ok_or(StoreError::NeedsDisk)? {
+                    Found::InSummary(head) => {
+                        access.stored_bytes.set(head.bytes);
+                        return Ok(StoredState::Head(head));
+                    }
+                    Found::Row(Ok(Some(envelope))) => (envelope, None, unverified),
+                    Found::Row(Ok(None)) => return Ok(StoredState::Nothing),
+                    Found::Row(Err(EngineError::Damaged(_))) => return self.unreadable(mode),
+                    Found::Row(Err(error)) => return Err(error.into()),
                 },
             },
         };
@@ -316,7 +336,7 @@ impl Inner {
         let (bytes_before, bytes_after) = (stored_bytes.get(), object.len());
         self.note_size(key, bytes_before, bytes_after);
         let value = (!object.is_empty()).then_some(object);
-        let mut batch: Batch = smallvec![Write { keyspace: Keyspace::Objects, key: row.clone(), value }];
+        let mut batch = Batch::from([Write { keyspace: Keyspace::Objects, key: row.clone(), value }]);
         if let Some(entries) = entries {
             batch.extend(entries);
         }

@@ -19,6 +19,7 @@ mod store_expiry;
 mod store_fences;
 mod store_flushed_trees;
 mod store_generations;
+mod store_heads;
 mod store_hints;
 mod store_indexes;
 mod store_instances;

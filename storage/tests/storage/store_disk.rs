@@ -24,17 +24,27 @@ fn options() -> EngineOptions {
 }
 
 fn open(path: &Path) -> Result<Store, DirectoryError> {
+    open_at(NOW_US, path)
+}
+
+fn open_at(now_us: u64, path: &Path) -> Result<Store, DirectoryError> {
     let directory = Arc::new(DataDirectory::open(path)?);
     Store::open(
         directory,
         &StoreOptions { reserve_bytes: Some(0), ..Default::default() },
         &options(),
-        TestClock::at(NOW_US),
+        TestClock::at(now_us),
     )
 }
 
 pub(crate) fn start(path: &Path) -> Store {
     start_held_at(ClusterVersion::HIGHEST, path)
+}
+
+pub(crate) fn start_at(now_us: u64, path: &Path) -> Store {
+    let store = open_at(now_us, path).unwrap();
+    store.begin(StartVerdict::Confirmed, q(8)).unwrap();
+    upgraded(store)
 }
 
 pub(crate) fn start_held_at(version: ClusterVersion, path: &Path) -> Store {

@@ -59,6 +59,25 @@ fn an_expired_value_loses_its_bytes_and_keeps_its_versions() {
     assert!(held.context.contains(written.dot));
 }
 
+/// Under a steady load, expiry would otherwise never end, and reaping would never get its turn.
+#[test]
+fn a_late_expiry_reaps_the_row_without_writing_a_tombstone() {
+    let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
+    let store = store_at(&engine, &clock, 1);
+    let written = write(&store, &key("a"), lasting("value", 10));
+    clock.set(NOW_US + 20 * SECOND_US);
+    settle(&store, &key("a"), written.expires_us, &[]);
+
+    // Reaping looks at the partition now, and not again before the next agreement.
+    seconds(&store, 2);
+    assert_eq!(names(&engine), ["a"]);
+
+    clock.set(NOW_US + 71 * SECOND_US);
+    seconds(&store, 12);
+    assert_eq!(engine.scan(Keyspace::Objects, b"", None, 1).unwrap(), []);
+    assert_eq!((expiries(&engine), names(&engine)), (0, Vec::new()));
+}
+
 /// Each replica drops a value by its own clock. If one of them is wrong, the value comes back from the other.
 #[test]
 fn a_wrong_clock_destroys_no_value() {

@@ -117,6 +117,57 @@ fn a_file_that_does_not_describe_the_tables_leads_to_a_scan() {
     }
 }
 
+/// Lets the store notice that its last flush lacks the trees, and waits for the next one.
+fn await_saved_trees(store: &Store) {
+    let published = store.status().engine.published;
+    within(60, "the trees are saved", || {
+        store.tick();
+        store.status().engine.flushed > published
+    });
+}
+
+#[test]
+fn the_result_of_a_scan_is_saved_without_further_writes() {
+    let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(6));
+    let store = start(dir.path());
+    change(&store, random, 300);
+    interrupt(store);
+    fs::remove_file(dir.path().join(FILE)).unwrap();
+
+    let store = start(dir.path());
+    let (leaves, is_scanned) = build(&store);
+    assert!(is_scanned);
+    await_saved_trees(&store);
+    interrupt(store);
+
+    assert_eq!(build(&start(dir.path())), (leaves, false));
+}
+
+#[test]
+fn the_trees_are_saved_after_a_flush_at_the_start() {
+    let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(7));
+    let mut store = start(dir.path());
+    change(&store, random, 300);
+
+    // Each start with writes adds a segment to the commit log, until one start flushes.
+    let flushed = store.status().engine.flushed;
+    for _ in 0..8 {
+        store.close().unwrap();
+        drop(store);
+        store = start_held_at(ClusterVersion::VALUE_TABLES, dir.path());
+        put_durably(&store, "small", "x");
+    }
+    within(60, "a start has flushed", || store.status().engine.flushed > flushed);
+
+    // Only now, so that the flush has certainly had no record.
+    store.follow_cluster_version(ClusterVersion::EXACT_WRITES);
+    let (leaves, _) = build(&store);
+    await_saved_trees(&store);
+    interrupt(store);
+
+    assert_eq!(build(&start(dir.path())), (leaves, false));
+}
+
 #[test]
 fn nothing_is_saved_while_an_earlier_release_may_come_back() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(4));

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use rondo_storage::engine::{Batch, Durability, Engine, Keyspace, MemoryEngine, Write};
-use rondo_storage::store::{BucketRule, BucketRules, Fence, IoMode, Store, StoreError, Stored};
+use rondo_storage::store::{
+    BlindPut, BucketRule, BucketRules, Change, ConversionStep, Fence, IoMode, Store, StoreError, Stored,
+};
 use rondo_storage::versions::{Generation, Metadata, Object, Round, Sibling};
 
 use crate::store_support::{
@@ -133,4 +135,33 @@ fn a_damaged_late_write_does_not_hide_the_next() {
         .submit(engine.generation(), Batch::from_iter([damaged]), Durability::Fsync, Box::new(Result::unwrap))
         .unwrap();
     assert_eq!(store.buckets().late_writes(None, 1).unwrap().len(), 1);
+}
+
+fn put_of_conversion(generation: u32, value: &str) -> Change {
+    let metadata = Metadata { write_id: Metadata::id_of_conversion(Generation(generation)), ..Metadata::default() };
+    Change { metadata, blind: BlindPut::Sibling, ..put(value) }
+}
+
+#[test]
+fn a_conversion_and_clients_never_write_at_the_same_time() {
+    let in_step = |conversion| store(1, BucketRule { conversion, ..rule(3, 0) });
+    let refuses = |conversion, change| refused(&in_step(conversion), &key("k"), change) == StoreError::OtherGeneration;
+
+    for step in [ConversionStep::Draining, ConversionStep::Copying, ConversionStep::Filling] {
+        assert!(refuses(Some(step), put("v")), "{step:?}");
+    }
+    for step in [Some(ConversionStep::Draining), Some(ConversionStep::Copying), Some(ConversionStep::Cleaning), None] {
+        assert!(refuses(step, put_of_conversion(3, "v")), "{step:?}");
+    }
+    assert!(refuses(Some(ConversionStep::Filling), put_of_conversion(0, "of an earlier conversion")));
+}
+
+#[test]
+fn a_node_that_has_missed_the_end_of_a_conversion_replaces_no_later_write() {
+    let k = key("k");
+    let behind = store(1, BucketRule { conversion: Some(ConversionStep::Filling), ..rule(3, 0) });
+    merge(&behind, &k, &write(&store(2, rule(3, 0)), &k, put("later")).object);
+
+    write(&behind, &k, put_of_conversion(3, "old"));
+    assert_eq!(values(&behind, &k), ["later"]);
 }

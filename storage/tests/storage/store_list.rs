@@ -16,7 +16,7 @@ use rondo_storage::engine::{
 };
 use rondo_storage::store::{ListPage, ListRange, Selection, Store};
 use rondo_storage::versions::{ActorId, CausalContext, Dot, Metadata, Object, Sibling};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 fn engine() -> Arc<MemoryEngine> {
     Arc::new(MemoryEngine::new())
@@ -151,7 +151,7 @@ fn damage_is_no_absence() {
     write(&store, &key("a"), put("12345"));
     write(&store, &key("b"), put("1"));
     let damaged = Write { keyspace: Keyspace::Objects, key: key("b").row().clone(), value: Some(Bytes::from("junk")) };
-    engine.submit(engine.generation(), smallvec![damaged], Durability::Fsync, Box::new(|_| ())).unwrap();
+    engine.submit(engine.generation(), SmallVec::from([damaged]), Durability::Fsync, Box::new(|_| ())).unwrap();
     // Another store has no recent values in memory.
     let store = store_over(&engine, 2);
     let page = store.list(&range("fruit", "", None, 0..8), ANY, 10, 1 << 20).unwrap();

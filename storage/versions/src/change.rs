@@ -70,6 +70,8 @@ pub struct Attempt {
     pub series: Option<Series>,
     /// The [citations](Object::citations) that came with the client's context. Only from cluster version 8 on.
     pub citations: Bytes,
+    /// In the write of a conversion: the [requests that the key inherits](Object::requests_to_inherit).
+    pub inherited: Bytes,
     /// The [fingerprint](crate::Receipt::fingerprint) of the request. Only from cluster version 9 on.
     pub fingerprint: Option<NonZeroU64>,
     /// The position of the request, if it is a line of a batch. Only from cluster version 9 on.
@@ -80,6 +82,8 @@ pub struct Attempt {
     /// Whether an operator restores the key. The node's own limit on the size of siblings is then four times as high. Only from cluster
     /// version 11 on.
     pub is_restore: bool,
+    /// For a register: whether the write is refused if the present value has a TTL. Only from cluster version 11 on.
+    pub guards_ttl: bool,
     /// For a register: a time in µs since 1970 that all attempts of one node share, and below which none leaves its receipt. 0 if
     /// there is none, as before cluster version 9.
     pub asked_us: u64,

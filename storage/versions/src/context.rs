@@ -35,7 +35,7 @@ impl Range {
 /// touch. Equal sets are therefore equal values and have equal bytes (V5).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CausalContext {
-    ranges: SmallVec<[Range; 3]>,
+    ranges: SmallVec<Range, 3>,
 }
 
 impl CausalContext {
@@ -99,9 +99,8 @@ impl CausalContext {
     fn cut(&mut self, gap: Range) {
         while let Some(&whole) = self.range_at(gap.actor, gap.after + 1).filter(|range| range.after < gap.upto) {
             let at = self.position(gap.actor, gap.after + 1);
-            self.ranges.remove(at);
             let rest = [Range { upto: gap.after, ..whole }, Range { after: gap.upto, ..whole }];
-            self.ranges.insert_many(at, rest.into_iter().filter(|range| range.after < range.upto));
+            self.ranges.splice(at..=at, rest.into_iter().filter(|range| range.after < range.upto));
         }
     }
 

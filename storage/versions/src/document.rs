@@ -116,6 +116,8 @@ pub enum DocumentError {
     NeedsRegister,
     #[error("the sum would be {0}, which is below min or above max; nothing was written")]
     OutOfBounds(i64),
+    #[error("the increment would remove the TTL of the key")]
+    RemovesTtl,
     #[error("objects and arrays are nested more than {DEPTH_MAX} levels deep")]
     TooDeep,
     #[error("the document would have more than {FIELDS_MAX} fields")]

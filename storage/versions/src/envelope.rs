@@ -133,9 +133,9 @@ pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
         object.set_document(document);
         return Ok(object);
     }
-    let mut actors = SmallVec::<[_; 4]>::new();
+    let mut actors = SmallVec::<_, 4>::new();
     context.actors().for_each(|actor| actors.push(actor));
-    let mut siblings = SmallVec::<[Sibling; 1]>::new();
+    let mut siblings = SmallVec::<Sibling, 1>::new();
     for _ in 0..reader.count(SIBLING_BYTES_MIN)? {
         let dot = read_dot(&mut reader, &actors)?;
         if !context.contains(dot) {
@@ -283,7 +283,7 @@ pub(crate) fn put_sibling(sink: &mut impl Sink, sibling: &Sibling) {
 pub(crate) fn put_user(sink: &mut impl Sink, user: &[(Bytes, Bytes)]) {
     sink.put_varint(user.len() as u64);
     // Sorted here too, so that the caller's order cannot lead to a second encoding.
-    let mut user: SmallVec<[&(Bytes, Bytes); 8]> = user.iter().collect();
+    let mut user: SmallVec<&(Bytes, Bytes), 8> = user.iter().collect();
     user.sort_unstable();
     for (name, value) in user {
         sink.put_sized(name);
@@ -405,14 +405,14 @@ fn non_empty(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Bytes, EnvelopeEr
 }
 
 /// Decodes exactly what [`put_user`] writes.
-pub(crate) fn decode_user(bytes: &[u8]) -> Result<SmallVec<[(Bytes, Bytes); 0]>, EnvelopeError> {
+pub(crate) fn decode_user(bytes: &[u8]) -> Result<SmallVec<(Bytes, Bytes), 0>, EnvelopeError> {
     let whole = Bytes::copy_from_slice(bytes);
     let mut reader = Reader::new(&whole);
     let user = read_user(&mut reader, &whole)?;
     reader.end().map(|()| user)
 }
 
-fn read_user(reader: &mut Reader<'_>, whole: &Bytes) -> Result<SmallVec<[(Bytes, Bytes); 0]>, EnvelopeError> {
+fn read_user(reader: &mut Reader<'_>, whole: &Bytes) -> Result<SmallVec<(Bytes, Bytes), 0>, EnvelopeError> {
     let count = reader.count(2)?;
     if count == 0 {
         return Err(EnvelopeError::Content("a flag is set but the user metadata is empty"));

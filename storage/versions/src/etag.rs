@@ -23,7 +23,7 @@ pub struct ETagError;
 impl ETag {
     /// The ETag of a set of dots. Order and repetition do not matter. `None` for an empty set.
     pub fn of(dots: impl IntoIterator<Item = Dot>) -> Option<Self> {
-        let mut dots: SmallVec<[Dot; 4]> = dots.into_iter().collect();
+        let mut dots: SmallVec<Dot, 4> = dots.into_iter().collect();
         dots.sort_unstable();
         dots.dedup();
         match dots.as_slice() {

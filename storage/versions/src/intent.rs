@@ -134,6 +134,11 @@ pub struct Prepare {
     pub purpose: Purpose,
 }
 
+impl Prepare {
+    /// The bit of an [attempt number](Self::attempt) that says that another request has aborted an earlier attempt.
+    pub const AFTER_ABORT: u64 = 1 << 63;
+}
+
 /// What a [`Prepare`] asks of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {

@@ -1,5 +1,6 @@
 //! An object: the siblings of a key, and the context of all writes that it has seen.
 
+mod replacement;
 mod twins;
 
 use std::borrow::Cow;
@@ -30,7 +31,7 @@ pub struct Concurrent {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
     /// The versions that were not replaced, one per client request.
-    pub siblings: SmallVec<[Sibling; 1]>,
+    pub siblings: SmallVec<Sibling, 1>,
     /// Every write that is in `siblings` or was replaced.
     pub context: CausalContext,
     /// The generation of the bucket in which all of this was written.
@@ -53,7 +54,7 @@ impl Object {
     /// Makes an object of checked parts: siblings sorted by dot, without duplicates, covered by the context.
     pub(crate) fn from_parts(
         generation: Generation,
-        siblings: SmallVec<[Sibling; 1]>,
+        siblings: SmallVec<Sibling, 1>,
         context: CausalContext,
         receipts: Option<Bytes>,
     ) -> Self {
@@ -83,7 +84,7 @@ impl Object {
     pub(crate) fn update_knowing(&mut self, after: u64, context: &CausalContext, written: Sibling) {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
         self.rejoin_twins();
-        let seen: SmallVec<[u64; 1]> =
+        let seen: SmallVec<u64, 1> =
             self.siblings.iter().filter(|s| s.is_seen_in(context)).map(|s| s.metadata.write_id).collect();
         let is_replaced = |s: &Sibling| {
             // Two owners have carried out one request. Its client has read one attempt, and would get the other as a sibling.
@@ -220,7 +221,7 @@ impl Object {
         }
         let mut context = seen.clone();
         self.attempts_of(dot).chain([dot]).for_each(|own| context.insert(own));
-        let unseen: SmallVec<[Dot; 2]> = self.all().map(|s| s.dot).filter(|dot| !context.contains(*dot)).collect();
+        let unseen: SmallVec<Dot, 2> = self.all().map(|s| s.dot).filter(|dot| !context.contains(*dot)).collect();
         if unseen.is_empty() || mutant("answers with what others replaced") {
             context.join(&self.context);
             unseen.into_iter().for_each(|dot| context.remove(dot));
@@ -386,7 +387,7 @@ impl Object {
             return false;
         }
         let is_replaced = |dot: &Dot| known.contains(*dot) && !self.context.contains(*dot);
-        let replaced: SmallVec<[Dot; 1]> = here.all_dots().filter(is_replaced).collect();
+        let replaced: SmallVec<Dot, 1> = here.all_dots().filter(is_replaced).collect();
         replaced.iter().for_each(|dot| self.context.insert(*dot));
         !replaced.is_empty()
     }
@@ -409,7 +410,7 @@ impl Object {
         if let Some(document) = &self.document {
             return envelope::encode_document(self, document);
         }
-        let mut siblings: SmallVec<[&Sibling; 4]> = self.all().collect();
+        let mut siblings: SmallVec<&Sibling, 4> = self.all().collect();
         siblings.sort_unstable_by_key(|s| s.dot);
         envelope::encode(self, &siblings)
     }

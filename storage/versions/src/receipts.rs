@@ -13,6 +13,7 @@ mod batches;
 mod citations;
 mod encoding;
 mod forgetting;
+mod inherited;
 mod series;
 
 use std::cmp::Reverse;
@@ -206,7 +207,7 @@ impl Receipts {
     }
 
     /// The receipts that only the other replica has. Both lists are sorted, so one pass finds them.
-    fn receipts_only_in(&self, other: &Self) -> SmallVec<[Receipt; 2]> {
+    fn receipts_only_in(&self, other: &Self) -> SmallVec<Receipt, 2> {
         let mut own = self.kept.iter().peekable();
         let mut missing = SmallVec::new();
         for receipt in &other.kept {
@@ -224,7 +225,7 @@ impl Receipts {
             return;
         }
 
-        let mut ids: SmallVec<[u64; 2]> = receipts.iter().map(|receipt| receipt.id).collect();
+        let mut ids: SmallVec<u64, 2> = receipts.iter().map(|receipt| receipt.id).collect();
         ids.sort_unstable();
         let mut known_ids = Vec::from_iter(self.iter().map(|own| own.id).filter(|id| ids.binary_search(id).is_ok()));
         known_ids.sort_unstable();

@@ -68,6 +68,17 @@ pub fn apply_to_hints(mut hinted: Object, change: &Change, facts: &Facts<'_>) ->
 fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<(Updated, bool), Refusal> {
     let now_us = change.edit.as_ref().map_or(facts.now_us, |edit| edit.time(row, facts.now_us));
     let facts = &Facts { now_us, ..*facts };
+
+    // A conversion writes each key once, and its receipt does not last for ever:
+    // 1. n1 is converting a bucket, and stalls. n2 takes over and finishes.
+    // 2. A client writes a key, and n1 stores that as a replica.
+    // 3. n1 has yet to learn that the conversion is over, and writes the old value.
+    if change.metadata.is_of_conversion()
+        && let Some(version) = row.siblings.first()
+    {
+        return Ok((Updated { is_replayed: true, ..answer::of_version(row, change, version, now_us) }, false));
+    }
+
     let mut memory = Memory::if_needed(row, change, facts);
     if let Some(memory) = &mut memory
         && let Some(first_answer) = memory.replay(row, change, facts)?

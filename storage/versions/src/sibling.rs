@@ -9,10 +9,13 @@ use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::intent::Intent;
-use super::{ActorId, CausalContext, Dot, PastWrite};
+use super::{ActorId, CausalContext, Dot, Generation, PastWrite};
 
 /// Writes that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
 const RACE_US_MAX: u64 = 5_000_000;
+/// The upper 48 bits in the id of a [conversion's write](Metadata::id_of_conversion). The first bit is not set, so no client can
+/// choose such an id.
+const CONVERSION_MARK: u64 = 0x636f_6e76_6572;
 
 /// The metadata that is stored and replicated with a value. All times are in µs since 1970, UTC.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +25,7 @@ pub struct Metadata {
     /// The content encoding as the client sent it. Empty means none.
     pub content_encoding: Bytes,
     /// The `Rondo-Meta-*` headers: lower-case name without the prefix, and value. Sorted by name.
-    pub user: SmallVec<[(Bytes, Bytes); 0]>,
+    pub user: SmallVec<(Bytes, Bytes), 0>,
     /// The time when the coordinator wrote the version.
     pub modified_us: u64,
     /// The time when the version expires, the same on every replica. 0 means never.
@@ -62,6 +65,16 @@ impl Metadata {
     /// Returns whether the id comes from an `Idempotency-Key`.
     pub fn is_chosen_by_client(write_id: u64) -> bool {
         write_id >> 63 == 1
+    }
+
+    /// The id of the writes with which a conversion fills this generation of its bucket. Only from cluster version 11 on.
+    pub fn id_of_conversion(generation: Generation) -> u64 {
+        CONVERSION_MARK << 16 | u64::from(generation.0 & 0xffff)
+    }
+
+    /// Whether a conversion makes this write.
+    pub fn is_of_conversion(&self) -> bool {
+        self.write_id >> 16 == CONVERSION_MARK
     }
 
     /// Returns whether a client chose the same id for both writes, with any content.

@@ -29,10 +29,21 @@ pub(crate) fn store_values(
     keys: u64,
     value: impl Fn(u64) -> String + Sync,
 ) -> Result<()> {
-    let value = &value;
+    store_lines(&[client], keys, LINES, |key| format!(r#""bucket":"{bucket}","key":"{key:016}",{}"#, value(key)))
+}
+
+/// Sends `count` puts to the nodes in turn, in batches of `lines`. `members` returns the members of a line, other than `op`.
+pub(crate) fn store_lines(
+    clients: &[SocketAddr],
+    count: u64,
+    lines: u64,
+    members: impl Fn(u64) -> String + Sync,
+) -> Result<()> {
+    let members = &members;
     let send = move |sender: u64| {
-        let mut firsts = (sender * LINES..keys).step_by((SENDERS * LINES) as usize);
-        firsts.try_for_each(|first| store_one(client, bucket, first..keys.min(first + LINES), value))
+        let client = clients[sender as usize % clients.len()];
+        let mut firsts = (sender * lines..count).step_by((SENDERS * lines) as usize);
+        firsts.try_for_each(|first| store_one(client, first..count.min(first + lines), members))
     };
     thread::scope(|scope| {
         let senders: Vec<_> = (0..SENDERS).map(|sender| scope.spawn(move || send(sender))).collect();
@@ -41,10 +52,10 @@ pub(crate) fn store_values(
 }
 
 /// Repeats the batch until all of its lines succeed.
-fn store_one(client: SocketAddr, bucket: &str, keys: Range<u64>, value: impl Fn(u64) -> String) -> Result<()> {
+fn store_one(client: SocketAddr, keys: Range<u64>, members: impl Fn(u64) -> String) -> Result<()> {
     let mut body = String::new();
     for key in keys {
-        writeln!(body, r#"{{"op":"put","bucket":"{bucket}","key":"{key:016}",{}}}"#, value(key))?;
+        writeln!(body, r#"{{"op":"put",{}}}"#, members(key))?;
     }
     let send = || request_with(client, "POST /v1/batch HTTP/1.0\r\nContent-Type: application/x-ndjson", &body);
     let is_stored = |answer: String| answer.matches(r#""status":204"#).count() == body.lines().count();

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Advice, fadvise, major, minor};
 
 use crate::bench::{self, Figures};
+use crate::control_group::MemoryGroup;
 use crate::process::{Running, local, metric, program};
 use crate::{Result, Sizes, batches};
 
@@ -207,20 +208,23 @@ pub(crate) struct Site<'a> {
     binary: PathBuf,
     pub(crate) client: SocketAddr,
     directory: tempfile::TempDir,
-    group: Option<Group>,
+    group: Option<MemoryGroup>,
 }
 
 impl<'a> Site<'a> {
     pub(crate) fn new(sizes: &'a Sizes, number: u16, binary: PathBuf) -> Result<Self> {
         let directory = tempfile::Builder::new().prefix("rondo-bench-").tempdir_in(&sizes.directory)?;
-        let group = (sizes.large_memory_mib > 0).then(|| Group::new(number, sizes.large_memory_mib << 20));
-        Ok(Self { sizes, binary, client: local(sizes.port + 10 * number), directory, group: group.transpose()? })
+        let group = (sizes.large_memory_mib > 0).then(|| MemoryGroup::new(number, sizes.large_memory_mib << 20));
+        let group =
+            group.transpose().map_err(|error| format!("{error}, or in a container with BENCH_LARGE_MEMORY_MIB=0"))?;
+        Ok(Self { sizes, binary, client: local(sizes.port + 10 * number), directory, group })
     }
 
     pub(crate) fn start(&self) -> Result<Running> {
-        let members = self.group.as_ref().map_or_else(|| "/dev/null".into(), |group| group.0.join("cgroup.procs"));
-        let mut command = Command::new("sh");
-        command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(members).arg(&self.binary);
+        let mut command = match &self.group {
+            Some(group) => group.command(&self.binary),
+            None => Command::new(&self.binary),
+        };
         command.args(["server", "--name", "n1", "--bootstrap-expect", "1", "--client-addr", &self.client.to_string()]);
         command
             .args(["--peer-addr", &local(self.client.port() + 1).to_string()])
@@ -262,31 +266,6 @@ impl<'a> Site<'a> {
     }
 }
 
-/// The directory of a control group.
-struct Group(PathBuf);
-
-impl Group {
-    fn new(number: u16, memory_bytes: u64) -> Result<Self> {
-        let own = fs::read_to_string("/proc/self/cgroup")?;
-        let (parent, limit) = match own.lines().find_map(|line| line.split_once(":memory:")) {
-            Some((_, own)) => (format!("/sys/fs/cgroup/memory{own}"), "memory.limit_in_bytes"),
-            None => ("/sys/fs/cgroup".to_owned(), "memory.max"),
-        };
-        let group = Self(Path::new(&parent).join(format!("rondo-bench-{}-{number}", std::process::id())));
-        let made = fs::create_dir(&group.0).and_then(|()| fs::write(group.0.join(limit), memory_bytes.to_string()));
-        made.map_err(|error| {
-            format!("{}: {error}; run as root, or in a container with BENCH_LARGE_MEMORY_MIB=0", group.0.display())
-        })?;
-        Ok(group)
-    }
-}
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir(&self.0);
-    }
-}
-
 /// Returns what a node has written to files. `wchar` includes sockets, but only workers write to those, and to nothing else.
 fn file_bytes(node: u32) -> Result<f64> {
     let mut sent = Vec::new();
@@ -320,7 +299,7 @@ fn disk_reads(directory: &Path) -> Result<f64> {
 }
 
 /// Removes the files of a directory from the page cache.
-fn forget(directory: &Path) -> Result<()> {
+pub(crate) fn forget(directory: &Path) -> Result<()> {
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() { forget(&path)? } else { fadvise(fs::File::open(path)?, 0, None, Advice::DontNeed)? }

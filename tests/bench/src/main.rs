@@ -7,7 +7,9 @@ mod backup;
 mod batches;
 mod bench;
 mod catalogue;
+mod cold;
 mod compare;
+mod control_group;
 mod copy;
 mod costs;
 mod documents;
@@ -45,6 +47,9 @@ fn main() -> ExitCode {
     let result = Sizes::from_environment().and_then(|sizes| match name.as_str() {
         "backup" => backup::run(&sizes),
         "catalogue" => catalogue::run(&sizes),
+        "cold" => cold::run(&sizes),
+        cold::CLEAN_UP => cold::clean_up(),
+        cold::SERVE_SLOW_FILE => cold::serve_slow_file(),
         "compare" => compare::run(&sizes),
         "costs" => costs::run(&sizes),
         "faults" => faults::run(&sizes),

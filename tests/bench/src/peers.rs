@@ -7,7 +7,7 @@ pub(crate) mod load;
 mod nats;
 mod requests;
 mod sustained;
-mod table;
+pub(crate) mod table;
 mod transfers;
 mod valkey;
 

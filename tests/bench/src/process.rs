@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -32,9 +32,13 @@ pub(crate) fn program(name: &str) -> Result<PathBuf> {
 pub(crate) struct Running(Child, PathBuf);
 
 impl Running {
-    pub(crate) fn start(mut command: Command, log: &Path) -> Result<Self> {
+    pub(crate) fn start(command: Command, log: &Path) -> Result<Self> {
+        Self::with_input(command, Stdio::null(), log)
+    }
+
+    pub(crate) fn with_input(mut command: Command, input: Stdio, log: &Path) -> Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
+        command.stdin(input).stdout(file.try_clone()?).stderr(file);
         Ok(Self(command.spawn()?, log.to_owned()))
     }
 
@@ -47,6 +51,16 @@ impl Running {
         if let Ok(None) = self.0.try_wait() {
             let _ = kill_process(Pid::from_child(&self.0), signal);
         }
+    }
+
+    /// Waits until the process has ended.
+    pub(crate) fn wait(&mut self) {
+        let _ = self.0.wait();
+    }
+
+    /// Returns `None` while the process runs.
+    pub(crate) fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
+        Ok(self.0.try_wait()?)
     }
 
     /// Ends the process with SIGKILL.
@@ -88,7 +102,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.signal(Signal::TERM);
-        let _ = self.0.wait();
+        self.wait();
     }
 }
 

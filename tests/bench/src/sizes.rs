@@ -1,5 +1,5 @@
 //! Sizes and durations from environment variables. Their prefix is `BENCH_`, because `RONDO_` variables are settings of
-//! the nodes. `faults/options.rs` has further ones.
+//! the nodes. `faults/options.rs` and `cold/options.rs` have further ones.
 
 use std::env;
 use std::num::{NonZeroU64, NonZeroUsize};
@@ -110,4 +110,16 @@ pub(crate) fn duration(text: &str) -> Result<Duration> {
 pub(crate) fn read<T: FromStr>(name: &str, default: &str) -> Result<T> {
     let text = env::var(name).unwrap_or_else(|_| default.into());
     text.parse().map_err(|_| format!("{name}: {text:?} is not valid; the default is {default}").into())
+}
+
+/// Reads a list of names. The default is all of them.
+pub(crate) fn choose<T: Copy>(variable: &str, all: &[T], name: fn(T) -> &'static str) -> Result<Vec<T>> {
+    let names = Vec::from_iter(all.iter().copied().map(name)).join(",");
+    list(variable, &names, |text| all.iter().copied().find(|item| name(*item).eq_ignore_ascii_case(text)))
+}
+
+/// Reads a list with commas.
+pub(crate) fn list<T>(variable: &str, default: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
+    let invalid = |text: &str| format!("{variable}: {text:?} is not valid; the default is {default}").into();
+    read::<String>(variable, default)?.split(',').map(|text| parse(text.trim()).ok_or_else(|| invalid(text))).collect()
 }

@@ -37,7 +37,7 @@ pub fn control(bytes: &[u8]) {
 }
 
 fn check<T: Serialize + DeserializeOwned>(bytes: &[u8]) {
-    check_recoding(bytes, |bytes| postcard::to_stdvec(&postcard::from_bytes::<T>(bytes).ok()?).ok());
+    check_recoding(bytes, |bytes| postcard::to_vec(&postcard::from_bytes::<T>(bytes).ok()?).ok());
 }
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
@@ -85,5 +85,5 @@ fn reports() -> Vec<Vec<u8>> {
 }
 
 fn encoded(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("writing to a vector cannot fail")
+    postcard::to_vec(message).expect("writing to a vector cannot fail")
 }

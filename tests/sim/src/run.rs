@@ -4,6 +4,7 @@ pub mod advised;
 pub mod aftermath;
 pub mod busy_keys;
 pub mod conditions;
+pub mod conversions;
 mod coverage;
 pub mod crowds;
 pub mod deaths;

@@ -96,6 +96,18 @@ fn a_mistake_gets_a_warning_or_in_a_strict_bucket_a_refusal() {
 }
 
 #[test]
+fn the_headers_of_s3_get_only_a_warning_in_a_strict_bucket() {
+    let node = &cluster()[0];
+    node.set_bucket("strict-s3", &json!({"strict": true})).expect(200);
+
+    for header in ["x-amz-meta-by:ann", "x-amz-copy-source:/b/k"] {
+        let warned = send(node, &format!("PUT strict-s3/k {header}")).expect(204);
+        assert!(warned.header("Rondo-Warning").is_some_and(|warning| warning.starts_with("ignored-header")));
+        assert_eq!(send(node, &format!("PUT strict-s3/k {header} X-TTL:60")).problem(400)["parameter"], "X-Ttl");
+    }
+}
+
+#[test]
 fn an_ignored_header_fails_only_the_lines_of_strict_buckets() {
     let node = &cluster()[0];
     node.set_bucket("lines", &json!({"mode": "linearizable"})).expect(200);
@@ -150,4 +162,81 @@ fn the_command_line_reports_mistakes_on_stderr() {
 fn a_put_without_a_bucket_explains_buckets() {
     let problem = send(&cluster()[0], "PUT foo").problem(405);
     assert!(problem["detail"].as_str().unwrap().contains("Every key belongs to a bucket"), "{problem}");
+}
+
+#[test]
+fn an_increment_that_removes_a_ttl_gets_a_warning_or_a_refusal() {
+    // Two of three nodes forward each request to the key's leader.
+    let cluster = Cluster::start(3);
+    cluster[0].set_bucket("lax", &json!({"mode": "linearizable"})).expect(200);
+    cluster[0].set_bucket("strict", &json!({"mode": "linearizable", "strict": true})).expect(200);
+
+    for node in [&cluster[0], &cluster[1], &cluster[2]] {
+        let stored = |bucket: &str| {
+            let read = send(node, &format!("GET {bucket}/k")).expect(200);
+            (read.text().parse::<u8>().unwrap(), read.header("Rondo-Expires").is_some())
+        };
+        let add_in = |route: &str, bucket: &str| {
+            let line = json!({"op": "add", "bucket": bucket, "key": "k", "add": 1});
+            match route {
+                "single" => send(node, &format!("POST {bucket}/k?add=1")),
+                _ => request("POST", &node.url(route)).body(line.to_string()).send(),
+            }
+        };
+        let told = |answer: Answer| format!("{} {}", answer.header("Rondo-Warning").unwrap_or_default(), answer.text());
+
+        for route in ["single", "/v1/batch", "/v1/transaction"] {
+            for bucket in ["lax", "strict"] {
+                send(node, &format!("DELETE {bucket}/k")).expect(204);
+                assert!(!told(add_in(route, bucket).expect(200)).contains("keep_ttl"), "the key has no TTL");
+                send(node, &format!("PATCH {bucket}/k?ttl=1h")).expect(204);
+                assert!(told(add_in(route, bucket)).contains("send keep_ttl"), "{route} in {bucket}");
+            }
+            assert_eq!(stored("lax"), (2, false), "{route}");
+            assert_eq!(stored("strict"), (1, true), "{route}");
+        }
+
+        assert_eq!(add_in("single", "strict").problem(400)["outcome"], "not-applied");
+        for option in ["keep_ttl", "ttl=1h", "ttl=none"] {
+            assert_eq!(send(node, &format!("POST strict/k?add=1&{option}")).expect(200).header("Rondo-Warning"), None);
+        }
+        assert_eq!(stored("strict"), (4, false));
+    }
+}
+
+#[test]
+fn a_reset_warns_if_keys_remain_even_in_a_strict_bucket() {
+    let node = &cluster()[0];
+    let reset = || request("DELETE", &node.url("/v1/buckets/reset")).send().expect(200);
+    node.set_bucket("reset", &json!({"strict": true})).expect(200);
+    send(node, "PUT reset/k").expect(204);
+    assert!(reset().header("Rondo-Warning").unwrap().starts_with("keys-remain: "));
+    assert_eq!(run(node, "bucket reset reset").expect(0).stderr, "");
+
+    send(node, "DELETE reset/k").expect(204);
+    assert_eq!(reset().header("Rondo-Warning"), None);
+}
+
+#[test]
+fn the_error_for_a_guess_names_the_right_request() {
+    let node = &cluster()[0];
+    for (guess, status, advice) in [
+        ("POST /v1/kv/b/k value", 400, "send a PUT"),
+        ("POST /v1/kv/b/k ", 400, "send a PUT"),
+        ("GET /v1/watch/b/k ", 404, "GET /v1/watch/{bucket}?prefix={key}"),
+        ("GET /v1/watch/b?key=k ", 400, "GET /v1/watch/{bucket}?prefix={key}"),
+        ("PUT /v1/kv/b/k?NX value", 400, "If-None-Match: *"),
+        ("PUT /v1/kv/b/k?prevValue=a value", 400, "ETag of a read"),
+        ("GET /v1/kv/b/k?ConsistentRead=true ", 400, "r=strong"),
+        ("DELETE /v1/kv/b/k?recursive=true ", 400, "?prefix="),
+        ("GET /v1/kv/b?max-keys=1 ", 400, "send limit"),
+        ("POST /v1/buckets {}", 405, "do not need to create"),
+        ("POST / {}", 405, "DynamoDB"),
+        ("GET /v1/kv/b/k?wait=true ", 400, "GET /v1/watch/{bucket}?prefix={key}"),
+    ] {
+        let words = Vec::from_iter(guess.split(' '));
+        let problem = request(words[0], &node.url(words[1])).body(words[2]).send().problem(status);
+        assert!(problem["detail"].as_str().unwrap().contains(advice), "{guess}: {problem}");
+    }
+    run(node, "watch b/k").expect(1).says(&["rondo watch b --prefix \"k\""]);
 }

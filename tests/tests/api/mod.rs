@@ -25,6 +25,7 @@ mod index_options;
 mod indexes;
 mod indexes_under_writes;
 mod kept_changes;
+mod levels;
 mod lifetimes;
 mod listing;
 mod memory;

@@ -304,6 +304,19 @@ fn buckets_are_answered_as_it_says() {
     document.check("PUT", PATH, set("application/json", json!({"indexes": {"b": {"fields": ["/b"]}}})).expect(200));
     document.get(&cluster, "/v1/buckets/{bucket}/indexes", "/v1/buckets/contract-b/indexes", 200);
     document.check("DELETE", PATH, request("DELETE", &url).send().expect(200));
+    for (method, query, body, status) in [
+        ("POST", "?plan=true", r#"{"conflict":"merge"}"#, 200),
+        ("POST", "", r#"{"ttl":5}"#, 400),
+        ("POST", "", r#"{"n":2}"#, 409),
+        ("POST", "", r#"{"conflict":"merge"}"#, 202),
+        ("GET", "", "", 200),
+        ("HEAD", "", "", 200),
+    ] {
+        let answer = request(method, &cluster[0].url(&format!("/v1/buckets/contract-c/conversion{query}"))).body(body);
+        document.check(method, "/v1/buckets/{bucket}/conversion", answer.send().expect(status));
+    }
+    let cancelled = request("DELETE", &format!("{url}/conversion")).send();
+    document.check("DELETE", "/v1/buckets/{bucket}/conversion", cancelled.expect(200));
     document.get(&cluster, PATH, "/v1/buckets/not%20a%20name", 400);
     every_success_was_seen(&document, "Buckets");
 }

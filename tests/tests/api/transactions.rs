@@ -176,7 +176,7 @@ fn what_no_transaction_can_do_is_refused_before_it_begins() {
         (line("get", "exact/bad", json!({"if_match": "*"})), "bad-parameter", "not on a get"),
         (line("put", "exact/bad", json!({"siblings": [{"text": "x"}]})), "bad-parameter", "in a batch only"),
         (line("put", "exact/bad", json!({"text": "x", "etag": "0-1", "context": "x"})), "bad-parameter", "if_match"),
-        (line("put", "exact/bad", json!({"text": "x", "w": 1})), "bad-parameter", "w: "),
+        (line("put", "exact/bad", json!({"text": "x", "w": "each-quorum"})), "bad-parameter", "w: "),
         (line("delete", "exact/bad", json!({"context": "x"})), "bad-context", "context"),
         (line("copy", "exact/bad", json!({})), "bad-parameter", "check"),
         (json!({"end": true}), "bad-request", "end"),

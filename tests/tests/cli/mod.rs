@@ -9,6 +9,7 @@ mod check;
 mod command_line;
 mod completions;
 mod control_characters;
+mod convert;
 mod credentials;
 mod demo;
 mod dev_regions;

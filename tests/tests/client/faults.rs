@@ -8,7 +8,7 @@ use rondo_client::{Client, ErrorKind, EventKind};
 use rondo_tests::{Cluster, Node, for_a_while};
 
 use super::proxy::{Sent, page, with_proxy};
-use super::{SOON, names, next_with, ok, only, shared, start, wait};
+use super::{CROWD, SOON, crowd_out, names, next_with, ok, only, shared, start, wait};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -88,15 +88,12 @@ fn a_500_of_one_node_is_survived() {
     assert_eq!((output.unwrap().key, seen.len()), ("k".into(), 2));
 }
 
-/// More writes than a key remembers at any age. A batch with the caller's key belongs to no series, so all its lines count.
-const CROWD: i32 = 2_060;
-
 #[test]
 fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
     for bucket in ["counters", "documents"] {
         let add = |client: &Client| client.add(bucket, "hot", 1).field("/n");
-        let crowd = || drop(ok(db.batch_with_key("crowd", (0..CROWD).map(|_| add(&db)))));
+        let crowd = || crowd_out(&db, || add(&db));
         let (result, _) = with_proxy(losing(&cluster[1], crowd), |url| {
             wait(add(&only(&[url, &cluster[1].url("")]).retrying_for(Duration::ZERO).with_attempt_timeout(SOON)))
         });
@@ -109,7 +106,7 @@ fn an_addition_that_a_busy_key_has_forgotten_is_not_repeated() {
 fn a_put_that_a_busy_key_has_forgotten_is_not_repeated() {
     let (cluster, db) = shared();
     for bucket in ["lost", "counters", "documents"] {
-        let crowd = || drop(ok(db.batch_with_key("crowd", (0..CROWD).map(|_| db.put(bucket, "crowded", "2")))));
+        let crowd = || crowd_out(&db, || db.put(bucket, "crowded", "2"));
         let put = |url: &str| {
             wait(
                 only(&[url, &cluster[0].url("")])

@@ -7,7 +7,7 @@ use rondo_tests::rondo;
 use serde_json::{Value, json};
 
 use super::options::{refusal, run};
-use super::{ok, shared};
+use super::{crowd_out, ok, shared};
 
 /// More writes than a key remembers of a series.
 const BETWEEN: i64 = 10;
@@ -97,7 +97,7 @@ fn a_repetition_with_an_age_is_refused_if_the_key_has_forgotten_it() {
     let (cluster, db) = shared();
     let add = || db.add("counters", "aged", 1);
     ok(add().idempotency_key("own"));
-    ok(db.batch_with_key("crowd", (0..2_060).map(|_| add())));
+    crowd_out(&db, add);
     assert_eq!(
         refusal(add().idempotency_key(IdempotencyKey::new("own").age(Duration::from_secs(600)))),
         Some(ErrorKind::Unavailable)

@@ -62,6 +62,18 @@ fn shared() -> (Arc<Cluster>, Client) {
     (cluster, client)
 }
 
+/// More writes than a key remembers at any age.
+const CROWD: i32 = 2_060;
+
+/// Makes so many writes. A batch with the caller's key belongs to no series, so all its lines count.
+fn crowd_out<L: Into<rondo_client::BatchLine>>(db: &Client, write: impl Fn() -> L) {
+    // The writes of one key run one after the other. On a busy machine, a single batch would time out.
+    const BATCHES: i32 = 10;
+    for batch in 0..BATCHES {
+        ok(db.batch_with_key(format!("crowd-{batch}").as_str(), (0..CROWD / BATCHES).map(|_| write())));
+    }
+}
+
 /// A client that takes these endpoints in their order.
 fn only(endpoints: &[&str]) -> Client {
     Builder::parse(&endpoints.join(",")).unwrap().without_routing().without_hedging().build().unwrap()

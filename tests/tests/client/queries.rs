@@ -93,7 +93,7 @@ fn a_query_waits_for_its_index_and_then_says_so() {
     let problem = r#"{"type":"urn:rondo:problem:index-building","detail":"the index is 40 % built"}"#;
     let refusals = AtomicUsize::new(0);
     let building = |sent: &Sent| {
-        let count_down = || refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let count_down = || refusals.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         match sent.head.contains("index=") && count_down().is_ok() {
             true => format!("HTTP/1.1 503 Building\r\nconnection: close\r\n\r\n{problem}").into(),
             false => sent.forward(&cluster[0]),

@@ -326,6 +326,7 @@ fn each_value_reaches_its_object() {
 #[test]
 #[cfg_attr(not(has = "helm"), ignore = "needs helm")]
 fn the_cron_job_has_a_token_for_backups_only() {
+    #[expect(deprecated, reason = "backups use X25519 keys")]
     let key = age::x25519::Identity::generate().to_public().to_string();
     let all = rendered("rondo", &["tokens.backup.scopes={backup}", &format!("backup.encryptTo={{{key}}}")]);
     let container = &all["CronJob rondo-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]["containers"][0];

@@ -62,8 +62,13 @@ fn every_command_refuses_a_move_that_does_not_fit() {
 
     // Another reason comes first, and what brings the full member nothing is allowed.
     assert!(admin("remove", r#"{"node":"n4"}"#).problem(409)["detail"].to_string().contains("is not down"));
-    node.set_bucket("empty", &json!({"n": 4})).expect(200);
     admin("leave", r#"{"node":"n1"}"#).expect(202);
+}
+
+#[test]
+fn an_empty_bucket_can_get_a_replica_on_a_full_member() {
+    let cluster = cluster_with_a_full_member();
+    cluster[1].set_bucket("empty", &json!({"n": 4})).expect(200);
 }
 
 #[test]

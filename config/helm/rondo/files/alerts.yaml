@@ -232,6 +232,14 @@ groups:
           summary: "A bucket has reached its quota"
           description: "Writes to the bucket are rejected. `rondo status` names the bucket."
           runbook: docs/guides/alerts.md#rondoquotareached
+      - alert: RondoConversionSlow
+        expr: 'max by (namespace, job) (rondo_check_failing{check="conversion"}) == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A bucket is closed for its conversion"
+          description: "Requests to the bucket are rejected. `rondo status` shows the progress."
+          runbook: docs/guides/alerts.md#rondoconversionslow
       - alert: RondoNameUnknown
         expr: 'rondo_check_failing{check="names"} == 1'
         for: 30m

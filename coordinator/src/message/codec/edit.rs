@@ -13,7 +13,7 @@ use crate::wire::{
 };
 
 /// The errors that an owner can find. The node that the client has asked finds bad JSON.
-const ERRORS: [DocumentError; 11] = [
+const ERRORS: [DocumentError; 12] = [
     DocumentError::StoredNotJson,
     DocumentError::TooDeep,
     DocumentError::TooManyFields,
@@ -25,6 +25,7 @@ const ERRORS: [DocumentError; 11] = [
     DocumentError::ContextTooOld,
     DocumentError::PatchTooLarge,
     DocumentError::NeedsRegister,
+    DocumentError::RemovesTtl,
 ];
 /// The codes of the errors that have fields. They leave room for the list above to grow.
 const OUT_OF_BOUNDS: u8 = 128;

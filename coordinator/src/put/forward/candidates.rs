@@ -43,7 +43,7 @@ impl Write {
         } else if self.request.locality.is_serial {
             self.judges().into_iter().chain(self.fallbacks.available().iter().rev().copied()).collect()
         } else if self.plan.owns() {
-            NodeList::from_slice(&[self.plan.this])
+            NodeList::from([self.plan.this])
         } else {
             let mut nodes = self.reachable_coordinators();
             nodes.extend(self.fallbacks.available().iter().rev().copied());

@@ -162,6 +162,25 @@ fn a_node_that_stays_behind_the_topology_asks_the_owners_that_others_name() {
     assert_eq!(asked[3..], [moving.receiver]);
 }
 
+/// An owner that keeps the key refuses nothing, although newer requests may go to another one.
+#[test]
+fn a_request_whose_leader_fails_goes_on_with_the_newest_topology() {
+    let moving = Move::new();
+    let (old, new) = (moving.view(moving.outsider, 0), moving.view(moving.outsider, 3));
+    let (mut register, actions) = Register::start(leased_read(), &old, &CoordinatorOptions::default(), ms(0));
+    let [.., RegisterAction::Send { step, to: from, .. }] = actions[..] else { panic!("{actions:?}") };
+    let planned = register.planned();
+
+    let failure = Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::NotApplied };
+    let result = Ok(ReplicaReply::Register(RegisterReply::Answered(Err(failure))));
+    let actions = register.on_event(step, RegisterEvent::Reply { from, result }, &new, ms(1));
+    let [RegisterAction::WakeAt(at)] = actions[..] else { panic!("{actions:?}") };
+
+    let actions = register.on_wake(&new, at);
+    assert!(matches!(actions[..], [.., RegisterAction::Send { .. }]), "{actions:?}");
+    assert!(register.planned() > planned);
+}
+
 /// Begins a read of two owners, one of which cannot be reached. Returns the step and the other owner.
 fn read_without_a_majority(view: &Arc<View>) -> (Register, StepNumber, NodeId) {
     let request = RegisterRequest { n: ReplicationFactor::new(2).unwrap(), is_leased: false, ..leased_read() };

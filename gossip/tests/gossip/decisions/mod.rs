@@ -116,9 +116,9 @@ fn messages_come_back() {
     let value = Topology::founded(vec![NodeId(1), NodeId(u128::MAX)]);
     let (after, ballot) = (value.position(), Ballot { round: 7, node: NodeId(1) });
     let request = Request::Accept { after, ballot, value: value.clone() };
-    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&request).unwrap()), Ok(request));
+    assert_eq!(postcard::from_bytes(&postcard::to_vec(&request).unwrap()), Ok(request));
     let answer = Answer::Promised(Some((ballot, value)));
-    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&answer).unwrap()), Ok(answer));
+    assert_eq!(postcard::from_bytes(&postcard::to_vec(&answer).unwrap()), Ok(answer));
 }
 
 #[test]

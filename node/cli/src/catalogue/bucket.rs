@@ -1,6 +1,7 @@
-//! `rondo bucket ls | get | set | reset | defaults | drop | accept-loss`.
+//! `rondo bucket ls | get | set | reset | defaults | convert | drop | accept-loss`.
 
 pub(crate) mod accept_loss;
+pub(crate) mod convert;
 pub(crate) mod drop;
 
 use std::io::{IsTerminal, stdout};
@@ -37,6 +38,7 @@ pub(crate) async fn run(command: &BucketCommand) -> Result<(), Failure> {
         BucketCommand::Defaults { properties, options } => {
             defaults::change("defaults", &parse(properties)?, options).await
         }
+        BucketCommand::Convert(args) => convert::run(args).await,
         BucketCommand::Drop(args) => drop::run(args).await,
         BucketCommand::AcceptLoss(args) => accept_loss::run(args).await,
     }

@@ -33,6 +33,10 @@ thread_local! {
 
 /// Prints a warning of a node once, although every retry and every batch of a load may bring it again.
 fn warn(warning: &str) {
+    // Only `rondo bucket reset` gets this one, and its name says that it deletes no keys.
+    if warning.starts_with("keys-remain:") {
+        return;
+    }
     if WARNED.with_borrow_mut(|warned| warned.len() < WARNINGS_MAX && warned.insert(warning.into())) {
         say(&format!("rondo: warning: {warning}"));
     }

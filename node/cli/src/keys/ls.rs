@@ -63,7 +63,7 @@ pub(crate) struct LsArgs {
     /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// Replicas of each partition that must respond: a number, one, quorum, all or local-quorum
+    /// Replicas of each partition that must respond: a number, one, quorum, all, local-quorum or strong
     #[arg(long)]
     r: Option<String>,
     /// strict: only a partition's own replicas count; sloppy: within a group, fallback nodes stand in for unreachable

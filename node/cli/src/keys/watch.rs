@@ -95,6 +95,11 @@ pub(crate) async fn run(args: &WatchArgs) -> Result<(), Failure> {
     if args.values && args.target.output != Output::Json {
         return Err(Failure::Usage("--values needs --output json".into()));
     }
+    if let Some((bucket, key)) = args.bucket.split_once('/') {
+        let command = format!("rondo watch {bucket} --prefix {key:?}");
+        return Err(Failure::Failed(format!("a watch takes a bucket; `{command}` shows the keys with this prefix")));
+    }
+
     let client = for_keys(&args.target.endpoint)?;
     let watch = args.after.iter().fold(begin(&client, &args.bucket, &args.prefix), Watching::after);
     let watch = args.state.iter().fold(watch, Watching::state);

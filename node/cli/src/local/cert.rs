@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use jiff::{Span, Zoned};
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    KeyUsagePurpose,
 };
 use rondo_text::counted;
 
@@ -35,8 +36,7 @@ pub(crate) struct CertArgs {
 
 /// The key and the certificate of the authority.
 pub(super) struct Authority {
-    key: KeyPair,
-    pub(super) certificate: Certificate,
+    pub(super) issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 pub(crate) fn run(args: &CertArgs) -> Result<(), Failure> {
@@ -93,7 +93,7 @@ impl Authority {
         if !has_certificate {
             let key = rondo_text::read_pem(&key_file).map_err(failed(&key_file))?;
             let new = Self::of(KeyPair::from_pem(&key).map_err(refused(&key_file))?)?;
-            write(&file, &new.certificate.pem(), 0o644).map_err(failed(&file))?;
+            write(&file, &new.issuer.pem(), 0o644).map_err(failed(&file))?;
             print(&format!(
                 "{shown}: the CA certificate. Give it to clients with --ca-file or RONDO_CA_FILE, and to nodes with \
                  --tls-ca-file\n\
@@ -101,7 +101,7 @@ impl Authority {
             ))?;
         }
         let read = rondo_tls::read_authority(&file, &key_file).map_err(|error| Failure::Failed(error.to_string()));
-        read.map(|(certificate, key)| Self { key, certificate })
+        read.map(|issuer| Self { issuer })
     }
 
     /// Makes the certificate of an authority with this key.
@@ -111,8 +111,8 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, AUTHORITY_DAYS);
-        let certificate = params.self_signed(&key).map_err(refused(Path::new("the CA")))?;
-        Ok(Self { key, certificate })
+        let issuer = CertifiedIssuer::self_signed(params, key).map_err(refused(Path::new("the CA")))?;
+        Ok(Self { issuer })
     }
 
     /// Returns a certificate for these names, and its key.
@@ -126,7 +126,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, days);
         let key = KeyPair::generate().map_err(&refused)?;
-        let certificate = params.signed_by(&key, &self.certificate, &self.key).map_err(&refused)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(&refused)?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
 }

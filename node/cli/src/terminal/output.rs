@@ -100,7 +100,7 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
 /// line ends in texts of users.
 pub(crate) fn table_as_named(header: Vec<String>, rows: &[Vec<String>]) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header);
     for row in rows {
         table.add_row(row.iter().map(|cell| printable_lines(cell)));

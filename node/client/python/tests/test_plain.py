@@ -105,7 +105,7 @@ def test_a_write_is_refused_as_its_line_is(db: Client, name: str) -> None:
         *(("put", (name, "k", "v"), {"if_unchanged": Version(etag, None)}) for etag in ("other", 'a"b', None)),
         ("put", (name, "k", "v"), {"if_absent": True, "if_exists": True}),
         ("put", (name, "k", bytes(5 << 20)), {}),
-        ("put", ("counters", name, "v"), {"w": 1}),
+        ("put", ("counters", name, "v"), {"w": "all"}),
         ("put", ("documents", name, "no JSON"), {}),
         ("delete", (name, "k"), {"if_unchanged": nothing}),
         ("delete", (name, "k"), {"if_unchanged": nothing, "if_exists": True}),

@@ -114,7 +114,9 @@ fn build(
         .iter()
         .chain(further)
         .filter_map(|&(name, value)| Some((name, value.filter(|_| !request.has_header(name))?)));
-    let builder = further.chain(own).fold(builder, |builder, (name, value)| builder.header(name, value));
+
+    // `http` accepts only ASCII in a string, but metadata may be any UTF-8.
+    let builder = further.chain(own).fold(builder, |builder, (name, value)| builder.header(name, value.as_bytes()));
     builder.body(request.body.clone().into())
 }
 

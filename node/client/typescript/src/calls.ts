@@ -5,7 +5,7 @@ import { checkNames, toBase64, wellFormed } from "./text.js";
 import { Value, type Version } from "./value.js";
 
 /** How many replicas must answer. */
-export type Level = number | "one" | "quorum" | "all" | "local-quorum";
+export type Level = number | "one" | "quorum" | "all" | "local-quorum" | "strong";
 /** Seconds, a duration such as `"15m"`, or `"none"`. */
 export type Ttl = number | string;
 

@@ -19,7 +19,7 @@ const ASKED_AGAIN_AFTER: Duration = Duration::from_secs(3_600);
 
 /// The CORS layer for these origins. `*` allows every origin. `None` if the list is empty.
 pub(crate) fn allowing(origins: &[String]) -> Option<CorsLayer> {
-    let listed = origins.iter().filter_map(|origin| HeaderValue::from_str(origin).ok());
+    let listed = origins.iter().filter_map(|origin| HeaderValue::from_bytes(origin.as_bytes()).ok());
     let allowed = match origins {
         [] => return None,
         origins if origins.iter().any(|origin| origin == "*") => AllowOrigin::any(),

@@ -53,7 +53,10 @@ pub(crate) fn translate(state: &HttpState, parts: &mut Parts, found: Found) {
             && route.is_of_data()
         {
             let name = title(name).chars().take(NAME_BYTES_MAX).collect();
-            mistakes.push(Mistake::IgnoredHeader { name, advice });
+            mistakes.push(match meaning {
+                Meaning::S3Metadata(_) | Meaning::CopySource => Mistake::IgnoredS3Header { name, advice },
+                _ => Mistake::IgnoredHeader { name, advice },
+            });
         }
     }
     let Translation { added, .. } = translation;
@@ -69,12 +72,16 @@ impl Translation<'_> {
         if let Meaning::Standard(name) = meaning {
             return if self.parts.headers.contains_key(name) { Ok(()) } else { Err("omit the X- prefix".into()) };
         }
+        if meaning == Meaning::CopySource {
+            return Err("Rondo stores the body of the request, so read the source and send its value".into());
+        }
+
         let own = HeaderName::try_from(format!("rondo-{option}")).map_err(|error| error.to_string())?;
         if self.is_overridden(meaning, &own) || self.is_irrelevant(option) {
             return Ok(());
         }
         self.check_route(option)?;
-        if let Meaning::Similar(_) = meaning {
+        if let Meaning::Similar(_) | Meaning::S3Metadata(_) = meaning {
             return Err(format!("send {} instead", title(&own)));
         }
         let value = if matches!(option, "r" | "w") { level(value) } else { value.clone() };

@@ -17,8 +17,8 @@ pub(crate) const REPRESENTATION: &str = "return=representation";
 /// The preconditions of a request (RFC 9110, section 13), as sent in headers or in a line of a batch.
 #[derive(Debug, Default)]
 pub(crate) struct Preconditions<'a> {
-    pub(crate) if_match: SmallVec<[&'a str; 1]>,
-    pub(crate) if_none_match: SmallVec<[&'a str; 1]>,
+    pub(crate) if_match: SmallVec<&'a str, 1>,
+    pub(crate) if_none_match: SmallVec<&'a str, 1>,
 }
 
 impl<'a> Preconditions<'a> {
@@ -116,7 +116,7 @@ pub(crate) fn elements<'a>(values: &[&'a str]) -> impl Iterator<Item = &'a str> 
 }
 
 /// The values of all headers with this name.
-fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<[&'a str; 1]>, Problem> {
+fn texts<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<SmallVec<&'a str, 1>, Problem> {
     let text = |value: &'a HeaderValue| {
         value.to_str().map_err(|_| refused(name, &[&String::from_utf8_lossy(value.as_bytes())], "visible ASCII"))
     };

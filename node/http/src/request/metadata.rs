@@ -45,7 +45,7 @@ fn refused(name: &HeaderName, value: &[u8], allowed: &str) -> Problem {
 }
 
 /// The `Rondo-Meta-…` headers, sorted by name.
-fn user_metadata(headers: &HeaderMap) -> Result<SmallVec<[(Bytes, Bytes); 0]>, Problem> {
+fn user_metadata(headers: &HeaderMap) -> Result<SmallVec<(Bytes, Bytes), 0>, Problem> {
     let mut user = SmallVec::new();
     let mut bytes = 0;
     for (name, value) in headers {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue};
-use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind};
+use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind, RequestedLevel};
 use rondo_storage::store::{Lifetime, Ttl, TtlError};
 
 use crate::problem::{Kind, Problem};
@@ -138,14 +138,18 @@ impl<'a> RondoHeaders<'a> {
         bucket: &Bucket,
         limits: &HttpLimits,
     ) -> Result<RequestOptions, Problem> {
-        if bucket.is_linearizable() {
-            self.refuse_quorums(query)?;
-        }
-        let quorum = |usage| move |text: &str| ConsistencyLevel::parse(text, bucket.n, usage).map_err(|e| e.allowed);
-        let same = |one: &ConsistencyLevel, other: &ConsistencyLevel| one.is_equivalent(*other, bucket.n);
-        let r = either(("Rondo-R", self.r), ("r", query.get("r")), quorum(LevelUse::Read), same)?;
-        let w = either(("Rondo-W", self.w), ("w", query.get("w")), quorum(LevelUse::Write), same)?;
+        let r = level(bucket, LevelUse::Read, ("Rondo-R", self.r), ("r", query.get("r")))?;
+        let w = level(bucket, LevelUse::Write, ("Rondo-W", self.w), ("w", query.get("w")))?;
+
         let kind = either(("Rondo-Quorum", self.quorum), ("quorum", query.get("quorum")), quorum_kind, PartialEq::eq)?;
+        let quorum = match kind {
+            _ if bucket.is_linearizable() => QuorumKind::Strict,
+            Some((_, kind)) => kind,
+            // R + W > N holds only among the replicas.
+            None if r.is_strong || w.is_strong => QuorumKind::Strict,
+            None => bucket.quorum,
+        };
+
         let bounded = |text: &str| timeout(text, limits.timeout_max_ms);
         let timeout =
             either(("Rondo-Timeout", self.timeout), ("timeout", query.get("timeout")), bounded, PartialEq::eq)?;
@@ -153,31 +157,12 @@ impl<'a> RondoHeaders<'a> {
         Ok(RequestOptions {
             is_settled: false,
             preferred_r: None,
-            r: r.map_or(bucket.r, |(_, r)| r),
-            w: w.map_or(bucket.w, |(_, w)| w),
-            quorum: kind.map_or(bucket.quorum, |(_, kind)| kind),
+            r: r.level,
+            w: w.level,
+            quorum,
             timeout: timeout.map_or(Duration::from_millis(limits.timeout_default_ms), |(_, timeout)| timeout),
             ttl: ttl.map_or(bucket.ttl, |(_, ttl)| ttl).map(Lifetime::from),
         })
-    }
-
-    /// Refuses options that a linearizable bucket does not have.
-    fn refuse_quorums(&self, query: &Query<'_>) -> Result<(), Problem> {
-        let sent = [
-            ("Rondo-R", self.r),
-            ("r", query.get("r")),
-            ("Rondo-W", self.w),
-            ("w", query.get("w")),
-            ("Rondo-Quorum", self.quorum),
-            ("quorum", query.get("quorum")),
-        ];
-        match sent.into_iter().find_map(|(name, value)| Some((name, value?))) {
-            Some((name, value)) => {
-                let allowed = format!("{name} only in eventual buckets; a linearizable bucket always uses a majority");
-                Err(Problem::parameter(name, value, allowed))
-            }
-            None => Ok(()),
-        }
     }
 
     /// Refuses `Rondo-Ttl` on a request that stores nothing. The routes of such requests do not have the parameter
@@ -188,6 +173,33 @@ impl<'a> RondoHeaders<'a> {
             None => Ok(()),
         }
     }
+}
+
+/// The R or W with which a request runs.
+struct ChosenLevel {
+    level: ConsistencyLevel,
+    /// Whether the client has asked for `strong`.
+    is_strong: bool,
+}
+
+/// Reads R or W. The default is that of the bucket.
+fn level(
+    bucket: &Bucket,
+    usage: LevelUse,
+    header: (&'static str, Option<&str>),
+    parameter: (&'static str, Option<&str>),
+) -> Result<ChosenLevel, Problem> {
+    let parse = |text: &str| {
+        let requested = text.parse().map_err(|_| bucket.allowed_levels(usage))?;
+        Ok(ChosenLevel { level: bucket.level(requested, usage)?, is_strong: requested == RequestedLevel::Strong })
+    };
+    let same = |one: &ChosenLevel, other: &ChosenLevel| one.level.is_equivalent(other.level, bucket.n);
+
+    Ok(match (either(header, parameter, parse, same)?, usage) {
+        (Some((_, chosen)), _) => chosen,
+        (None, LevelUse::Read) => ChosenLevel { level: bucket.r, is_strong: false },
+        (None, LevelUse::Write) => ChosenLevel { level: bucket.w, is_strong: false },
+    })
 }
 
 fn lifetime(text: &str) -> Result<Option<Ttl>, String> {
@@ -324,6 +336,20 @@ mod tests {
         assert_eq!(by_header, choose(&[], "w=3&r=one&timeout=250ms&quorum=strict").unwrap());
         assert_eq!(by_header, choose(&[("rondo-w", "3")], "w=3&r=one&timeout=250ms").unwrap());
         assert_eq!((by_header.w, by_header.timeout), (ConsistencyLevel::Count(3), Duration::from_millis(250)));
+    }
+
+    #[test]
+    fn a_strong_request_counts_only_replicas_unless_it_asks_for_fallbacks() {
+        let bucket = Bucket { w: ConsistencyLevel::One, quorum: QuorumKind::Sloppy, ..Bucket::default() };
+        let options = |text| {
+            let query = Query::parse(Some(text), &PARAMS).unwrap();
+            let options = RondoHeaders::default().request_options(&query, &bucket, &HttpLimits::default()).unwrap();
+            format!("{} {} {:?}", options.r, options.w, options.quorum)
+        };
+        assert_eq!(options("r=quorum"), "quorum one Sloppy");
+        assert_eq!(options("r=strong"), "all one Strict");
+        assert_eq!(options("w=strong"), "quorum quorum Strict");
+        assert_eq!(options("w=strong&quorum=sloppy"), "quorum quorum Sloppy");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use smallvec::SmallVec;
 
 use crate::problem::{Kind, Problem};
-use crate::request::path;
+use crate::request::{guesses, path};
 
 /// The parameters that a route supports.
 pub(crate) struct SupportedParams {
@@ -28,7 +28,7 @@ const REPEATED: [&str; 2] = ["eq", "if_field"];
 
 /// The parameters of a request, checked and decoded.
 #[derive(Debug, Default)]
-pub(crate) struct Query<'a>(SmallVec<[(Cow<'a, str>, Cow<'a, str>); 4]>);
+pub(crate) struct Query<'a>(SmallVec<(Cow<'a, str>, Cow<'a, str>), 4>);
 
 impl<'a> Query<'a> {
     /// Refuses parameters that are unknown to the route, empty or repeated. Those in `MAY_BE_EMPTY` may be
@@ -105,7 +105,10 @@ fn unknown(name: &str, value: &str, known: &SupportedParams) -> Problem {
     let allowed = if names.is_empty() { "no parameter".to_owned() } else { names.join(", ") };
     let shown: String = name.chars().take(100).collect();
     let value: String = value.chars().take(100).collect();
-    let detail = format!("{shown:?} is not a parameter of this request; allowed: {allowed}");
+    let detail = match guesses::of_parameter(name, &names) {
+        Some(advice) => format!("{shown:?} is not a parameter of this request; {advice}. Allowed: {allowed}"),
+        None => format!("{shown:?} is not a parameter of this request; allowed: {allowed}"),
+    };
     Problem::new(Kind::BadParameter, detail).naming(&shown, &value).allowing(allowed)
 }
 

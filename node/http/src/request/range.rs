@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::header::{CONTENT_RANGE, ETAG, IF_RANGE, IF_UNMODIFIED_SINCE, LAST_MODIFIED, RANGE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::Full;
-use http_range_header::{EndPosition, StartPosition, SyntacticallyCorrectRange};
+use http_range_header::{RangeInvalid, RangeUnsatisfiableError, SyntacticallyCorrectRange};
 use rondo_text::counted;
 
 use crate::problem::{Kind, Problem};
@@ -21,14 +21,13 @@ pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Hand
             .is_none_or(|version| response.headers().get(own).map(without_quotes) == Some(without_quotes(version)))
     };
     let is_same = [(IF_RANGE, ETAG), (IF_UNMODIFIED_SINCE, LAST_MODIFIED)].into_iter().all(agrees);
-    let asked = range.to_str().ok().and_then(|range| http_range_header::parse_range_header(range).ok());
-    let Some(asked) = asked.filter(|asked| is_same && asked.ranges.len() == 1) else { return Ok(response) };
+    let Some(asked) = single_range(range).filter(|_| is_same) else { return Ok(response) };
     let (mut head, body) = response.into_parts();
     let value = body.into_inner().unwrap_or_default();
     if value.is_empty() {
         return Ok(Response::from_parts(head, Full::new(value)));
     }
-    let Some((first, last)) = bytes_of(&asked.ranges[0], value.len() as u64) else {
+    let Some((first, last)) = bytes_of(asked, value.len() as u64) else {
         let detail =
             format!("the value has {}, and the range includes none of them", counted(value.len(), "byte", "bytes"));
         let problem =
@@ -40,6 +39,18 @@ pub(crate) fn part(response: Response<Full<Bytes>>, headers: &HeaderMap) -> Hand
     Ok(Response::from_parts(head, Full::new(value.slice(first as usize..=last as usize))))
 }
 
+/// Returns the range in a header that has exactly one.
+fn single_range(header: &HeaderValue) -> Option<SyntacticallyCorrectRange> {
+    let text = header.to_str().ok().filter(|text| !text.contains(','))?;
+
+    match http_range_header::parse_range_header(text) {
+        Ok(ranges) => ranges.into_ranges().pop(),
+        // A range that ends before it begins includes no byte, like the last 0 bytes.
+        Err(RangeUnsatisfiableError::Invalid(RangeInvalid::Reversed)) => Some(SyntacticallyCorrectRange::FromLast(0)),
+        Err(_) => None,
+    }
+}
+
 /// An ETag from a JSON response has no quotes.
 fn without_quotes(validator: &HeaderValue) -> &[u8] {
     match validator.as_bytes() {
@@ -49,15 +60,12 @@ fn without_quotes(validator: &HeaderValue) -> &[u8] {
 }
 
 /// First and last byte of the part. `None` if the value ends before it. The value must not be empty.
-fn bytes_of(part: &SyntacticallyCorrectRange, length: u64) -> Option<(u64, u64)> {
+fn bytes_of(part: SyntacticallyCorrectRange, length: u64) -> Option<(u64, u64)> {
     let end = length - 1;
-    let first = match part.start {
-        StartPosition::Index(first) => first,
-        StartPosition::FromLast(count) => length.saturating_sub(count),
-    };
-    let last = match part.end {
-        EndPosition::Index(last) => last.min(end),
-        EndPosition::LastByte => end,
+    let (first, last) = match part {
+        SyntacticallyCorrectRange::FromStart(first) => (first, end),
+        SyntacticallyCorrectRange::FromLast(count) => (length.saturating_sub(count), end),
+        SyntacticallyCorrectRange::Indexed(first, last) => (first, last.min(end)),
     };
     (first <= last).then_some((first, last))
 }
@@ -94,7 +102,9 @@ mod tests {
         assert_eq!(asked("bytes=2-4", Some("\"a-1\"")), part("234"));
         assert_eq!(asked("bytes=-1024", None), part("0123456789"));
         assert_eq!(asked("bytes=8-20", None), part("89"));
-        assert_eq!(asked("bytes=10-", None), Err(Kind::NoSuchRange));
+        for range in ["bytes=10-", "bytes=5-2", "bytes=-0"] {
+            assert_eq!(asked(range, None), Err(Kind::NoSuchRange), "{range}");
+        }
         for (range, version) in [("bytes=0-1,4-5", None), ("lines=1-2", None), ("bytes=2-4", Some("\"a-2\""))] {
             assert_eq!(asked(range, version).unwrap().0, 200, "{range}");
         }

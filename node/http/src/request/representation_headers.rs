@@ -84,7 +84,7 @@ mod tests {
         let metadata = Metadata {
             content_type: Bytes::from_static(b"text/x"),
             content_encoding: Bytes::from_static(b"br"),
-            user: SmallVec::from_vec(vec![(Bytes::from_static(b"a"), Bytes::from_static(b"1\xff"))]),
+            user: SmallVec::from(vec![(Bytes::from_static(b"a"), Bytes::from_static(b"1\xff"))]),
             expires_us: 1_000_000,
             ..Metadata::default()
         };

@@ -40,8 +40,14 @@ pub(crate) fn last_write(object: &Object) -> HeaderValue {
     known_us.map_or(HeaderValue::from_static("unknown"), |at_us| header_text(rfc3339(at_us)))
 }
 
-/// Refuses a request on the keys of a bucket that is lost.
+/// Refuses a request on the keys of a bucket that is lost. One that is being converted refuses a restore too.
 pub(crate) fn check(state: &HttpState, bucket: &str, client: &Client) -> Result<(), Problem> {
+    if state.service().is_converting(bucket) {
+        let detail =
+            format!("{bucket} accepts requests again once its conversion has ended; the request was not started");
+        return Err(Problem::new(Kind::BucketConverting, detail));
+    }
+
     if !state.service().is_lost(bucket) || client.restores(bucket) {
         return Ok(());
     }

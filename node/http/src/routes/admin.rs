@@ -9,6 +9,7 @@ pub(crate) mod backup;
 pub(crate) mod buckets;
 pub(crate) mod changes;
 pub(crate) mod command;
+pub(crate) mod conversions;
 pub(crate) mod defaults;
 pub(crate) mod drain;
 pub(crate) mod indexes;
@@ -99,8 +100,8 @@ fn refused(error: &ChangeError, topology: &Topology) -> Problem {
 /// A 409 that says what is missing, and how to go on.
 fn no_space(does_not_fit: &DoesNotFit) -> Problem {
     let detail = format!(
-        "{does_not_fit}. Add a node, make the volumes larger, or delete data. To start the move anyway and let it wait \
-         for space, add --ignore-space, or ignore_space=true in the API"
+        "{does_not_fit}. Add a node, make the volumes larger, or delete data. To start anyway, add --ignore-space, or \
+         ignore_space=true in the API"
     );
     Problem::new(Kind::ChangeRefused, detail)
 }

@@ -71,6 +71,8 @@ fn content_type(name: &str) -> &'static str {
 mod tests {
     use std::collections::BTreeSet;
 
+    use rondo_coordinator::{BucketKind, Property};
+
     use super::*;
 
     #[test]
@@ -78,6 +80,26 @@ mod tests {
         let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/ui")).unwrap();
         let names: BTreeSet<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         assert_eq!(names, FILES.iter().map(|(name, _)| name.to_string()).collect());
+    }
+
+    #[test]
+    fn the_form_of_a_bucket_agrees_with_the_table_of_properties() {
+        let form = include_str!("../../ui/properties.js");
+        let have_own_controls = ["mode", "conflict", "limits", "indexes"];
+
+        for property in Property::ALL.iter().filter(|property| !have_own_controls.contains(&property.name())) {
+            let start = format!("  {}: ", property.name());
+            let rows = Vec::from_iter(form.lines().filter_map(|line| line.strip_prefix(&start)));
+            let kinds = match rows[..] {
+                [_label] => "EVENTUAL linearizable",
+                [_label, kinds] => kinds,
+                _ => panic!("the form has no field for {}", property.name()),
+            };
+
+            let is_shown_if_eventual = kinds.contains("EVENTUAL") || kinds.contains("plain");
+            assert_eq!(is_shown_if_eventual, property.applies_to(BucketKind::Siblings), "{start}");
+            assert!(property.applies_to(BucketKind::Linearizable) || !kinds.contains("linearizable"), "{start}");
+        }
     }
 
     /// No formatter looks at these files.

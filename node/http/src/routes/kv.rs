@@ -15,4 +15,5 @@ pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod siblings;
 pub(crate) mod terraform;
+pub(crate) mod ttl_guard;
 pub(crate) mod write;

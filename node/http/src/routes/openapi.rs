@@ -26,7 +26,7 @@ use crate::problem::Kind;
 use crate::request::query::{Query, SupportedParams};
 use crate::router::with_type;
 use crate::routes::route::{Path, Route};
-use crate::routes::table::PATHS;
+use crate::routes::table::{Handler, PATHS};
 use crate::routes::{Call, HandlerResult};
 
 const FILES: [&str; 8] = [
@@ -124,7 +124,7 @@ fn operation(route: &Route, mut operation: Value, errors: &Value) -> Value {
     let named = named.map(|name| (kinds(&errors[name])[0].parts().0.into(), format!("${name}").into()));
     let described = entries(take(&mut operation, "responses")).map(|(status, one)| (status, with_request_id(one)));
     let mut responses: Vec<(Value, Value)> = described.chain(named).collect();
-    if route.is_of_data() {
+    if route.is_of_data() || matches!(route.handler, Handler::deleteBucket) {
         for (_, response) in responses.iter_mut().filter(|(_, response)| response.is_mapping()) {
             response["headers"]["Rondo-Warning"] = "$Warning".into();
         }

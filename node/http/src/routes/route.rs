@@ -8,6 +8,7 @@ use crate::admission::Class;
 use crate::auth::access::Need;
 use crate::auth::audit::Audit;
 use crate::problem::{Kind, Problem};
+use crate::request::guesses::{self, POST_ADVICE};
 use crate::request::path;
 use crate::router::{Body, OBJECTS};
 use crate::routes::table::{Handler, PATHS};
@@ -41,7 +42,19 @@ impl Route {
     /// Whether the router refuses a body. Its sender would mean it to change or narrow what these requests do, and the handler would
     /// ignore it. A read, or the DELETE of one named thing, does what was meant in any case, and programs may rely on that.
     pub(crate) fn refuses_body(&self) -> bool {
-        matches!(self.handler, Handler::addToObject | Handler::deleteObjects | Handler::deleteBucket)
+        matches!(
+            self.handler,
+            Handler::addToObject | Handler::deleteObjects | Handler::deleteBucket | Handler::cancelConversion
+        )
+    }
+
+    /// Adds to the refusal of a body the request that was probably meant.
+    pub(crate) fn explain_body(&self, refusal: Problem) -> Problem {
+        if !matches!(self.handler, Handler::addToObject) || refusal.kind() != Kind::BadRequest {
+            return refusal;
+        }
+        let detail = format!("{}. {POST_ADVICE}", refusal.detail());
+        refusal.with_detail(&detail)
     }
 }
 
@@ -95,9 +108,8 @@ impl Path {
         let methods = self.routes.iter().map(|route| if route.method == "GET" { "GET, HEAD" } else { route.method });
         let methods = methods.collect::<Vec<_>>().join(", ");
         let mut detail = format!("this path supports {methods}");
-        if self.template == "/v1/kv/{bucket}" {
-            detail += "; it names a bucket, but no key. Every key belongs to a bucket, which you do not need to \
-                 create: PUT /v1/kv/{bucket}/{key} stores a value, for example at /v1/kv/fruit/apple";
+        if let Some(advice) = guesses::of_method(self.template) {
+            detail = format!("{detail}; {advice}");
         }
         Problem::new(Kind::MethodNotAllowed, detail).allow(methods)
     }
@@ -122,7 +134,10 @@ impl Found {
         let not_found = || {
             let path: String = path.chars().take(100).collect();
             let others = "see also /v1/buckets, /v1/batch, /v1/transaction, /v1/cluster, /readyz and /openapi.json";
-            let detail = format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}; {others}");
+            let detail = match guesses::of_path(&path) {
+                Some(advice) => format!("there is no {path}; {advice}"),
+                None => format!("there is no {path}; objects are at {OBJECTS}{{bucket}}/{{key}}; {others}"),
+            };
             Problem::new(Kind::NoSuchRoute, detail)
         };
         self.route.ok_or_else(|| self.path.map_or_else(not_found, Path::not_allowed))

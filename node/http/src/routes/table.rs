@@ -12,7 +12,8 @@ use crate::auth::audit::Audit;
 use crate::problem::Problem;
 use crate::router::Body;
 use crate::routes::admin::{
-    Leave, Regions, Remove, Replace, Stay, Weight, Zone, backup, buckets, indexes, log, losses, repair, tokens, upgrade,
+    Leave, Regions, Remove, Replace, Stay, Weight, Zone, backup, buckets, conversions, indexes, log, losses, repair,
+    tokens, upgrade,
 };
 use crate::routes::bulk::{batch, delete_many, listing, transaction, watch};
 use crate::routes::cluster::{events, health, hints, local, nodes, partitions, replicas, ring, staleness, transfers};
@@ -84,6 +85,11 @@ routes! {
         GET    getBucket              buckets::read,              Bucket(&[Read]),        No,     Bucket,     Free;
         PUT    putBucket              buckets::set,               Bucket(&[Admin]),       Change, Bucket,     Free;
         DELETE deleteBucket           buckets::reset,             Bucket(&[Admin]),       Change, Bucket,     Free;
+    "/v1/buckets/{bucket}/conversion"
+        // A failure can name a key.
+        GET    getConversion          conversions::read,          Bucket(&[Admin]),       No,     Bucket,     Free;
+        POST   convertBucket          conversions::begin,         Bucket(&[Admin]),       Change, Bucket,     Free;
+        DELETE cancelConversion       conversions::cancel,        Bucket(&[Admin]),       Change, Bucket,     Free;
     "/v1/buckets/{bucket}/indexes"
         GET    getIndexes             indexes::list,              Bucket(&[Read]),        No,     Bucket,     Free;
     "/v1/buckets/{bucket}/indexes/{name}"

@@ -331,7 +331,7 @@ impl HttpCounters {
         let Series { table, histogram: (name, help), label, .. } = *series;
         let mut family = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Histogram)?;
         for &(operation, name) in operations {
-            let bound = |index: usize| BOUNDS_US.get(index).map_or(f64::MAX, |us| *us as f64 / 1e6);
+            let bound = |index: usize| BOUNDS_US.get(index).map_or(f64::INFINITY, |us| *us as f64 / 1e6);
             let buckets: Vec<(f64, u64)> = (0..=BOUNDS_US.len())
                 .map(|index| (bound(index), self.sum(|shard| &table(shard)[operation].by_latency[index])))
                 .collect();

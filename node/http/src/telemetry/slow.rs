@@ -54,7 +54,7 @@ impl SlowLog {
         }
         let now_us = now().as_micros() as u64;
         let is_due = |next: u64| (now_us >= next).then_some(now_us + PAUSE.as_micros() as u64);
-        match self.next_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due) {
+        match self.next_us.try_update(Ordering::Relaxed, Ordering::Relaxed, is_due) {
             Ok(_) => write(self.omitted.swap(0, Ordering::Relaxed)),
             Err(_) => drop(self.omitted.fetch_add(1, Ordering::Relaxed)),
         }

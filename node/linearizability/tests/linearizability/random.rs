@@ -7,7 +7,7 @@ use rondo_linearizability::{Operation, STEPS_MAX, Verdict, check};
 
 fn history(seed: u64, operations: usize, dice: &mut Dice) -> Vec<Operation> {
     let mix = MIXES[seed as usize % MIXES.len()];
-    let values = Some(3).filter(|_| dice.chance(700));
+    let values = dice.chance(700).then_some(3);
     let load = Load { clients: 2 + dice.below(4) as usize, operations, values, mix, lost: dice.below(3) * 150 };
     record(load, dice)
 }

@@ -99,9 +99,18 @@ impl Call {
         let sent = Instant::now();
         let after_silence = |limit| progress.last().max(sent) + limit + peer.round_trips.allowance();
         let mut posting = pin!(connection.post(ROUTE_CONTROL, self.body.clone(), CONTROL_BYTES_MAX));
-        if let Some(answer) = until(|| after_silence(self.limits.silence), posting.as_mut()).await {
+
+        // The limit can be long. A sender that gives up earlier expects the connection to close, which ends the peer's work.
+        let (silence, sender) = (self.limits.silence, self.sender.as_mut().ok_or(PeerError::NotSent)?);
+        let in_time = tokio::select! {
+            biased;
+            answer = until(|| after_silence(silence), posting.as_mut()) => answer,
+            () = sender.closed() => None,
+        };
+        if let Some(answer) = in_time {
             return answer;
         }
+
         self.report(Err(PeerError::TimedOut));
         until(|| after_silence(LATE_MAX), posting).await.unwrap_or(Err(PeerError::TimedOut))
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rondo_peers::{Cause, Control, Identity, PeerError, PeerTls, Peers, Secret, TlsFailure};
 use rondo_ring::NodeId;
 use rondo_tls::{Followed, PeerCertificates};
@@ -22,8 +22,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 
 /// An authority, with a folder for the files of the nodes.
 struct Authority {
-    key: KeyPair,
-    certificate: Certificate,
+    issuer: CertifiedIssuer<'static, KeyPair>,
     folder: tempfile::TempDir,
 }
 
@@ -32,8 +31,8 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let certificate = params.self_signed(&key).unwrap();
-        Self { key, certificate, folder: tempfile::tempdir().unwrap() }
+        let issuer = CertifiedIssuer::self_signed(params, key).unwrap();
+        Self { issuer, folder: tempfile::tempdir().unwrap() }
     }
 
     fn write(&self, name: &str, text: &str) -> PathBuf {
@@ -46,10 +45,10 @@ impl Authority {
     fn sign(&self) -> Arc<Followed<PeerCertificates>> {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(["any.test".to_string()]).unwrap();
-        let certificate = params.signed_by(&key, &self.certificate, &self.key).unwrap();
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let (certificate, key) =
             (self.write("node.pem", &certificate.pem()), self.write("key.pem", &key.serialize_pem()));
-        rondo_tls::for_peers(&certificate, &key, &self.write("ca.pem", &self.certificate.pem())).unwrap()
+        rondo_tls::for_peers(&certificate, &key, &self.write("ca.pem", &self.issuer.pem())).unwrap()
     }
 
     fn required(&self) -> Option<PeerTls> {
@@ -123,7 +122,7 @@ async fn a_node_of_another_authority_is_refused_by_both_sides() {
 async fn a_node_whose_certificate_is_refused_learns_the_reason() {
     let (authority, other) = (Authority::new(), Authority::new());
     drop(other.sign());
-    let both = [authority.certificate.pem(), other.certificate.pem()].concat();
+    let both = [authority.issuer.pem(), other.issuer.pem()].concat();
     let file = |name: &str| other.folder.path().join(name);
     let trusting = rondo_tls::for_peers(&file("node.pem"), &file("key.pem"), &other.write("both.pem", &both)).unwrap();
     let one = node(1, Some(PeerTls { certificates: trusting, is_optional: true }));

@@ -391,7 +391,7 @@ impl AntiEntropy {
 
         let carries_values = LargeRepairs::carries_values(question);
         let _under_way = carries_values.then(|| self.large_repairs.begin_page(peer, self.clock.now()));
-        let answer = self.peers.repair(peer, &body).await?;
+        let answer = self.peers.repair(peer, question, &body).await?;
 
         self.totals.bytes_received.fetch_add(answer.len() as u64, Ordering::Relaxed);
         if carries_values {

@@ -17,7 +17,7 @@ use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{Hint, IoMode, Store};
+use rondo_storage::store::{Hint, IoMode, RowPart, Store};
 use tokio::sync::mpsc;
 
 use crate::background::handover::may_be_only_copy;
@@ -123,6 +123,12 @@ impl HintDelivery {
         spawn_blocking(move || {
             let page = delivery.store.hints().page(target, after.as_deref(), PAGE_ROWS_MAX, PAGE_BYTES_MAX);
             let page = page.inspect_err(|error| tracing::warn!(%error, %target, "hints could not be read")).ok();
+
+            // A drained node compares each hint with its own row of the key.
+            if let Some(page) = page.as_ref().filter(|_| delivery.membership.drain.is_drained()) {
+                delivery.store.prefetch(page.hints.iter().map(|hint| hint.key.row()), RowPart::Whole);
+            }
+
             let view = delivery.membership.now().view.clone();
             let hints = page.zip(view).map(|(page, view)| AddressedHints {
                 hints: page.hints.into_iter().filter_map(|hint| delivery.address_hint(&view, target, hint)).collect(),

@@ -10,7 +10,7 @@ use rondo_host::spawn_blocking;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::kept::Origin;
-use rondo_storage::store::{MergeOutcome, Store, StoreError};
+use rondo_storage::store::{MergeOutcome, RowPart, Store, StoreError};
 use rondo_storage::versions::{ActorId, Object};
 use tokio::sync::oneshot;
 
@@ -74,6 +74,8 @@ async fn merge_together(
     });
     // A merge reads the current object. Neither the control thread nor a worker may read tables.
     let queued = spawn_blocking(move || {
+        store.prefetch(rows.iter().map(|(row, _)| row), RowPart::Whole);
+
         for (row, object) in rows {
             counts.merge(&store, row, &object, &sender, durability);
         }

@@ -83,7 +83,7 @@ impl RegionWatch {
 
     /// Asks for as long as the process lives.
     pub(crate) async fn run(self: Arc<Self>, worker: Worker) {
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             let view = self.membership.now().view.clone();
             if let Some(view) = view.filter(|view| !view.topology().places().is_empty()) {
                 self.data.lock().0.retain(|node, _| view.topology().member(*node).is_some());

@@ -1,6 +1,8 @@
 //! Drives the attempts to find out what every owner of a partition has seen (`antientropy/src/stability.rs`). After that,
 //! the rows of deleted and expired objects go.
 
+mod rounds;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,16 +131,7 @@ impl StabilityDriver {
         let mut step = attempt.begin();
         loop {
             step = match step {
-                Step::Ask(questions) => {
-                    let ask =
-                        |(member, question)| rondo_host::spawn(self.anti_entropy.clone().ask_member(member, question));
-                    let asking: Vec<_> = questions.into_iter().map(ask).collect();
-                    let mut answers = Vec::with_capacity(asking.len());
-                    for answer in asking {
-                        answers.push(answer.await.ok().flatten());
-                    }
-                    attempt.on_answers(answers)
-                }
+                Step::Ask(questions) => attempt.on_answers(self.ask_all(view.this(), questions).await),
                 Step::WaitForInterval => {
                     self.wait_for_interval(began).await;
                     attempt.on_waited()
@@ -146,6 +139,25 @@ impl StabilityDriver {
                 Step::Finish(outcome) => return Some(outcome),
             };
         }
+    }
+
+    /// Asks all questions at once, and returns the answers in the same order.
+    async fn ask_all(&self, this: NodeId, questions: Vec<(NodeId, Question)>) -> Vec<Option<Answer>> {
+        let are_rounds = questions.iter().any(|(_, question)| matches!(question, Question::CompleteRound { .. }));
+
+        let mut asking = Vec::with_capacity(questions.len());
+        for (member, question) in questions {
+            asking.push((member, rondo_host::spawn(self.anti_entropy.clone().ask_member(member, question))));
+        }
+        if are_rounds {
+            return rounds::answers(this, asking, self.anti_entropy.peers.repair_limit()).await;
+        }
+
+        let mut answers = Vec::with_capacity(asking.len());
+        for (_, answer) in asking {
+            answers.push(answer.await.ok().flatten());
+        }
+        answers
     }
 }
 

@@ -36,7 +36,7 @@ impl RateLimit {
         let now = now.as_nanos() as u64;
         let after = |used: u64| Some(used.max(now).saturating_add(self.cost(units)));
         // The function never refuses.
-        let _ = self.used_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, after);
+        let _ = self.used_until.try_update(Ordering::Relaxed, Ordering::Relaxed, after);
     }
 }
 

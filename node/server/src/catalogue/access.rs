@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use rondo_api::backup::SavedToken;
 use rondo_config::AccessToken;
-use rondo_coordinator::{Now, TrafficLimits};
+use rondo_coordinator::{Conversion, Now, TrafficLimits};
 use rondo_gossip::catalogue::{Entries, Writes};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
@@ -78,8 +78,11 @@ pub struct Grant {
 impl Grant {
     /// Whether the token allows this for a bucket, or with `None` for all buckets.
     pub fn allows(&self, scope: Scope, bucket: Option<&str>) -> bool {
-        let has_all = || self.buckets.iter().any(|pattern| pattern == "*");
-        self.scopes.contains(&scope) && bucket.map_or_else(has_all, |bucket| self.has_bucket(bucket))
+        self.scopes.contains(&scope) && bucket.map_or_else(|| self.has_all_buckets(), |bucket| self.has_bucket(bucket))
+    }
+
+    fn has_all_buckets(&self) -> bool {
+        self.buckets.iter().any(|pattern| pattern == "*")
     }
 
     /// Whether the token may make backups, and know where they are.
@@ -93,6 +96,11 @@ impl Grant {
 
     /// Whether the token is for this bucket.
     pub fn has_bucket(&self, bucket: &str) -> bool {
+        // The copy that a conversion makes can hold the values of any bucket, so a pattern such as `r*` must not reach it.
+        if Conversion::is_staging_bucket(bucket) {
+            return self.has_all_buckets();
+        }
+
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(prefix) => bucket.starts_with(prefix),
             None => bucket == pattern,
@@ -177,7 +185,7 @@ impl Sender {
     pub fn notes_page(&self, now: Now) -> bool {
         let now_us = now.as_micros() as u64;
         let is_due = |last: u64| (last == 0 || now_us >= last + PAGES_NOTED_EVERY_US).then_some(now_us.max(1));
-        self.noted_us.fetch_update(Ordering::Relaxed, Ordering::Relaxed, is_due).is_ok()
+        self.noted_us.try_update(Ordering::Relaxed, Ordering::Relaxed, is_due).is_ok()
     }
 }
 
@@ -462,5 +470,14 @@ mod tests {
         let revoked = TokenChange::Revoke("t5".into()).entries(&registry, 0).unwrap();
         registry.set(&revoked[0].0, None, NodeId(1), 1).unwrap();
         assert_eq!(create(&registry, 9_999).unwrap()[0].0, revoked[0].0);
+    }
+
+    #[test]
+    fn only_a_token_for_all_buckets_reaches_the_copy_of_a_conversion() {
+        let copy = Conversion::staging_bucket(7);
+        for (pattern, is_allowed) in [("*", true), ("r*", false), ("rondo.conversion.*", false), (&copy, false)] {
+            let grant = grant(&[Scope::Admin], &[pattern]);
+            assert_eq!(grant.allows(Scope::Admin, Some(&copy)), is_allowed, "{pattern}");
+        }
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use rondo_coordinator::{Bucket, BucketState, TrafficLimits};
+use rondo_coordinator::{Bucket, BucketState, Conversion, TrafficLimits};
 use rondo_gossip::Entry;
 use rondo_gossip::catalogue::Entries;
 use rondo_ring::topology::{Facts, Role};
 use rondo_ring::{FirstN, Replication, ReplicationFactor, Topology};
-use rondo_storage::store::{BucketRule, BucketRules, IndexId, Store};
+use rondo_storage::store::{BucketRule, BucketRules, ConversionStep, IndexId, Store};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, watch};
@@ -40,6 +40,10 @@ pub struct Buckets {
     indexes_changed: Notify,
     /// Wakes the worker that enforces quotas.
     quotas_changed: watch::Sender<()>,
+    /// The conversions that are under way, by bucket.
+    conversions: watch::Sender<BTreeMap<String, Conversion>>,
+    /// See [`last_conversion_us`](Self::last_conversion_us).
+    converted_us: AtomicU64,
     /// Wakes the worker that puts [gaps](super::gaps) into the catalogue.
     pub(crate) gaps_noted: Notify,
 }
@@ -61,6 +65,8 @@ impl Buckets {
             replication: AtomicU64::default(),
             indexes_changed: Notify::new(),
             quotas_changed: watch::Sender::new(()),
+            conversions: watch::Sender::default(),
+            converted_us: AtomicU64::default(),
             gaps_noted: Notify::new(),
         };
         buckets.note_replication();
@@ -163,6 +169,18 @@ impl Buckets {
         unusual.iter().filter_map(|(name, bucket)| bucket.state.fence.map(|fence| (name.to_string(), fence))).collect()
     }
 
+    /// The conversions that are under way, by bucket.
+    pub(crate) fn conversions(&self) -> watch::Receiver<BTreeMap<String, Conversion>> {
+        self.conversions.subscribe()
+    }
+
+    /// A stamp that changes with each conversion of any bucket. `None` while one of them has closed its bucket.
+    pub(crate) fn last_conversion_us(&self) -> Option<u64> {
+        // In this order, because a bucket gets its stamp before it is seen to be open.
+        let is_any_closed = self.conversions.borrow().values().any(Conversion::closes_bucket);
+        (!is_any_closed).then(|| self.converted_us.load(Ordering::Acquire))
+    }
+
     /// Waits until the store may have other indexes to build or remove. Only one task may call this.
     pub(crate) async fn indexes_changed(&self) {
         self.indexes_changed.notified().await;
@@ -191,7 +209,7 @@ impl Buckets {
     /// All buckets with their own properties, in order of names.
     pub fn all(&self) -> Vec<(String, Arc<Bucket>)> {
         let mut all: Vec<_> = self.set.load().iter().map(|(name, bucket)| (name.to_string(), bucket.clone())).collect();
-        all.retain(|(_, bucket)| bucket.state.has_properties);
+        all.retain(|(name, bucket)| bucket.state.has_properties && !Conversion::is_staging_bucket(name));
         all.sort_by(|a, b| a.0.cmp(&b.0));
         all
     }
@@ -298,7 +316,15 @@ impl Buckets {
                 self.quotas_changed.send_replace(());
             }
         }
+
+        let conversions = set.iter().filter_map(|(name, bucket)| Some((name.to_string(), bucket.state.conversion?)));
+        let conversions = BTreeMap::from_iter(conversions);
+        let converted_us = set.values().filter_map(|bucket| bucket.state.converted_us).max();
+        self.converted_us.store(converted_us.unwrap_or(0), Ordering::Release);
         self.set.store(Arc::new(set));
+        if *self.conversions.borrow() != conversions {
+            self.conversions.send_replace(conversions);
+        }
     }
 
     /// A bucket whose limits stay as they were keeps what was used of them.
@@ -321,13 +347,18 @@ fn is_unusual(bucket: &Bucket) -> bool {
 fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
     let special = set.iter().filter_map(|(name, bucket)| {
         let BucketState { generation, fence, .. } = bucket.state;
+        let conversion = bucket.state.conversion.map(|conversion| conversion.step);
         let rule = BucketRule {
             generation,
             registers: bucket.is_linearizable().then_some(bucket.n),
             holds_documents: bucket.holds_documents(),
-            is_fenced: fence.is_some(),
+            is_fenced: fence.is_some() || conversion == Some(ConversionStep::Copying),
             keep_changes: bucket.keep_changes,
             kept_since: bucket.state.kept_since.unwrap_or_default(),
+            conversion,
+            converted_us: bucket.state.converted_us.unwrap_or(0),
+            widened_us: bucket.state.widened_us.unwrap_or(0),
+            first_round: bucket.state.first_round.unwrap_or_default(),
         };
         (rule != BucketRule::default()).then(|| (name.to_string(), rule))
     });

@@ -125,6 +125,8 @@ impl Defaults {
                 *own = self.level_for(bucket.n, default);
             }
         }
+        bucket.resolve_strong(&given);
+
         let has_own_levels = has_own_levels && !bucket.is_linearizable();
         let needs_its_n = bucket.is_linearizable() || has_own_levels && has_a_number(&bucket);
         if needs_its_n && follows("n") {
@@ -142,6 +144,12 @@ impl Defaults {
     pub(crate) fn first_n_of(&self, bucket: &Bucket) -> FirstN {
         let has_default = !bucket.state.has_own_n || !self.was_resized() && bucket.n == self.bucket.n;
         if has_default && !bucket.is_linearizable() { self.bucket.first_n() } else { FirstN::Own(bucket.n) }
+    }
+
+    /// Lets a bucket without rows begin anew with its present N.
+    pub(crate) fn give_first_n(&self, bucket: &mut Bucket) {
+        let first = self.first_n_of(bucket);
+        bucket.state.first_default = matches!(first, FirstN::Default(_)).then_some(first.n());
     }
 
     /// Returns the defaults with these fields changed, in a cluster with these places.

@@ -15,8 +15,17 @@ use crate::problem::DoesNotFit;
 pub enum BucketError {
     #[error("{} an invalid value", counted(.0.len(), "field is unknown or has", "fields are unknown or have"))]
     Refused(Vec<FieldError>),
-    #[error("{bucket} has keys, such as {key:?}; its mode and conflict=merge can change only while it is empty")]
-    HoldsData { bucket: String, key: String },
+    #[error(
+        "{bucket} has keys, such as {key:?}; to convert them, run `rondo bucket convert {bucket} {change}`; \
+         to delete them, run `rondo bucket drop {bucket}`"
+    )]
+    HoldsData { bucket: String, key: String, change: String },
+    #[error("{0} is being converted; wait until that has ended (see `rondo status`)")]
+    Converting(String),
+    #[error("{0}")]
+    NotConvertible(String),
+    #[error("{0}")]
+    ConversionImpeded(String),
     #[error("{bucket} was resized: set n={n} first, wait until `rondo transfers` is done, then retry")]
     Resized { bucket: String, n: u8 },
     #[error("the index {name} is {definition}; drop it first, or replace it")]

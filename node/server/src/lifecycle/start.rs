@@ -58,6 +58,7 @@ use crate::request::register::Elections;
 use crate::request::transaction::Transactions;
 use crate::request::watch::{ChangeLog, Watches};
 use crate::service::admin::Admin;
+use crate::service::conversion;
 use crate::service::deletes::RecentDeletes;
 use crate::service::notices::Notices;
 use crate::service::peer::Handler;
@@ -284,6 +285,7 @@ impl Server {
             reporter,
             notices: Arc::new(Notices::new(peers.clone(), history.clone())),
             recent_deletes: RecentDeletes::default(),
+            conversions: conversion::Conversions::default(),
             history,
             watches,
             scrubber,
@@ -342,7 +344,7 @@ impl Server {
     }
 
     /// Returns the function that creates a driver for the current thread.
-    fn drivers(&self) -> impl Fn() -> Arc<Driver> + Send + Sync + 'static + use<> {
+    fn drivers(&self) -> impl Fn() -> Arc<Driver> + Clone + Send + Sync + 'static + use<> {
         let (local, network, shared) = (self.local.clone(), self.network.clone(), self.shared.clone());
         let (options, hedged_total) = (self.settings.coordinator.clone(), self.hedged_total.clone());
         let pages = Pages::new(usize::from(self.settings.worker_threads));
@@ -405,6 +407,7 @@ impl Server {
         workers.spawn("samples", |worker| self.shared.reporter.clone().run(worker));
         workers.spawn("last-backup", |worker| self.shared.backups.clone().learn_missed(worker));
         workers.spawn("fences", |worker| bucket_change::lift_abandoned_fences(self.shared.clone(), worker));
+        workers.spawn("conversions", |worker| conversion::worker::run(self.shared.clone(), self.drivers(), worker));
         workers.spawn("gaps", |worker| {
             gaps::share(self.shared.membership.clone(), self.shared.buckets.clone(), store.clone(), worker)
         });

@@ -154,6 +154,32 @@ impl Forecaster {
         self.estimate(view, disks, proposal, count).await.check(view)
     }
 
+    /// Refuses to write this many bytes to a bucket with this N, if some member lacks the room for its share.
+    pub(crate) async fn check_writes(&self, view: &View, bytes: u64, n: ReplicationFactor) -> Result<(), DoesNotFit> {
+        // The nodes of a simulation have no file system.
+        if self.parts.store.copy_room_bytes().is_none() {
+            return Ok(());
+        }
+
+        let mut members = Vec::new();
+        for (node, disk) in self.disks(view).await {
+            let Some(room_bytes) = disk.room_bytes else { continue };
+            let needed = (bytes as f64 * share_of(view, node, n)) as u64;
+            let missing = needed.saturating_sub(u64::try_from(room_bytes).unwrap_or(0));
+            if missing > 0 {
+                members.push(MissingSpace { member: name_of(view, node), bytes: missing });
+            }
+        }
+        members.sort_by(|one, other| one.member.cmp(&other.member));
+
+        if members.is_empty() { Ok(()) } else { Err(DoesNotFit(members)) }
+    }
+
+    /// About what one replica of each key of a bucket takes, before compression.
+    pub(crate) async fn bytes_of(&self, bucket: &str) -> u64 {
+        self.bucket_bytes(Count::Fresh).await.get(bucket).copied().unwrap_or(0)
+    }
+
     /// Estimates what each member would get, give up and lack.
     pub(crate) async fn forecast(&self, view: &Arc<View>, proposal: Proposal, count: Count) -> Forecast {
         self.estimate(view, self.disks(view).await, proposal, count).await
@@ -248,6 +274,15 @@ impl Forecaster {
         *self.last_count.lock() = Some((now, bytes.clone()));
         bytes
     }
+}
+
+/// The part of a bucket's keys of which a member is a replica. The table may not have this many replicas yet, so it is at least
+/// an even share.
+fn share_of(view: &View, node: NodeId, n: ReplicationFactor) -> f64 {
+    let owned = view.partitions().all().filter(|partition| view.placement_of(*partition, n).takes_writes(node));
+    let present = owned.count() as f64 / f64::from(view.partitions().get());
+    let even = f64::from(n.get()) / view.topology().members().len() as f64;
+    present.max(even.min(1.0))
 }
 
 /// The disk of a member that does not answer, or runs a release up to 0.5.0. `None` if it has not reported it yet.

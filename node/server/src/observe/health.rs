@@ -7,6 +7,7 @@
 mod absence;
 mod advice;
 mod behind;
+mod conversions;
 mod findings;
 mod losses;
 mod members_check;
@@ -107,6 +108,7 @@ impl Observer<'_> {
         problems.extend(links.problems());
         problems.extend(judgement.problems.iter().cloned());
         problems.extend(losses::problems(self.buckets, &view));
+        problems.extend(conversions::problems(self.buckets));
         problems.extend(findings.values().flat_map(|found| found.problems.iter().cloned()));
         problems.extend(backlogs.values().map(|backlog| behind::problem(&view, backlog)));
         if judgement.is_unavailable() {

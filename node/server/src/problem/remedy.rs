@@ -1,6 +1,7 @@
 //! What an operator can do about a problem. The text has no final full stop.
 
 use rondo_antientropy::Delay;
+use rondo_coordinator::Holdup;
 
 use super::sentence::zone_in_words;
 use super::{Absence, Audience, MoveBlocker, NewNodes, Problem, Room, Shortage, Subject, UNSET_ZONE, WayOut};
@@ -27,11 +28,24 @@ impl Problem {
                  counters may go backwards: rondo bucket accept-loss {}",
                 shown(bucket)
             ),
+            Self::BucketConverting { bucket, written: None, .. } => {
+                format!("Wait, or reopen the bucket as it was: rondo bucket convert {} --cancel", shown(bucket))
+            }
+            Self::BucketConverting { bucket, waits_for: Some(Holdup::Copy), .. } => format!(
+                "Bring back the nodes that had it. Or give up the remaining keys, and restore them from a backup: \
+                 rondo bucket convert {} --cancel --accept-loss",
+                shown(bucket)
+            ),
+            Self::BucketConverting { waits_for: Some(_), .. } => {
+                "No key is lost. It continues once every member is up or removed, and has free disk space".into()
+            }
+            Self::BucketConverting { .. } => "Wait. It finishes by itself, even if its command has ended".into(),
             Self::DefaultNTooHigh { room, .. } => {
                 format!("{}, or lower the default N: rondo bucket defaults n={}", room.enlargement(), room.replicas())
             }
             Self::BucketNTooHigh { bucket, is_linearizable: true, room, .. } if audience.sees_bucket(bucket) => {
-                format!("{}. The N of a linearizable bucket cannot change", room.enlargement())
+                let command = format!("rondo bucket convert {bucket} n={}", room.replicas());
+                format!("{}, or lower its N, which pauses the bucket: {command}", room.enlargement())
             }
             Self::BucketNTooHigh { bucket, room, .. } => {
                 let command = format!("rondo bucket set {} n={}", shown(bucket), room.replicas());

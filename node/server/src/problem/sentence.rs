@@ -40,6 +40,20 @@ impl Problem {
                 let bucket = if is_hidden(bucket) { "a bucket".into() } else { format!("bucket {bucket}") };
                 format!("{bucket} refuses requests: some of its keys lost a majority of their replicas in a recovery")
             }
+            Self::BucketConverting { bucket, .. } if is_hidden(bucket) => {
+                "a bucket refuses requests while it is being converted".into()
+            }
+            Self::BucketConverting { bucket, copied, written, waits_for } => {
+                let progress = match written {
+                    Some(written) => format!("{written} of {copied} keys are written back"),
+                    None => format!("{copied} keys are copied"),
+                };
+                let wait = waits_for.map(|holdup| format!(", and it waits for {}", holdup.in_words()));
+                format!(
+                    "bucket {bucket} refuses requests while it is being converted: {progress}{}",
+                    wait.unwrap_or_default()
+                )
+            }
             Self::DefaultNTooHigh { n, room } => format!("n is {n}, but the cluster has only {room}"),
             Self::BucketNTooHigh { bucket, room, .. } if is_hidden(bucket) => {
                 format!("{HIDDEN_BUCKET} wants more replicas, but the cluster has only {room}")

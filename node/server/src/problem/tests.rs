@@ -43,11 +43,12 @@ fn of_data() -> [Problem; 4] {
     ]
 }
 
-fn of_buckets() -> [Problem; 6] {
+fn of_buckets() -> [Problem; 7] {
     let buckets = BucketSet::Named(vec![payroll()]);
     [
         Problem::NoQuorum { buckets, shortage: Shortage::Readers, failing: 1, partitions: 2, sites: Vec::new() },
         Problem::BucketLost { bucket: payroll() },
+        Problem::BucketConverting { bucket: payroll(), copied: 7, written: None, waits_for: None },
         Problem::BucketNTooHigh { bucket: payroll(), n: 5, is_linearizable: false, room: Room::Members(3) },
         Problem::OnlyOneRegion { region: "eu".into(), buckets: vec![payroll()], default_n: 3 },
         Problem::QuotaNear { bucket: payroll(), quota_bytes: 9, percent: 90 },

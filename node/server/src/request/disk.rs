@@ -14,19 +14,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use rondo_coordinator::Now;
 use rondo_simulation as simulation;
 use rondo_storage::engine::EngineError;
-use rondo_storage::store::{Store, StoreError};
+use rondo_storage::store::{IoMode, Store, StoreError};
 use tokio::runtime::Handle;
 
 use crate::time::Clock;
 use job::Job;
 pub(crate) use job::{CallJob, MergeJob, ReadJob, UpdateJob};
 
-/// Number of threads: enough to keep a disk busy that handles several requests at once.
-const THREADS: usize = 4;
+/// Maximum number of threads, and so of reads that can wait at once. At 1 ms a read, they are enough for 32,000 reads a second.
+const THREADS: usize = 32;
+/// Number of threads for writes of bulky keys. They need the CPU and memory rather than the disk.
+const BULKY_THREADS: usize = 4;
+/// A job takes several times the size of its row in memory, so only a few jobs at a time may load a row above this size.
+const LARGE_ROW_BYTES: usize = 256 << 10;
+const LARGE_ROWS_AT_ONCE: usize = 4;
 /// Maximum number of queued jobs. Further ones are refused at once.
 const WAITING_MAX: usize = 1_024;
 /// A job without an answer for this long is refused. A busy disk takes less. The timeouts of other nodes are much
@@ -47,19 +52,51 @@ struct QueuedJob {
 #[derive(Default)]
 struct JobQueue {
     waiting: VecDeque<QueuedJob>,
-    /// Threads that wait for a job.
-    sleeping: usize,
+    /// The indexes of the threads that wait for a job, in the order in which they began to wait.
+    sleeping: Vec<usize>,
+    /// Whether a thread has been woken, and has not looked at the queue yet.
+    is_waking: bool,
+    /// Threads that were started after the first.
+    further_threads: usize,
     closed: bool,
 }
 
+impl JobQueue {
+    fn has_free_thread(&self) -> bool {
+        self.is_waking || !self.sleeping.is_empty()
+    }
+
+    /// Returns the thread that the caller must wake for the waiting jobs.
+    ///
+    /// Only one is woken at a time, and it wakes the next. When the cores are busy, threads that end their jobs empty the queue
+    /// first, so more would wake for nothing. The one that ran last is chosen, because its memory is still in the CPU's caches.
+    fn take_thread_to_wake(&mut self) -> Option<usize> {
+        if self.is_waking || self.waiting.is_empty() {
+            return None;
+        }
+
+        let index = self.sleeping.pop()?;
+        self.is_waking = true;
+        Some(index)
+    }
+}
+
 struct Shared {
+    /// The beginning of the names of the threads.
+    name: &'static str,
+    /// Runs the tasks that the callbacks of jobs start.
+    runtime: Handle,
     store: Arc<Store>,
     clock: Clock,
     patience: Duration,
     queue: Mutex<JobQueue>,
-    arrivals: Condvar,
+    /// One for each thread.
+    arrivals: Box<[Condvar]>,
     /// The current job of each thread. Where both are locked, `queue` comes first.
     running: Box<[Mutex<Option<QueuedJob>>]>,
+    /// The number of running jobs that have a large row.
+    large_rows: Mutex<usize>,
+    large_row_done: Condvar,
     /// Whether a task checks the jobs every [`CHECK_INTERVAL`].
     watched: AtomicBool,
     jobs_total: AtomicU64,
@@ -69,13 +106,12 @@ struct Shared {
 /// Carries out jobs that may wait for the disk. Shared by all workers. Dropping it ends the threads.
 pub(crate) struct Disk {
     shared: Arc<Shared>,
-    watcher: Handle,
     /// The threads for writes of bulky keys.
     bulky: Option<Box<Self>>,
 }
 
 impl Disk {
-    /// Starts the threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block. It also
+    /// Starts the first threads. The runtime of `watcher` enforces the time limit of the jobs, so it must not block. It also
     /// runs the tasks that their callbacks start.
     pub(crate) fn start(
         store: Arc<Store>,
@@ -85,14 +121,15 @@ impl Disk {
     ) -> std::io::Result<Arc<Self>> {
         // Where peers wait for the CPU, these threads do too. The limit keeps its ratio to the timeout of a connection.
         let patience = PATIENCE.max(peer_timeout_min / 5);
-        let bulky = Self::with("bulky", THREADS, BULKY_PATIENCE.max(patience), store.clone(), clock, watcher.clone())?;
+        let bulky =
+            Self::with("bulky", BULKY_THREADS, BULKY_PATIENCE.max(patience), store.clone(), clock, watcher.clone())?;
         let mut disk = Self::with("disk", THREADS, patience, store, clock, watcher)?;
         disk.bulky = Some(bulky.into());
         Ok(Arc::new(disk))
     }
 
     fn with(
-        name: &str,
+        name: &'static str,
         threads: usize,
         patience: Duration,
         store: Arc<Store>,
@@ -100,28 +137,25 @@ impl Disk {
         watcher: Handle,
     ) -> std::io::Result<Self> {
         let shared = Arc::new(Shared {
+            name,
+            runtime: watcher,
             store,
             clock,
             patience,
             queue: Mutex::default(),
-            arrivals: Condvar::new(),
+            arrivals: (0..threads).map(|_| Condvar::new()).collect(),
             running: (0..threads).map(|_| Mutex::default()).collect(),
+            large_rows: Mutex::new(0),
+            large_row_done: Condvar::new(),
             watched: AtomicBool::new(false),
             jobs_total: AtomicU64::new(0),
             refused_total: AtomicU64::new(0),
         });
-        let disk = Self { shared: shared.clone(), watcher, bulky: None };
-        if simulation::is_running() {
-            return Ok(disk);
+
+        if !simulation::is_running() {
+            shared.start_thread(0)?;
         }
-        for index in 0..threads {
-            let (shared, runtime) = (shared.clone(), disk.watcher.clone());
-            std::thread::Builder::new().name(format!("{name}-{index}")).spawn(move || {
-                let _entered = runtime.enter();
-                shared.work(index);
-            })?;
-        }
-        Ok(disk)
+        Ok(Self { shared, bulky: None })
     }
 
     /// Submits a job. It is answered exactly once, from any thread, with a refusal if it takes too long.
@@ -157,7 +191,7 @@ impl Disk {
             return;
         }
         let shared = shared.clone();
-        self.watcher.spawn(rondo_host::task(async move {
+        self.shared.runtime.spawn(rondo_host::task(async move {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;
                 if shared.refuse_late() {
@@ -191,23 +225,78 @@ impl Shared {
         if queue.waiting.len() >= WAITING_MAX {
             return Err((job, EngineError::Busy.into()));
         }
-        if queue.sleeping == 0 && self.running.iter().all(|running| self.is_late(&running.lock(), since)) {
+        if !queue.has_free_thread() && self.running.iter().all(|running| self.is_late(&running.lock(), since)) {
             return Err((job, StoreError::GivenUp));
         }
         queue.waiting.push_back(QueuedJob { since, job });
-        let wake = queue.sleeping > 0;
-        drop(queue);
-        if wake {
-            self.arrivals.notify_one();
-        }
+        self.unlock_and_wake(queue);
         Ok(())
     }
 
-    fn work(&self, index: usize) {
+    fn unlock_and_wake(&self, mut queue: MutexGuard<'_, JobQueue>) {
+        let thread = queue.take_thread_to_wake();
+        drop(queue);
+
+        if let Some(index) = thread {
+            self.arrivals[index].notify_one();
+        }
+    }
+
+    fn start_thread(self: &Arc<Self>, index: usize) -> std::io::Result<()> {
+        let shared = self.clone();
+        let work = move || {
+            let _entered = shared.runtime.enter();
+            shared.work(index);
+        };
+
+        std::thread::Builder::new().name(format!("{}-{index}", self.name)).spawn(work).map(drop)
+    }
+
+    /// Keeps one thread free for the next job, up to the limit. So a node whose data is cached has only a few.
+    fn start_thread_if_all_are_busy(self: &Arc<Self>) {
+        let mut queue = self.queue.lock();
+        if queue.has_free_thread() || queue.further_threads + 1 == self.running.len() {
+            return;
+        }
+        queue.further_threads += 1;
+        let index = queue.further_threads;
+        drop(queue);
+
+        if let Err(error) = self.start_thread(index) {
+            tracing::warn!(%error, "a thread for reads from the disk could not be started");
+        }
+    }
+
+    fn work(self: &Arc<Self>, index: usize) {
         while let Some(job) = self.next(index) {
-            job.run(&self.store);
+            self.start_thread_if_all_are_busy();
+
+            if self.has_large_row(&*job) {
+                self.run_with_large_row(job);
+            } else {
+                job.run(&self.store);
+            }
+
             *self.running[index].lock() = None;
         }
+    }
+
+    /// Waits for the disk, but only for a block that the job needs anyway.
+    fn has_large_row(&self, job: &dyn Job) -> bool {
+        let size = job.loaded_key().and_then(|key| self.store.size(key, IoMode::Blocking));
+        size.is_some_and(|bytes| bytes > LARGE_ROW_BYTES)
+    }
+
+    fn run_with_large_row(&self, job: Arc<dyn Job>) {
+        let mut large_rows = self.large_rows.lock();
+        self.large_row_done.wait_while(&mut large_rows, |count| *count >= LARGE_ROWS_AT_ONCE);
+        *large_rows += 1;
+        drop(large_rows);
+
+        job.run(&self.store);
+
+        *self.large_rows.lock() -= 1;
+        self.large_row_done.notify_one();
     }
 
     /// Takes the place of the threads in a simulation.
@@ -225,18 +314,17 @@ impl Shared {
             if queue.closed {
                 return None;
             }
-            queue.sleeping += 1;
-            self.arrivals.wait(&mut queue);
-            queue.sleeping -= 1;
+
+            // The condition variables of `parking_lot` have no spurious wakeups.
+            queue.sleeping.push(index);
+            self.arrivals[index].wait(&mut queue);
+            queue.is_waking = false;
         };
         let job = entry.job.clone();
         *self.running[index].lock() = Some(entry);
+
         // Wake a thread for the next job, because the disk may block this one for ever.
-        let wake = !queue.waiting.is_empty() && queue.sleeping > 0;
-        drop(queue);
-        if wake {
-            self.arrivals.notify_one();
-        }
+        self.unlock_and_wake(queue);
         Some(job)
     }
 
@@ -278,7 +366,9 @@ impl Shared {
             queue.closed = true;
             std::mem::take(&mut queue.waiting)
         };
-        self.arrivals.notify_all();
+        for arrival in &self.arrivals {
+            arrival.notify_one();
+        }
         waiting.iter().for_each(|entry| self.refuse(&*entry.job, EngineError::Closed.into()));
     }
 

@@ -3,6 +3,7 @@
 //! A machine runs in the task of its client's request. After the answer, or when the client disconnects, it continues
 //! in its own task. So the remaining work (the third replica, a repair) is always completed.
 
+mod conversions;
 mod machine;
 
 use std::future::poll_fn;
@@ -133,7 +134,8 @@ impl Driver {
         self.hedges.earn();
         let read_p95 = |node| self.replicas.read_p95(node);
         let now = self.clock.now();
-        let generation = self.local.store().buckets().generation_of(request.key.bucket());
+        let rule = self.local.store().buckets().rule_of(request.key.bucket());
+        let (driver, key, n) = (self.clone(), request.key.clone(), request.n.n());
         let is_being_written = self.local.store().is_writing(&request.key);
         let (machine, mut actions) = take_over(Read::start(request, view, read_p95, &self.options, now), now);
         if is_being_written {
@@ -141,7 +143,10 @@ impl Driver {
         }
         let reading = self.run(machine, actions, trace, now);
         reading.map(move |Answered { result, steps }| Answered {
-            result: result.and_then(|answer| answer.in_generation(generation)),
+            result: driver
+                .check_unconverted(key.bucket(), n, &rule)
+                .and(result)
+                .and_then(|answer| answer.in_generation(rule.generation)),
             steps,
         })
     }

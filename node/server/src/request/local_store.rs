@@ -14,7 +14,7 @@ use rondo_ring::{Epoch, NodeId, ReplicationFactor};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{
-    Change, Consulted, IoMode, KeyHints, Proposal, Proposed, Store, StoreError, Stored, Updated, WriteCallback,
+    Change, Consulted, Found, IoMode, KeyHints, Proposal, Proposed, Store, StoreError, Stored, Updated, WriteCallback,
 };
 use rondo_storage::versions::{ConcurrentDots, Dot, Round};
 use smallvec::SmallVec;
@@ -55,7 +55,7 @@ impl LocalStore {
         &self,
         key: Key,
         change: Box<Change>,
-        hint_for: SmallVec<[NodeId; 1]>,
+        hint_for: SmallVec<NodeId, 1>,
         planned: Epoch,
         may_begin: impl Fn() -> bool + Send + Sync + 'static,
         updated: impl FnOnce(Result<Updated, StoreError>) + Send + 'static,
@@ -86,7 +86,7 @@ impl LocalStore {
         &self,
         key: Key,
         change: Change,
-        hint_for: SmallVec<[NodeId; 1]>,
+        hint_for: SmallVec<NodeId, 1>,
         planned: Epoch,
         may_begin: impl Fn() -> bool + Send + Sync + 'static,
         updated: impl FnOnce(Result<Updated, StoreError>) + Send + 'static,
@@ -285,6 +285,20 @@ impl LocalStore {
         tracing::trace!(target: "rondo::step", "read {key:?}");
         match self.store.try_read(&key, planned) {
             Err(StoreError::NeedsDisk) => self.disk.submit(ReadJob::new(key, planned, read)),
+            result => read(result),
+        }
+    }
+
+    /// Like [`read`](Self::read), for a request that needs only the digest ([`Store::read_digest`]).
+    pub(crate) fn read_digest(
+        &self,
+        key: Key,
+        planned: Epoch,
+        read: impl FnOnce(Result<Found<u64>, StoreError>) + Send + 'static,
+    ) {
+        tracing::trace!(target: "rondo::step", "read {key:?}");
+        match self.store.read_digest(&key, planned, IoMode::NonBlocking) {
+            Err(StoreError::NeedsDisk) => self.disk.submit(ReadJob::digest(key, planned, read)),
             result => read(result),
         }
     }

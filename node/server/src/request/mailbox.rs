@@ -15,7 +15,7 @@ pub(crate) struct Mailbox(Mutex<Inbox>);
 
 #[derive(Default)]
 struct Inbox {
-    events: SmallVec<[(StepNumber, Event); 1]>,
+    events: SmallVec<(StepNumber, Event), 1>,
     waker: Option<Waker>,
 }
 
@@ -32,7 +32,7 @@ impl Mailbox {
     }
 
     /// Takes all queued events. Waits for the first.
-    pub(crate) fn poll_take(&self, context: &mut Context<'_>) -> Poll<SmallVec<[(StepNumber, Event); 1]>> {
+    pub(crate) fn poll_take(&self, context: &mut Context<'_>) -> Poll<SmallVec<(StepNumber, Event), 1>> {
         let mut inbox = self.0.lock();
         if inbox.events.is_empty() {
             match &mut inbox.waker {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rondo_coordinator::{ListQuery, Refusal, Want};
 use rondo_host::spawn_blocking;
 use rondo_ring::Epoch;
-use rondo_storage::store::{ListPage, Store};
+use rondo_storage::store::{ListPage, Store, StoreError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
@@ -16,6 +16,11 @@ use tokio::time::{Instant, timeout_at};
 const WAITING_MAX: usize = 256;
 /// Maximum size of a page in bytes.
 const PAGE_BYTES_MAX: usize = 512 << 10;
+/// A page of few rows spends most of its time waiting for the disk, if they are not cached. So this many small pages may be
+/// read in place of one large page.
+const PERMITS_PER_LARGE_PAGE: u32 = 8;
+/// A page takes one permit for so many rows.
+const ROWS_PER_PERMIT: u32 = 128;
 /// If all pages that are being read take longer than this, the disk may hang.
 const PAGE_MAX: Duration = Duration::from_millis(300);
 /// If a page was queued for longer than this, the disk is slow: nodes admit only a second of listings.
@@ -34,9 +39,10 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// Creates a reader that reads at most `at_once` pages at a time.
+    /// Creates a reader that reads at most `at_once` large pages at a time.
     pub(crate) fn new(at_once: usize) -> Arc<Self> {
-        let (taken, reading) = (Semaphore::new(at_once + WAITING_MAX), Semaphore::new(at_once));
+        let permits = at_once * PERMITS_PER_LARGE_PAGE as usize;
+        let (taken, reading) = (Semaphore::new(permits + WAITING_MAX), Semaphore::new(permits));
         let (turns, quick_until) = (Semaphore::new(1), Mutex::new(Instant::now()));
         Arc::new(Self { taken: Arc::new(taken), reading: Arc::new(reading), turns, quick_until })
     }
@@ -59,10 +65,11 @@ impl Pages {
         }
     }
 
-    /// Waits until a page may be read.
-    async fn begin(&self) -> Result<OwnedSemaphorePermit, Refusal> {
+    /// Waits until a page of so many rows may be read.
+    async fn begin(&self, rows: u32) -> Result<OwnedSemaphorePermit, Refusal> {
         let queued = Instant::now();
-        let reading = self.reading.clone().acquire_owned().await.map_err(|_| Refusal::Busy)?;
+        let permits = rows.div_ceil(ROWS_PER_PERMIT).clamp(1, PERMITS_PER_LARGE_PAGE);
+        let reading = self.reading.clone().acquire_many_owned(permits).await.map_err(|_| Refusal::Busy)?;
         let now = Instant::now();
         *self.quick_until.lock() = if now - queued < QUEUE_MAX { now + PAGE_MAX } else { now };
         Ok(reading)
@@ -71,19 +78,40 @@ impl Pages {
     /// Reads a page, or returns why it was refused. `planned` is the epoch that the listing was planned with. Partitions
     /// with other owners by now are reported as not trusted.
     pub(crate) async fn read(&self, store: &Arc<Store>, query: ListQuery, planned: Epoch) -> Result<ListPage, Refusal> {
-        let _taken = self.taken.try_acquire().map_err(|_| Refusal::Busy)?;
-        let reading = self.begin().await?;
         let store = store.clone();
-        let page = spawn_blocking(move || {
+        self.read_with(query.rows_max, move || {
             let (range, rows_max) = (&query.range, query.rows_max as usize);
-            let page = match query.want {
+            match query.want {
                 Want::Object | Want::Digest => store.list(range, planned, rows_max, PAGE_BYTES_MAX),
                 Want::Hinted => store.hints().list(range, rows_max, PAGE_BYTES_MAX),
-            };
+            }
+        })
+        .await
+    }
+
+    /// Like [`read`](Self::read), but returns only the digest of the page.
+    pub(crate) async fn digest(&self, store: &Arc<Store>, query: ListQuery, planned: Epoch) -> Result<u64, Refusal> {
+        let store = store.clone();
+        let rows_max = query.rows_max;
+        self.read_with(rows_max, move || store.list_digest(&query.range, planned, rows_max as usize, PAGE_BYTES_MAX))
+            .await
+    }
+
+    async fn read_with<T: Send + 'static>(
+        &self,
+        rows: u32,
+        read: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let _taken = self.taken.try_acquire().map_err(|_| Refusal::Busy)?;
+        let reading = self.begin(rows).await?;
+
+        let page = spawn_blocking(move || {
+            let page = read();
             // The permit is held until the read has ended, even if the client has disconnected.
             drop(reading);
             page
         });
+
         match page.await {
             Ok(Ok(page)) => Ok(page),
             Ok(Err(error)) => {
@@ -103,11 +131,12 @@ mod tests {
     use super::*;
 
     const PAGE: Duration = Duration::from_millis(10);
+    const LARGE_PAGE_ROWS: u32 = 1_000;
 
     /// Reads a page on the paused clock. Returns how long that took, with the time in the queue.
     async fn page(pages: Arc<Pages>) -> Duration {
         let asked = Instant::now();
-        let _reading = pages.begin().await;
+        let _reading = pages.begin(LARGE_PAGE_ROWS).await;
         sleep_until(Instant::now() + PAGE).await;
         asked.elapsed()
     }
@@ -133,9 +162,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn small_pages_wait_for_the_disk_together() {
+        let (pages, began) = (Pages::new(1), Instant::now());
+        let small_page = |pages: Arc<Pages>| async move {
+            let _reading = pages.begin(50).await;
+            sleep_until(Instant::now() + PAGE).await;
+        };
+        (0..16).map(|_| small_page(pages.clone())).collect::<JoinSet<_>>().join_all().await;
+        assert_eq!(began.elapsed(), 2 * PAGE);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_disk_that_hangs_holds_up_listings_once() {
         let pages = Pages::new(1);
-        let _hanging = pages.begin().await;
+        let _hanging = pages.begin(LARGE_PAGE_ROWS).await;
         assert_eq!([turn(&pages).await, turn(&pages).await], [PAGE_MAX, Duration::ZERO]);
     }
 

@@ -56,13 +56,15 @@ impl Driver {
         mut view: Arc<View>,
         trace: Option<Arc<Trace>>,
     ) -> (Answered<RegisterAnswer>, RegisterRequest) {
+        let rule = self.local.store().buckets().rule_of(request.key.bucket());
+        let is_read = matches!(request.operation, Operation::Read);
         if let Some(answer) = self.read_leased(&mut request, &view) {
-            return (Answered { result: Ok(answer), steps: None }, request);
+            let result = self.check_unconverted(request.key.bucket(), request.n, &rule).map(|()| answer);
+            return (Answered { result, steps: None }, request);
         }
         self.date(&mut request, &view);
         tracing::trace!(target: "rondo::step", "start a Register for {:?}", request.key);
         let (key, n, deadline) = (request.key.clone(), request.n, request.deadline);
-        let generation = self.local.store().buckets().generation_of(key.bucket());
         let (mut wake_at, last_loss) = (deadline, view.topology().last_loss(n));
         let (began, mut took, mut steps) = (self.clock.now(), Duration::ZERO, Steps::default());
         let (mut register, mut actions) = Register::start(request, &view, &self.options, began);
@@ -77,7 +79,10 @@ impl Driver {
                 match action {
                     RegisterAction::Answer(mut result) => {
                         if let Ok(RegisterAnswer::Read(read)) = result {
-                            result = read.in_generation(generation).map(RegisterAnswer::Read);
+                            result = read.in_generation(rule.generation).map(RegisterAnswer::Read);
+                        }
+                        if is_read {
+                            result = self.check_unconverted(key.bucket(), n, &rule).and(result);
                         }
                         return (Answered { result, steps: self.slow_steps(&steps, took) }, register.into_request());
                     }

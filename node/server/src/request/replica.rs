@@ -13,7 +13,7 @@ use rondo_peers::{Arrival, TrafficClass};
 use rondo_ring::{Epoch, NodeId, Token, View};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{KeyHints, StoreError, Stored};
+use rondo_storage::store::{Found, KeyHints, StoreError, Stored};
 use rondo_storage::versions::counted_siblings_bytes;
 
 use crate::base::budget::{Budget, Reservation};
@@ -156,6 +156,10 @@ fn value(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
 }
 
 fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: ReplyTo) {
+    if want == Want::Digest {
+        return read_digest(driver, key, planned, reply);
+    }
+
     // Siblings that would be refused are not even loaded.
     let expected = driver.local.store().sibling_sizes().get(&key).filter(|_| want == Want::Object);
     if expected.is_some_and(|bytes| reserve_reply(driver, bytes).is_none()) {
@@ -166,6 +170,23 @@ fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: Reply
     local.read(key.clone(), planned, move |read| {
         let moved = driver.moved_owners(&read, &key, planned);
         reply(Ok(moved.map_or_else(|| counted(&driver, value(read, want)), ReplicaReply::Moved)));
+    });
+}
+
+fn read_digest(driver: &Arc<Driver>, key: Key, planned: Epoch, reply: ReplyTo) {
+    let local = driver.local.clone();
+    let driver = driver.clone();
+
+    local.read_digest(key.clone(), planned, move |read| {
+        if let Some(owners) = driver.moved_owners(&read, &key, planned) {
+            return reply(Ok(ReplicaReply::Moved(owners)));
+        }
+
+        reply(Ok(match read {
+            Ok(Found::InSummary(digest)) => ReplicaReply::Value(ReplicaValue::Digest(digest)),
+            Ok(Found::Row(stored)) => counted(&driver, value(Ok(stored), Want::Digest)),
+            Err(error) => value(Err(error), Want::Digest),
+        }));
     });
 }
 
@@ -211,11 +232,16 @@ fn merge(
 
 fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo) {
     rondo_host::spawn(async move {
-        let page = driver.pages.read(driver.local.store(), query.clone(), planned).await;
-        let page = page.map_or_else(ReplicaReply::Refused, |page| match query.want {
-            Want::Digest => ReplicaReply::Value(ReplicaValue::Digest(page.digest())),
-            Want::Object | Want::Hinted => ReplicaReply::Listed(Box::new(page)),
-        });
+        let store = driver.local.store();
+        let page = if query.want == Want::Digest {
+            let digest = driver.pages.digest(store, query.clone(), planned).await;
+            digest.map(|digest| ReplicaReply::Value(ReplicaValue::Digest(digest)))
+        } else {
+            let page = driver.pages.read(store, query.clone(), planned).await;
+            page.map(|page| ReplicaReply::Listed(Box::new(page)))
+        };
+        let page = page.unwrap_or_else(ReplicaReply::Refused);
+
         let owners = driver.view_after_move(&query, planned).map(|view| MovedOwners::new(&view, Token(0), planned));
         reply(Ok(owners.map_or(page, |owners| ReplicaReply::Moved(Box::new(owners)))));
     });

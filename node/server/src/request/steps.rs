@@ -33,7 +33,7 @@ enum Step {
 
 /// The steps of one request, with their times since it began.
 #[derive(Debug, Default)]
-pub(crate) struct Steps(SmallVec<[(Duration, Step); 6]>);
+pub(crate) struct Steps(SmallVec<(Duration, Step), 6>);
 
 impl Steps {
     /// Notes that another node is asked.

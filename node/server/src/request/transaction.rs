@@ -117,6 +117,7 @@ fn value_bytes(reply: &Reply) -> usize {
 }
 
 impl Driver {
+    #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub(crate) async fn queue_transaction(
         &self,
         mut request: TransactionRequest,
@@ -133,6 +134,7 @@ impl Driver {
         Ok(ReadyTransaction { request, cluster_version, turns, trace })
     }
 
+    #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub(crate) async fn transaction(
         self: &Arc<Self>,
         ready: ReadyTransaction,

@@ -4,15 +4,13 @@
 //! fenced first, so that it stays empty until the change is decided. `rules.rs` has the edits, without I/O.
 
 mod request;
-mod rules;
+pub(super) mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_coordinator::{
-    Bucket, Conditions, ConsistencyLevel, FieldError, Indexes, ListAnswer, ListRequest, QuorumKind,
-};
+use rondo_coordinator::{Bucket, ConsistencyLevel, Indexes, ListAnswer, ListRequest, QuorumKind};
 use rondo_ring::topology::Role;
 use rondo_ring::{ClusterVersion, KeyGroup, NodeId, View};
 use rondo_simulation::{mutant, reached};
@@ -70,6 +68,19 @@ impl Service {
         rondo_host::spawn(changing.run()).await.map_err(|_| BucketError::Storage("shutting down".into()))?
     }
 
+    /// Whether a majority of the replicas shows a key in the bucket. False if they do not answer in time.
+    pub async fn shows_keys(&self, name: &str) -> bool {
+        let Some(view) = self.view() else { return false };
+        let (driver, view) = (&self.driver, &view);
+        let listing = listing(driver, name, &self.bucket(name), ConsistencyLevel::Quorum);
+
+        let page_after = |after| {
+            let request = ListRequest { after, ..listing.clone() };
+            async move { driver.list(request, view, None, None).await.ok() }
+        };
+        matches!(first_key(page_after).await, Content::Key(_))
+    }
+
     /// Refuses a higher N whose replicas would not fit on the disks.
     async fn check_space_for(&self, change: &Change) -> Result<(), BucketError> {
         let current = self.bucket(&change.name);
@@ -92,22 +103,8 @@ fn check_known_to_all(change: &Change, current: &Bucket, version: ClusterVersion
     else {
         return Ok(());
     };
-    let has_new_index = wanted.indexes.values().any(|index| !index.is_plain());
-    let is_early = version < ClusterVersion::REGIONS;
-    let later = [
-        ("n", wanted.n.get() > version.owners_max(), "1 to 7"),
-        ("conditions", is_early && wanted.conditions != Conditions::Global, "global"),
-        ("strict", wanted.strict.is_some() && version < ClusterVersion::STRICT_BUCKETS, "null"),
-        ("quota", wanted.quota.is_some() && version < ClusterVersion::QUOTAS, "null"),
-        ("keep_changes", is_early && wanted.keep_changes.is_some(), "null"),
-        ("indexes", is_early && !wanted.indexes.is_empty(), "null"),
-        ("indexes", !is_early && has_new_index && version < ClusterVersion::INDEX_OPTIONS, "lists of JSON Pointers"),
-    ];
-    let refused = later.into_iter().filter(|(_, is_set, _)| *is_set).map(|(field, _, default)| {
-        let allowed = format!("{default}, until the upgrade of the cluster is finished");
-        FieldError::new(field, fields.get(field).unwrap_or(&Value::Null), allowed)
-    });
-    let errors = Vec::from_iter(refused);
+
+    let errors = wanted.refused_in(version, &fields);
     if errors.is_empty() { Ok(()) } else { Err(BucketError::Refused(errors)) }
 }
 
@@ -201,20 +198,25 @@ impl Changing {
     }
 
     fn listing(&self, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
-        ListRequest {
-            bucket: self.change.name.clone(),
-            selection: Default::default(),
-            only_siblings: false,
-            progress: None,
-            after: None,
-            limit: 1,
-            n: bucket.first_n(),
-            r,
-            quorum: QuorumKind::Strict,
-            conflict: bucket.conflict,
-            now_us: self.driver.local.store().clock().now_us(),
-            deadline: self.driver.clock.now() + LISTING_MAX,
-        }
+        listing(&self.driver, &self.change.name, bucket, r)
+    }
+}
+
+/// The request for the first key of a bucket.
+fn listing(driver: &Driver, name: &str, bucket: &Bucket, r: ConsistencyLevel) -> ListRequest {
+    ListRequest {
+        bucket: name.into(),
+        selection: Default::default(),
+        only_siblings: false,
+        progress: None,
+        after: None,
+        limit: 1,
+        n: bucket.first_n(),
+        r,
+        quorum: QuorumKind::Strict,
+        conflict: bucket.conflict,
+        now_us: driver.local.store().clock().now_us(),
+        deadline: driver.clock.now() + LISTING_MAX,
     }
 }
 

@@ -17,9 +17,11 @@ impl Service {
 
     /// Returns a page of a bucket's keys. The trace is sent with every request to the peers.
     pub async fn list(&self, request: ListRequest, trace: Option<Arc<Trace>>) -> Result<ListAnswer, Failure> {
-        match self.view() {
-            Some(view) => vital(self.driver.list(request, &view, None, trace.as_deref())).await,
-            None => Err(Failure::Busy),
-        }
+        let view = self.view().ok_or(Failure::Busy)?;
+        let (bucket, n) = (request.bucket.clone(), request.n.n());
+        let rule = self.driver.local.store().buckets().rule_of(&bucket);
+
+        let page = vital(self.driver.list(request, &view, None, trace.as_deref())).await;
+        self.driver.check_unconverted(&bucket, n, &rule).and(page)
     }
 }

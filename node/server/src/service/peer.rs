@@ -22,8 +22,8 @@ use crate::background::usage::UsageCounter;
 use crate::background::{handoff, origins};
 use crate::base::events::EventLog;
 use crate::control::{
-    BACKUP, DISK_RECORD, ECHO, EVENTS, HINTS, KEPT_CHANGES, MEMBERSHIP, NOTICE, ORIGINS, OVERVIEW, REPAIR, SIZES,
-    TRANSFERS, USAGE, WATCH, decode_with_report, encode, encode_with_report, framed,
+    BACKUP, CONVERSION, DISK_RECORD, ECHO, EVENTS, HINTS, KEPT_CHANGES, MEMBERSHIP, NOTICE, ORIGINS, OVERVIEW, REPAIR,
+    SIZES, TRANSFERS, USAGE, WATCH, decode_with_report, encode, encode_with_report, framed,
 };
 use crate::membership::Membership;
 use crate::membership::transfer_table::TransferTable;
@@ -31,6 +31,7 @@ use crate::observe::overview::Reporter;
 use crate::request::drive::Driver;
 use crate::request::replica;
 use crate::request::watch::ChangeLog;
+use crate::service::conversion;
 use crate::service::notices::Notices;
 
 /// Maximum size of an answer about a node's disk. One object may exceed it.
@@ -126,6 +127,10 @@ impl Handler {
             // Some of these answers are large, and are not copied.
             Some(&REPAIR) => anti_entropy.answer(from, &body[1..], vec![REPAIR]).await.into(),
             Some(&BACKUP) => framed(BACKUP, &backups.answer(&body[1..]).await),
+            Some(&CONVERSION) => match postcard::from_bytes(&body[1..]) {
+                Ok(question) => framed(CONVERSION, &encode(&conversion::members::answer(&driver, question).await)),
+                Err(_) => Bytes::new(),
+            },
             Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
             Some(&KEPT_CHANGES) => match postcard::take_from_bytes(&body[1..]) {
                 Ok((question, prefix)) => {

@@ -44,6 +44,7 @@ impl Service {
     }
 
     /// Waits for this node's earlier transactions on the same keys. The trace is sent with every operation to the peers.
+    #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub async fn queue_transaction(
         &self,
         request: TransactionRequest,
@@ -55,6 +56,7 @@ impl Service {
     }
 
     /// Carries out all lines or none, or reads all keys at one instant. `memory` is resized for the stored values.
+    #[expect(clippy::result_large_err, reason = "it is returned once for each transaction")]
     pub async fn transaction(&self, ready: ReadyTransaction, memory: Arc<Reservation>) -> TransactionResult {
         let result = self.driver.transaction(ready, memory).await;
         self.driver.transactions.count_result(&result);

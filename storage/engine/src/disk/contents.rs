@@ -1,10 +1,12 @@
 //! The memtables and tables of the engine at one moment. Readers take one [`Contents`] and need no lock. A change
 //! creates a new one. An older one stays valid, because it keeps its memtables and tables alive.
 
+mod prefetch;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::levels::Levels;
 use super::memtable::{Memtables, RowVersion};
@@ -12,13 +14,14 @@ use super::merge_iterator::MergeIterator;
 use super::row::{IoMode, ReadError, Row};
 use super::table::Table;
 use super::values::Values;
-use crate::{Keyspace, Order};
+use crate::{Keyspace, NeedsValue, Order, SizeInSummary};
+pub(super) use prefetch::{PrefetchedValues, prefetch};
 
 /// Only the active memtables change.
 #[derive(Clone)]
 pub(super) struct Contents {
     /// Newest first. The first set is active and takes new rows. The others wait for the flush.
-    pub(super) memtables: SmallVec<[Arc<Memtables>; 2]>,
+    pub(super) memtables: SmallVec<Arc<Memtables>, 2>,
     pub(super) tables: [Arc<Levels>; 4],
     pub(super) values: Arc<Values>,
 }
@@ -33,7 +36,7 @@ pub(super) enum RowLookup {
 
 impl Contents {
     pub(super) fn new(active: Arc<Memtables>, tables: [Arc<Levels>; 4], values: Values) -> Self {
-        Self { memtables: smallvec![active], tables, values: Arc::new(values) }
+        Self { memtables: SmallVec::from([active]), tables, values: Arc::new(values) }
     }
 
     /// Returns the memtables that take new rows.
@@ -48,10 +51,23 @@ impl Contents {
 
     /// Returns the newest row of a key.
     pub(super) fn get(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Result<RowLookup, ReadError> {
-        if let Some(version) = self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key)) {
+        if let Some(version) = self.get_from_memtables(keyspace, key) {
             return Ok(RowLookup::InMemtable(version));
         }
         self.get_from_tables(keyspace, key, mode).map(RowLookup::InTables)
+    }
+
+    /// Returns the newest row of a key in the memtables. It may not be published yet.
+    pub(super) fn get_from_memtables(&self, keyspace: Keyspace, key: &[u8]) -> Option<RowVersion> {
+        self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key))
+    }
+
+    /// See [`crate::Engine::prefetch`].
+    pub(super) fn prefetch(&self, keys: &[Bytes], needs_value: NeedsValue) {
+        let is_in_tables = |key: &&[u8]| self.get_from_memtables(Keyspace::Objects, key).is_none();
+        let keys: Vec<&[u8]> = keys.iter().map(|key| &key[..]).filter(is_in_tables).collect();
+
+        prefetch(&self.tables[Keyspace::Objects as usize], &self.values, &keys, needs_value);
     }
 
     /// Returns the value that a key had at `snapshot`, which must have been taken together with this `Contents`.
@@ -68,12 +84,12 @@ impl Contents {
     }
 
     /// See [`crate::Engine::size`].
-    pub(super) fn size(&self, keyspace: Keyspace, key: &[u8], mode: IoMode) -> Option<usize> {
-        if let Some(version) = self.memtables.iter().find_map(|memtables| memtables.of(keyspace).get(key)) {
+    pub(super) fn size(&self, key: &[u8], size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
+        if let Some(version) = self.get_from_memtables(Keyspace::Objects, key) {
             return Some(version.value.map_or(0, |value| value.len()));
         }
-        let row = self.tables[keyspace as usize].get(key, mode).ok()?;
-        row.map_or(Some(0), |row| self.values.size(&row, mode))
+        let row = self.tables[Keyspace::Objects as usize].get(key, mode).ok()?;
+        row.map_or(Some(0), |row| self.values.size(&row, size_in, mode))
     }
 
     /// Returns the rows with `from <= key < to` in order, as they were at `snapshot`, removed ones included. Large

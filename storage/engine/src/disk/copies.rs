@@ -46,14 +46,14 @@ impl CopyRun {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
     use crate::disk::space::{Claim, Purpose};
     use crate::{Durability, Write};
 
     fn queued(keyspace: Keyspace, is_copy: bool) -> QueuedBatch {
-        let batch = smallvec![Write { keyspace, key: Bytes::from_static(b"key"), value: None }];
+        let batch = SmallVec::from([Write { keyspace, key: Bytes::from_static(b"key"), value: None }]);
         let (durability, done) = (Durability::Interval, Box::new(|_| ()));
         let claim = Claim::new(&batch, 2 << 20, Purpose::Values);
         QueuedBatch { batch, generation: 0, durability, is_copy, bytes: 2 << 20, claim, done }

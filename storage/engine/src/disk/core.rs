@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::background::Erasing;
 use super::catalogue::Catalogue;
-use super::contents::{Contents, RowLookup};
+use super::contents::{Contents, PrefetchedValues, RowLookup};
 use super::gaps::{Gap, GapFinder, Gaps};
 use super::log::LogShared;
 use super::memtable::Snapshots;
@@ -71,7 +71,7 @@ pub(super) struct Core {
     pub(super) rewriting: [Mutex<()>; 4],
     pub(super) erasing: Erasing,
     pub(super) keeps_values_apart: AtomicBool,
-    pub(super) summarize: Summarize,
+    pub(super) summarize: Mutex<Summarize>,
     pub(super) observer: OnceLock<Arc<dyn FlushObserver>>,
 }
 
@@ -106,7 +106,7 @@ impl Core {
             rewriting: Default::default(),
             erasing: Erasing::default(),
             keeps_values_apart,
-            summarize,
+            summarize: Mutex::new(summarize),
             observer: OnceLock::new(),
         }
     }
@@ -153,6 +153,20 @@ impl Core {
         }
     }
 
+    /// Like [`get`](Self::get) of an object, but returns the summary of a large value.
+    pub(super) fn get_summary(&self, key: &[u8], mode: IoMode) -> Result<Option<Scanned>, ReadError> {
+        let contents = self.catalogue.now();
+        if let Some(version) = contents.get_from_memtables(Keyspace::Objects, key) {
+            self.wait_until_published(version.sequence);
+            return Ok(version.value.map(Scanned::Value));
+        }
+
+        match contents.tables[Keyspace::Objects as usize].get(key, mode)? {
+            Some(row) => contents.values.summary(row, mode),
+            None => Ok(None),
+        }
+    }
+
     fn wait_until_published(&self, sequence: u64) {
         let mut spins = 0;
         while self.published.load(Ordering::Acquire) < sequence {
@@ -183,7 +197,8 @@ impl Core {
             if limits.rows == 0 || to.is_some_and(|to| to <= from) {
                 return Ok(part);
             }
-            let mut rows = contents.scan(keyspace, from, to, order, snapshot.number);
+            let rows = contents.scan(keyspace, from, to, order, snapshot.number);
+            let mut rows = PrefetchedValues::new(rows, &contents.values, limits);
             while jump.is_none() {
                 let Some(row) = rows.next().transpose()? else { return Ok(part) };
                 part.examined += 1;
@@ -221,7 +236,7 @@ impl Core {
         for row in contents.scan(Keyspace::Objects, from, to, Order::Ascending, snapshot.number) {
             let row = row?;
             let key = row.key.clone();
-            let Some(scanned) = contents.values.summary(row)? else { continue };
+            let Some(scanned) = contents.values.summary(row, IoMode::Blocking)? else { continue };
             let (Scanned::Value(read) | Scanned::Summary(read)) = &scanned;
             bytes += read.len();
             found.push((key, scanned));

@@ -138,16 +138,27 @@ impl Levels {
     /// Returns the newest row of the key.
     pub(super) fn get(&self, key: &[u8], mode: IoMode) -> Result<Option<Row>, ReadError> {
         let hash = KeyHash::of(key);
-        let deeper = self.0[1..].iter().filter_map(|level| {
-            let at = level.partition_point(|table| *table.info.last < *key);
-            level.get(at)
-        });
-        for table in self.0[0].iter().chain(deeper) {
+        for table in self.tables_to_search(key) {
             if let Some(row) = table.get(key, hash, mode)? {
                 return Ok(Some(row));
             }
         }
         Ok(None)
+    }
+
+    /// Returns the first table that a lookup of the key would read. Unless its filter errs, it has the newest row.
+    pub(super) fn likely_table(&self, key: &[u8]) -> Option<&Table> {
+        let hash = KeyHash::of(key);
+        self.tables_to_search(key).find(|table| table.may_have(key, hash))
+    }
+
+    /// All of level 0, and the one table of each deeper level that can have the key. Newest first.
+    fn tables_to_search<'a>(&'a self, key: &[u8]) -> impl Iterator<Item = &'a Table> {
+        let deeper = self.0[1..].iter().filter_map(move |level| {
+            let at = level.partition_point(|table| *table.info.last < *key);
+            level.get(at)
+        });
+        self.0[0].iter().chain(deeper).map(Arc::as_ref)
     }
 
     /// Returns the rows with `from <= key < to`, newest source first.

@@ -52,8 +52,8 @@ impl Manifest {
     /// Encodes the list twice, each copy with its own checksum, so that damage to one copy does no harm.
     fn encode(&self) -> Vec<u8> {
         let (version, list) = match &self.values {
-            Some(values) => (VERSION, postcard::to_stdvec(&(self, values))),
-            None => (VERSION_WITHOUT_VALUES, postcard::to_stdvec(self)),
+            Some(values) => (VERSION, postcard::to_vec(&(self, values))),
+            None => (VERSION_WITHOUT_VALUES, postcard::to_vec(self)),
         };
         let list = list.expect("invariant: writing to a vector cannot fail");
         let mut copy = vec![0; HEADER_BYTES];

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::row::{Row, Source};
 use crate::{Keyspace, Order, Write};
@@ -272,10 +272,10 @@ struct Versions {
 
 impl Versions {
     /// Replaces the latest version. Returns versions that are no longer needed.
-    fn replace(&mut self, latest: RowVersion, snapshots: &[u64]) -> SmallVec<[RowVersion; 1]> {
+    fn replace(&mut self, latest: RowVersion, snapshots: &[u64]) -> SmallVec<RowVersion, 1> {
         let before = std::mem::replace(&mut self.latest, latest);
         if snapshots.is_empty() && self.older.is_empty() {
-            return smallvec![before];
+            return SmallVec::from([before]);
         }
         let mut until = self.latest.sequence;
         let is_needed = |version: &RowVersion| {

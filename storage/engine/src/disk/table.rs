@@ -7,6 +7,7 @@ mod descending;
 mod file;
 mod filter;
 pub(super) mod fuzzing;
+mod requests;
 mod rows;
 mod sample;
 mod shared_values;
@@ -30,6 +31,7 @@ pub(super) use block::{BlockHandle, Codec};
 use file::TableFile;
 use filter::Filter;
 pub(super) use filter::KeyHash;
+pub(super) use requests::{TableBlock, request_blocks};
 use shared_values::SharedValues;
 pub(super) use writer::{TableWriter, WriteBack};
 

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::row::{IoMode, ReadError, Row};
 use super::table::{BlockHandle, Table, TableInfo};
-use crate::Scanned;
+use crate::{Scanned, SizeInSummary};
 
 /// Values of this size and more are kept apart. A smaller one would gain little, and cost a second read.
 pub(super) const APART_BYTES_MIN: usize = 2 << 10;
@@ -30,7 +30,7 @@ pub(super) struct Reference {
 
 impl Reference {
     pub(super) fn row(self, key: Bytes, summary: &[u8]) -> Row {
-        let mut value = postcard::to_stdvec(&self).expect("invariant: writing to a vector cannot fail");
+        let mut value = postcard::to_vec(&self).expect("invariant: writing to a vector cannot fail");
         value.extend_from_slice(summary);
         Row { key, value: Some(value.into()), is_reference: true }
     }
@@ -117,11 +117,18 @@ impl Values {
     }
 
     /// The approximate length of a row's value. The reference has only the compressed length.
-    pub(super) fn size(&self, row: &Row, mode: IoMode) -> Option<usize> {
-        let Some((reference, _)) = Reference::of(row).ok()? else {
+    pub(super) fn size(&self, row: &Row, size_in: SizeInSummary, mode: IoMode) -> Option<usize> {
+        let Some((reference, summary)) = Reference::of(row).ok()? else {
             return Some(row.value.as_ref().map_or(0, Bytes::len));
         };
-        self.table_of(reference)?.size_of(&row.key, mode)
+        if let Some(size) = size_in(&summary) {
+            return Some(size);
+        }
+
+        let table = self.table_of(reference)?;
+        let place =
+            if table.info.id == reference.origin { reference.place } else { table.place_of(&row.key, mode).ok()?? };
+        table.size_at(place, mode)
     }
 
     /// Returns the value of the newest row of a key, or `None` if the key has none.
@@ -142,7 +149,7 @@ impl Values {
 
     /// Like [`read`](Self::read), but returns the summary if there is one. A value that may be lost is read instead.
     /// Otherwise this node's Merkle tree would equal those of the other owners, and they would not send the value again.
-    pub(super) fn summary(&self, row: Row) -> Result<Option<Scanned>, ReadError> {
+    pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<Scanned>, ReadError> {
         if let Some((reference, summary)) = Reference::of(&row)?
             && !summary.is_empty()
             && !self.may_be_lost(&row.key, reference)
@@ -150,10 +157,11 @@ impl Values {
         {
             return Ok(Some(Scanned::Summary(summary)));
         }
-        Ok(self.read(row, IoMode::Blocking)?.map(Scanned::Value))
+        Ok(self.read(row, mode)?.map(Scanned::Value))
     }
 
-    fn table_of(&self, reference: Reference) -> Option<&Table> {
+    /// Returns the table that has the value now.
+    pub(super) fn table_of(&self, reference: Reference) -> Option<&Table> {
         let found = self.tables.get(self.tables.partition_point(|it| *it.origins.end() < reference.origin))?;
         found.origins.contains(&reference.origin).then_some(&found.table)
     }

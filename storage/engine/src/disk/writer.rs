@@ -3,6 +3,8 @@
 //!
 //! Some [`copies`](super::copies) bypass the log. Nothing is logged after them before they are flushed (E7).
 
+mod queue;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -66,7 +66,7 @@ fn child_writes_generations() {
         for thread in 0..THREADS {
             let engine = &engine;
             scope.spawn(move || {
-                for next in agreed(engine, thread) + 1.. {
+                for next in agreed(engine, thread) + 1..u64::MAX {
                     // The last thread writes without an fsync. A killed process must not lose these writes either.
                     let durability = if thread == THREADS - 1 { Durability::Interval } else { Durability::Fsync };
                     commit_with(engine, generation(thread, next), durability).unwrap();

@@ -30,7 +30,7 @@ struct Subject {
 }
 
 fn open(dir: &Path, options: &EngineOptions) -> DiskEngine {
-    DiskEngine::open_with_summaries(dir, options, |value| Some(value[..SUMMARY_BYTES].to_vec())).unwrap()
+    DiskEngine::open_with_summaries(dir, options, |value, _| Some(value[..SUMMARY_BYTES].to_vec())).unwrap()
 }
 
 fn key(number: u64) -> Bytes {
@@ -122,6 +122,8 @@ fn check(engine: &DiskEngine, model: &BTreeMap<Bytes, Bytes>) {
     assert!(summaries.iter().map(|(key, _)| key).eq(model.keys()));
     for ((key, value), (_, scanned)) in rows().zip(summaries) {
         assert_eq!(engine.get(Keyspace::Objects, &key).unwrap().as_ref(), Some(&value));
+        let alone = engine.get_summary(&key).unwrap().unwrap();
+        assert!(alone == Scanned::Value(value.clone()) || alone == Scanned::Summary(value.slice(..SUMMARY_BYTES)));
         assert!(scanned == Scanned::Value(value.clone()) || scanned == Scanned::Summary(value.slice(..SUMMARY_BYTES)));
     }
 }
@@ -149,10 +151,48 @@ fn the_size_of_a_value_is_known_wherever_it_is_and_however_well_it_compresses() 
     subject.write(2, Some(LARGE));
     subject.write(3, Some(100));
     subject.write(4, None);
-    let hundreds = |number| subject.engine.size(Keyspace::Objects, &key(number)).unwrap() / 100;
+    let hundreds = |number| subject.engine.size(&key(number), |_| None).unwrap() / 100;
     assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);
     subject.flush();
     assert_eq!([1, 2, 3, 4, 5].map(hundreds), [300, 30, 1, 0, 0]);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs a TMPDIR on a disk, whose cached pages can be seen and dropped"]
+fn a_prefetch_loads_the_rows_and_only_the_values_that_are_needed() {
+    let mut subject = Subject::apart(options());
+    let is_large = |number: u64| !number.is_multiple_of(3);
+    for number in 0..300 {
+        subject.write(number, Some(if is_large(number) { 10_000 } else { 500 }));
+    }
+    subject.flush();
+
+    // After most values are deleted, the others move to new tables.
+    for number in (0..150).filter(|number| number % 5 != 0) {
+        subject.write(number, None);
+    }
+    subject.flush();
+    subject.shrinks_to(1.5);
+
+    // Without background work, nothing else reads the files.
+    subject.options.reclaim_after_ms = 3_600_000;
+    subject.reopen(|_| ());
+    let (engine, keys) = (&subject.engine, Vec::from_iter(subject.model.keys().cloned()));
+    let in_memory = || keys.iter().filter(|key| engine.get_from_memory(Keyspace::Objects, key).is_some()).count();
+    within(60, "an empty page cache", || {
+        for file in files(subject.dir.path(), "tables").iter().flat_map(fs::File::open) {
+            rondo_platform::drop_cached_pages(&file);
+        }
+        in_memory() == 0
+    });
+
+    engine.prefetch(&keys, |_| false);
+    within(60, "all rows", || keys.iter().all(|key| engine.get_summary_from_memory(key).is_some()));
+    assert!(in_memory() < keys.len() / 2);
+
+    engine.prefetch(&keys, |_| true);
+    within(60, "all values", || in_memory() == keys.len());
 }
 
 /// Small tables make merges take steps. Values are first kept with their keys, and then converted by merges.

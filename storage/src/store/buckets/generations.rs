@@ -9,16 +9,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondo_ring::{Epoch, ReplicationFactor};
 use rondo_simulation::{mutant, reached};
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::Durability;
 use crate::store::kept::KeptSince;
 use crate::store::reclaim::removed_receipts::Removal;
+use crate::store::rows::heads::OldValues;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
 use crate::store::{Buckets, Inner, IoMode, StoreError, Ttl};
-use crate::versions::{ActorId, Generation, Object};
+use crate::versions::{ActorId, Generation, Metadata, Object, Round};
 
 /// What the store knows of a bucket. The default is an eventual bucket that was never anything else.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +37,39 @@ pub struct BucketRule {
     pub keep_changes: Option<Ttl>,
     /// Since when they are kept.
     pub kept_since: KeptSince,
+    /// How far its conversion has come, if there is one.
+    pub conversion: Option<ConversionStep>,
+    /// When its last conversion ended, in µs since 1970. 0 if it was never converted.
+    pub converted_us: u64,
+    /// When a conversion to a higher N closed it, in µs since 1970. The new replicas have never had the receipts from before.
+    pub widened_us: u64,
+    /// The lowest round in which its registers may be written.
+    pub first_round: Round,
+}
+
+/// The steps in which a bucket with data gets another kind (docs/decisions/0120-converting-a-bucket.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ConversionStep {
+    /// No new write begins. Those under way are replicated, and transactions are resolved.
+    Draining,
+    /// The bucket is fenced, and its values are copied aside.
+    Copying,
+    /// The next generation has begun, and only the conversion writes to it.
+    Filling,
+    /// The bucket is open again, and the copy is being deleted.
+    Cleaning,
+}
+
+impl BucketRule {
+    /// A stamp that changes with each conversion. `None` while a replica may be between the generations, and lack keys.
+    /// A read is valid only if the stamp is the same before and after it.
+    pub fn readable_since(&self) -> Option<u64> {
+        match self.conversion {
+            Some(ConversionStep::Copying | ConversionStep::Filling) => None,
+            Some(ConversionStep::Draining | ConversionStep::Cleaning) | None => Some(self.converted_us),
+        }
+    }
 }
 
 /// The rules of all buckets.
@@ -95,6 +130,16 @@ impl Gate {
         if change.edit.is_some() == self.rule.holds_documents { Ok(()) } else { Err(StoreError::OtherGeneration) }
     }
 
+    /// Refuses the write of a client during a conversion, and that of a conversion at any other time.
+    pub(in crate::store) fn check_author(self, metadata: &Metadata) -> Result<(), StoreError> {
+        let is_allowed = match self.rule.conversion {
+            Some(ConversionStep::Draining | ConversionStep::Copying) => false,
+            Some(ConversionStep::Filling) => metadata.write_id == Metadata::id_of_conversion(self.rule.generation),
+            Some(ConversionStep::Cleaning) | None => !metadata.is_of_conversion(),
+        };
+        if is_allowed { Ok(()) } else { Err(StoreError::OtherGeneration) }
+    }
+
     /// Whether the object is from before the last change of the mode. Below cluster version 7, such a change began no
     /// generation.
     pub(in crate::store) fn has_ended(self, object: &Object) -> bool {
@@ -132,10 +177,18 @@ impl Buckets<'_> {
         self.inner.gate(bucket).generation()
     }
 
+    /// The rule of a bucket.
+    pub fn rule_of(&self, bucket: &str) -> BucketRule {
+        self.inner.gate(bucket).rule
+    }
+
     /// Whether an eventual request may write this envelope. If not, only a merge without a plan takes it.
     pub fn is_open_for(&self, key: &Key, envelope: &[u8]) -> bool {
         let gate = self.inner.gate(key.bucket());
-        gate.rule.registers.is_none() && Generation::of(envelope) >= gate.generation()
+
+        // A conversion waits for the hints of its bucket, so they must pass its fence.
+        let is_being_copied = gate.rule.conversion == Some(ConversionStep::Copying);
+        !is_being_copied && gate.rule.registers.is_none() && Generation::of(envelope) >= gate.generation()
     }
 }
 
@@ -156,10 +209,24 @@ impl Inner {
         planned: Epoch,
         mode: IoMode,
     ) -> Result<(KeyAccess<'_>, StoredState), StoreError> {
+        self.admit_for(key, writer, sent, OldValues::Needed, planned, mode)
+    }
+
+    /// Like [`admit`](Self::admit), but does not read large values that the write removes.
+    #[inline]
+    pub(in crate::store) fn admit_for(
+        self: &Arc<Self>,
+        key: &Key,
+        writer: Writer,
+        sent: Option<Generation>,
+        old_values: OldValues<'_>,
+        planned: Epoch,
+        mode: IoMode,
+    ) -> Result<(KeyAccess<'_>, StoredState), StoreError> {
         loop {
             let access = self.access(key, planned, mode)?;
             access.gate.check(writer, sent)?;
-            match self.stored_state(&access, key, mode)? {
+            match self.stored_state_for(&access, key, old_values, mode)? {
                 StoredState::Found { envelope, object, .. } if access.gate.has_ended(&object) => {
                     self.remove_ended(access, key, &envelope, &object)?;
                 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
@@ -14,6 +14,8 @@ use crate::versions::{ActorId, Object};
 /// The beginning of the rows. The digest of the object follows, then the row of its key.
 const LATE: &[u8] = b"late/";
 const LATE_END: &[u8] = b"late0";
+/// How far the clock that dated a version may be ahead of the one that dated a conversion, in µs.
+const CLOCKS_APART_US: u64 = 5_000_000;
 
 /// The values that a key had in an ended generation.
 #[derive(Clone, Debug)]
@@ -55,7 +57,7 @@ impl Buckets<'_> {
 
 impl Inner {
     /// Keeps the values of an ended object that the check for emptiness may have missed. It has missed no acknowledged
-    /// version of a register, and nothing that every owner had seen. On `Err`, `done` is not called.
+    /// version of a register, and nothing that every owner had seen. A conversion has missed nothing. On `Err`, `done` is not called.
     pub(in crate::store) fn keep_late_write(
         &self,
         access: &KeyAccess<'_>,
@@ -68,6 +70,12 @@ impl Inner {
             object.drop_replaced(&serving.stable.of(key).seen, &Object::default());
         }
         object.siblings.retain(|version| version.is_live(now_us) && version.dot.actor != ActorId::REGISTER);
+
+        let converted_us = access.gate.rule.converted_us;
+        if converted_us != 0 {
+            object.siblings.retain(|version| version.metadata.modified_us > converted_us + CLOCKS_APART_US);
+        }
+
         if object.siblings.is_empty() || mutant("drops late writes") {
             done(Ok(()));
             return Ok(());
@@ -76,6 +84,6 @@ impl Inner {
         let envelope = object.encode();
         let row = [LATE, &Object::digest(&envelope).unwrap_or_default().to_be_bytes(), key.row()].concat();
         let write = Write { keyspace: Keyspace::Meta, key: row.into(), value: Some(envelope) };
-        Ok(self.engine.submit(access.session.generation, smallvec![write], Durability::Fsync, done)?)
+        Ok(self.engine.submit(access.session.generation, SmallVec::from([write]), Durability::Fsync, done)?)
     }
 }

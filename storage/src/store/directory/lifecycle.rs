@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{ClusterVersion, PartitionCount};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::high_water_mark::{HighWaterMark, HighWaterMarkFile, SyncMode};
 use super::identity;
@@ -16,6 +16,7 @@ use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::partitions::digests;
 use crate::store::partitions::flushed_trees::FlushedTrees;
 use crate::store::partitions::merkle::Trees;
+use crate::store::partitions::summary;
 use crate::store::recovery::quarantine::OpenEngine;
 use crate::store::recovery::read_eligibility::UntrustedPartitions;
 use crate::store::{DataDirectory, DirectoryError, Inner, ServingState, Store, WallClock, WriteCallback};
@@ -142,6 +143,10 @@ impl Lifecycle {
             .filter(same_engine)
             .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark))
             .or_else(|| self.flushed_trees.load(partitions, engine, replay?));
+        if trees.as_ref().is_some_and(|trees| trees.need_no_scan()) {
+            self.flushed_trees.note_loaded(engine);
+        }
+
         let mark =
             HighWaterMark { published: self.durable.load(Ordering::Acquire), counter: self.counter(), clean: false };
         self.mark.lock().write(mark, SyncMode::Now)?;
@@ -192,6 +197,7 @@ impl Store {
         inner.hints.count_again(&*inner.engine, inner.seconds.now());
         if let Some(lifecycle) = &inner.lifecycle {
             lifecycle.directory.reserve();
+            lifecycle.flushed_trees.catch_up(&*inner.engine);
             inner.update_mark(lifecycle);
         }
     }
@@ -201,6 +207,9 @@ impl Store {
     pub fn follow_cluster_version(&self, version: ClusterVersion) {
         if version >= ClusterVersion::VALUE_TABLES {
             self.inner.engine.keep_values_apart();
+        }
+        if version >= ClusterVersion::ROW_HEADS {
+            self.inner.engine.summarize_with(summary::summarize_with_head);
         }
         if let Some(lifecycle) = self.inner.lifecycle.as_ref().filter(|_| version >= ClusterVersion::EXACT_WRITES) {
             lifecycle.flushed_trees.enable();
@@ -288,6 +297,6 @@ impl Inner {
         });
         let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value };
-        self.engine.submit(self.engine.generation(), smallvec![row], Durability::Fsync, done)
+        self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
     }
 }

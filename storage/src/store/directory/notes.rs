@@ -1,7 +1,7 @@
 //! Small records of the node, by name.
 
 use bytes::Bytes;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::engine::{Durability, EngineError, Keyspace, Write};
 use crate::store::{Store, WriteCallback};
@@ -15,7 +15,7 @@ impl Store {
     /// Writes such a record, with an fsync.
     pub fn put_meta(&self, name: &str, value: Bytes, done: WriteCallback) -> Result<(), EngineError> {
         let row = Write { keyspace: Keyspace::Meta, key: note_row(name), value: Some(value) };
-        self.inner.engine.submit(self.inner.engine.generation(), smallvec![row], Durability::Fsync, done)
+        self.inner.engine.submit(self.inner.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
     }
 }
 

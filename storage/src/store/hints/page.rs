@@ -46,6 +46,17 @@ impl Hints<'_> {
         Ok(page)
     }
 
+    /// Whether a hint for a key of this bucket may be here. Waits for the disk.
+    pub fn may_have_some_of(&self, bucket: &str) -> bool {
+        const EXAMINED_MAX: usize = 100_000;
+
+        let mut has_some = false;
+        let visited = self.visit_keys((Token(0), Token(u64::MAX)), EXAMINED_MAX, |key| {
+            has_some |= key.bucket() == bucket;
+        });
+        has_some || visited.is_err()
+    }
+
     /// Visits the key of each hint from one token through another, once for each target. Fails if there are more than `max`.
     pub(in crate::store) fn visit_keys(
         &self,

@@ -79,8 +79,8 @@ impl Indexing {
     }
 
     /// The versions of an object in each index.
-    fn versions_of(&self, object: Option<&Object>) -> SmallVec<[Versions; 1]> {
-        let fields: SmallVec<[_; 2]> = self.indexes.iter().map(|index| &index.fields).collect();
+    fn versions_of(&self, object: Option<&Object>) -> SmallVec<Versions, 1> {
+        let fields: SmallVec<_, 2> = self.indexes.iter().map(|index| &index.fields).collect();
         Versions::of_each(object.unwrap_or(&Object::default()), &fields)
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondo_ring::Epoch;
 use rondo_simulation::{mutant, reached};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::concerns_indexes;
 use super::entries::{Indexing, Maintained};
@@ -21,7 +21,7 @@ use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::{dead_row, row_of_dead};
 use crate::store::write::StoredState;
-use crate::store::{Indexes, Inner, IoMode, Rebuild, StoreError};
+use crate::store::{Indexes, Inner, IoMode, Rebuild, RowPart, StoreError};
 
 /// The number of keys that get their entries in one step.
 const KEYS_PER_STEP: usize = 512;
@@ -83,7 +83,7 @@ impl Indexes<'_> {
         };
         // After a reset the engine may drop damaged rows, which it records apart from its log.
         let durability = if need == Need::Reset { Durability::Fsync } else { Durability::Interval };
-        store.write_entries(smallvec![id.note(next.as_ref())], generation, durability)?;
+        store.write_entries(SmallVec::from([id.note(next.as_ref())]), generation, durability)?;
         let was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
         (upkeep.earlier, upkeep.queued) = (Some(store.in_flight.earlier()), Some((generation, next)));
         Ok(if was_full { Rebuild::Advanced } else { Rebuild::Waiting })
@@ -165,6 +165,10 @@ impl Step<'_> {
     ) -> Result<(usize, Progress), StoreError> {
         let index = Indexing::new([Maintained::new(self.id, false)].into(), self.store.indexes.are_lean());
         let ((rows, next), mut entries) = (self.read(keyspace, prefix, KEYS_PER_STEP)?, 0);
+
+        let keys: Vec<Key> = rows.iter().filter_map(&key_of).collect();
+        self.store.prefetch(keys.iter().map(Key::row), RowPart::Whole);
+
         for (count, row) in (1..).zip(&rows) {
             if let Some(key) = key_of(row).filter(|_| !mutant("builds no index")) {
                 entries += self.add_entries_of(&key, &index)?;

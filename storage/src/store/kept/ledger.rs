@@ -1,13 +1,15 @@
 //! The stamps of this disk, and what it knows to be missing among its kept changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::KeptChanges;
 use super::entries::{self, Entries, LEDGER};
@@ -71,11 +73,11 @@ pub(super) struct Record {
 }
 
 fn encoded(row: Bytes, value: &impl Serialize) -> Write {
-    entries::write(row, Some(postcard::to_stdvec(value).expect("invariant: numbers have an encoding").into()))
+    entries::write(row, Some(postcard::to_vec(value).expect("invariant: numbers have an encoding").into()))
 }
 
 /// Release 0.3.0 writes no gaps after the stamps, and ignores them.
-fn decode(row: &[u8]) -> postcard::Result<(Stamps, Gaps)> {
+fn decode(row: &[u8]) -> Result<(Stamps, Gaps), DeserializerError<UnexpectedEnd, Infallible>> {
     let (stamps, rest) = postcard::take_from_bytes(row)?;
     Ok((stamps, if rest.is_empty() { Gaps::new() } else { postcard::from_bytes(rest)? }))
 }
@@ -155,7 +157,7 @@ impl LedgerState {
         let since = if has_all { 0 } else { store.ledger.next_stamp(store.clock.now_us()) };
         let record = Record { began_us, since, tidied: [0; 2] };
         store.write_entries(
-            smallvec![encoded(Entries::of(bucket).record(), &record)],
+            SmallVec::from([encoded(Entries::of(bucket).record(), &record)]),
             self.generation,
             Durability::Fsync,
         )?;
@@ -178,7 +180,7 @@ impl LedgerState {
         let generation = store.engine.generation();
         let has_failed = generation != self.generation;
         if self.is_unsaved || has_failed {
-            let mut batch: Batch = smallvec![encoded(Bytes::from_static(LEDGER), &(self.stamps, &self.gaps))];
+            let mut batch = Batch::from([encoded(Bytes::from_static(LEDGER), &(self.stamps, &self.gaps))]);
             let records = self.records.iter().filter(|_| has_failed);
             batch.extend(records.map(|(bucket, record)| encoded(Entries::of(bucket).record(), record)));
             store.write_entries(batch, generation, Durability::Fsync)?;

@@ -14,7 +14,7 @@ use crate::engine::{Batch, Durability, Keyspace, Rows};
 use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::rows::index::{expiry_row, row_expiring, time_of_expiry};
 use crate::store::rows::pass::{Cursor, Job};
-use crate::store::{Inner, Store, StoreError};
+use crate::store::{Inner, RowPart, Store, StoreError};
 
 /// Pause in seconds between two rounds through the buckets.
 const PAUSE_SECONDS: u64 = 10;
@@ -49,12 +49,19 @@ impl Job for NoteExpiries {
         }
         // A document has its size here once it has lost its name, and that comes after its entry.
         let unnoted = expiries.iter().filter(|(_, size)| size.is_empty());
-        let expired = Vec::from_iter(unnoted.filter_map(|(expiry, _)| {
+        let due = Vec::from_iter(unnoted.filter_map(|(expiry, _)| {
             let (key, at_us) = Key::from_row(row_expiring(expiry)).ok().zip(time_of_expiry(expiry))?;
             let rule = store.gate(key.bucket()).rule;
             rule.keep_changes.filter(|_| at_us > rule.kept_since.began_us)?;
-            Store::decode(&store.read_uncached(&key)).map(|object| (key, at_us, object))
+            Some((key, at_us))
         }));
+
+        store.prefetch(due.iter().map(|(key, _)| key.row()), RowPart::Whole);
+        let expired = Vec::from_iter(due.into_iter().filter_map(|(key, at_us)| {
+            let object = Store::decode(&store.read_uncached(&key))?;
+            Some((key, at_us, object))
+        }));
+
         let _in_flight = store.in_flight.enter(|| true);
         let batch = Batch::from_iter(expired.into_iter().map(|(key, at_us, object)| {
             let stamp = store.ledger.next_stamp(store.clock.now_us());

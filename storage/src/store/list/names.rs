@@ -80,6 +80,28 @@ impl<'a> Walk<'a> {
         Ok(step)
     }
 
+    /// Tells the walk that at least this many names will be taken, so that it need not begin with a small scan.
+    pub(super) fn expect(&mut self, count: usize) {
+        let share = count / self.parts.len().max(1);
+        for (names, _) in &mut self.parts {
+            names.at_once = share.clamp(NAMES_AT_FIRST, NAMES_AT_ONCE);
+        }
+    }
+
+    /// The next keys in order, as far as they have been scanned already.
+    pub(super) fn upcoming(&self) -> Vec<&str> {
+        let mut keys = Vec::new();
+        for (names, next) in &self.parts {
+            if let Some(Step::Key(key)) = next {
+                keys.push(key.as_str());
+            }
+            keys.extend(names.scanned.iter().rev().filter_map(|name| names.key_of(name)));
+        }
+
+        keys.sort_by(|one, other| self.order.compare(one, other));
+        keys
+    }
+
     /// Goes on after this key. Only a listing with one range has folders, so no step is waiting.
     pub(super) fn jump(&mut self, after: &str) {
         self.parts.iter_mut().for_each(|(names, _)| names.jump(after));
@@ -138,11 +160,13 @@ impl<'a> Names<'a> {
         loop {
             while let Some(name) = self.scanned.pop() {
                 if let Some(key) = self.key_of(&name) {
-                    return Ok(Step::Key(key));
+                    return Ok(Step::Key(key.to_owned()));
                 }
             }
-            if let Some(key) = self.stopped_at.take().and_then(|name| self.key_of(&name)) {
-                return Ok(Step::Stopped(key));
+            if let Some(name) = self.stopped_at.take()
+                && let Some(key) = self.key_of(&name)
+            {
+                return Ok(Step::Stopped(key.to_owned()));
             }
             if self.from >= self.to {
                 return Ok(Step::End);
@@ -192,8 +216,8 @@ impl<'a> Names<'a> {
         }
     }
 
-    fn key_of(&self, name: &[u8]) -> Option<String> {
-        std::str::from_utf8(name.get(self.head.len()..)?).ok().map(str::to_owned)
+    fn key_of<'n>(&self, name: &'n [u8]) -> Option<&'n str> {
+        std::str::from_utf8(name.get(self.head.len()..)?).ok()
     }
 
     fn name(&self, key: &str) -> Vec<u8> {

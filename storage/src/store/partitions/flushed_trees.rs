@@ -7,21 +7,24 @@
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write as _};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{PartitionCount, Token};
+use smallvec::SmallVec;
 
 use super::digests::{self, Extent};
 use super::merkle::{ReplacedRow, Trees};
 use super::summary::Summary;
-use crate::engine::{Engine, FlushObserver, Keyspace, Replay, ReplayedRow, Scanned, Write};
+use crate::engine::{Durability, Engine, FlushObserver, Keyspace, Replay, ReplayedRow, Scanned, Write};
 use crate::store::DirectoryError;
 use crate::store::directory::files;
 
 const ROW: &[u8] = b"store/trees";
+/// Never has a value. Its removal gives a flush something to write.
+const UNUSED_ROW: &[u8] = b"store/unused";
 /// The file begins anew once the changes exceed the first record by this many bytes.
 const CHANGES_BYTES_SPARE: usize = 64 << 10;
 /// The number of rows from the commit log that one step counts.
@@ -31,6 +34,8 @@ pub(in crate::store) struct FlushedTrees {
     path: PathBuf,
     trees: OnceLock<Arc<Trees>>,
     is_enabled: AtomicBool,
+    /// The last batch of the latest flush whose record has all trees.
+    saved_through: AtomicU64,
     /// Held while the file changes. Locked before `chain`, which the engine's writer takes.
     writing: Mutex<()>,
     chain: Mutex<Chain>,
@@ -52,8 +57,8 @@ struct Chain {
 
 impl FlushedTrees {
     pub(in crate::store) fn new(path: PathBuf) -> Self {
-        let (trees, is_enabled, writing, chain, replay) = Default::default();
-        Self { path, trees, is_enabled, writing, chain, replay }
+        let (trees, is_enabled, saved_through, writing, chain, replay) = Default::default();
+        Self { path, trees, is_enabled, saved_through, writing, chain, replay }
     }
 
     /// Sets the trees to save.
@@ -86,6 +91,32 @@ impl FlushedTrees {
         Some(trees)
     }
 
+    /// Notes that the start has found all trees, so that the last record needs no successor before the next flush.
+    pub(in crate::store) fn note_loaded(&self, engine: &dyn Engine) {
+        let row = engine.get(Keyspace::Meta, ROW).ok().flatten();
+        let last_batch = row.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_le_bytes);
+        self.saved_through.store(last_batch, Ordering::Relaxed);
+    }
+
+    /// Asks for a flush if the last one came before the trees were complete: at the start, or during a scan. On a node with few
+    /// writes the next one could be far away, and a crash until then would cost another scan.
+    pub(in crate::store) fn catch_up(&self, engine: &dyn Engine) {
+        let is_behind = self.saved_through.load(Ordering::Relaxed) < engine.status().flushed;
+        if !is_behind || !self.trees_to_save().is_some_and(are_complete) {
+            return;
+        }
+
+        // If this fails, the next call tries again.
+        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(UNUSED_ROW), value: None };
+        if engine.submit(engine.generation(), SmallVec::from([row]), Durability::Interval, Box::new(|_| ())).is_ok() {
+            engine.request_flush();
+        }
+    }
+
+    fn trees_to_save(&self) -> Option<&Trees> {
+        self.trees.get().map(Arc::as_ref).filter(|_| self.is_enabled.load(Ordering::Relaxed))
+    }
+
     /// Counts some of the rows from the commit log. Waits for the disk. Returns false if there was nothing to do.
     pub(in crate::store) fn replay_step(&self, trees: &Trees) -> bool {
         let mut replay = self.replay.lock();
@@ -102,6 +133,7 @@ impl FlushedTrees {
     pub(in crate::store) fn discard(&self) -> Result<(), DirectoryError> {
         let _writing = self.writing.lock();
         *self.chain.lock() = Chain::default();
+        self.saved_through.store(0, Ordering::Relaxed);
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(DirectoryError::io("remove", &self.path)(error)),
             _ => files::sync_parent(&self.path),
@@ -124,7 +156,11 @@ impl FlushedTrees {
 
 impl FlushObserver for FlushedTrees {
     fn closed(&self, published: u64) -> Option<Write> {
-        let trees = self.trees.get().filter(|_| self.is_enabled.load(Ordering::Relaxed))?;
+        let trees = self.trees_to_save()?;
+        if are_complete(trees) {
+            self.saved_through.store(published, Ordering::Relaxed);
+        }
+
         let chain = &mut *self.chain.lock();
         if chain.bytes_left == 0 {
             let (unwritten, last) = digests::encode(trees, [0; 2], Extent::Sparse);
@@ -156,6 +192,10 @@ impl FlushObserver for FlushedTrees {
             let _ = fs::remove_file(&self.path);
         }
     }
+}
+
+fn are_complete(trees: &Trees) -> bool {
+    trees.ready() == usize::from(trees.partitions().get())
 }
 
 /// Reports a row to the trees, as its write once did. If either version cannot be read, the partition is scanned.

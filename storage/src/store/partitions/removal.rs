@@ -126,6 +126,7 @@ impl Inner {
         let (replaced, before) = match state {
             StoredState::Nothing => return Ok(()),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), Some(IndexEntries::of(&object))),
+            StoredState::Head(head) => (ReplacedRow::Digest(head.digest), Some(IndexEntries::of(&head.object))),
             StoredState::Unreadable => (ReplacedRow::Unreadable, None),
         };
         // Before the key is unlocked, because the next dot for it must not cover those that are removed here (S2).

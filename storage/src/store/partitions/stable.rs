@@ -303,7 +303,7 @@ impl Stability<'_> {
         let row = |(partition, context): &(PartitionId, StableContext)| Write {
             keyspace: Keyspace::Meta,
             key: row_of(*partition),
-            value: Some(postcard::to_stdvec(context).expect("a context has an encoding").into()),
+            value: Some(postcard::to_vec(context).expect("a context has an encoding").into()),
         };
         let (mut batch, inner): (Batch, _) = (joined.iter().map(row).collect(), inner.clone());
         let finish = Box::new(move |result: Result<(), EngineError>| {

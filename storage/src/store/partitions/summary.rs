@@ -1,5 +1,6 @@
-//! What a Merkle tree needs of an object. The engine keeps it with the key of a large value, so that a start after a crash
-//! does not read the values. Bytes: `docs/internals/formats.md`.
+//! What the engine keeps with the key of a large value, so that the value need not be read. Bytes: `docs/internals/formats.md`.
+//!
+//! A summary has one of two formats. The short one has only what a Merkle tree needs. The other has the row's [`Head`].
 
 use bytes::Bytes;
 
@@ -7,8 +8,54 @@ use crate::engine::Scanned;
 use crate::store::rows::index::{Counters, counters_of};
 use crate::versions::{ActorId, Object};
 
-const VERSION: u8 = 1;
+const SHORT_FORMAT: u8 = 1;
+const HEAD_FORMAT: u8 = 2;
 
+/// A row without its values and their metadata.
+#[derive(Debug)]
+pub(in crate::store) struct Head {
+    /// The digest of the whole envelope.
+    pub(in crate::store) digest: u64,
+    /// The length of the whole envelope.
+    pub(in crate::store) bytes: usize,
+    /// The result of [`Object::summary`].
+    pub(in crate::store) object: Object,
+}
+
+impl Head {
+    /// Whether a summary has a head.
+    pub(in crate::store) fn is_in(summary: &[u8]) -> bool {
+        summary.first() == Some(&HEAD_FORMAT)
+    }
+
+    /// The length of the whole envelope, if the summary has a head.
+    pub(in crate::store) fn bytes_in(summary: &Bytes) -> Option<usize> {
+        Self::decode(summary).map(|head| head.bytes)
+    }
+
+    /// `None` if the summary has no head.
+    pub(in crate::store) fn decode(summary: &Bytes) -> Option<Self> {
+        let rest = summary.strip_prefix(&[HEAD_FORMAT])?;
+        let (digest, rest) = rest.split_first_chunk()?;
+        let (bytes, envelope) = rest.split_first_chunk()?;
+
+        Some(Self {
+            digest: u64::from_le_bytes(*digest),
+            bytes: u32::from_le_bytes(*bytes) as usize,
+            object: Object::decode(&summary.slice_ref(envelope)).ok()?,
+        })
+    }
+
+    fn encode(envelope: &Bytes) -> Option<Vec<u8>> {
+        let digest = Object::digest(envelope)?.to_le_bytes();
+        let bytes = u32::try_from(envelope.len()).ok()?.to_le_bytes();
+        let object = Object::decode(envelope).ok()?.summary().encode();
+
+        Some([&[HEAD_FORMAT], &digest[..], &bytes, &object].concat())
+    }
+}
+
+/// What a Merkle tree needs of a row.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::store) struct Summary {
     pub(in crate::store) digest: u64,
@@ -35,17 +82,25 @@ impl Summary {
     }
 
     fn of_envelope(envelope: &Bytes) -> Option<Self> {
-        let (object, digest) = (Object::decode(envelope).ok()?, Object::digest(envelope)?);
+        Some(Self::of_object(&Object::decode(envelope).ok()?, Object::digest(envelope)?))
+    }
+
+    fn of_object(object: &Object, digest: u64) -> Self {
         let content = match object.intent() {
             Some(_) => Content::Intent,
             None if object.has_value() => Content::Value,
             None => Content::Nothing,
         };
-        Some(Self { digest, content, counters: counters_of(&object).collect() })
+        Self { digest, content, counters: counters_of(object).collect() }
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (&[VERSION, content], numbers) = bytes.split_first_chunk()? else { return None };
+    /// Reads a summary of either format.
+    pub(in crate::store) fn decode(bytes: &Bytes) -> Option<Self> {
+        if let Some(head) = Head::decode(bytes) {
+            return Some(Self::of_object(&head.object, head.digest));
+        }
+
+        let (&[SHORT_FORMAT, content], numbers) = bytes.split_first_chunk()? else { return None };
         let content = *[Content::Nothing, Content::Value, Content::Intent].get(usize::from(content))?;
         let (digest, counters) = numbers.as_chunks().0.split_first()?;
         let counter = |&[actor, counter]: &[_; 2]| (ActorId(u64::from_le_bytes(actor)), u64::from_le_bytes(counter));
@@ -54,11 +109,26 @@ impl Summary {
     }
 }
 
-/// Encodes the summary of an envelope. `None` if the envelope is damaged.
-pub(in crate::store) fn summarize(envelope: &Bytes) -> Option<Vec<u8>> {
+/// Encodes the short summary of an envelope. `None` if the envelope is damaged, or the summary too long.
+pub(in crate::store) fn summarize(envelope: &Bytes, bytes_max: usize) -> Option<Vec<u8>> {
     let Summary { digest, content, counters } = Summary::of_envelope(envelope)?;
-    let numbers = std::iter::once(digest).chain(counters.iter().flat_map(|(actor, counter)| [actor.0, *counter]));
-    Some([VERSION, content as u8].into_iter().chain(numbers.flat_map(u64::to_le_bytes)).collect())
+
+    let mut summary = vec![SHORT_FORMAT, content as u8];
+    summary.extend(digest.to_le_bytes());
+    for (actor, counter) in counters {
+        summary.extend(actor.0.to_le_bytes());
+        summary.extend(counter.to_le_bytes());
+    }
+
+    (summary.len() <= bytes_max).then_some(summary)
+}
+
+/// Like [`summarize`], but with the head if that fits. Releases before 0.6.0 would take such a summary for damage.
+pub(in crate::store) fn summarize_with_head(envelope: &Bytes, bytes_max: usize) -> Option<Vec<u8>> {
+    match Head::encode(envelope) {
+        Some(head) if head.len() <= bytes_max => Some(head),
+        _ => summarize(envelope, bytes_max),
+    }
 }
 
 #[cfg(test)]
@@ -72,8 +142,16 @@ mod tests {
             let byte = |at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap();
             let envelope: Bytes = (0..digits.len()).step_by(2).map(byte).collect();
             let whole = Summary::of(&Scanned::Value(envelope.clone())).unwrap();
-            assert_eq!(Summary::of(&Scanned::Summary(summarize(&envelope).unwrap().into())), Some(whole));
-            assert_eq!(summarize(&envelope.slice(1..)), None);
+            for summarize in [summarize, summarize_with_head] {
+                assert_eq!(Summary::decode(&summarize(&envelope, usize::MAX).unwrap().into()).as_ref(), Some(&whole));
+                assert_eq!(summarize(&envelope.slice(1..), usize::MAX), None);
+                assert_eq!(summarize(&envelope, 9), None);
+            }
+
+            let summary = Bytes::from(summarize_with_head(&envelope, usize::MAX).unwrap());
+            let head = Head::decode(&summary).unwrap();
+            assert_eq!((head.bytes, head.object), (envelope.len(), Object::decode(&envelope).unwrap().summary()));
+            assert!(!summarize_with_head(&envelope, summary.len() - 1).is_some_and(|shorter| Head::is_in(&shorter)));
         }
     }
 }

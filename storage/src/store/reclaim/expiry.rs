@@ -14,16 +14,19 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::Epoch;
-use smallvec::{SmallVec, smallvec};
+use rondo_simulation::reached;
+use smallvec::SmallVec;
 
 use crate::Key;
-use crate::engine::{Batch, Durability, Keyspace, Write};
+use crate::engine::{Batch, Durability, Keyspace, Rows, Write};
 use crate::store::directory::disk_space::AllowedWrites;
+use crate::store::partitions::merkle::ReplacedRow;
+use crate::store::rows::heads::OldValues;
 use crate::store::rows::index::{IndexChange, IndexEntries, expiry_row, name_row, row_expiring, time_of_expiry};
 use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::IoMode;
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, StoreError};
+use crate::store::{Inner, RowPart, StoreError};
 use crate::versions::Object;
 
 /// A value is dropped this long after it has expired. Until then, a node whose clock is behind may still return it.
@@ -49,6 +52,8 @@ pub(in crate::store) struct Expiry {
 impl Job for Expiry {
     /// Expiry times, in µs since 1970.
     type Subject = Range<u64>;
+    // Each page ends with a wait for its writes. With short pages, clients could write faster than this pass.
+    const PAGE_ROWS: usize = 1_024;
 
     fn take_due(&mut self, store: &Inner) -> Option<Range<u64>> {
         let now = Some(store.seconds.now()).filter(|now| *now >= self.next_pass)?;
@@ -66,6 +71,8 @@ impl Job for Expiry {
         let until_us = times.end.min(store.dropped_until_us());
         let [from, to] = [times.start, until_us].map(|time| expiry_row(time, &[]));
         let expired = cursor.read(store, Keyspace::Meta, &from, Some(&to))?;
+        store.prefetch_expired(&expired);
+
         for (expiry, size) in &expired {
             let kept = match (size.first_chunk(), Key::from_row(row_expiring(expiry))) {
                 // The entry of a damaged row outlives it. Once the owners have agreed on its expiry, the row is looked up.
@@ -100,29 +107,67 @@ impl Inner {
         time_of_expiry(expiry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
     }
 
+    /// Prefetches the rows that a page of the index of expiry times will read.
+    fn prefetch_expired(&self, entries: &Rows) {
+        let mut whole = Vec::new();
+        let mut heads = Vec::new();
+
+        for (expiry, size) in entries {
+            let Ok(key) = Key::from_row(row_expiring(expiry)) else { continue };
+            if !size.is_empty() && !self.is_agreed(&key, expiry) {
+                continue;
+            }
+
+            if self.gate(key.bucket()).holds_documents() || self.indexes.are_maintained_for(key.bucket()) {
+                whole.push(key);
+            } else {
+                heads.push(key);
+            }
+        }
+
+        self.prefetch(whole.iter().map(Key::row), RowPart::Whole);
+        self.prefetch(heads.iter().map(Key::row), RowPart::Head);
+    }
+
     /// Returns the size of the row if it is a document, which stays.
     fn drop_values(self: &Arc<Self>, key: &Key, expiry: &Bytes, until_us: u64) -> Result<Option<u64>, StoreError> {
         let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
         let generation = access.session.generation;
-        // The entry of a row that is gone or unreadable has no other use.
-        let StoredState::Found { envelope, mut object, .. } = self.stored_state(&access, key, IoMode::Blocking)? else {
-            return self.remove_entry(expiry, generation).map(|()| None);
+
+        let state = self.stored_state_for(&access, key, OldValues::ExpiredAt(until_us), IoMode::Blocking)?;
+        let (replaced, bytes, mut object) = match state {
+            StoredState::Found { envelope, object, .. } => (digest_of(&envelope), envelope.len() as u64, object),
+            StoredState::Head(head) => (ReplacedRow::Digest(head.digest), head.bytes as u64, head.object),
+            // The entry of a row that is gone or unreadable has no other use.
+            StoredState::Nothing | StoredState::Unreadable => {
+                return self.remove_entry(expiry, generation).map(|()| None);
+            }
         };
+
+        let before = IndexEntries::of(&object);
+        let has_dropped = object.drop_expired(until_us);
+
+        // If this pass is behind, the owners have agreed on the row's end already. Reaping it now saves a second read and write, so
+        // the pass catches up with clients that write at full speed.
+        let is_over = object.is_dead(until_us) && !access.gate.has_ended(&object);
+        if is_over && self.may_reap(&access, key, &object) && !self.keeps_settled_row(key, &object) {
+            reached("rows reaped at their expiry");
+            return self.remove_reaped(access, key, (replaced, before), &object).map(|()| None);
+        }
+
         if object.is_document() && object.is_dead(until_us) {
             // It is reaped or shrunk, once no owner can have a later lifetime for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
             // An earlier release would not give a renewed document its name again.
             if self.has_exact_writes.load(Ordering::Relaxed) && object.expiries_us().eq(time_of_expiry(expiry)) {
-                let bytes = envelope.len() as u64;
                 return self.unlist(&access, (key, &object), expiry, bytes).map(|()| Some(bytes));
             }
         }
-        let before = Some(IndexEntries::of(&object));
-        if !object.drop_expired(until_us) {
+        if !has_dropped {
             return self.remove_entry(expiry, generation).map(|()| None);
         }
-        let index = IndexChange { before, after: IndexEntries::of(&object) };
-        let (replaced, object, hints) = (digest_of(&envelope), object.encode(), SmallVec::new());
+        let index = IndexChange { before: Some(before), after: IndexEntries::of(&object) };
+        let (object, hints) = (object.encode(), SmallVec::new());
         let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
         self.commit(access, key, row, Box::new(|_| ())).map(|()| None)
     }
@@ -139,10 +184,10 @@ impl Inner {
         if self.engine.get(Keyspace::Meta, expiry)? == size {
             return Ok(());
         }
-        let mut entries: Batch = smallvec![
+        let mut entries = Batch::from([
             Write { keyspace: Keyspace::Names, key: Bytes::copy_from_slice(&name_row(key.row())), value: None },
             Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(expiry), value: size },
-        ];
+        ]);
         if let Some(indexing) = access.indexing.as_ref().filter(|_| self.indexes.are_lean()) {
             entries.extend(indexing.between(key, [Some(document), None], true));
         }
@@ -152,7 +197,7 @@ impl Inner {
     /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).
     pub(in crate::store) fn remove_entry(self: &Arc<Self>, entry: &Bytes, generation: u64) -> Result<(), StoreError> {
         let row = Write { keyspace: Keyspace::Meta, key: entry.clone(), value: None };
-        self.write_entries(smallvec![row], generation, Durability::Interval)
+        self.write_entries(SmallVec::from([row]), generation, Durability::Interval)
     }
 
     /// Queues changes of an index. They count as writes in flight, so a pass waits for them.

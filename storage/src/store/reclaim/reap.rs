@@ -11,20 +11,21 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
 use rondo_simulation::reached;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
-use crate::store::buckets::generations::Writer;
+use crate::store::buckets::generations::{ConversionStep, Writer};
 use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::kept::last_change_us;
+use crate::store::partitions::merkle::ReplacedRow;
 use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::index::{IndexChange, IndexEntries, dead_row, row_of_dead};
 use crate::store::rows::pass::{Cursor, Job};
 use crate::store::scan::{IoMode, bounds};
 use crate::store::status::add_one;
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, StoreError};
+use crate::store::{Inner, RowPart, StoreError};
 use crate::versions::Object;
 
 /// Goes through the dead rows of one partition.
@@ -32,6 +33,7 @@ pub(in crate::store) struct Reaping;
 
 impl Job for Reaping {
     type Subject = PartitionId;
+    const PAGE_ROWS: usize = 1_024;
 
     fn take_due(&mut self, store: &Inner) -> Option<PartitionId> {
         store.serving.get()?.stable.take_due()
@@ -48,11 +50,21 @@ impl Job for Reaping {
         let is_kept = |key: &Key, time: &Bytes| {
             time.first_chunk().is_some_and(|time| store.keeps_dead_row(key, u64::from_le_bytes(*time), agreed_us))
         };
-        dead.iter().try_for_each(|(entry, time)| match Key::from_row(row_of_dead(entry)) {
-            Ok(key) if is_kept(&key, time) => Ok(()),
-            Ok(key) => store.reap(&key, entry),
-            Err(_) => store.remove_entry(entry, cursor.generation),
-        })
+
+        let mut due = Vec::new();
+        for (entry, time) in &dead {
+            match Key::from_row(row_of_dead(entry)) {
+                Ok(key) if is_kept(&key, time) => {}
+                Ok(key) => due.push((key, entry)),
+                Err(_) => store.remove_entry(entry, cursor.generation)?,
+            }
+        }
+
+        store.prefetch(due.iter().map(|(key, _)| key.row()), RowPart::Whole);
+        for (key, entry) in &due {
+            store.reap(key, entry)?;
+        }
+        Ok(())
     }
 
     fn postpone(&mut self, store: &Inner, partition: PartitionId, error: &StoreError) {
@@ -72,21 +84,15 @@ impl Inner {
         if object.is_in_use() && !object.is_dead(self.clock.now_us()) {
             return self.list_again(&access, key, &object);
         }
-        // A snapshot may have a value of this key, and a backup finds that through this row.
-        if object.register().is_some() && self.snapshots.load(Ordering::SeqCst) > 0 {
+        if !self.may_reap(&access, key, &object) {
             return Ok(());
         }
+
         let stable = self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key);
-        if !stable.can_reap(&object) || object.awaits_repetition(self.clock.now_us()) {
-            return Ok(());
-        }
-        let before = IndexEntries::of(&object);
+        let (replaced, before) = (digest_of(&envelope), IndexEntries::of(&object));
         let changed_us = last_change_us(&object);
         let Some(changed_us) = changed_us.filter(|time| self.keeps_dead_row(key, *time, stable.expired_us)) else {
-            self.note_removal(&access, key, &object, Removal::Reaped)?;
-            return self
-                .replace_dead(access, key, (&envelope, before), None)
-                .inspect(|()| add_one(&self.counters.reaped));
+            return self.remove_reaped(access, key, (replaced, before), &object);
         };
         // The kept changes get the expiry from the document's entry in the index of expiry times, which goes with its fields.
         if object.expiries_us().any(|time| time >= self.unnoted_expiries_us()) {
@@ -94,12 +100,41 @@ impl Inner {
         }
         if stable.shrink(&mut object) {
             reached("documents shrunk");
-            return self.replace_dead(access, key, (&envelope, before), Some(&object));
+            return self.replace_dead(access, key, (replaced, before), Some(&object));
         }
         // With the time in the index, later passes need not read the row.
         let value = Some(Bytes::copy_from_slice(&changed_us.to_le_bytes()));
         let entry = Write { keyspace: Keyspace::Meta, key: Bytes::copy_from_slice(entry), value };
-        self.write_entries(smallvec![entry], access.session.generation, Durability::Interval)
+        self.write_entries(SmallVec::from([entry]), access.session.generation, Durability::Interval)
+    }
+
+    /// Whether nothing needs the row any more, except perhaps the kept changes.
+    pub(super) fn may_reap(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> bool {
+        // A snapshot may have a value of this key, and a backup finds that through this row.
+        if object.register().is_some() && self.snapshots.load(Ordering::SeqCst) > 0 {
+            return false;
+        }
+
+        // A conversion has yet to copy the receipts, and no client can retry meanwhile.
+        if matches!(access.gate.rule.conversion, Some(ConversionStep::Draining | ConversionStep::Copying)) {
+            return false;
+        }
+
+        let is_settled = self.serving.get().is_some_and(|serving| serving.stable.of(key).can_reap(object));
+        is_settled && !object.awaits_repetition(self.clock.now_us())
+    }
+
+    pub(super) fn remove_reaped(
+        self: &Arc<Self>,
+        access: KeyAccess<'_>,
+        key: &Key,
+        old_row: (ReplacedRow, IndexEntries),
+        object: &Object,
+    ) -> Result<(), StoreError> {
+        self.note_removal(&access, key, object, Removal::Reaped)?;
+        self.replace_dead(access, key, old_row, None)?;
+        add_one(&self.counters.reaped);
+        Ok(())
     }
 
     /// Writes all entries of a living object anew, because wrong clocks may have cost a document its name.
@@ -116,12 +151,11 @@ impl Inner {
         self: &Arc<Self>,
         access: KeyAccess<'_>,
         key: &Key,
-        (envelope, before): (&Bytes, IndexEntries),
+        (replaced, before): (ReplacedRow, IndexEntries),
         tombstone: Option<&Object>,
     ) -> Result<(), StoreError> {
         let index = IndexChange { before: Some(before), after: tombstone.map(IndexEntries::of).unwrap_or_default() };
-        let (replaced, object, hints) =
-            (digest_of(envelope), tombstone.map(Object::encode).unwrap_or_default(), SmallVec::new());
+        let (object, hints) = (tombstone.map(Object::encode).unwrap_or_default(), SmallVec::new());
         let row = QueuedRow { replaced, object, durability: Durability::Interval, hints, index, cause: Cause::Upkeep };
         self.commit(access, key, row, Box::new(|_| ()))
     }
@@ -138,7 +172,7 @@ impl Inner {
             let row = Write { keyspace: Keyspace::Meta, key: entry, value: Some(Bytes::new()) };
             // If this fails, the next scan adds it.
             let done = Box::new(|_| ());
-            let _ = self.engine.submit(self.engine.generation(), smallvec![row], Durability::Interval, done);
+            let _ = self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Interval, done);
         }
     }
 }

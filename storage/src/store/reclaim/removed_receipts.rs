@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::{Durability, Engine, Keyspace, Write};
@@ -66,8 +66,21 @@ fn group_of(key: &Key) -> u64 {
 struct State {
     reaped: Times,
     ended: Times,
-    /// The token of the key and the id of each request of an ended generation, while their windows last.
-    ended_requests: HashSet<(u64, u64)>,
+    /// The requests of ended generations, while their windows last.
+    ended_requests: HashSet<EndedRequest>,
+}
+
+/// A request to a key, without its content: the same PUT has another content type in a bucket of documents.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct EndedRequest {
+    token: u64,
+    idempotency_key: u64,
+}
+
+impl EndedRequest {
+    fn new(key: &Key, id: u64) -> Self {
+        Self { token: key.token().0, idempotency_key: id >> Metadata::CONTENT_BITS }
+    }
 }
 
 /// See the [module](self).
@@ -123,13 +136,13 @@ impl RemovedReceipts {
             state.ended_requests = HashSet::new();
             self.has_ended_requests.store(false, Ordering::Release);
         }
-        state.ended_requests.contains(&(key.token().0, id))
+        state.ended_requests.contains(&EndedRequest::new(key, id))
     }
 
     /// Lets `queue` write the times. The lock is held meanwhile, so that the disk gets them in their order.
     pub(in crate::store) fn save<T>(&self, queue: impl FnOnce(Option<Write>) -> T) -> T {
         let state = self.state.lock();
-        let times = postcard::to_stdvec(&(state.reaped.latest_us, state.ended.latest_us));
+        let times = postcard::to_vec(&(state.reaped.latest_us, state.ended.latest_us));
         let value = Some(times.expect("numbers have an encoding").into());
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value };
         queue(self.is_durable.load(Ordering::Relaxed).then_some(row))
@@ -148,7 +161,7 @@ impl RemovedReceipts {
         let is_open = |it: &&Receipt| it.at_us.saturating_add(Receipt::CLIENT_WINDOW_US) >= now_us;
         let open = receipts.iter().filter(|it| Metadata::is_chosen_by_client(it.id)).filter(is_open);
         let room = ENDED_REQUESTS_MAX - state.ended_requests.len();
-        state.ended_requests.extend(open.take(room).map(|receipt| (key.token().0, receipt.id)));
+        state.ended_requests.extend(open.take(room).map(|receipt| EndedRequest::new(key, receipt.id)));
         self.has_ended_requests.store(!state.ended_requests.is_empty(), Ordering::Release);
         true
     }
@@ -166,7 +179,7 @@ impl Inner {
         if !self.removed_receipts.note(key, object, removal, self.clock.now_us()) {
             return Ok(());
         }
-        let queue = |row| self.write_entries(smallvec![row], access.session.generation, Durability::Interval);
+        let queue = |row| self.write_entries(SmallVec::from([row]), access.session.generation, Durability::Interval);
         self.removed_receipts.save(|row| row.map_or(Ok(()), queue))
     }
 }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{Epoch, PartitionId};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::buckets::generations::Writer;
 use crate::store::rows::pass::{Cursor, Job};
-use crate::store::{Inner, IoMode, StoreError};
+use crate::store::{Inner, IoMode, RowPart, StoreError};
 
 /// The beginning of the rows in [`Keyspace::Meta`] with the generation for which a bucket was swept. Its name follows.
 const SWEPT: &[u8] = b"swept/";
@@ -52,13 +52,17 @@ impl Job for Sweep {
         let [from, to] = [0, 1].map(|end| [bucket.as_bytes(), &[end]].concat());
         let names = cursor.read(store, Keyspace::Names, &from, Some(&to))?;
         let key_of = |name: &[u8]| Key::new(bucket, std::str::from_utf8(&name[from.len()..]).ok()?).ok();
-        for key in names.iter().filter_map(|(name, _)| key_of(name)) {
-            store.admit(&key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
+        let keys: Vec<Key> = names.iter().filter_map(|(name, _)| key_of(name)).collect();
+
+        store.prefetch(keys.iter().map(Key::row), RowPart::Whole);
+        for key in &keys {
+            store.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         }
+
         if names.is_empty() {
             (0..serving.trees.partitions().get()).for_each(|partition| serving.stable.set_due(PartitionId(partition)));
             let mark = Write { keyspace: Keyspace::Meta, key: swept_row(bucket), value: Some(mark.clone()) };
-            store.write_entries(smallvec![mark], cursor.generation, Durability::Fsync)?;
+            store.write_entries(SmallVec::from([mark]), cursor.generation, Durability::Fsync)?;
         }
         Ok(())
     }

@@ -36,7 +36,9 @@ impl DiskReport {
         let yours = self.receiver.map(|seen| [seen.start.counter, seen.start.instance.0, seen.durable]);
         let numbers = own.unwrap_or_default().into_iter().chain(yours.unwrap_or_default());
         let mut out = [0; Self::BYTES];
-        out.chunks_exact_mut(8).zip(numbers).for_each(|(field, number)| field.copy_from_slice(&number.to_le_bytes()));
+        for (field, number) in out.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
+        }
         out
     }
 

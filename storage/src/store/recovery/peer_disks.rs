@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{NodeId, Token};
 use serde::{Deserialize, Serialize};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::disk_report::{DiskProgress, DiskReport};
 use crate::Key;
@@ -160,7 +160,7 @@ impl Inner {
             inner.peer_disks.unsaved.fetch_or(result.is_err(), Ordering::AcqRel);
         });
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(reported.into()) };
-        if self.engine.submit(self.engine.generation(), smallvec![row], Durability::Fsync, done).is_err() {
+        if self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Fsync, done).is_err() {
             self.peer_disks.unsaved.store(true, Ordering::Release);
         }
     }

@@ -19,7 +19,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace};
 use crate::store::directory::lifecycle::Lifecycle;
 use crate::store::scan::IoMode;
-use crate::store::{Rebuild, Recovery, Store, StoreError, hints};
+use crate::store::{Rebuild, Recovery, RowPart, Store, StoreError, hints};
 
 /// The number of rows merged per step.
 const PAGE_ROWS: usize = 256;
@@ -134,6 +134,10 @@ impl QuarantinePass {
             return Ok((Rebuild::Advanced, Some(self)));
         };
         let from = [last, &[0][..]].concat();
+        if self.keyspace == Keyspace::Objects {
+            store.prefetch(rows.iter().map(|(row, _)| row), RowPart::Whole);
+        }
+
         for (row, value) in &rows {
             match self.merge_row(store, row, value) {
                 // The engine's queue is full. The page is read again later.

@@ -13,11 +13,12 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rondo_ring::{Epoch, Token};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::partitions::merkle::ReplacedRow;
+use crate::store::partitions::summary::Head;
 use crate::store::partitions::summary::Summary;
 use crate::store::rows::index::IndexChange;
 use crate::store::write::{Cause, QueuedRow, StoredState};
@@ -164,7 +165,7 @@ impl Inner {
                 tracing::warn!(
                     bucket = key.bucket(),
                     key = key.key(),
-                    bytes = self.engine.size(Keyspace::Objects, key.row()),
+                    bytes = self.engine.size(key.row(), Head::bytes_in),
                     "a key has very large siblings: read it, and write back a single value with its context"
                 );
             }
@@ -185,11 +186,11 @@ impl Inner {
         if self.engine.get(Keyspace::Meta, &mark.key)? == mark.value {
             return Ok(());
         }
-        self.write_entries(smallvec![mark], access.session.generation, Durability::Interval)
+        self.write_entries(SmallVec::from([mark]), access.session.generation, Durability::Interval)
     }
 
     fn is_large(&self, key: &Key) -> bool {
-        self.engine.size(Keyspace::Objects, key.row()).is_none_or(|bytes| bytes > self.large_key_bytes())
+        self.engine.size(key.row(), Head::bytes_in).is_none_or(|bytes| bytes > self.large_key_bytes())
     }
 
     /// Reads no large value.
@@ -214,7 +215,7 @@ impl Inner {
         if is_here && is_troubled && self.engine.get(Keyspace::Meta, &present.key)? == present.value {
             return Ok(true);
         }
-        let removals = smallvec![entry(MARK, row, None), entry(ASIDE, row, None)];
+        let removals = SmallVec::from([entry(MARK, row, None), entry(ASIDE, row, None)]);
         self.write_entries(removals, access.session.generation, Durability::Interval).map(|()| false)
     }
 
@@ -228,7 +229,11 @@ impl Inner {
         );
         self.record_lost_row(key)?;
         // If this write fails, the removal fails too (E6).
-        self.write_entries(smallvec![mark(key.row(), None), aside], access.session.generation, Durability::Interval)?;
+        self.write_entries(
+            SmallVec::from([mark(key.row(), None), aside]),
+            access.session.generation,
+            Durability::Interval,
+        )?;
         let (replaced, durability, index) = (ReplacedRow::Unreadable, Durability::Fsync, IndexChange::default());
         let (object, hints, cause) = (Bytes::new(), SmallVec::new(), Cause::Upkeep);
         self.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause }, Box::new(drop))

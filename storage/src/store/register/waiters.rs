@@ -1,8 +1,9 @@
 //! Keeps requests from starving on a key that transactions lock one after the other (N14).
 //!
 //! A request that meets an intent polls, and the first one to arrive after the intent has gone gets the key. That can be a
-//! newcomer every time. So the leader remembers whom it has turned away. Once a request has been overtaken a few times, later
-//! transactions are told that the key is still locked, until that request has come back.
+//! newcomer every time. So the leader remembers whom it has turned away. Once a request has been overtaken, later
+//! transactions are told that the key is still locked, until that request has come back. A transaction that was aborted has
+//! waited for its keys once already, so it goes before all that were not.
 //!
 //! This only delays requests, so it is kept in memory, and a new leader begins without it.
 
@@ -16,26 +17,32 @@ use rondo_simulation::{mutant, reached};
 
 use super::Proposal;
 use crate::Key;
-use crate::versions::intent::{Lock, Role, Serial};
+use crate::versions::intent::{Lock, Prepare, Role, Serial};
 use crate::versions::row::register::{Judgement, Kept, Operation, Verdict};
 
 const KEYS_MAX: usize = 1_000;
 /// For each key. Single writes lock nothing, so those that find no room pass while the key is kept free for another one.
 const WAITERS_MAX: usize = 16;
-/// The key stands idle until its next holder polls, so requests that have not waited long take their chance.
-const OVERTAKINGS_MAX: u32 = 2;
 /// A request that has not polled for so long has ended.
 const ABSENCE_MAX: Duration = Duration::from_millis(250);
 
-/// The requests that wait for each busy key, in the order of their arrival.
+/// The requests that wait for each busy key, in the order of their turns.
 #[derive(Default)]
 pub(in crate::store) struct Waiters(OnceLock<Cache<Bytes, Arc<Mutex<Vec<Waiter>>>>>);
 
-struct Waiter {
+/// A request for a key.
+#[derive(Clone, Copy)]
+struct Request {
     write_id: u64,
+    was_aborted: bool,
+}
+
+struct Waiter {
+    request: Request,
     /// The intent that it has met last.
     met: Serial,
-    overtakings: u32,
+    /// The key stands idle until its next holder polls, so a request that was not overtaken yet takes its chance.
+    was_overtaken: bool,
     polled_at: Duration,
 }
 
@@ -48,24 +55,24 @@ impl Waiters {
         verdict: Verdict<'a>,
         now: impl Fn() -> Duration,
     ) -> Verdict<'a> {
-        let Some(write_id) = proposal.change().map(|change| change.metadata.write_id) else { return verdict };
+        let Some(request) = Request::of(proposal) else { return verdict };
         if let Verdict::Keep(Kept { judgement: Judgement::Locked(lock), .. }) = &verdict {
-            note(&mut self.queue_of(&proposal.key).lock(), write_id, lock.serial, now());
+            note(&mut self.queue_of(&proposal.key).lock(), request, lock.serial, now());
             return verdict;
         }
         let Some(queue) = self.0.get().and_then(|keys| keys.get(proposal.key.row())) else { return verdict };
         let (mut queue, now) = (queue.lock(), now());
         let takes_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), Verdict::Write(_)));
-        match starving_before(&queue, write_id, now) {
+        match starving_before(&queue, request, now) {
             // An earlier attempt may have laid the intent on other owners, and must be completed.
             Some(serial) if takes_key && proposal.attempted_after.is_none() => {
                 reached("keys kept for a waiter");
-                note(&mut queue, write_id, serial, now);
+                note(&mut queue, request, serial, now);
                 // That intent is gone, so an attempt to resolve it does nothing.
                 Verdict::locked(Lock { serial, role: Role::Undecided })
             }
             _ => {
-                queue.retain(|waiter| waiter.write_id != write_id);
+                queue.retain(|waiter| waiter.request.write_id != request.write_id);
                 verdict
             }
         }
@@ -82,29 +89,51 @@ impl Waiters {
     }
 }
 
+impl Request {
+    fn of(proposal: &Proposal) -> Option<Self> {
+        let was_aborted = match &proposal.operation {
+            Operation::Prepare(prepare) => prepare.attempt & Prepare::AFTER_ABORT != 0,
+            _ => false,
+        };
+        Some(Self { write_id: proposal.change()?.metadata.write_id, was_aborted })
+    }
+
+    /// Its index in the queue, or the one that it would get.
+    fn place_in(self, queue: &[Waiter]) -> usize {
+        let is_ahead = |waiter: &&Waiter| {
+            waiter.request.write_id != self.write_id && (waiter.request.was_aborted || !self.was_aborted)
+        };
+        queue.iter().take_while(is_ahead).count()
+    }
+}
+
 impl Waiter {
     fn is_present(&self, now: Duration) -> bool {
         now < self.polled_at + ABSENCE_MAX
     }
-}
 
-/// Notes that a request was turned away because of this intent.
-fn note(queue: &mut Vec<Waiter>, write_id: u64, met: Serial, now: Duration) {
-    queue.retain(|waiter| waiter.write_id == write_id || waiter.is_present(now));
-    let has_room = queue.len() < WAITERS_MAX;
-    match queue.iter_mut().find(|waiter| waiter.write_id == write_id) {
-        Some(waiter) => {
-            waiter.overtakings += u32::from(met > waiter.met);
-            (waiter.met, waiter.polled_at) = (met.max(waiter.met), now);
-        }
-        None if has_room => queue.push(Waiter { write_id, met, overtakings: 0, polled_at: now }),
-        None => {}
+    fn is_starving(&self) -> bool {
+        self.was_overtaken || self.request.was_aborted
     }
 }
 
-/// If a request that came before this one has been overtaken often enough: the intent that it has met last.
-fn starving_before(queue: &[Waiter], write_id: u64, now: Duration) -> Option<Serial> {
-    let mut earlier = queue.iter().take_while(|waiter| waiter.write_id != write_id);
-    let starving = earlier.find(|waiter| waiter.overtakings >= OVERTAKINGS_MAX && waiter.is_present(now))?;
+/// Notes that a request was turned away because of this intent.
+fn note(queue: &mut Vec<Waiter>, request: Request, met: Serial, now: Duration) {
+    if let Some(waiter) = queue.iter_mut().find(|waiter| waiter.request.write_id == request.write_id) {
+        waiter.was_overtaken |= met > waiter.met;
+        waiter.met = met.max(waiter.met);
+        waiter.polled_at = now;
+    } else {
+        queue.insert(request.place_in(queue), Waiter { request, met, was_overtaken: false, polled_at: now });
+    }
+
+    queue.retain(|waiter| waiter.is_present(now));
+    queue.truncate(WAITERS_MAX);
+}
+
+/// If a request that goes before this one is starving: the intent that it has met last.
+fn starving_before(queue: &[Waiter], request: Request, now: Duration) -> Option<Serial> {
+    let ahead = &queue[..request.place_in(queue)];
+    let starving = ahead.iter().find(|waiter| waiter.is_starving() && waiter.is_present(now))?;
     (!mutant("lets waiters be overtaken")).then_some(starving.met)
 }

@@ -157,7 +157,7 @@ impl DotClock {
     pub(in crate::store) fn next(&self, above: u64, wall_us: u64) -> Option<u64> {
         let floor = above.checked_add(1)?.max(wall_us.min(WALL_US_MAX));
         let next = |last: u64| last.checked_add(1).map(|next| next.max(floor));
-        let before = self.last.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()?;
+        let before = self.last.try_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()?;
         next(before)
     }
 

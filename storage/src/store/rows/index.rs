@@ -26,7 +26,7 @@ pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
 pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 
 /// The highest counter of each storage instance in an object's context. Most objects were written by three owners at most.
-pub(in crate::store) type Counters = SmallVec<[(ActorId, u64); 3]>;
+pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
 /// The counters of an object that the owners are to agree on. That of a register counts only once it has no value: an agreement
 /// on it can cost an election.
@@ -58,7 +58,7 @@ pub(in crate::store) struct IndexEntries {
     /// The counter of the register's version, if its intent [changes keys](crate::versions::intent::Intent::changes_keys).
     marked: Option<u64>,
     /// The expiry times of the values, in µs since 1970.
-    expiries_us: SmallVec<[u64; 1]>,
+    expiries_us: SmallVec<u64, 1>,
     pub(in crate::store) counters: Counters,
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::Key;
 use crate::engine::Keyspace;
 use crate::store::rows::index::{expiry_row, row_expiring, time_of_expiry};
-use crate::store::{Store, StoreError, Stored};
+use crate::store::{RowPart, Store, StoreError, Stored};
 
 /// The number of expiry times that are read at once.
 const PAGE_ROWS: usize = 1_024;
@@ -42,11 +42,16 @@ impl Store {
             let entries = self.inner.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
             let Some((last, _)) = entries.last() else { return Ok(()) };
             from = [last, &[0][..]].concat().into();
+
+            let mut observed = Vec::new();
             for (entry, _) in &entries {
                 let key = Key::from_row(row_expiring(entry)).ok().filter(|key| observer.observes(key.bucket()));
-                if let Some((key, at_us)) = key.zip(time_of_expiry(entry))
-                    && let Stored::Found(envelope) = self.inner.read_uncached(&key)
-                {
+                observed.extend(key.zip(time_of_expiry(entry)));
+            }
+
+            self.prefetch(observed.iter().map(|(key, _)| key.row()), RowPart::Whole);
+            for (key, at_us) in observed {
+                if let Stored::Found(envelope) = self.inner.read_uncached(&key) {
                     observer.expired(&key, &envelope, at_us);
                 }
             }

@@ -248,7 +248,7 @@ impl Entries {
 
     /// Writes each path without the beginning that it shares with the one before.
     pub(super) fn put(&self, sink: &mut impl Sink, context: &CausalContext) {
-        let actors: SmallVec<[_; 4]> = context.actors().collect();
+        let actors: SmallVec<_, 4> = context.actors().collect();
         let mut before: &[u8] = &[];
         sink.put_varint(self.len() as u64);
         for Entry { path, kind, dot, data } in self.iter() {
@@ -267,7 +267,7 @@ impl Entries {
 
     /// Reads what [`put`](Self::put) writes, and refuses every other encoding of the same entries (V5).
     pub(super) fn read(reader: &mut Reader<'_>, context: &CausalContext) -> Result<Self, EnvelopeError> {
-        let actors: SmallVec<[_; 4]> = context.actors().collect();
+        let actors: SmallVec<_, 4> = context.actors().collect();
         let count = reader.count(ENTRY_BYTES_MIN)?;
         if count == 0 {
             return Err(EnvelopeError::Content("a document without entries"));

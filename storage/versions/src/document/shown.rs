@@ -49,9 +49,9 @@ pub(super) fn node<'a>(here: &[Entry<'a>], has_members: bool, counts: impl Fn(&E
     let path = here.iter().find(|entry| counts(entry))?.path;
     let has = |kind| here.iter().any(|entry| entry.kind == kind && counts(entry));
     let is_plain = |entry: &&Entry<'_>| entry.kind.is_value() && counts(entry);
-    let mut plain: SmallVec<[_; 2]> = here.iter().filter(is_plain).collect();
+    let mut plain: SmallVec<_, 2> = here.iter().filter(is_plain).collect();
     plain.sort_by_key(|entry| (entry.kind, std::cmp::Reverse(entry.rank())));
-    let mut values = SmallVec::<[Cow<'a, [u8]>; 2]>::new();
+    let mut values = SmallVec::<Cow<'a, [u8]>, 2>::new();
     for entry in plain {
         let is_overruled = !values.is_empty() && here.iter().any(|mark| mark.overrules(entry));
         if !is_overruled && !values.iter().any(|value| **value == *entry.data) {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::arrays;
 use super::fields::{Field, IndexFields};
@@ -21,7 +21,7 @@ pub(super) const SKIPPED: &str = "!";
 /// The terms of one value: one for a plain value, and one for each different plain value in an array.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Terms {
-    all: SmallVec<[String; 1]>,
+    all: SmallVec<String, 1>,
     has_too_long: bool,
 }
 
@@ -57,7 +57,7 @@ impl Terms {
     /// What an entry has of a field: these terms, or that of a missing field. `None` if the version has no entries.
     fn in_entry(&self, may_lack: bool) -> Option<&Self> {
         static LACKING: LazyLock<Terms> =
-            LazyLock::new(|| Terms { all: smallvec![MISSING.into()], has_too_long: false });
+            LazyLock::new(|| Terms { all: SmallVec::from([MISSING.into()]), has_too_long: false });
         if self.is_absent() { may_lack.then(|| &*LACKING) } else { Some(self) }
     }
 
@@ -70,14 +70,14 @@ impl Terms {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Versions {
     /// For each version its entries, sorted.
-    pub(super) all: SmallVec<[SmallVec<[String; 1]>; 1]>,
+    pub(super) all: SmallVec<SmallVec<String, 1>, 1>,
     pub(super) entries: usize,
     pub(super) has_skipped: bool,
 }
 
 impl Versions {
     /// For each of the indexes, all versions that an object stores. Each value is read once.
-    pub fn of_each(object: &Object, indexes: &[&IndexFields]) -> SmallVec<[Self; 1]> {
+    pub fn of_each(object: &Object, indexes: &[&IndexFields]) -> SmallVec<Self, 1> {
         let mut reading = Reading::new(indexes);
         if object.is_document() {
             reading.add_document(object);
@@ -135,16 +135,16 @@ impl Versions {
 
     fn add(&mut self, index: &IndexFields, fields: &[&Terms]) {
         let fields = fields.iter().enumerate().map(|(place, terms)| terms.in_entry(index.may_lack(place)));
-        let Some(fields) = fields.collect::<Option<SmallVec<[_; IndexFields::MAX]>>>() else { return };
+        let Some(fields) = fields.collect::<Option<SmallVec<_, { IndexFields::MAX }>>>() else { return };
         self.entries += fields.iter().map(|terms| terms.all.len()).product::<usize>().max(1);
         self.has_skipped |= self.entries > ENTRIES_MAX || fields.iter().any(|terms| terms.has_too_long);
         if self.entries > ENTRIES_MAX {
             return self.all.clear();
         }
-        let longer = |heads: SmallVec<[String; 1]>, terms: &&Terms| {
+        let longer = |heads: SmallVec<String, 1>, terms: &&Terms| {
             heads.iter().flat_map(|head| terms.all.iter().map(move |term| [&head[..], term].concat())).collect()
         };
-        self.all.push(fields.iter().fold(smallvec![String::new()], longer));
+        self.all.push(fields.iter().fold(SmallVec::from([String::new()]), longer));
     }
 }
 
@@ -152,13 +152,13 @@ impl Versions {
 struct Reading<'a> {
     indexes: &'a [&'a IndexFields],
     /// The fields of all indexes, sorted, and each once.
-    fields: SmallVec<[&'a Field; IndexFields::MAX]>,
-    versions: SmallVec<[Versions; 1]>,
+    fields: SmallVec<&'a Field, { IndexFields::MAX }>,
+    versions: SmallVec<Versions, 1>,
 }
 
 impl<'a> Reading<'a> {
     fn new(indexes: &'a [&'a IndexFields]) -> Self {
-        let mut fields = SmallVec::<[_; IndexFields::MAX]>::from_iter(indexes.iter().flat_map(|index| index.all()));
+        let mut fields = SmallVec::<_, { IndexFields::MAX }>::from_iter(indexes.iter().flat_map(|index| index.all()));
         fields.sort_unstable();
         fields.dedup();
         Self { indexes, fields, versions: indexes.iter().map(|_| Versions::default()).collect() }
@@ -172,7 +172,7 @@ impl<'a> Reading<'a> {
     }
 
     /// The terms of each field. `None` if the value is not JSON.
-    fn terms_in(&self, json: &[u8]) -> Option<SmallVec<[Terms; IndexFields::MAX]>> {
+    fn terms_in(&self, json: &[u8]) -> Option<SmallVec<Terms, { IndexFields::MAX }>> {
         let parts = select_each(json, &self.pointers()).ok()?;
         let terms = parts.into_iter().zip(&self.fields).map(|(part, field)| {
             let found = part.ok().and_then(|part| found_at(field, part, json, &field.names));
@@ -210,7 +210,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    fn pointers(&self) -> SmallVec<[&'a [String]; IndexFields::MAX]> {
+    fn pointers(&self) -> SmallVec<&'a [String], { IndexFields::MAX }> {
         self.fields.iter().map(|field| &field.names[..]).collect()
     }
 
@@ -218,7 +218,7 @@ impl<'a> Reading<'a> {
     fn share<T>(&mut self, by_field: &[T], add: impl Fn(&mut Versions, &IndexFields, &[&T])) {
         for (index, versions) in self.indexes.iter().zip(&mut self.versions) {
             let found = |field: &Field| &by_field[self.fields.partition_point(|other| *other < field)];
-            add(versions, index, &SmallVec::<[_; IndexFields::MAX]>::from_iter(index.all().iter().map(found)));
+            add(versions, index, &SmallVec::<_, { IndexFields::MAX }>::from_iter(index.all().iter().map(found)));
         }
     }
 }

@@ -106,7 +106,7 @@ impl Object {
     pub(super) fn set_twins_apart(&mut self) {
         let order = |s: &Sibling| (s.metadata.renewed_us, s.rank());
         let shadowed = |s: &Sibling| self.siblings.iter().any(|t| t.is_twin_of(s) && order(t) > order(s));
-        let hidden: SmallVec<[Dot; 0]> = match self.siblings.len() {
+        let hidden: SmallVec<Dot, 0> = match self.siblings.len() {
             0 | 1 => return,
             _ => self.siblings.iter().filter(|s| shadowed(s)).map(|s| s.dot).collect(),
         };

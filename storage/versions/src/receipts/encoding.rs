@@ -140,7 +140,7 @@ impl Receipts {
 #[derive(Default)]
 struct Previous {
     /// In the order of their first use.
-    actors: SmallVec<[ActorId; 8]>,
+    actors: SmallVec<ActorId, 8>,
     at_us: u64,
     counter: u64,
     sum: i64,

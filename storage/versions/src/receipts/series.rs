@@ -36,7 +36,7 @@ impl Series {
 }
 
 /// The requests of a row that a later one of their series follows, so that their clients have the responses. Sorted.
-pub(super) struct Answered(SmallVec<[Series; 8]>);
+pub(super) struct Answered(SmallVec<Series, 8>);
 
 impl Answered {
     /// Whether the client has the response to this request, and no other attempt is known.

@@ -294,6 +294,9 @@ fn judge_anew<'a>(
         return write(version, Origin::Renewal(change, judgement), memory);
     }
     match new_value(operation, change, current, facts.now_us) {
+        Ok(_) if change.attempt.guards_ttl && has_ttl(current, facts.now_us) => {
+            keep(Judgement::Invalid(DocumentError::RemovesTtl), memory)
+        }
         Ok(value) => write(new_version(value, change, current, facts), Origin::Write(change), memory),
         Err(NoValue::NotANumber) => keep(Judgement::NotANumber, memory),
         Err(NoValue::Invalid(error)) => keep(Judgement::Invalid(error), memory),
@@ -350,6 +353,10 @@ fn has_only_id_of(current: &Object, operation: &Operation, earlier: &Receipt) ->
 fn is_as_expected(current: &Object, change: &Change, now_us: u64) -> bool {
     change.condition.as_ref().is_none_or(|condition| condition.holds(current, now_us, Conflict::Siblings))
         && change.context.as_ref().is_none_or(|seen| current.is_register_as_seen(seen))
+}
+
+fn has_ttl(current: &Object, now_us: u64) -> bool {
+    current.live(now_us).any(|version| version.metadata.expires_us != 0)
 }
 
 struct NewValue {

@@ -99,6 +99,12 @@ impl Memory {
         if facts.node.has_ended_request(id) {
             return Err(Refusal::OutcomeForgotten);
         }
+
+        // The first attempt was applied before the bucket was converted.
+        if self.receipts.has_inherited(id) && !change.may_renew_again() {
+            reached("retries from before a conversion");
+            return Err(Refusal::OutcomeForgotten);
+        }
         Ok(None)
     }
 
@@ -210,6 +216,10 @@ impl Memory {
         receipt.position = attempt.position;
         receipt.knows_after = self.knows_attempts_after(change, receipt.dot);
 
+        if !mutant("converts without the receipts") {
+            self.receipts.inherit(&attempt.inherited, receipt.dot, self.now_us);
+        }
+
         self.receipts.supersede(id, receipt.dot);
         self.receipts.add(receipt);
     }
@@ -292,6 +302,7 @@ impl Memory {
 /// Whether the write leaves at most its own receipt, and the row has none of its request. If the row forgot such a receipt just now,
 /// a merge would bring it back as a duplicate of the new one.
 fn adds_only_new_receipt(change: &Change, receipts: &Receipts) -> bool {
-    let brings_others = change.beside.is_some() || !change.attempt.citations.is_empty();
+    let Attempt { citations, inherited, .. } = &change.attempt;
+    let brings_others = change.beside.is_some() || !citations.is_empty() || !inherited.is_empty();
     !brings_others && receipts.iter().all(|receipt| receipt.id != change.metadata.write_id)
 }

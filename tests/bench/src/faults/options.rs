@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::fault::Fault;
 use super::schedule::Schedule;
 use super::servers::System;
-use crate::sizes::read;
+use crate::sizes::{choose, list, read};
 use crate::{Result, Sizes};
 
 pub(super) struct Options {
@@ -49,15 +49,4 @@ impl Options {
         }
         std::fs::create_dir_all(&self.charts).map_err(|error| format!("BENCH_CHARTS: {error}").into())
     }
-}
-
-/// Reads a list of names. The default is all of them.
-fn choose<T: Copy>(variable: &str, all: &[T], name: fn(T) -> &'static str) -> Result<Vec<T>> {
-    let names = Vec::from_iter(all.iter().copied().map(name)).join(",");
-    list(variable, &names, |text| all.iter().copied().find(|item| name(*item).eq_ignore_ascii_case(text)))
-}
-
-fn list<T>(variable: &str, default: &str, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
-    let invalid = |text: &str| format!("{variable}: {text:?} is not valid; the default is {default}").into();
-    read::<String>(variable, default)?.split(',').map(|text| parse(text.trim()).ok_or_else(|| invalid(text))).collect()
 }

@@ -1,27 +1,27 @@
 //! Tables in Markdown. A figure that was not measured is a dash.
 
 /// One line of a table.
-pub(super) struct Cells {
+pub(crate) struct Cells {
     text: String,
     decimals: usize,
 }
 
 impl Cells {
-    pub(super) fn new(name: impl AsRef<str>, decimals: usize) -> Self {
+    pub(crate) fn new(name: impl AsRef<str>, decimals: usize) -> Self {
         Self { text: format!("\n| {} |", name.as_ref()), decimals }
     }
 
-    pub(super) fn plain(self, figure: Option<f64>) -> Self {
+    pub(crate) fn plain(self, figure: Option<f64>) -> Self {
         self.with_ratio(figure, None)
     }
 
     /// Adds a figure, followed by what it is as a multiple of `base`.
-    pub(super) fn multiple(self, figure: Option<f64>, base: Option<f64>) -> Self {
+    pub(crate) fn multiple(self, figure: Option<f64>, base: Option<f64>) -> Self {
         self.with_ratio(figure, figure.zip(base).map(|(figure, base)| figure / base))
     }
 
     /// Adds another system's figure, followed by Rondo's as a multiple of it.
-    pub(super) fn peer(self, theirs: Option<f64>, ours: Option<f64>) -> Self {
+    pub(crate) fn peer(self, theirs: Option<f64>, ours: Option<f64>) -> Self {
         self.with_ratio(theirs, ours.zip(theirs).map(|(ours, theirs)| ours / theirs))
     }
 
@@ -33,7 +33,7 @@ impl Cells {
     }
 }
 
-pub(super) fn table(title: &str, columns: &[&str], lines: impl IntoIterator<Item = Cells>) -> String {
+pub(crate) fn table(title: &str, columns: &[&str], lines: impl IntoIterator<Item = Cells>) -> String {
     let lines = String::from_iter(lines.into_iter().map(|line| line.text));
     format!("| {title} | {} |\n|{}{lines}", columns.join(" | "), "---|".repeat(1 + columns.len()))
 }

@@ -195,9 +195,11 @@ fn the_cost_is_that_of_the_difference() {
     let ready = began.elapsed();
     equal_in_the_end(&cluster, &differing);
     let took = began.elapsed();
-    // The third node counts from its start.
-    let repaired = repaired(&cluster, &[0, 1, 2]) - already;
-    assert!(repaired >= 100, "only {repaired} of 100 keys were repaired by the comparison");
+    // The third node counts from its start. It counts a page of keys a moment after they have become readable.
+    eventually(PATIENCE, "the repairs to be counted", || {
+        let repaired = repaired(&cluster, &[0, 1, 2]) - already;
+        holds(repaired >= 100, || format!("only {repaired} of 100 keys were repaired by the comparison"))
+    });
     let bytes = sent_by(&cluster, &[0, 1]) - before + number(&cluster[2], "bytes_sent");
     println!("100 keys of {count}: equal {took:?} after the start, which took {ready:?}; {bytes} bytes of messages");
     let data: usize = differing.iter().map(|key| key.len() + value.len()).sum();

@@ -338,7 +338,11 @@ fn begin_scrub(node: &Node) {
 
 #[test]
 fn everything_on_a_disk_is_read_and_checked_where_somebody_asks() {
-    let mut cluster = start();
+    // A scheduled pass begins a minute after the start. On a busy machine, it could come before the requested one.
+    let on_request = Cluster::for_faults(3).env("RONDO_ANTI_ENTROPY__SCRUB_DAYS", 0);
+    let mut cluster = on_request.env("RONDO_STORAGE__MEMTABLE_BYTES", MEMTABLE_BYTES).start();
+    cluster.settled(&[0, 1, 2], "healthy");
+
     write(&cluster, &[0, 1, 2], 0..KEYS, "v", &mut Written::new());
     let before = scrub(&cluster[1]);
     assert!(before["last_complete"].is_null() && before["state"] == "idle", "{before}");

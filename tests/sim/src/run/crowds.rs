@@ -27,6 +27,8 @@ const READER_PAUSE: Duration = Duration::from_millis(200);
 const WIDE_WRITER_PAUSE: Duration = Duration::from_secs(1);
 /// A single write stands in no queue of its node, so it waits only for a few transactions.
 const SINGLE_WRITE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Nor does a read, but it needs all keys.
+const READ_TIMEOUT: Duration = Duration::from_millis(3_500);
 /// Like those of a network volume.
 const SYNCS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(20));
 
@@ -124,7 +126,10 @@ impl World {
         let get = |key| json!({ "op": "get", "bucket": BUCKETS[0], "key": account(key) });
         let add = |(key, amount)| json!({ "op": "add", "bucket": BUCKETS[0], "key": account(key), "add": amount });
         match role {
-            Role::Reader => transaction((0..crowd.keys).map(get)),
+            Role::Reader => {
+                let target = format!("/v1/transaction?timeout={}ms", READ_TIMEOUT.as_millis());
+                request("POST", target, Value::from_iter((0..crowd.keys).map(get)))
+            }
             Role::WideWriter => transaction((0..crowd.keys).map(|key| add((key, 0)))),
             Role::Transferrer => {
                 let check = json!({ "op": "check", "bucket": BUCKETS[0], "key": "frozen", "if_none_match": "*" });

@@ -6,6 +6,7 @@ mod busy_keys;
 mod circles;
 mod conditions;
 mod contract;
+mod conversions;
 mod dense;
 mod distance;
 mod followers;

@@ -118,9 +118,8 @@ scripted! {
     gives_up_majorities: "gives up majorities", removal_of_an_only_owner, read_your_writes::NAME;
     keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves, followers::NAME;
     moves_rows_without_their_origins: "moves rows without their origins", followed_moves, followers::NO_REPLAY;
-    notes_no_gaps: "notes no gaps", followed_old_disks, followers::NAME;
+    takes_writes_of_other_modes: "takes writes of other modes", frequent_new_modes, modes::NAME;
     ignores_the_fence_of_a_bucket: "ignores the fence of a bucket", new_modes, modes::NAME;
-    takes_writes_of_other_modes: "takes writes of other modes", new_modes, modes::NAME;
     keeps_reset_buckets: "keeps the entries of reset buckets", resets, catalogue::HAS_ROOM;
     takes_over_no_registry: "takes over no registry", upgraded_registers, catalogue::NAME;
     takes_over_the_latest_mode: "takes over the latest mode", split_registries, catalogue::NAME;
@@ -144,6 +143,7 @@ scripted! {
 }
 
 searched! {
+    notes_no_gaps: "notes no gaps", followed_old_disks 1, followers::NAME;
     answers_at_the_commit: "answers at the commit", contended_lists 0, transactions::LISTED;
     queues_writes_behind_a_slow_sync: "queues writes behind a slow sync", dead_and_slow 0, pairs::SERVED;
     ignores_what_peers_say: "ignores what peers say of their disks", slow_and_hung 0, pairs::SERVED;

@@ -357,6 +357,11 @@ pub(crate) fn new_modes(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates::default())
 }
 
+/// Few races put a write between the new mode on one node and on the next.
+pub(crate) fn frequent_new_modes(seed: u64) -> Setup {
+    Setup { races: Some(ms(60)), ..new_modes(seed) }
+}
+
 pub(crate) fn interrupted_new_modes(seed: u64) -> Setup {
     with_faults(Setup { heals_at: ms(6_000), ..new_modes(seed) }, &[Fault::Crash], slow_requests(200))
 }

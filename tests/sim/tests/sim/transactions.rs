@@ -156,6 +156,17 @@ fn readers_do_not_starve_beside_transfers_that_they_have_to_wait_for() {
     check_crowd(crowd, "shares the locks of writers", &["crowded reads", "crowded transfers"]);
 }
 
+/// The readers abort the transfers again and again. One seed shows too few of the longest waits.
+#[test]
+fn transfers_do_not_starve_beside_readers_that_abort_them() {
+    let crowd =
+        Crowd { keys: 20, written_keys: 20, readers: 2, transferrers: 16, has_checks: true, ..Crowd::default() };
+    for seed in 10..15 {
+        let report = crowds::contend(seed, crowd, "");
+        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+    }
+}
+
 #[test]
 fn a_wide_writer_does_not_starve_beside_many_writers() {
     let crowd = Crowd { keys: 100, written_keys: 100, wide_writers: 1, transferrers: 24, ..Crowd::default() };

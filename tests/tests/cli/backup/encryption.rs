@@ -10,6 +10,7 @@ use super::{backup, backup_by, dump, fill, last_folder, listed, put, restore, ro
 
 #[test]
 fn encrypted_backups_are_continued_checked_and_pruned_without_the_private_key() {
+    #[expect(deprecated, reason = "backups use X25519 keys")]
     let (directory, keys) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| Identity::generate()));
     let (folder, public) =
         (directory.path().join("backups"), format!("{},{}", keys[0].to_public(), keys[1].to_public()));

@@ -66,7 +66,7 @@ fn a_private_server_needs_no_roots_of_the_system() {
     ls(&serve(None)).env("AWS_CA_BUNDLE", "").run().expect(5).says(&["no backups"]);
 
     let tls = ServerConfig::builder_with_provider(default_provider().into()).with_safe_default_protocol_versions();
-    let (chain, key) = (vec![made.cert.der().clone()], made.key_pair.serialize_der().try_into().unwrap());
+    let (chain, key) = (vec![made.cert.der().clone()], made.signing_key.serialize_der().try_into().unwrap());
     let endpoint = serve(Some(tls.unwrap().with_no_client_auth().with_single_cert(chain, key).unwrap().into()));
     for (text, code, said) in [(made.cert.pem(), 5, "no backups"), ("nothing".into(), 1, "AWS_CA_BUNDLE")] {
         fs::write(&bundle, text).unwrap();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rcgen::{BasicConstraints, Certificate, CertificateParams, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
@@ -10,20 +10,19 @@ use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
 /// The certificate authority of a cluster. All have the same name, as in Kubernetes.
 pub(crate) struct Authority {
-    certificate: Certificate,
-    key: KeyPair,
+    issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 impl Authority {
     pub(crate) fn new() -> Self {
         let (mut itself, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
         itself.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self { certificate: itself.self_signed(&key).unwrap(), key }
+        Self { issuer: CertifiedIssuer::self_signed(itself, key).unwrap() }
     }
 
     /// Returns the content of `ca.crt`.
     pub(crate) fn pem(&self) -> String {
-        self.certificate.pem()
+        self.issuer.pem()
     }
 
     /// Returns the TLS of a server of this cluster at 127.0.0.1.
@@ -31,7 +30,7 @@ impl Authority {
     pub(crate) fn server(&self) -> TlsAcceptor {
         let key = KeyPair::generate().unwrap();
         let itself = CertificateParams::new(["127.0.0.1".into()]).unwrap();
-        let certificate = itself.signed_by(&key, &self.certificate, &self.key).unwrap();
+        let certificate = itself.signed_by(&key, &self.issuer).unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()

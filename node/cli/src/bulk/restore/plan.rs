@@ -8,7 +8,7 @@ use rondo_api::Cluster;
 use rondo_api::backup::Transactions;
 use rondo_backup::{BackupName, BackupReader, Damage, Manifest};
 use rondo_client::{Request, encoded};
-use rondo_coordinator::{Bucket, ConsistencyLevel};
+use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, RequestedLevel};
 use rondo_ring::ClusterVersion;
 use rondo_storage::versions::Conflict;
 use rondo_text::counted;
@@ -105,7 +105,7 @@ struct Planner<'a> {
     defaults: Bucket,
     members: usize,
     cluster_id: String,
-    w: Option<ConsistencyLevel>,
+    w: Option<RequestedLevel>,
 }
 
 impl Plan {
@@ -285,7 +285,7 @@ impl<'a> Planner<'a> {
         plan.is_lost = self.listed.buckets.iter().any(|bucket| bucket.name == plan.name && bucket.lost);
         plan.policy = Policy::of_bucket(self.args, plan.is_lost, after.is_linearizable());
         (plan.writing, plan.holds_keys, plan.properties) = (self.writing(after, &plan.policy), holds_keys, properties);
-        if let (Some(asked), Writing::Eventual(w)) = (self.w, plan.writing)
+        if let (Some(RequestedLevel::Exact(asked)), Writing::Eventual(w)) = (self.w, plan.writing)
             && asked != w
         {
             say(&format!("warning: bucket {} has fewer than {asked} replicas, so --w {w} is used", plan.name));
@@ -312,7 +312,13 @@ impl<'a> Planner<'a> {
 
     fn writing(&self, bucket: &Bucket, policy: &Policy) -> Writing {
         let owners = self.members.min(bucket.n.get().into());
-        match self.w.unwrap_or(bucket.w) {
+        let w = match self.w {
+            Some(RequestedLevel::Exact(w)) => w,
+            Some(RequestedLevel::Strong) => bucket.strong_level(LevelUse::Write),
+            None => bucket.w,
+        };
+
+        match w {
             _ if bucket.is_linearizable() && (self.args.overwrite_registers || policy.is_conditional()) => {
                 Writing::OverRegisters
             }

@@ -30,13 +30,7 @@ impl Properties {
         let after = if own == *defaults {
             saved.clone()
         } else if saved.is_linearizable() && !own.is_linearizable() {
-            let n = if own.n == defaults.n { saved.n } else { own.n };
-            let limits = if own.limits.are_set() { own.limits } else { saved.limits };
-            let indexes = if own.indexes.is_empty() { &saved.indexes } else { &own.indexes }.clone();
-            let keep_changes = own.keep_changes.or(saved.keep_changes);
-            let strict = if own.strict == defaults.strict { saved.strict } else { own.strict };
-            let (ttl, quota) = (own.ttl.or(saved.ttl), own.quota.or(saved.quota));
-            Bucket { n, limits, quota, strict, indexes, ttl, keep_changes, ..saved.clone() }
+            saved.restored_over(&own, defaults)
         } else {
             own.clone()
         };

@@ -74,7 +74,7 @@ pub(crate) struct FieldTest {
 pub(crate) struct GetArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// Replicas that must respond: a number, one, quorum, all or local-quorum
+    /// Replicas that must respond: a number, one, quorum, all, local-quorum or strong
     #[arg(long)]
     pub(crate) r: Option<String>,
     /// If the key has siblings (concurrent versions), return the sibling with this ETag
@@ -115,7 +115,7 @@ pub(crate) struct PutArgs {
     /// Metadata to store with the value, sent as the Rondo-Meta-NAME header. Can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = metadata)]
     pub(crate) meta: Vec<(String, String)>,
-    /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
+    /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum, each-quorum or strong
     #[arg(long)]
     pub(crate) w: Option<String>,
     /// TTL of the value: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: the bucket's TTL]
@@ -167,7 +167,7 @@ pub(crate) struct PatchArgs {
 pub(crate) struct DelArgs {
     #[command(flatten)]
     pub(crate) object: ObjectArgs,
-    /// Replicas that must acknowledge the delete: a number, one, quorum, all, local-quorum or each-quorum
+    /// Replicas that must acknowledge the delete: a number, one, quorum, all, local-quorum, each-quorum or strong
     #[arg(long)]
     pub(crate) w: Option<String>,
     #[command(flatten)]
@@ -187,7 +187,7 @@ pub(crate) struct RenewArgs {
     /// New TTL: seconds, a duration such as 90s, 15m, 1h or 7d, or none
     #[arg(long, value_name = "DURATION")]
     pub(crate) ttl: String,
-    /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum or each-quorum
+    /// Replicas that must acknowledge the write: a number, one, quorum, all, local-quorum, each-quorum or strong
     #[arg(long)]
     pub(crate) w: Option<String>,
     #[command(flatten)]
@@ -308,7 +308,8 @@ fn metadata(given: &str) -> Result<(String, String), String> {
     let header = format!("Rondo-Meta-{name}");
     HeaderName::from_bytes(header.as_bytes())
         .map_err(|_| format!("the name {name:?} is not valid in a header name: use letters, digits, - and _"))?;
-    HeaderValue::from_str(value).map_err(|_| "the value contains a control character, such as a line break")?;
+    HeaderValue::from_bytes(value.as_bytes())
+        .map_err(|_| "the value contains a control character, such as a line break")?;
     Ok((header, value.to_owned()))
 }
 

@@ -148,12 +148,12 @@ fn entry(secret: &Value, name: &str, key: &str) -> Result<String, Failure> {
 fn bundle(authority: &Authority, trusted: &str) -> String {
     let blocks = trusted.split_inclusive("-----END CERTIFICATE-----").map(str::trim);
     let others = blocks.filter(|block| !block.is_empty() && !refers_to(block, authority));
-    others.map(|block| format!("{block}\n")).chain([authority.certificate.pem()]).collect()
+    others.map(|block| format!("{block}\n")).chain([authority.issuer.pem()]).collect()
 }
 
 /// Whether a certificate has the key identifier of this CA, as its subject or issuer. Unlike verification, this works after expiry.
 fn refers_to(certificates: &str, authority: &Authority) -> bool {
-    let id = authority.certificate.key_identifier();
+    let id = rcgen::CertificateParams::default().key_identifier(authority.issuer.key());
     let mut all = CertificateDer::pem_slice_iter(certificates.as_bytes()).flatten();
     all.any(|certificate| certificate.windows(id.len()).any(|bytes| bytes == id))
 }

@@ -115,7 +115,7 @@ pub(crate) struct ChangeOptions {
 /// The option of every command that moves data.
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct SpaceOption {
-    /// Start the move even if its data does not fit on the disks. It stalls until there is space
+    /// Start even if the data does not fit on the disks. A move then stalls until there is space. A conversion stalls or is undone
     #[arg(long)]
     ignore_space: bool,
 }

@@ -425,7 +425,7 @@ def add(nodes: Nodes, bucket: str, key: str, amount: int, options: AddOptions) -
                 raise
     attempts.may_overlap = False
     # Without receipts, the node needs a context from before the first attempt to refuse one that could count twice.
-    # An old context only makes it refuse sooner, so one owner is enough. A linearizable bucket takes neither R nor W.
+    # An old context only makes it refuse sooner, so one owner is enough. Older nodes refuse R in a linearizable bucket.
     r, field = 1 if options.get("w") else None, options.get("field", "")
     try:
         seen = yield from read(nodes, bucket, key, r, None, field, {"quorum": options.get("quorum")})

@@ -15,6 +15,10 @@ pub(super) enum Meaning<'a> {
     Similar(&'a str),
     /// A standard header with an `X-` before it. Never obeyed, because writes that succeed today would be refused.
     Standard(&'a str),
+    /// `x-amz-meta-…`. Never obeyed.
+    S3Metadata(&'a str),
+    /// S3's header for a copy. The PUT stores its own body, which is usually empty.
+    CopySource,
 }
 
 impl<'a> Meaning<'a> {
@@ -25,6 +29,14 @@ impl<'a> Meaning<'a> {
         if name.starts_with("rondo-") || name == "x-rondo-path" {
             return None;
         }
+        if matches!(*method, Method::PUT | Method::POST) {
+            match name.strip_prefix("x-amz-") {
+                Some("copy-source") => return Some(Self::CopySource),
+                Some(option) if option.starts_with("meta-") => return Some(Self::S3Metadata(option)),
+                _ => {}
+            }
+        }
+
         let prefixed = name.strip_prefix("x-rondo-");
         let level = if method.is_safe() { "r" } else { "w" };
         let spelled = rondo_text::word(prefixed.unwrap_or(name));
@@ -47,12 +59,15 @@ impl<'a> Meaning<'a> {
     }
 
     pub(super) fn option(self) -> &'a str {
-        let (Self::Prefixed(option)
-        | Self::Quorum(option)
-        | Self::Level(option)
-        | Self::Similar(option)
-        | Self::Standard(option)) = self;
-        option
+        match self {
+            Self::Prefixed(option)
+            | Self::Quorum(option)
+            | Self::Level(option)
+            | Self::Similar(option)
+            | Self::S3Metadata(option)
+            | Self::Standard(option) => option,
+            Self::CopySource => "copy-source",
+        }
     }
 }
 

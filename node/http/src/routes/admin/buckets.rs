@@ -9,7 +9,7 @@ use http::{HeaderValue, Response};
 use http_body_util::Full;
 use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_api::indexes::DROPPED_HEADER;
-use rondo_coordinator::{Bucket, BucketState, FieldError};
+use rondo_coordinator::{Bucket, BucketState, Conversion, FieldError};
 use rondo_gossip::catalogue::EditError;
 use rondo_server::{BucketError, BucketRequest, BucketUsage, ChangedBucket, SpaceCheck};
 use serde_json::{Map, Value};
@@ -18,6 +18,7 @@ use super::command::{IGNORE_SPACE, space_check};
 use super::no_space;
 use crate::admission::Reason;
 use crate::auth::access::Client;
+use crate::mistake::Mistake;
 use crate::problem::{Kind, Problem};
 use crate::request::json_body;
 use crate::request::path;
@@ -40,7 +41,8 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
         let regions = known.entry(quorums.n).or_insert_with(|| quorums.regions(&view));
         regions.iter().map(ToString::to_string).collect()
     };
-    let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| client.sees_bucket(name));
+    let is_shown = |name: &str| client.sees_bucket(name) && !Conversion::is_staging_bucket(name);
+    let listed = counted.buckets.iter().zip(&properties).filter(|((name, _), _)| is_shown(name));
     let buckets =
         listed.map(|((name, &BucketUsage { keys, bytes, tombstones, siblings, .. }), properties)| ListedBucket {
             name: name.clone(),
@@ -85,7 +87,12 @@ pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> 
 /// `DELETE /v1/buckets/{bucket}`: sets the properties back to the defaults. The data stays.
 pub(crate) async fn reset(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     let (name, space) = changed_bucket(parts, rest)?;
-    Ok(properties(&change(state, &name, BucketRequest::Reset, space).await?))
+    let mut response = properties(&change(state, &name, BucketRequest::Reset, space).await?);
+
+    if state.service().shows_keys(&name).await {
+        Mistake::KeysRemain.check(&state.service().bucket(&name))?.add_to(response.headers_mut());
+    }
+    Ok(response)
 }
 
 pub(super) async fn change(
@@ -108,7 +115,7 @@ fn properties(changed: &ChangedBucket) -> Response<Full<Bytes>> {
 /// Names the dropped indexes in a header. The body has no room for them, because programs send it back as properties.
 pub(super) fn naming_dropped(mut response: Response<Full<Bytes>>, changed: &ChangedBucket) -> Response<Full<Bytes>> {
     let names = Vec::from_iter(changed.dropped_indexes()).join(", ");
-    if let Some(names) = HeaderValue::try_from(names).ok().filter(|names| !names.is_empty()) {
+    if let Some(names) = HeaderValue::from_bytes(names.as_bytes()).ok().filter(|names| !names.is_empty()) {
         response.headers_mut().insert(DROPPED_HEADER, names);
     }
     response
@@ -143,7 +150,11 @@ pub(crate) fn failed(error: &BucketError) -> Problem {
         BucketError::NoSpace(does_not_fit) => return no_space(does_not_fit).outcome(error.outcome()),
         BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
         BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
-        BucketError::Upgrading | BucketError::NoGroupsYet => Kind::ChangeRefused,
+        BucketError::Upgrading
+        | BucketError::NoGroupsYet
+        | BucketError::Converting(_)
+        | BucketError::NotConvertible(_) => Kind::ChangeRefused,
+        BucketError::ConversionImpeded(_) => Kind::Unavailable,
         BucketError::IndexExists { .. } => Kind::IndexExists,
         BucketError::NoSuchIndex(_) => Kind::NoSuchIndex,
         BucketError::Revoked => Kind::TokenExists,

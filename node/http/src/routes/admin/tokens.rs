@@ -172,7 +172,9 @@ pub(crate) async fn revoke(Call { state, parts, rest, .. }: Call<'_>) -> Handler
     let mut unreached = view.topology().regions();
     unreached.retain(|region| view.topology().members_in(region).any(|member| !confirmed.contains(&member.id)));
     let mut response = Response::default();
-    if let Some(regions) = HeaderValue::try_from(unreached.join(", ")).ok().filter(|regions| !regions.is_empty()) {
+    if let Some(regions) =
+        HeaderValue::from_bytes(unreached.join(", ").as_bytes()).ok().filter(|regions| !regions.is_empty())
+    {
         response.headers_mut().insert("rondo-unreached", regions);
     }
     *response.status_mut() = StatusCode::NO_CONTENT;

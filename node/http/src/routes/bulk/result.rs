@@ -71,6 +71,11 @@ pub(crate) async fn succeeded(name: Option<&ObjectName>, reply: Reply) -> Vec<u8
     if reply.is_replayed {
         out.extend_from_slice(br#","replayed":true"#);
     }
+    // The head of a batch's response is sent before its lines run, so it cannot have a warning that depends on the key.
+    if let Some(warning) = &reply.warning {
+        out.push(b',');
+        push(&mut out, "warning", warning);
+    }
     match reply.payload {
         Payload::Value(Sibling { value, metadata, .. }) => {
             let content_type = content_type(&metadata);

@@ -2,6 +2,7 @@
 
 mod admission;
 mod failure;
+mod guards;
 mod line;
 
 use std::sync::Arc;
@@ -54,12 +55,12 @@ struct Transaction {
 
 pub(crate) async fn answer(mut call: Call<'_>) -> HandlerResult {
     let read = Transaction::read(&mut call).await;
-    let Transaction { lines, request, framing, _held } =
+    let Transaction { mut lines, request, framing, _held } =
         read.map_err(|problem| problem.outcome(Outcome::NotApplied))?;
     let Call { state, parts, id, timing, .. } = call;
     let began = state.service().now();
     let memory = Arc::new(state.reservation(&lines[0].asked.client));
-    let answer = carry_out(state, &lines, request, memory.clone(), timing).await;
+    let answer = carry_out(state, &mut lines, request, memory.clone(), timing).await;
     timing.quorum = Some(state.service().now().saturating_sub(began));
     let body = Results::new(framing);
     let content_type = body.content_type();
@@ -142,7 +143,7 @@ fn request(
 
 async fn carry_out(
     state: &HttpState,
-    lines: &[CheckedLine],
+    lines: &mut [CheckedLine],
     request: TransactionRequest,
     memory: Arc<Reservation>,
     timing: &RequestTiming,
@@ -152,7 +153,16 @@ async fn carry_out(
         false => None,
     };
     lines.iter().for_each(|line| line.asked.note_bytes(state, || line.bytes));
-    let answer = admission::run(state, &lines[0].asked.client, request, memory, timing.trace.clone()).await?;
+
+    let unguarded = guards::without_guards(lines, &request);
+    let mut answer =
+        admission::run(state, &lines[0].asked.client, request, memory.clone(), timing.trace.clone()).await?;
+    if let Err(failed) = &answer
+        && guards::excuse(lines, failed)
+        && let Some(request) = unguarded
+    {
+        answer = admission::run(state, &lines[0].asked.client, request, memory, timing.trace.clone()).await?;
+    }
     answer.map_err(|failed| failure::problem(state, lines, failed))
 }
 

@@ -56,6 +56,8 @@ struct Watcher {
     /// Set while the id must stand still, because an owner was away when the client caught up with kept changes. Once the
     /// ids of the subscription have passed this one, it catches up again.
     held_until: Option<u64>,
+    /// When the bucket's last conversion ended, as of the beginning of this watch.
+    converted_us: Option<u64>,
 }
 
 /// Why a watcher stops sending.
@@ -103,6 +105,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
         running: None,
         remembered: None,
         held_until: None,
+        converted_us: properties.state.converted_us,
     };
     // It ends with the client.
     let is_once = query.has("once");
@@ -157,7 +160,15 @@ impl Watcher {
     async fn begin(&mut self, events: &Subscription, after: Option<Place>) -> Result<(), Stopped> {
         // The first bytes tell the client that every later write will follow.
         self.send_comment("watching").await?;
-        if after.is_some() { self.send_missed(events).await } else { Ok(()) }
+        let Some(after) = after else { return Ok(()) };
+
+        // A conversion has given every key another ETag. Kept changes have begun a new period for that, which is a gap too.
+        let keeps_changes = self.reader.state.service().bucket(&self.reader.bucket).keep_changes.is_some();
+        if !keeps_changes && self.converted_us.is_some_and(|converted_us| after.id < converted_us) {
+            self.place = Place::of_id(events.id);
+            return self.send(text::gap(events.id)).await;
+        }
+        self.send_missed(events).await
     }
 
     async fn follow(mut self, mut events: Subscription) -> Result<(), Stopped> {
@@ -297,6 +308,13 @@ impl Watcher {
             piece = [&piece[..piece.len() - 1], format!("resume: {}\n\n", self.place).as_bytes()].concat().into();
         }
         self.reader.client.confirm(&self.reader.state).map_err(|_| Stopped::Ended)?;
+
+        // The writes of a conversion are no news. The client comes back when the bucket is open, and gets a gap.
+        let bucket = self.reader.state.service().bucket(&self.reader.bucket);
+        if bucket.state.is_closed() || bucket.state.converted_us != self.converted_us {
+            return Err(Stopped::Ended);
+        }
+
         self.pieces.send(piece).await.map_err(|_| Stopped::Ended)
     }
 }

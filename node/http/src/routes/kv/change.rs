@@ -18,6 +18,7 @@ use crate::connection::unread_body::RequestBody;
 use crate::problem::{Kind, Problem};
 use crate::request::body::{self, BodyLimits};
 use crate::request::conditions::{Preconditions, PreferredReturn};
+use crate::request::guesses::POST_ADVICE;
 use crate::request::metadata::metadata;
 use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::query::{Query, SupportedParams};
@@ -25,7 +26,7 @@ use crate::request::{path, unmodified_since};
 use crate::router::OBJECTS;
 use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{ObjectRequest, failed, header_text};
-use crate::routes::kv::operation::{Operation, Write};
+use crate::routes::kv::operation::{Operation, Write, how_to_convert};
 use crate::routes::kv::reply::Reply;
 use crate::routes::kv::request::{Checked, Verb};
 use crate::routes::kv::{get, write};
@@ -138,7 +139,7 @@ pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     let body = if let Some(held) = &mut held {
         Some(body::collect(incoming, body_limits(state, &asked), held).await?).filter(|body| !body.is_empty())
     } else {
-        refuse_body(state, incoming).await.map(|()| None)?
+        refuse_body(state, &asked, incoming).await.map(|()| None)?
     };
     if body.is_none() {
         check_refresh(&asked, &Preconditions::read(&parts.headers)?)?;
@@ -161,7 +162,7 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let query = Query::parse(parts.uri.query(), &ADD_PARAMS)?;
     let [min, max] = ["min", "max"].map(|name| query.get(name).map(String::from));
     let amount = query.get("add").ok_or_else(|| {
-        let detail = "add is missing: a POST to a key increments a number, as in ?add=1. To store a value, send a PUT";
+        let detail = format!("add is missing. {POST_ADVICE}");
         Problem::new(Kind::BadParameter, detail).naming("add", "")
     })?;
     let operation = Operation::Add(Addition { amount: amount.into(), min, max });
@@ -232,13 +233,16 @@ async fn patch_of(parts: &Parts, body: Bytes) -> Result<Operation, Problem> {
     Err(problem.allowing(format!("{JSON_PATCH_TYPE}, {MERGE_PATCH_TYPE}")))
 }
 
-async fn refuse_body(state: &HttpState, incoming: &mut RequestBody) -> Result<(), Problem> {
+async fn refuse_body(state: &HttpState, asked: &ObjectRequest, incoming: &mut RequestBody) -> Result<(), Problem> {
     let limits = BodyLimits { bytes_max: 0, stall: state.limits().body_stall() };
     let refused = |problem: Problem| match problem.kind() {
         Kind::ValueTooLarge => Problem::new(
             Kind::BadRequest,
-            "a PATCH in this bucket cannot have a body; a merge patch needs a linearizable bucket or conflict=merge, \
-             and a JSON Patch needs a linearizable bucket",
+            format!(
+                "a PATCH in this bucket cannot have a body; a merge patch needs a linearizable bucket or \
+                 conflict=merge, and a JSON Patch needs a linearizable bucket; {}",
+                how_to_convert(asked, "conflict=merge")
+            ),
         ),
         _ => problem,
     };

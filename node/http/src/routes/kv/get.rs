@@ -322,7 +322,7 @@ pub(crate) fn only_version<'a>(
     read: &'a ReadAnswer,
     now_us: u64,
 ) -> Result<&'a Sibling, Problem> {
-    let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, asked.bucket.conflict).collect();
     match (live.as_slice(), ETag::of(live.iter().map(|sibling| sibling.name()))) {
         ([one], _) => Ok(one),
         (several, Some(etag)) => {
@@ -339,7 +339,7 @@ fn answer(
     format: &ResponseFormat,
     conditions: &ReadConditions,
 ) -> Result<Reply, Problem> {
-    let live: SmallVec<[&Sibling; 4]> = read.object.shown(now_us, asked.bucket.conflict).collect();
+    let live: SmallVec<&Sibling, 4> = read.object.shown(now_us, asked.bucket.conflict).collect();
     let Some(etag) = ETag::of(live.iter().map(|sibling| sibling.name())) else {
         return Err(missing(asked, read, now_us));
     };

@@ -16,7 +16,7 @@ use rondo_text::counted;
 
 use crate::admission::Reason;
 use crate::auth::access::Client;
-use crate::mistake::Warning;
+use crate::mistake::{Mistake, Warning};
 use crate::problem::{Kind, Problem};
 use crate::request::params::{RequestKind, RequestOptions};
 use crate::request::restoring;
@@ -266,6 +266,7 @@ pub(crate) fn answered(acked: u8, required: u8) -> String {
 impl From<DocumentError> for Problem {
     fn from(error: DocumentError) -> Self {
         let kind = match error {
+            DocumentError::RemovesTtl => return Mistake::RemovedTtl.refusal(),
             DocumentError::BadJson(_) => Kind::BadJson,
             DocumentError::StoredNotJson => Kind::NotJson,
             DocumentError::TooDeep | DocumentError::TooManyFields | DocumentError::PathTooLong => {

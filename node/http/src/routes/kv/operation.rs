@@ -200,7 +200,10 @@ fn replacement(json: Bytes, metadata: Metadata, action: Reading) -> Result<Parse
 
 fn json_patch(state: &HttpState, asked: &ObjectRequest, patch: Bytes, action: Reading) -> Result<Parsed, Problem> {
     if !asked.can_edit() {
-        return Err(Problem::new(Kind::BadRequest, "a JSON Patch needs a linearizable bucket"));
+        return Err(Problem::new(
+            Kind::BadRequest,
+            format!("a JSON Patch needs a linearizable bucket; {}", how_to_convert(asked, "mode=linearizable")),
+        ));
     }
     if asked.bucket.holds_documents() {
         return Err(not_applied(DocumentError::NeedsRegister));
@@ -221,8 +224,11 @@ fn addition(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result
     let text = &sent.amount;
     let (amount, bounds) = (whole_number("add", text)?, bounds(state, asked, sent)?);
     if !asked.can_edit() {
-        let detail =
-            format!("{} is an eventual bucket; adding to a number needs {EDITING_BUCKETS}", asked.key.bucket());
+        let detail = format!(
+            "{} is an eventual bucket; adding to a number needs {EDITING_BUCKETS}; {}",
+            asked.key.bucket(),
+            how_to_convert(asked, "conflict=merge")
+        );
         return Err(Problem::new(Kind::BadParameter, detail).naming("add", text).allowing(EDITING_BUCKETS));
     }
     let (path, is_whole) = (Path::new(&asked.document.field)?, asked.document.field.is_empty());
@@ -270,7 +276,10 @@ fn partial_edit(
     action: impl FnOnce() -> Result<Action, DocumentError>,
 ) -> Result<Edit, Problem> {
     if !asked.can_edit() {
-        return Err(Problem::new(Kind::BadRequest, format!("a patch needs {EDITING_BUCKETS}")));
+        return Err(Problem::new(
+            Kind::BadRequest,
+            format!("a patch needs {EDITING_BUCKETS}; {}", how_to_convert(asked, "conflict=merge")),
+        ));
     }
     if state.view()?.cluster_version() < ClusterVersion::DOCUMENTS {
         let detail = "patches, field and keep_ttl work once the upgrade of the cluster is finished";
@@ -278,6 +287,11 @@ fn partial_edit(
     }
     let keeps_lifetime = asked.document.keeps_lifetime || !asked.document.sets_lifetime;
     Ok(Edit { keeps_lifetime, ..Edit::new(action().map_err(not_applied)?) })
+}
+
+/// The end of an error for an operation that only another kind of bucket has.
+pub(super) fn how_to_convert(asked: &ObjectRequest, kind: &str) -> String {
+    format!("to change the bucket's kind, run `rondo bucket convert {} {kind}`", asked.key.bucket())
 }
 
 fn not_applied(error: DocumentError) -> Problem {

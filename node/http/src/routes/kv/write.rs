@@ -15,6 +15,7 @@ use rondo_storage::versions::{CausalContext, Citations, ETag, Metadata, Receipt,
 use crate::admission::Class;
 use crate::admission::backlog::Work;
 use crate::admission::siblings::ExpectedSiblings;
+use crate::mistake::Warning;
 use crate::problem::{Kind, Problem};
 use crate::request::conditions::PreferredReturn;
 use crate::request::content_negotiation::ResponseFormat;
@@ -27,7 +28,7 @@ use crate::routes::kv::objects::{self, ObjectRequest, failed};
 use crate::routes::kv::operation::{Write, WriteKind};
 use crate::routes::kv::registers;
 use crate::routes::kv::reply::{Acks, Payload, Reply};
-use crate::routes::kv::{documents, get, quota};
+use crate::routes::kv::{documents, get, quota, ttl_guard};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 use crate::telemetry::request_timing::RequestTiming;
@@ -40,6 +41,8 @@ pub(crate) struct Written {
     pub(crate) answer: WriteAnswer,
     /// The value that was sent to the owners, if the client asked for it.
     content: Option<Box<(Option<Bytes>, Metadata)>>,
+    /// A mistake that only the write itself has shown.
+    warning: Option<Warning>,
 }
 
 impl Written {
@@ -152,10 +155,10 @@ async fn attempt(
     change.attempt.is_restore = asked.client.restores(asked.key.bucket())
         && state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::RESTORED_SIBLINGS);
     let write_id = named.unwrap_or_else(|| state.ids().write_id());
-    let result = if asked.bucket.is_linearizable() {
+    let (result, warning) = if asked.bucket.is_linearizable() {
         change.metadata.write_id = write_id.get();
         // Boxed, so that the future of every other write stays small.
-        Box::pin(registers::write(state, asked, change, kind, timing)).await
+        Box::pin(ttl_guard::write(state, asked, change, kind, timing)).await
     } else {
         // A random id is stored only if the write is forwarded.
         change.metadata.write_id = named.map_or(0, NonZeroU64::get);
@@ -165,14 +168,14 @@ async fn attempt(
         let Answered { result, steps } = writing.await;
         timing.add_steps(steps);
         timing.quorum = Some(asked.elapsed(state).saturating_sub(before));
-        result
+        (result, None)
     };
     turn.complete(&result, state.service().now());
     if result.as_ref().is_ok_and(|answer| answer.siblings <= 1) {
         // A node that is no replica would not learn otherwise that the siblings are gone.
         state.service().sibling_sizes().note(&asked.key, None);
     }
-    Ok(result.map(|answer| Written { answer, content }))
+    Ok(result.map(|answer| Written { answer, content, warning }))
 }
 
 /// Whether all owners keep the extra lines of a batch from holding large values.
@@ -246,11 +249,11 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         match attempt(state, Write { asked: &asked, change, ..write }, timing).await? {
             // The lifetime that the first attempt has set is gone with its version.
             Ok(Written { answer, .. }) if !is_same => {
-                return Ok(Written { answer: WriteAnswer { expires_us: 0, ..answer }, content: None });
+                return Ok(Written { answer: WriteAnswer { expires_us: 0, ..answer }, content: None, warning: None });
             }
             // An owner that recognises the renewal of a version that is replaced by now no longer knows its name.
-            Ok(Written { answer, content }) if keeps_name => {
-                return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content });
+            Ok(Written { answer, content, warning }) if keeps_name => {
+                return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content, warning });
             }
             Ok(written) => return Ok(written),
             Err(Failure::ConditionFailed { etag, context, .. }) => {
@@ -303,7 +306,7 @@ fn renewed_before(read: &ReadAnswer, earlier: &Receipt) -> Written {
         sum: None,
         is_replayed: true,
     };
-    Written { answer, content: None }
+    Written { answer, content: None, warning: None }
 }
 
 /// Returns the version that gets the new lifetime.
@@ -375,7 +378,7 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8])
         siblings: has_siblings.then_some(siblings as usize),
         conflicts: 0,
         written: None,
-        warning: asked.warning.clone(),
+        warning: written.warning.or_else(|| asked.warning.clone()),
         expires_us: if matches!(kind, WriteKind::Put | WriteKind::Delete) { 0 } else { expires_us },
     }
 }
@@ -392,5 +395,5 @@ fn deleted_nothing(asked: &ObjectRequest, read: &ReadAnswer) -> Reply {
 
 /// The result of a write of a register that is a line of a transaction.
 pub(crate) fn of_line(asked: &ObjectRequest, kind: WriteKind, answer: WriteAnswer) -> Reply {
-    reply(asked, kind, Written { answer: registers::written(answer, kind), content: None }, &[])
+    reply(asked, kind, Written { answer: registers::written(answer, kind), content: None, warning: None }, &[])
 }

@@ -163,7 +163,7 @@ schemas:
       if_fields: $IfFields
   BatchQuorum:
     description: Same as the query parameter with this name.
-    oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum]}]
+    oneOf: [{type: integer, minimum: 1, maximum: 9}, {enum: [one, quorum, all, local-quorum, strong]}]
   BatchAnswer:
     description: 'Each element of the array is one line: the result of the operation in the same position.'
     type: array
@@ -184,6 +184,7 @@ schemas:
         replayed:
           type: boolean
           description: True if an earlier request with the same `Idempotency-Key` already applied this write. Otherwise absent.
+        warning: {type: string, description: A likely mistake in this line. It has the form of `Rondo-Warning`.}
         siblings: {type: array, minItems: 2, items: $Sibling}
         conflicts: {type: integer, description: The concurrent values that a document does not show.}
         content_type: {type: string}

@@ -32,6 +32,49 @@ operations:
     responses:
       200: {description: The default properties. The data of the bucket stays., headers: *dropped, json: $BucketProperties}
     errors: [TooManyBuckets, ChangeRefused, NotStored, TimedOut]
+  getConversion:
+    tags: [Buckets]
+    summary: How far the conversion of a bucket has come
+    responses:
+      200: {description: The kind of the bucket and its conversion., json: $ConversionStatus}
+  convertBucket:
+    tags: [Buckets]
+    summary: Gives a bucket with data another kind, or a linearizable bucket another N
+    description: >-
+      The conversion runs in the background, and the bucket rejects requests with `bucket-converting` meanwhile. If a
+      key cannot be converted, the bucket is reopened unchanged. Needs cluster version 11, and every member.
+    parameters:
+      - $Plan
+      - $IgnoreSpace
+      - name: after
+        in: query
+        description: With `plan`, checks the keys after this one.
+        schema: {type: string, minLength: 1, maxLength: 1024}
+    requestBody:
+      required: true
+      json:
+        type: object
+        additionalProperties: false
+        properties:
+          mode: {type: string, enum: [eventual, linearizable]}
+          conflict: {type: string, enum: [siblings, lww, merge]}
+          n: {type: integer, minimum: 1, maximum: 9}
+        example: {conflict: merge}
+    responses:
+      200: {description: 'With `plan`: what would happen. Nothing has changed.', json: $ConversionPlan}
+      202: {description: 'The conversion has begun, unless the bucket already is as requested.', json: $ConversionStatus}
+    errors: [TooManyBuckets, ChangeRefused, MediaType, NotStored, TimedOut]
+  cancelConversion:
+    tags: [Buckets]
+    summary: Reopens a bucket before its conversion has ended
+    parameters:
+      - name: accept_loss
+        in: query
+        description: Also cancels the step `filling`. The keys that are not written back yet are then lost.
+        schema: {enum: ['true', 'false']}
+    responses:
+      200: {description: The bucket accepts requests., json: $ConversionStatus}
+    errors: [ChangeRefused, NotStored, TimedOut]
   getIndexes:
     tags: [Buckets]
     summary: Lists the indexes of a bucket
@@ -53,12 +96,12 @@ operations:
     responses:
       200: {description: The bucket had an index of this name., headers: *dropped, json: $Index}
       201: {description: The new index. The nodes build it in the background., json: $Index}
-    errors: [IndexExists, MediaType, NotStored, TimedOut]
+    errors: [IndexExists, ChangeRefused, MediaType, NotStored, TimedOut]
   deleteIndex:
     tags: [Buckets]
     summary: Drops one index
     responses: {200: {description: The index that was dropped., json: $Index}}
-    errors: [NoSuchIndex, TooManyBuckets, NotStored, TimedOut]
+    errors: [NoSuchIndex, TooManyBuckets, ChangeRefused, NotStored, TimedOut]
   setDefaults:
     tags: [Members]
     summary: Changes the N, R and W of all buckets that have none of their own
@@ -138,7 +181,7 @@ schemas:
       conflict: &conflict
         description: >-
           `siblings`: concurrent versions are kept and returned. `lww`: the last writer wins, and the other concurrent
-          writes are lost. `merge`: the values are JSON that merges by itself; changes only while the bucket is empty.
+          writes are lost. `merge`: the values are JSON that merges by itself; a bucket with keys needs a conversion.
         enum: [siblings, lww, merge]
       blind_put: &blind_put
         description: >-
@@ -226,13 +269,13 @@ schemas:
         description: R of a read that does not set it. With `null`, R and W follow the cluster's defaults.
         oneOf:
           - &count {type: integer, minimum: 1, maximum: 9}
-          - &r_words {enum: [one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+          - &r_words {enum: [one, quorum, all, local-quorum, strong, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
           - {type: 'null'}
       w:
         description: W of a write that does not set it. With `null`, R and W follow the cluster's defaults.
         oneOf:
           - *count
-          - &w_words {enum: [one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+          - &w_words {enum: [one, quorum, all, local-quorum, each-quorum, strong, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
           - {type: 'null'}
       quorum: {enum: [strict, sloppy]}
       mode: *mode

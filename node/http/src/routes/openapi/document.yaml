@@ -97,15 +97,16 @@ parameters:
     in: query
     description: >-
       Number of votes that a read waits for: 1 to N of the bucket, or a word. Must not contradict `Rondo-R`.
-    schema: {enum: [one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+      `strong` is at least a majority, and enough for R + W > N. A linearizable bucket accepts what a majority satisfies.
+    schema: {enum: [one, quorum, all, local-quorum, strong, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
     example: quorum
   W:
     name: w
     in: query
     description: >-
       Number of durable acknowledgements that a write waits for: 1 to N of the bucket, or a word. Must not contradict
-      `Rondo-W`.
-    schema: {enum: [one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+      `Rondo-W`. `strong` and linearizable buckets are as for `r`.
+    schema: {enum: [one, quorum, all, local-quorum, each-quorum, strong, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
     example: quorum
   Quorum:
     name: quorum
@@ -130,7 +131,7 @@ parameters:
   IgnoreSpace:
     name: ignore_space
     in: query
-    description: Starts the move even if its data does not fit on the disks. It then stalls until there is space.
+    description: Starts even if the data does not fit on the disks. A move then stalls until there is space. A conversion stalls or is undone.
     schema: {enum: ['', 'true', 'false']}
     allowEmptyValue: true
   RondoBy:
@@ -143,12 +144,12 @@ parameters:
     name: Rondo-R
     in: header
     description: Same as `r`. Empty counts as absent.
-    schema: {enum: ['', one, quorum, all, local-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+    schema: {enum: ['', one, quorum, all, local-quorum, strong, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
   RondoW:
     name: Rondo-W
     in: header
     description: Same as `w`. Empty counts as absent.
-    schema: {enum: ['', one, quorum, all, local-quorum, each-quorum, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
+    schema: {enum: ['', one, quorum, all, local-quorum, each-quorum, strong, '1', '2', '3', '4', '5', '6', '7', '8', '9']}
   RondoQuorum:
     name: Rondo-Quorum
     in: header
@@ -274,7 +275,7 @@ parameters:
 
 headers:
   Warning:
-    description: A likely mistake in the request, and what to send instead. A bucket with the property `strict` returns 400.
+    description: A likely mistake in the request, and what to send instead. A bucket with the property `strict` returns 400, except for `keys-remain`.
     schema: {type: string}
     example: 'ignored-header: X-Ttl has no effect; send Rondo-Ttl instead'
   RequestId:

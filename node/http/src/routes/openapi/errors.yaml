@@ -10,11 +10,11 @@ errors:
       type: urn:rondo:problem:bad-parameter
       title: A header, parameter or field is invalid
       status: 400
-      detail: 'w: "9" is not allowed; allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum'
+      detail: 'w: "9" is not allowed; allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum, strong'
       request_id: 5bd1a3f20c1de7aa
       parameter: w
       value: '9'
-      allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum
+      allowed: 1 to 3, one, quorum, all, local-quorum, each-quorum, strong
       retryable: false
   Siblings:
     problems: [siblings, not-json, context-too-old]
@@ -105,18 +105,18 @@ errors:
       The request has more than 100 header fields, a head above 16 KiB, more than 32 `Rondo-Meta-…` headers, or more
       than 4 KiB in them.
   UnavailableRead:
-    problems: [quorum-unavailable, context-not-reached, not-ready, bucket-lost]
+    problems: [quorum-unavailable, context-not-reached, not-ready, bucket-lost, bucket-converting]
     description: >-
       Not enough replicas are reachable, or no reachable replica has the write in the context, or this node is
       not ready.
   UnavailableListing:
-    problems: [quorum-unavailable, index-building, not-ready, bucket-lost]
+    problems: [quorum-unavailable, index-building, not-ready, bucket-lost, bucket-converting]
     description: Not enough replicas are reachable or have finished building the index, or this node is not ready.
   UnavailableWatch:
-    problems: [not-ready, bucket-lost]
-    description: This node is not ready, or the bucket has lost keys and needs operator action.
+    problems: [not-ready, bucket-lost, bucket-converting]
+    description: This node is not ready, the bucket is being converted, or it has lost keys and needs operator action.
   UnavailableWrite:
-    problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten, bucket-lost]
+    problems: [quorum-unavailable, not-ready, context-not-reached, outcome-forgotten, bucket-lost, bucket-converting]
     description: >-
       Not enough replicas are reachable, or this node is not ready. `outcome` says whether the write may
       have been applied.

@@ -94,7 +94,8 @@ operations:
     summary: Adds to a number
     description: >-
       In linearizable buckets, and in those with `conflict: merge`. The value, or its `field`, must be an integer.
-      A missing one counts as 0.
+      A missing one counts as 0. In a linearizable bucket, it removes the key's TTL unless it has `field`, `ttl` or
+      `keep_ttl`. That gets a `Rondo-Warning`, or a 400 in a `strict` bucket.
     parameters:
       - name: add
         in: query

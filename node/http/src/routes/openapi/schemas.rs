@@ -30,6 +30,7 @@ pub(super) fn derived() -> Map<String, Value> {
         rondo_api::AccessTokens, rondo_api::Cluster, rondo_api::Drained, rondo_api::Hints, rondo_api::KeyPlacement,
         rondo_api::NewAccessToken, rondo_api::Readiness, rondo_api::Repair, rondo_api::Staleness,
         admin::AcceptedChange, admin::Events, admin::Log, admin::PlannedChange, admin::RecoveryLosses,
+        rondo_api::conversions::ConversionPlan, rondo_api::conversions::ConversionStatus,
         admin::AcceptedLoss, backup::BackupFinding,
         backup::BackupList, backup::Definitions, backup::LastBackup, buckets::BucketList, listing::Page, nodes::Nodes,
         rondo_api::Problem, rondo_api::Ring, repair::StartedRepair, transfers::Transfers,

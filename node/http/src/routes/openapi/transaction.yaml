@@ -26,7 +26,7 @@ errors:
     problems: [out-of-bounds, not-a-number, patch-failed, not-json]
     description: A line does not fit the value of its key. Nothing was written.
   UnavailableTransaction:
-    problems: [quorum-unavailable, not-ready, outcome-forgotten, bucket-lost, transactions-held]
+    problems: [quorum-unavailable, not-ready, outcome-forgotten, bucket-lost, bucket-converting, transactions-held]
     description: >-
       Not enough replicas of a key are reachable, transactions are paused for a backup, or this node is not ready. `outcome` says
       whether the transaction may have been applied.

@@ -60,6 +60,8 @@ pub(super) struct Part {
     registers: RegisterSnapshot,
     /// The owners at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
     view: Arc<View>,
+    /// The [stamp](crate::Buckets::last_conversion_us) at that time. A conversion replaces all registers of its bucket.
+    converted_us: Option<u64>,
 }
 
 /// The snapshots on this member, by id.
@@ -122,7 +124,8 @@ impl Backups {
         if is_new && snapshots.0.len() >= SNAPSHOTS_MAX {
             return None;
         }
-        let part = Arc::new(Part { registers: self.parts.store.registers().snapshot().ok()?, view });
+        let converted_us = self.parts.buckets.last_conversion_us();
+        let part = Arc::new(Part { registers: self.parts.store.registers().snapshot().ok()?, view, converted_us });
         let until = self.parts.clock.now() + UNCONFIRMED_LIFETIME;
         snapshots.0.insert(id, Held { part, is_confirmed: false, until });
         if is_new {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rondo_antientropy::RoundOutcome;
 use rondo_api::backup::{LiveCount, Page, PageRequest, PageRow};
+use rondo_coordinator::Conversion;
 use rondo_host::spawn_blocking;
 use rondo_ring::view::NodeList;
 use rondo_ring::{Liveness, NodeId, PartitionId, ReplicationFactor, Token, View};
@@ -29,6 +30,8 @@ use crate::catalogue::buckets::Buckets;
 const ROWS_MAX: usize = 4_096;
 /// Size of the rows after which a page ends, in bytes. The last row may exceed it.
 pub(super) const BYTES_MAX: usize = 512 << 10;
+/// Why a node sends no rows during a conversion. The bucket lacks keys then, and a backup without them would look complete.
+const CONVERTING: &str = "sends no rows while a bucket is being converted (see `rondo status`)";
 
 /// Where the next page of hints begins: the node that they are kept for, and the last row.
 pub(super) type HintCursor = (NodeId, Bytes);
@@ -70,6 +73,11 @@ impl Backups {
         let Ok(_permit) = self.pages.try_acquire() else {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));
         };
+        let converted_us = self.parts.buckets.last_conversion_us();
+        if converted_us.is_none() {
+            return Err(interrupted(&view, partition, view.this(), CONVERTING));
+        }
+
         let without = &request.without.clone();
         let with_part = |id| Ok((id, self.part_for(id, partition).ok_or(BackupError::SnapshotLost)?));
         let snapshot = request.snapshot.map(with_part).transpose()?;
@@ -87,6 +95,9 @@ impl Backups {
         let page = self.read_page(&view, partition, request, snapshot).await;
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
         self.check_whole(&view, partition, without)?;
+        if self.parts.buckets.last_conversion_us() != converted_us {
+            return Err(interrupted(&view, partition, view.this(), CONVERTING));
+        }
         page
     }
 
@@ -294,12 +305,16 @@ fn to_page(
         let (Ok(key), Ok(object)) = (Key::from_row(row.clone()), Object::decode_verified(&envelope)) else {
             return Err(StoreError::Damaged);
         };
+        digest ^= Merkle::hash_of_row(&row, Object::digest(&envelope).unwrap_or_default());
+        if Conversion::is_staging_bucket(key.bucket()) {
+            continue;
+        }
+
         let conflict = buckets.get(key.bucket()).conflict;
         match usage.get_mut(key.bucket()) {
             Some(usage) => usage.add_object(&object, now_us, conflict),
             None => usage.entry(key.bucket().into()).or_default().add_object(&object, now_us, conflict),
         }
-        digest ^= Merkle::hash_of_row(&row, Object::digest(&envelope).unwrap_or_default());
         has_commit |= object.intent().is_some_and(|intent| intent.is_committed());
         // No restore needs an intent, and earlier releases could not read the row.
         let envelope = if object.intent().is_some() { object.without_intent().encode() } else { envelope };

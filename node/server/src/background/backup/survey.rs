@@ -69,11 +69,15 @@ impl Backups {
         without: &[String],
     ) -> Option<Vec<Option<Surveyed>>> {
         let (view, _permit) = (self.view().ok()?, self.pages.try_acquire().ok()?);
+        let converted_us = self.parts.buckets.last_conversion_us()?;
         let whole = self.whole(&partitions, without);
         let mut complete = timeout(WORK_MAX, self.catch_up(&view, &whole, without)).await.ok()?.ok()?;
         complete.retain(|partition, owners| self.check_owners(&view, *partition, owners, without).is_ok());
         let (store, source) = (self.parts.store.clone(), view.this().0);
         let mut found = spawn_blocking(move || digests(&store, &view, complete.into_keys())).await.ok()?;
+        if self.parts.buckets.last_conversion_us() != Some(converted_us) {
+            return None;
+        }
         // Check this last, so that rows that were lost or removed meanwhile are not missed.
         let whole = self.whole(&whole, without);
         found.retain(|partition, _| whole.binary_search(partition).is_ok());

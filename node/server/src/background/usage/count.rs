@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rondo_coordinator::Bucket;
 use rondo_ring::{PartitionId, PartitionSet, Token};
 use rondo_storage::Key;
-use rondo_storage::store::Store;
+use rondo_storage::store::{RowPart, Store};
 use rondo_storage::versions::{Conflict, Object};
 use serde::{Deserialize, Serialize};
 
@@ -250,7 +250,10 @@ impl<'a> Count<'a> {
         }
         let keys = self.store.buckets().keys_of_small_bucket(bucket, SMALL_BUCKET_KEYS_MAX).ok()??;
         let (mut usage, properties) = (BucketUsage::default(), self.properties.get(bucket));
-        for key in keys.iter().filter(|key| self.partitions.covers(key.token())) {
+        let counted = keys.iter().filter(|key| self.partitions.covers(key.token()));
+
+        self.store.prefetch(counted.clone().map(|key| key.row()), RowPart::Whole);
+        for key in counted {
             if let Some(envelope) = self.store.row(key.row()).ok()? {
                 usage.add_row(key, &envelope, self.now_us, &properties)?;
             }

@@ -83,6 +83,7 @@ fn can_be_many(problem: &Problem) -> bool {
         problem,
         Problem::BucketNTooHigh { .. }
             | Problem::BucketLost { .. }
+            | Problem::BucketConverting { .. }
             | Problem::QuotaNear { .. }
             | Problem::QuotaReached { .. }
             | Problem::ReapingDelayed { .. }

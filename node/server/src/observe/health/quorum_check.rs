@@ -6,7 +6,7 @@ use rondo_api::Partitions;
 use rondo_coordinator::quorum::Quorum;
 use rondo_coordinator::register::can_have_leader;
 use rondo_coordinator::sites::sites;
-use rondo_coordinator::{ConsistencyLevel, LevelUse};
+use rondo_coordinator::{ConsistencyLevel, Conversion, LevelUse};
 use rondo_ring::{NodeId, PartitionId, View};
 
 use crate::catalogue::buckets::Buckets;
@@ -30,7 +30,12 @@ pub(super) struct Group {
 impl Group {
     /// All groups.
     pub(super) fn all(observer: &Observer<'_>, view: &View) -> Vec<Self> {
-        let (groups, known) = (observer.buckets.by_quorums(view), observer.regions.data());
+        // No client uses the copy of a conversion. The conversion itself reports what it waits for.
+        let mut groups = observer.buckets.by_quorums(view);
+        groups.values_mut().for_each(|names| names.retain(|name| !Conversion::is_staging_bucket(name)));
+        groups.retain(|_, names| !names.is_empty());
+
+        let known = observer.regions.data();
         let has_properties = |name: &String| observer.buckets.get(name).state.has_properties && name != Buckets::OTHERS;
         let has_others = groups.values().flatten().any(has_properties);
         let with_data =

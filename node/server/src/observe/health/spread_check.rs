@@ -1,5 +1,6 @@
 //! Finds regions that protect less than an operator would think.
 
+use rondo_coordinator::Conversion;
 use rondo_ring::topology::Role;
 use rondo_ring::{Topology, View};
 
@@ -26,7 +27,8 @@ fn in_one_region(observer: &Observer<'_>, topology: &Topology) -> Option<Problem
 
     let known = observer.regions.data();
     let is_alone = |name: &&str| places.of_bucket(observer.buckets.get(name).n).iter().len() == 1;
-    let buckets = Vec::from_iter(known.buckets().into_iter().filter(is_alone).map(String::from));
+    let of_clients = known.buckets().into_iter().filter(|name| !Conversion::is_staging_bucket(name));
+    let buckets = Vec::from_iter(of_clients.filter(is_alone).map(String::from));
     let default_n = defaults.bucket().n.get();
     (!buckets.is_empty()).then(|| Problem::OnlyOneRegion { region: first.into(), buckets, default_n })
 }

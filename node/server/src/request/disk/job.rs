@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rondo_ring::{Epoch, NodeId};
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::{Change, IoMode, KeyHints, Store, StoreError, Stored, Updated, WriteCallback};
+use rondo_storage::store::{Change, Found, IoMode, KeyHints, Store, StoreError, Stored, Updated, WriteCallback};
 use rondo_storage::versions::ConcurrentDots;
 use smallvec::SmallVec;
 
@@ -16,6 +16,11 @@ pub(crate) trait Job: Send + Sync + 'static {
     /// The key whose row the job reads, if that is known.
     fn key(&self) -> Option<&Key> {
         None
+    }
+
+    /// The key, if the job may load the values of this node's own row.
+    fn loaded_key(&self) -> Option<&Key> {
+        self.key()
     }
 
     /// Whether the job may change that row.
@@ -90,13 +95,22 @@ pub(crate) struct ReadJob<F, R = Stored> {
     key: Key,
     planned: Epoch,
     read: fn(&Store, &Key, Epoch) -> Result<R, StoreError>,
+    loads_values: bool,
     reply: OnceReply<F>,
 }
 
 impl<F: FnOnce(Result<Stored, StoreError>) + Send + 'static> ReadJob<F> {
     /// `reply` is called once.
     pub(crate) fn new(key: Key, planned: Epoch, reply: F) -> Self {
-        Self { key, planned, read: Store::read, reply: OnceReply::new(reply) }
+        Self { key, planned, read: Store::read, loads_values: true, reply: OnceReply::new(reply) }
+    }
+}
+
+impl<F: FnOnce(Result<Found<u64>, StoreError>) + Send + 'static> ReadJob<F, Found<u64>> {
+    /// Reads the digest of the key. `reply` is called once.
+    pub(crate) fn digest(key: Key, planned: Epoch, reply: F) -> Self {
+        let read = |store: &Store, key: &Key, planned| store.read_digest(key, planned, IoMode::Blocking);
+        Self { key, planned, read, loads_values: false, reply: OnceReply::new(reply) }
     }
 }
 
@@ -107,6 +121,7 @@ impl<F: FnOnce(Result<KeyHints, StoreError>) + Send + 'static> ReadJob<F, KeyHin
             key,
             planned: Epoch::ANY,
             read: |store, key, planned| store.hints().read(key, planned),
+            loads_values: false,
             reply: OnceReply::new(reply),
         }
     }
@@ -115,6 +130,10 @@ impl<F: FnOnce(Result<KeyHints, StoreError>) + Send + 'static> ReadJob<F, KeyHin
 impl<R: 'static, F: FnOnce(Result<R, StoreError>) + Send + 'static> Job for ReadJob<F, R> {
     fn key(&self) -> Option<&Key> {
         Some(&self.key)
+    }
+
+    fn loaded_key(&self) -> Option<&Key> {
+        self.loads_values.then_some(&self.key)
     }
 
     fn writes(&self) -> bool {
@@ -216,6 +235,10 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
         Some(&self.key)
     }
 
+    fn loaded_key(&self) -> Option<&Key> {
+        (self.stored_for == StoredFor::ThisNode).then_some(&self.key)
+    }
+
     fn run(self: Arc<Self>, store: &Store) {
         let claim = |concurrent| -> Option<WriteCallback> {
             let later = self.clone();
@@ -246,7 +269,7 @@ impl<F: FnOnce(Result<ConcurrentDots, StoreError>) + Send + 'static> Job for Mer
 pub(crate) struct UpdateJob<F, D> {
     key: Key,
     change: Change,
-    hint_for: SmallVec<[NodeId; 1]>,
+    hint_for: SmallVec<NodeId, 1>,
     /// Whether only hints are written.
     hints_only: bool,
     planned: Epoch,
@@ -273,7 +296,7 @@ where
     D: FnOnce(Result<(), EngineError>) + Send + 'static,
 {
     /// `reply` is called once, and after an `Ok` also `durable`. The result is also kept as a hint for `hint_for`.
-    pub(crate) fn new(key: Key, change: Change, hint_for: SmallVec<[NodeId; 1]>, reply: F, durable: D) -> Self {
+    pub(crate) fn new(key: Key, change: Change, hint_for: SmallVec<NodeId, 1>, reply: F, durable: D) -> Self {
         let durable = Mutex::new(DurableReply::Held(durable));
         let may_begin = Box::new(|| true);
         let (hints_only, planned) = (false, Epoch::ANY);
@@ -291,7 +314,7 @@ where
     }
 
     /// Applies the change to the hints that are kept for the owners. Writes only hints, for each of `hint_for`.
-    pub(crate) fn hints(key: Key, change: Change, hint_for: SmallVec<[NodeId; 1]>, reply: F, durable: D) -> Self {
+    pub(crate) fn hints(key: Key, change: Change, hint_for: SmallVec<NodeId, 1>, reply: F, durable: D) -> Self {
         Self { hints_only: true, ..Self::new(key, change, hint_for, reply, durable) }
     }
 
@@ -327,6 +350,10 @@ where
 {
     fn key(&self) -> Option<&Key> {
         Some(&self.key)
+    }
+
+    fn loaded_key(&self) -> Option<&Key> {
+        (!self.hints_only).then_some(&self.key)
     }
 
     fn run(self: Arc<Self>, store: &Store) {

@@ -173,6 +173,53 @@ async fn every_job_is_answered_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn single_jobs_keep_to_one_thread_and_a_burst_wakes_all() {
+    let bench = Bench::new(8, AGES);
+    let sleeping = || bench.disk.shared.queue.lock().sleeping.clone();
+    bench.hang();
+    bench.engine.open();
+    until(|| sleeping().len() == 8);
+
+    let order = sleeping();
+    bench.read(8);
+    until(|| sleeping().len() == 8);
+    assert_eq!(sleeping(), order);
+
+    // No job ends behind the gate, so the queue becomes empty only if each thread wakes the next.
+    bench.hang();
+    bench.engine.open();
+    bench.all(17);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn all_threads_work_on_small_rows_but_only_a_few_on_large_ones() {
+    for (bytes, at_once) in [(10 << 10, THREADS), (LARGE_ROW_BYTES, LARGE_ROWS_AT_ONCE)] {
+        let bench = Bench::new(THREADS, AGES);
+        let change = Change { value: Some(vec![0; bytes].into()), ..change() };
+        bench.store.update(&key(), &change, &[], Epoch::ANY, IoMode::Blocking, || Some(Box::new(drop))).unwrap();
+
+        let (hold, running) = (Arc::new(parking_lot::RwLock::new(())), Arc::new(AtomicU64::new(0)));
+        let held = hold.write();
+        for _ in 0..THREADS {
+            let (hold, running) = (hold.clone(), running.clone());
+            let call = move |_: &Store, _, _: &dyn Fn() -> bool| {
+                running.fetch_add(1, Ordering::SeqCst);
+                drop(hold.read());
+                Ok(())
+            };
+            bench.disk.submit(CallJob::new(call, drop).on(key()));
+        }
+
+        until(|| bench.disk.shared.queue.lock().waiting.is_empty());
+        until(|| running.load(Ordering::SeqCst) >= at_once as u64);
+        assert_eq!(running.load(Ordering::SeqCst), at_once as u64);
+
+        drop(held);
+        until(|| running.load(Ordering::SeqCst) == THREADS as u64);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn what_does_not_fit_is_refused_at_once() {
     let bench = Bench::new(2, AGES);
     bench.hang();

@@ -156,7 +156,7 @@ impl Driver {
         token: Token,
         planned: Epoch,
     ) -> ReplicaReply {
-        // The N of a linearizable bucket never changes.
+        // The N of a linearizable bucket never changes within a generation.
         match (self.view_if_moved(&result), result) {
             (Some(view), _) => ReplicaReply::Moved(Box::new(MovedOwners::new(&view, token, planned))),
             (None, Ok(reply)) => reply,

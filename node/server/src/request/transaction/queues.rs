@@ -1,36 +1,64 @@
-//! Lets the transactions of this node take a key one after the other, in the order of their arrival.
+//! Lets the transactions of this node take a key one after the other.
 //!
 //! Only intents keep transactions apart. But a transaction that meets one can only ask again and again, each time with a round of
 //! messages, and may never be the first. With these queues, a busy key has one such transaction for each node.
+//!
+//! A transaction gets all its keys at once. If it held some while it waited for others, long chains would wait for one slow
+//! transaction. Later ones may use its free keys meanwhile, but only until it has been overtaken once, so it cannot starve.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rondo_storage::Key;
-use tokio::sync::OwnedMutexGuard;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-type Queue = Arc<tokio::sync::Mutex<()>>;
+/// Numbers the transactions in the order of their arrival.
+type Ticket = u64;
 
-/// The keys for which a transaction of this node waits or has its turn, each with the number of such transactions.
+/// The transactions of this node that wait for their turn, or have it.
 #[derive(Default)]
-pub(super) struct Queues(Mutex<BTreeMap<Key, (Queue, usize)>>);
+pub(super) struct Queues(Mutex<State>);
 
-/// The places of one transaction in the queues of its keys.
-pub(super) struct Turns(Vec<Place>);
+#[derive(Default)]
+struct State {
+    by_key: BTreeMap<Key, Queue>,
+    members: BTreeMap<Ticket, Member>,
+    next_ticket: Ticket,
+}
 
-/// A place in the queue of one key. The transaction leaves the queue when this is dropped.
-struct Place {
+#[derive(Default)]
+struct Queue {
+    holder: Option<Ticket>,
+    waiting: BTreeSet<Ticket>,
+}
+
+struct Member {
+    keys: Vec<Key>,
+    was_overtaken: bool,
+    /// Tells it that its turn has come. `None` from then on.
+    wake: Option<oneshot::Sender<()>>,
+}
+
+/// The place of one transaction in the queues of its keys. It leaves them when this is dropped.
+pub(super) struct Turns {
     queues: Arc<Queues>,
-    key: Key,
-    turn: Option<OwnedMutexGuard<()>>,
+    ticket: Ticket,
 }
 
 impl Turns {
     /// Leaves the queues of all other keys.
     pub(super) fn keep_only(&mut self, key: Option<&Key>) {
-        self.0.retain(|place| Some(&place.key) == key);
+        self.queues.0.lock().leave(self.ticket, key);
+    }
+}
+
+impl Drop for Turns {
+    fn drop(&mut self) {
+        let mut state = self.queues.0.lock();
+        state.leave(self.ticket, None);
+        state.members.remove(&self.ticket);
     }
 }
 
@@ -46,41 +74,105 @@ impl Queues {
         timeout(deadline.saturating_duration_since(Instant::now()) * 2 / 3, self.wait(keys, on_wait)).await.ok()
     }
 
-    /// Waits for the turn at each key. All take their keys in one order, so they never wait in a circle. `on_wait` is called if
-    /// another transaction is first.
-    async fn wait(self: &Arc<Self>, mut keys: Vec<Key>, on_wait: impl FnOnce()) -> Turns {
-        keys.sort_unstable();
-        let (mut places, mut on_wait) = (Vec::new(), Some(on_wait));
-        for key in keys {
-            let (queue, is_first) = self.enter(&key);
-            let mut place = Place { queues: self.clone(), key, turn: None };
-            if let Some(on_wait) = on_wait.take_if(|_| !is_first) {
-                on_wait();
-            }
-            place.turn = Some(queue.lock_owned().await);
-            places.push(place);
-        }
-        Turns(places)
-    }
+    /// Waits for the turn at all keys. `on_wait` is called if another transaction is first.
+    async fn wait(self: &Arc<Self>, keys: Vec<Key>, on_wait: impl FnOnce()) -> Turns {
+        let (wake, mut woken) = oneshot::channel();
+        let ticket = self.0.lock().enter(keys, wake);
+        let turns = Turns { queues: self.clone(), ticket };
 
-    fn enter(&self, key: &Key) -> (Queue, bool) {
-        let mut queues = self.0.lock();
-        let (queue, length) = queues.entry(key.clone()).or_default();
-        *length += 1;
-        (queue.clone(), *length == 1)
+        if woken.try_recv().is_err() {
+            on_wait();
+            woken.await.expect("invariant: a member stays until its place is dropped");
+        }
+        turns
     }
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.turn = None;
-        let mut queues = self.queues.0.lock();
-        let (_, length) = queues.get_mut(&self.key).expect("invariant: a queue stays while it has a transaction");
-        *length -= 1;
-        if *length == 0 {
-            queues.remove(&self.key);
+impl State {
+    fn enter(&mut self, keys: Vec<Key>, wake: oneshot::Sender<()>) -> Ticket {
+        let ticket = self.next_ticket;
+        self.next_ticket += 1;
+
+        for key in &keys {
+            self.by_key.entry(key.clone()).or_default().waiting.insert(ticket);
+        }
+        self.members.insert(ticket, Member { keys, was_overtaken: false, wake: Some(wake) });
+
+        if self.may_go(ticket) {
+            self.give_turn(ticket);
+        }
+        ticket
+    }
+
+    fn leave(&mut self, ticket: Ticket, kept: Option<&Key>) {
+        let left = Vec::from_iter(self.member(ticket).keys.extract_if(.., |key| Some(&*key) != kept));
+        for key in &left {
+            let queue = queue_of(&mut self.by_key, key);
+            queue.holder.take_if(|holder| *holder == ticket);
+            queue.waiting.remove(&ticket);
+        }
+
+        for key in &left {
+            if let Some(next) = self.next_at(key) {
+                self.give_turn(next);
+            }
+
+            let queue = &self.by_key[key];
+            if queue.holder.is_none() && queue.waiting.is_empty() {
+                self.by_key.remove(key);
+            }
         }
     }
+
+    /// The first transaction in the queue of this key that may go.
+    fn next_at(&self, key: &Key) -> Option<Ticket> {
+        let queue = &self.by_key[key];
+        if queue.holder.is_some() {
+            return None;
+        }
+
+        for &ticket in &queue.waiting {
+            if self.may_go(ticket) {
+                return Some(ticket);
+            }
+            if self.members[&ticket].was_overtaken {
+                break;
+            }
+        }
+        None
+    }
+
+    fn may_go(&self, ticket: Ticket) -> bool {
+        let queues = || self.members[&ticket].keys.iter().map(|key| &self.by_key[key]);
+        let mut earlier = queues().flat_map(|queue| queue.waiting.range(..ticket));
+
+        queues().all(|queue| queue.holder.is_none()) && earlier.all(|other| !self.members[other].was_overtaken)
+    }
+
+    fn give_turn(&mut self, ticket: Ticket) {
+        let mut overtaken = Vec::new();
+        for key in &self.members[&ticket].keys {
+            let queue = queue_of(&mut self.by_key, key);
+            queue.holder = Some(ticket);
+            queue.waiting.remove(&ticket);
+            overtaken.extend(queue.waiting.range(..ticket).copied());
+        }
+        for other in overtaken {
+            self.member(other).was_overtaken = true;
+        }
+
+        let wake = self.member(ticket).wake.take().expect("invariant: a transaction gets one turn");
+        // It may be about to leave.
+        let _ = wake.send(());
+    }
+
+    fn member(&mut self, ticket: Ticket) -> &mut Member {
+        self.members.get_mut(&ticket).expect("invariant: a member stays until its place is dropped")
+    }
+}
+
+fn queue_of<'a>(by_key: &'a mut BTreeMap<Key, Queue>, key: &Key) -> &'a mut Queue {
+    by_key.get_mut(key).expect("invariant: a queue stays while it has a transaction")
 }
 
 #[cfg(test)]
@@ -106,7 +198,31 @@ mod tests {
         assert!((&mut third).now_or_never().is_none());
         drop(second.await);
         drop(third.await);
-        assert_eq!((waits.get(), queues.0.lock().len()), (3, 0));
+
+        let state = queues.0.lock();
+        assert_eq!((waits.get(), state.by_key.len(), state.members.len()), (3, 0, 0));
+    }
+
+    #[tokio::test]
+    async fn a_waiting_transaction_is_overtaken_only_once() {
+        let queues = Arc::<Queues>::default();
+        let wait = |names: &[&str]| {
+            let keys = Vec::from_iter(names.iter().map(|name| Key::new("b", name).unwrap()));
+            Box::pin(queues.wait(keys, || ()))
+        };
+        let holder = wait(&["y"]).await;
+        let mut waiter = wait(&["x", "y"]);
+        assert!((&mut waiter).now_or_never().is_none());
+
+        drop(wait(&["x"]).now_or_never().unwrap());
+        let mut latecomer = wait(&["x"]);
+        assert!((&mut latecomer).now_or_never().is_none());
+
+        drop(holder);
+        let mut turns = waiter.now_or_never().unwrap();
+        assert!((&mut latecomer).now_or_never().is_none());
+        turns.keep_only(Some(&Key::new("b", "y").unwrap()));
+        assert!(latecomer.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -47,7 +47,7 @@ impl WatchQuestion {
 }
 
 fn encoded(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(message).expect("invariant: writing to a vector cannot fail")
+    postcard::to_vec(message).expect("invariant: writing to a vector cannot fail")
 }
 
 #[cfg(test)]

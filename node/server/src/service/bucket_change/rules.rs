@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use rondo_coordinator::{Bucket, BucketState, FieldError};
+use rondo_coordinator::{Bucket, BucketState, Conversion, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
-use rondo_ring::{FirstN, KeyGroup, Replication, ReplicationFactor};
+use rondo_ring::{KeyGroup, Replication, ReplicationFactor};
 use rondo_simulation::{self as simulation, mutant, reached};
 use rondo_storage::store::kept::KeptSince;
 use rondo_storage::versions::Generation;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::{BucketError, BucketRequest};
 use crate::background::late_writes::LATE_WRITES_BUCKET;
@@ -96,6 +96,10 @@ impl Change {
     }
 
     pub(super) fn need(&self, current: &Bucket, defaults: &Defaults) -> Result<Need, BucketError> {
+        if current.state.is_closed() || Conversion::is_staging_bucket(&self.name) {
+            return Err(BucketError::Converting(self.name.clone()));
+        }
+
         let wanted = self.wanted(current, defaults)?;
         if self.name == LATE_WRITES_BUCKET && wanted.is_linearizable() {
             let (value, allowed) =
@@ -137,7 +141,7 @@ impl Change {
             return Ok(None);
         }
         bucket.state.fence.get_or_insert(id);
-        self.check_room(entries)?;
+        check_room(&self.name, entries)?;
         self.write(entry_fields(&bucket, entries), writes);
         Ok(bucket.state.fence)
     }
@@ -175,8 +179,7 @@ impl Change {
             (Need::NoKey, content) => self.check_mode_change(&current, &bucket, content, &defaults)?,
         }
         if need != Need::Nothing && bucket.state.resized_from.is_none() || bucket.is_linearizable() {
-            let first = defaults.first_n_of(&bucket);
-            bucket.state.first_default = matches!(first, FirstN::Default(_)).then_some(first.n());
+            defaults.give_first_n(&mut bucket);
         }
         if need == Need::NoKey && entries.are_decided() && !mutant("keeps the generation") {
             reached("changes of the mode");
@@ -191,7 +194,7 @@ impl Change {
         if !entries.are_decided() {
             fields.extend(self.former_n(&current, &bucket, entries)?);
         } else if !fields.is_empty() {
-            self.check_room(entries)?;
+            check_room(&self.name, entries)?;
         }
         self.write(fields, writes);
         Ok(if need == Need::NoKey && !entries.are_decided() { Step::Spreading(bucket) } else { Step::Done(bucket) })
@@ -226,7 +229,7 @@ impl Change {
         let moves = resized.is_some_and(|n| n != wanted.n.into() || current.n != wanted.n || is_parting);
         let bucket = self.name.clone();
         match content {
-            Content::Key(key) => Err(BucketError::HoldsData { bucket, key: key.clone() }),
+            Content::Key(key) => Err(BucketError::HoldsData { bucket, key: key.clone(), change: kind_of(wanted) }),
             Content::Unknown => Err(BucketError::MayHoldData),
             Content::Empty if moves && wanted.is_linearizable() => {
                 Err(BucketError::Resized { bucket, n: wanted.n.get() })
@@ -258,26 +261,35 @@ impl Change {
         }
     }
 
-    fn check_room(&self, entries: &dyn Entries) -> Result<(), BucketError> {
-        let most = if simulation::is_running() { SIMULATED_ENTRIES_MAX } else { ENTRIES_MAX };
-        let has_room = entries.value(&self.name).is_some() || entries.count() < most;
-        if has_room { Ok(()) } else { Err(BucketError::TooMany(most)) }
-    }
-
     fn write(&self, fields: Map<String, Value>, writes: &mut Writes) {
         let has_entry = !fields.is_empty() || mutant("keeps the entries of reset buckets");
         writes.push((self.name.clone(), has_entry.then(|| Value::Object(fields).to_string())));
     }
 }
 
+/// Refuses a bucket without an entry if the catalogue is full.
+pub(crate) fn check_room(name: &str, entries: &dyn Entries) -> Result<(), BucketError> {
+    let most = if simulation::is_running() { SIMULATED_ENTRIES_MAX } else { ENTRIES_MAX };
+    let has_room = entries.value(name).is_some() || entries.count() < most;
+    if has_room { Ok(()) } else { Err(BucketError::TooMany(most)) }
+}
+
 /// The generation with which a bucket begins its new mode. The remainder by three is the mode, so two branches of the catalogue
 /// never give different modes one generation (G25). Registers rank highest, because those of an ended generation are not kept.
-fn next_generation(current: Generation, wanted: &Bucket) -> Generation {
+pub(crate) fn next_generation(current: Generation, wanted: &Bucket) -> Generation {
     if mutant("counts generations") {
         return current.next();
     }
     let mode = if wanted.is_linearizable() { 2 } else { u32::from(wanted.holds_documents()) };
     Generation((current.0 - current.0 % 3).saturating_add(3 + mode))
+}
+
+/// The property that gives a bucket this one's kind, as the command line takes it.
+pub(crate) fn kind_of(bucket: &Bucket) -> String {
+    if bucket.is_linearizable() {
+        return "mode=linearizable".into();
+    }
+    format!("conflict={}", json!(bucket.conflict).as_str().unwrap_or_default())
 }
 
 fn refused_merge(allowed: &str) -> BucketError {

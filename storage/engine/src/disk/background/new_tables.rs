@@ -12,7 +12,7 @@ use crate::disk::table::{Codec, Table, TableKind, TableWriter, WriteBack};
 use crate::disk::values::{APART_BYTES_MIN, Reference, ValueChange, ValueTable};
 use crate::{EngineError, Keyspace};
 
-/// A summary is kept if this many of it fit into its value.
+/// A summary must be so small that this many of it fit into its value.
 const SUMMARIES_PER_VALUE: usize = 8;
 
 /// New tables. Their files are removed on drop, unless they were committed.
@@ -85,7 +85,8 @@ impl<'a> NewTables<'a> {
             self.finish_values(None)?;
         }
         let reference = self.add_value(&row)?;
-        let summary = (self.core.summarize)(value).filter(|it| it.len() <= value.len() / SUMMARIES_PER_VALUE);
+        let summarize = *self.core.summarize.lock();
+        let summary = summarize(value, value.len() / SUMMARIES_PER_VALUE);
         Ok(reference.row(row.key, &summary.unwrap_or_default()))
     }
 

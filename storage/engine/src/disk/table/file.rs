@@ -68,7 +68,13 @@ impl TableFile {
         Ok(bytes.into())
     }
 
-    fn is_in_memory(&self, offset: u64, len: usize) -> bool {
+    /// Lets the kernel begin to read `len` bytes from `offset` on into the page cache.
+    pub(super) fn begin_read(&self, offset: u64, len: u64) {
+        rondo_platform::begin_read(&self.file, offset, len);
+    }
+
+    /// False also if that cannot be determined.
+    pub(super) fn is_in_memory(&self, offset: u64, len: usize) -> bool {
         let Some(map) = &self.map else { return false };
         let Some((start, count)) = self.pages_of(map.len(), offset, len) else { return false };
         let mut pages = [0_u8; PAGES_MAX];

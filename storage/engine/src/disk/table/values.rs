@@ -30,14 +30,21 @@ impl Table {
         self.place_of(key, mode)?.map(|place| self.value_at(key, place, mode)).transpose()
     }
 
-    /// The uncompressed length of the block with a key's value. Only its header is read, so the checksum is not verified.
-    pub(in crate::disk) fn size_of(&self, key: &[u8], mode: IoMode) -> Option<usize> {
-        let place = self.place_of(key, mode).ok()??;
-        let header = self.content.as_ref()?.file.read(place.offset, block::HEADER_BYTES, mode).ok()?;
+    /// The uncompressed length of the block with a value. Only its header is read, so the checksum is not verified.
+    pub(in crate::disk) fn size_at(&self, place: BlockHandle, mode: IoMode) -> Option<usize> {
+        let file = &self.content.as_ref()?.file;
+
+        // The value is usually read next, and one request to the disk can fetch both.
+        if mode == IoMode::Blocking && place.len as usize <= SHARED_BYTES {
+            file.begin_read(place.offset, place.len.into());
+        }
+
+        let header = file.read(place.offset, block::HEADER_BYTES, mode).ok()?;
         Some(block::content_len(&header))
     }
 
-    fn place_of(&self, key: &[u8], mode: IoMode) -> Result<Option<BlockHandle>, ReadError> {
+    /// Returns the block with a key's value, if the table has it.
+    pub(in crate::disk) fn place_of(&self, key: &[u8], mode: IoMode) -> Result<Option<BlockHandle>, ReadError> {
         if !self.spans(key) {
             return Ok(None);
         }

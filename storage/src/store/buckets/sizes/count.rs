@@ -15,6 +15,8 @@ use rondo_ring::{PartitionCount, PartitionId};
 use super::{Sizes, Tallies};
 use crate::Key;
 use crate::engine::{EngineError, Keyspace, Scanned};
+use crate::store::RowPart;
+use crate::store::partitions::summary::Head;
 use crate::store::scan::bounds;
 use crate::store::{EarlierWrites, Rebuild, StoreError};
 
@@ -171,7 +173,18 @@ impl Sizes<'_> {
         tallies: &Tallies,
     ) -> Result<(RowSizes, Option<Bytes>), EngineError> {
         let (engine, mut page, mut last, mut bytes) = (&self.inner.engine, RowSizes::new(), None, 0);
-        for (row, scanned) in engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS)? {
+        let rows = engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS)?;
+
+        let mut without_length = Vec::new();
+        for (row, scanned) in &rows {
+            let is_short_summary = matches!(scanned, Scanned::Summary(summary) if !Head::is_in(summary));
+            if is_short_summary && Key::from_row(row.clone()).is_ok_and(|key| tallies.contains_key(key.bucket())) {
+                without_length.push(row);
+            }
+        }
+        self.inner.prefetch(without_length, RowPart::Whole);
+
+        for (row, scanned) in rows {
             if bytes >= PAGE_BYTES {
                 break;
             }
@@ -180,7 +193,10 @@ impl Sizes<'_> {
             let Some((footprint, _)) = tallies.get(key.bucket()) else { continue };
             let length = match scanned {
                 Scanned::Value(envelope) => envelope.len(),
-                Scanned::Summary(_) => engine.get(Keyspace::Objects, &row)?.map_or(0, |envelope| envelope.len()),
+                Scanned::Summary(summary) => match Head::bytes_in(&summary) {
+                    Some(length) => length,
+                    None => engine.get(Keyspace::Objects, &row)?.map_or(0, |envelope| envelope.len()),
+                },
             };
             bytes += length;
             page.insert(row, footprint.bytes(&key, length));

@@ -81,6 +81,6 @@ impl Inner {
 }
 
 fn row(bucket: &str, saved: Option<&Saved>) -> Write {
-    let encode = |saved| postcard::to_stdvec(saved).expect("invariant: writing to a vector cannot fail").into();
+    let encode = |saved| postcard::to_vec(saved).expect("invariant: writing to a vector cannot fail").into();
     Write { keyspace: Keyspace::Meta, key: format!("{PREFIX}{bucket}").into(), value: saved.map(encode) }
 }

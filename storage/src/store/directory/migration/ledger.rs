@@ -42,7 +42,7 @@ impl Ledger {
     }
 
     pub(super) fn row(&self) -> Write {
-        let value = postcard::to_stdvec(self).expect("invariant: writing to a vector cannot fail");
+        let value = postcard::to_vec(self).expect("invariant: writing to a vector cannot fail");
         Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(value.into()) }
     }
 

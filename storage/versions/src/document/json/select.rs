@@ -2,12 +2,12 @@
 
 use std::convert::Infallible;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{Cursor, DEPTH_MAX, DocumentError, Result};
 
 /// For each pointer its part, if there is one. An error concerns only that pointer: an object on its way has a name that is no text.
-pub type Selected<'a> = SmallVec<[Result<Option<&'a [u8]>>; 4]>;
+pub type Selected<'a> = SmallVec<Result<Option<&'a [u8]>>, 4>;
 
 /// Returns the part of a JSON text that the names of a pointer lead to, if there is one.
 pub fn select<'a>(text: &'a [u8], names: &[String]) -> Result<Option<&'a [u8]>> {
@@ -20,7 +20,7 @@ pub fn select_each<'a>(text: &'a [u8], pointers: &[&[String]]) -> Result<Selecte
         return Err(DocumentError::TooDeep);
     }
     let mut cursor = Cursor::checked(text).map_err(|_| DocumentError::StoredNotJson)?;
-    let mut found = smallvec![Ok(None); pointers.len()];
+    let mut found = SmallVec::from_iter(std::iter::repeat_n(Ok(None), pointers.len()));
     let all: Followed<'_> = pointers.iter().enumerate().map(|(number, names)| Pointer::new(number, names)).collect();
     follow(&mut cursor, &all, &mut found);
     Ok(found)
@@ -40,7 +40,7 @@ struct Pointer<'p> {
     place: Option<usize>,
 }
 
-type Followed<'p> = SmallVec<[Pointer<'p>; 4]>;
+type Followed<'p> = SmallVec<Pointer<'p>, 4>;
 
 impl<'p> Pointer<'p> {
     fn new(number: usize, names: &'p [String]) -> Self {

@@ -98,6 +98,7 @@ fn write_with_copies(cluster: &Cluster, binary: &Path, dir: &Path) -> Value {
         rondo("backup backups --since latest");
     }
     if version_7::is_in(&seen) {
+        #[expect(deprecated, reason = "backups use X25519 keys")]
         let identity = age::x25519::Identity::generate();
         fs::write(dir.join("backup.key"), identity.to_string().expose_secret()).unwrap();
         rondo(&format!("backup encrypted --encrypt-to {}", identity.to_public()));

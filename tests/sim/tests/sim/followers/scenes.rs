@@ -53,7 +53,7 @@ pub(crate) fn followed_refills(seed: u64) -> Setup {
 /// Disks are put back, which sets back a bucket with one owner, and not the one beside it.
 pub(crate) fn followed_old_disks(seed: u64) -> Setup {
     let mut setup =
-        with_faults(Setup { writes: 100, ..quiet(seed, 3, (3, 6), 12) }, &[Fault::OldDisk], Rates::default());
+        with_faults(Setup { writes: 100, ..quiet(seed, 3, (3, 6), 30) }, &[Fault::OldDisk], Rates::default());
     setup.buckets.push(BucketPlan::new("single", 1, 24));
     followed(setup, 1_000)
 }

@@ -139,7 +139,7 @@ fn note(name: &str, bucket: &Bucket, after: &Copies) -> Option<String> {
         _ => String::new(),
     };
     Some(match (bucket.state.has_own_n, bucket.state.has_own_levels) {
-        _ if bucket.is_linearizable() => format!("is linearizable: its N cannot change{place}"),
+        _ if bucket.is_linearizable() => format!("is linearizable and keeps its N{place} (see rondo bucket convert)"),
         (true, true) => {
             format!("has its own N, R and W{place}. To use the defaults: rondo bucket set {name} n=null r=null w=null")
         }

@@ -53,7 +53,7 @@ impl Names {
         if lines.has_met_other_batch {
             return LineName::Reused;
         }
-        let rank = Some(lines.count).filter(|_| !self.has_placeholders);
+        let rank = (!self.has_placeholders).then_some(lines.count);
         lines.count += 1;
         let place = LinePosition { batch: batch.hash(), index: index as u16, rank };
         LineName::Key(batch.of_line(index).at((version >= Some(ClusterVersion::EXACT_BATCHES)).then_some(place)))

@@ -20,7 +20,7 @@ use crate::routes::bulk::result;
 use crate::routes::kv::objects::ObjectRequest;
 use crate::routes::kv::operation::{Operation, Write, WriteKind};
 use crate::routes::kv::request::Checked;
-use crate::routes::kv::{quota, registers};
+use crate::routes::kv::{quota, registers, ttl_guard};
 use crate::state::HttpState;
 use crate::telemetry::request_id::IdempotencyKey;
 
@@ -132,7 +132,9 @@ impl CheckedLine {
         let write = Write::of_body(state, &asked, operation, condition).await?;
         quota::check(state, &write)?;
         let fingerprint = write.name().map_or(0, |name| name.fingerprint.get());
-        let Write { kind, change, .. } = write;
+        let Write { kind, mut change, .. } = write;
+        change.attempt.guards_ttl = ttl_guard::is_needed(state, &asked, kind, &change);
+
         let line = Self { asked, kind: LineKind::Write(kind), bytes: change.value_bytes(), fingerprint };
         Ok((line, registers::operation(change, kind)))
     }

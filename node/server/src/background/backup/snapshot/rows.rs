@@ -52,6 +52,10 @@ impl Backups {
     /// This member's part of a snapshot, if it can send the pages of a partition from it.
     pub(in crate::background::backup) fn part_for(&self, id: u64, partition: PartitionId) -> Option<Arc<Part>> {
         let part = self.snapshots.lock().part(id)?;
+        if part.converted_us != self.parts.buckets.last_conversion_us() {
+            return None;
+        }
+
         // A later owner may have copied the partition from a member that has reaped some of its keys.
         let was_owner = |owners: NodeList| owners.contains(&part.view.this());
         let can_send = self.owners_of_registers(&part.view, partition).into_iter().any(was_owner);

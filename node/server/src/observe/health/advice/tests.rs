@@ -114,7 +114,7 @@ fn an_n_without_room_gets_the_command_that_lowers_it() {
         (Problem::DefaultNTooHigh { n: 6, room: Room::Members(1) }, "rondo bucket defaults n=1"),
         (too_wide("carts", false), "rondo bucket set carts n=1"),
         (too_wide("secret", false), "rondo bucket set BUCKET n=1"),
-        (too_wide("locks", true), "cannot change"),
+        (too_wide("locks", true), "rondo bucket convert locks n=1"),
     ] {
         let text = advised(cluster("degraded", "up"), &[problem]);
         assert!(text.ends_with(remedy), "{text}");

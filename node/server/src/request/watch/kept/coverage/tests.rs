@@ -46,7 +46,7 @@ fn is_exact(seed: u64, span: u64, reads_copies: bool) -> bool {
                     .collect();
             }
             2 => {
-                let absent = Some(node).filter(|_| random.chance(700));
+                let absent = random.chance(700).then_some(node);
                 let present = || (0..3).filter(|node| Some(*node) != absent);
                 let after = |node: usize| disks[node].iter().filter(move |(stamp, _, _)| *stamp > id);
                 let page = |node| {

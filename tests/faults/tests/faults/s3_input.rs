@@ -1,4 +1,4 @@
-//! Input at which the client of S3 panics costs a request, a backup or a command, but no node.
+//! Input that the client of S3 cannot use costs a request, a backup or a command, but no node.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -29,23 +29,20 @@ fn ls(variables: &[(&str, String)], target: &str) -> Run {
 }
 
 #[test]
-fn a_panic_is_answered_logged_and_counted() {
+fn a_listing_that_cannot_be_continued_is_an_error() {
     // No address can be as long as this token.
     let variables = s3(format!("<NextContinuationToken>{}</NextContinuationToken>", "x".repeat(70_000)));
     let builder = Cluster::for_faults(1).env("RONDO_N", 1).env("RONDO_BACKUP_TARGET", "s3://b/p");
     let cluster = variables.iter().fold(builder, |builder, (name, value)| builder.env(name, value)).start();
     let node = &cluster[0];
-    let problem = node.get("/v1/admin/backups").problem(500);
-    let is_logged = |line: &str| line.contains(problem["request_id"].as_str().unwrap()) && line.contains("panicked at");
-    assert!(node.log_text().lines().any(is_logged), "{}", node.log_tail());
-    assert_eq!(node.metric("rondo_panics_total"), 1.0);
+    let listed = node.get("/v1/admin/backups").expect(200).json();
+    assert!(listed["failure"].as_str().unwrap().contains("too long"), "{listed}");
 
-    // The backup begins, and the response fails because it lists the backups.
-    request("POST", &node.url("/v1/admin/backups")).send().problem(500);
+    request("POST", &node.url("/v1/admin/backups")).send().expect(202);
     eventually(Duration::from_secs(30), "the backup to fail", || {
         holds(node.log_text().contains("the backup is incomplete"), || node.log_tail())
     });
-    assert_eq!(node.metric("rondo_panics_total"), 3.0);
+    assert_eq!(node.metric("rondo_panics_total"), 0.0);
     node.object("PUT", "b", "k").body("x").send().expect(204);
     ls(&variables, "s3://b/p").env("RUST_BACKTRACE", "0").run().expect(1);
 }

@@ -1,0 +1,324 @@
+//! The table of bucket properties. For each one it says which kinds of bucket have it, which cluster version it needs, what
+//! a restore and a conversion do with it, and how it is parsed.
+
+use rondo_ring::{ClusterVersion, ReplicationFactor};
+use rondo_storage::engine::Durability;
+use rondo_storage::store::BlindPut;
+use rondo_storage::versions::Conflict;
+use serde_json::{Map, Value};
+
+use super::values::{boolean, duration, keyword, level, number, quota, replicas};
+use super::{Bucket, BucketKind, Conditions, FieldError, Mode, QuorumKind, indexes};
+use crate::consistency_level::LevelUse;
+
+/// A row of the table.
+#[derive(Debug)]
+pub struct Property {
+    name: &'static str,
+    kinds: &'static [BucketKind],
+    /// In ascending order of version.
+    requires: &'static [Requirement],
+    restore: Restore,
+    conversion: Conversion,
+    set: fn(&mut Bucket, &Value) -> Result<(), String>,
+    copy: fn(&Bucket, &mut Bucket),
+    differs: fn(&Bucket, &Bucket) -> bool,
+}
+
+/// A cluster version that some values of a property need, because members of earlier releases would ignore them.
+#[derive(Debug)]
+struct Requirement {
+    version: ClusterVersion,
+    /// Whether the bucket has such a value.
+    applies: fn(&Bucket) -> bool,
+    /// The values that are allowed in earlier versions.
+    before: &'static str,
+}
+
+/// What a restore does with a property if it must change the kind of a bucket that has properties of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Restore {
+    /// The value in the backup replaces that of the bucket.
+    TakesSaved,
+    /// The bucket keeps its value, unless that is the default.
+    PrefersOwn,
+}
+
+/// What a conversion to another kind does with a property.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Conversion {
+    /// The operator can set it. Such properties decide how and where keys are stored.
+    Chooses,
+    /// It stays, if the new kind has it.
+    Keeps,
+}
+
+const ALL: &[BucketKind] = &[BucketKind::Siblings, BucketKind::Lww, BucketKind::Merge, BucketKind::Linearizable];
+const EVENTUAL: &[BucketKind] = &[BucketKind::Siblings, BucketKind::Lww, BucketKind::Merge];
+const LINEARIZABLE: &[BucketKind] = &[BucketKind::Linearizable];
+
+/// Builds the table from one row for each field of [`Bucket`]. `parse` gets the JSON value and the present properties.
+macro_rules! table {
+    ($($field:ident {
+        kinds: $kinds:expr,
+        requires: $requires:expr,
+        restore: $restore:expr,
+        conversion: $conversion:expr,
+        parse: $parse:expr,
+    })*) => {
+        pub(super) const NAMES: &[&str] = &[$(stringify!($field)),*];
+
+        const TABLE: &[Property] = &[$(Property {
+            name: stringify!($field),
+            kinds: $kinds,
+            requires: $requires,
+            restore: $restore,
+            conversion: $conversion,
+            set: |bucket, value| {
+                let parse: fn(&Value, &Bucket) -> Result<_, String> = $parse;
+                bucket.$field = parse(value, bucket)?;
+                Ok(())
+            },
+            copy: |from, to| to.$field.clone_from(&from.$field),
+            differs: |one, other| one.$field != other.$field,
+        }),*];
+
+        // If this does not compile, a field of `Bucket` has no row in the table.
+        const _: fn(Bucket) -> Bucket = |bucket| Bucket { $($field: bucket.$field,)* state: bucket.state };
+    };
+}
+
+table! {
+    n {
+        kinds: ALL,
+        requires: &[Requirement {
+            version: ClusterVersion::NINE_COPIES,
+            applies: |bucket| bucket.n.get() > ReplicationFactor::EARLIER_MAX,
+            before: "1 to 7",
+        }],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Chooses,
+        parse: |value, _| number(value, 1, ReplicationFactor::MAX.into()).and_then(replicas),
+    }
+    r {
+        kinds: EVENTUAL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| level(value, LevelUse::Read),
+    }
+    w {
+        kinds: EVENTUAL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| level(value, LevelUse::Write),
+    }
+    quorum {
+        kinds: EVENTUAL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| keyword(value, &[("strict", QuorumKind::Strict), ("sloppy", QuorumKind::Sloppy)]),
+    }
+    mode {
+        kinds: ALL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Chooses,
+        parse: |value, _| keyword(value, &[("eventual", Mode::Eventual), ("linearizable", Mode::Linearizable)]),
+    }
+    conflict {
+        kinds: EVENTUAL,
+        // `merge` needs a decided catalogue, which the edit of the bucket's entry checks.
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Chooses,
+        parse: |value, _| {
+            keyword(value, &[("siblings", Conflict::Siblings), ("lww", Conflict::Lww), ("merge", Conflict::Merge)])
+        },
+    }
+    blind_put {
+        kinds: EVENTUAL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| keyword(value, &[("overwrite", BlindPut::Overwrite), ("sibling", BlindPut::Sibling)]),
+    }
+    conditions {
+        kinds: EVENTUAL,
+        requires: &[Requirement {
+            version: ClusterVersion::REGIONS,
+            applies: |bucket| bucket.conditions != Conditions::Global,
+            before: "global",
+        }],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| keyword(value, &[("global", Conditions::Global), ("regional", Conditions::Regional)]),
+    }
+    durability {
+        kinds: ALL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| keyword(value, &[("fsync", Durability::Fsync), ("interval", Durability::Interval)]),
+    }
+    ttl {
+        kinds: ALL,
+        requires: &[],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Keeps,
+        parse: |value, _| duration(value, "no expiry"),
+    }
+    max_siblings {
+        kinds: EVENTUAL,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| number(value, 1, Bucket::SIBLINGS_MAX),
+    }
+    lease_reads {
+        kinds: LINEARIZABLE,
+        requires: &[],
+        restore: Restore::TakesSaved,
+        conversion: Conversion::Keeps,
+        parse: |value, _| boolean(value).ok_or_else(|| "true, false".into()),
+    }
+    limits {
+        kinds: ALL,
+        requires: &[],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Keeps,
+        parse: |value, bucket| Ok(bucket.limits.changed(value)?),
+    }
+    quota {
+        kinds: ALL,
+        requires: &[Requirement {
+            version: ClusterVersion::QUOTAS,
+            applies: |bucket| bucket.quota.is_some(),
+            before: "null",
+        }],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Keeps,
+        parse: |value, _| quota(value),
+    }
+    keep_changes {
+        kinds: ALL,
+        requires: &[Requirement {
+            version: ClusterVersion::REGIONS,
+            applies: |bucket| bucket.keep_changes.is_some(),
+            before: "null",
+        }],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Keeps,
+        parse: |value, _| duration(value, "none"),
+    }
+    indexes {
+        kinds: ALL,
+        requires: &[
+            Requirement {
+                version: ClusterVersion::REGIONS,
+                applies: |bucket| !bucket.indexes.is_empty(),
+                before: "null",
+            },
+            Requirement {
+                version: ClusterVersion::INDEX_OPTIONS,
+                applies: |bucket| bucket.indexes.values().any(|index| !index.is_plain()),
+                before: "lists of JSON Pointers",
+            },
+        ],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Keeps,
+        parse: |value, _| indexes::parse(value),
+    }
+    strict {
+        kinds: ALL,
+        requires: &[Requirement {
+            version: ClusterVersion::STRICT_BUCKETS,
+            applies: |bucket| bucket.strict.is_some(),
+            before: "null",
+        }],
+        restore: Restore::PrefersOwn,
+        conversion: Conversion::Keeps,
+        parse: |value, _| match value {
+            Value::Null => Ok(None),
+            _ => boolean(value).map(Some).ok_or_else(|| "true, false; null for the default".into()),
+        },
+    }
+}
+
+impl Property {
+    /// All properties.
+    pub const ALL: &[Self] = TABLE;
+
+    /// Its name in the JSON of a bucket.
+    pub fn name(&self) -> &'static str {
+        self.name
+    }
+
+    /// Whether buckets of this kind have it.
+    pub fn applies_to(&self, kind: BucketKind) -> bool {
+        self.kinds.contains(&kind)
+    }
+
+    pub(super) fn named(name: &str) -> Option<&'static Self> {
+        Self::ALL.iter().find(|property| property.name == name)
+    }
+
+    /// The names of the selected properties, as in `n, mode and ttl`.
+    pub(super) fn names(is_selected: impl Fn(&Self) -> bool) -> String {
+        let names = Vec::from_iter(Self::ALL.iter().filter(|property| is_selected(property)).map(Self::name));
+        match names.split_last() {
+            Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+            _ => names.concat(),
+        }
+    }
+
+    pub(super) fn conversion(&self) -> Conversion {
+        self.conversion
+    }
+
+    /// Sets it, or returns the allowed values.
+    pub(super) fn set(&self, bucket: &mut Bucket, value: &Value) -> Result<(), String> {
+        (self.set)(bucket, value)
+    }
+
+    pub(super) fn copy(&self, from: &Bucket, to: &mut Bucket) {
+        (self.copy)(from, to);
+    }
+
+    pub(super) fn differs(&self, one: &Bucket, other: &Bucket) -> bool {
+        (self.differs)(one, other)
+    }
+}
+
+impl Bucket {
+    /// Refuses the properties that need a later cluster version. The errors quote the `fields` of the request.
+    pub fn refused_in(&self, version: ClusterVersion, fields: &Map<String, Value>) -> Vec<FieldError> {
+        let mut errors = Vec::new();
+        for property in Property::ALL {
+            let unmet = property.requires.iter().find(|it| version < it.version && (it.applies)(self));
+            if let Some(requirement) = unmet {
+                let value = fields.get(property.name).unwrap_or(&Value::Null);
+                let allowed = format!("{}, until the upgrade of the cluster is finished", requirement.before);
+                errors.push(FieldError::new(property.name, value, allowed));
+            }
+        }
+        errors
+    }
+
+    /// The properties of a bucket of another kind, which has `own`, after a backup with these properties is restored to it.
+    #[must_use]
+    pub fn restored_over(&self, own: &Self, defaults: &Self) -> Self {
+        let mut restored = self.clone();
+        for property in Property::ALL {
+            if property.restore == Restore::PrefersOwn && property.differs(own, defaults) {
+                property.copy(own, &mut restored);
+            }
+        }
+        restored
+    }
+}
+
+#[cfg(test)]
+mod tests;

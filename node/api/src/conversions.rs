@@ -1,0 +1,78 @@
+//! `/v1/buckets/{bucket}/conversion`.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// What a conversion would do, and the result of checking some of the keys.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub struct ConversionPlan {
+    /// False if the bucket already is as requested.
+    pub needed: bool,
+    /// The present kind and N, such as `conflict=siblings n=3`.
+    pub from: String,
+    /// The kind and N after the conversion.
+    pub to: String,
+    /// The properties that are set, but that the new kind does not have.
+    pub dropped: Vec<String>,
+    /// The number of keys that this request has checked.
+    pub keys: u64,
+    /// The size of their values.
+    pub bytes: u64,
+    /// How many of them cannot be converted.
+    pub refused_keys: u64,
+    /// The first of those.
+    #[schemars(length(max = 20))]
+    pub refused: Vec<RefusedKey>,
+    /// The `after` of the request that checks the next keys. Absent if there are no more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub next: Option<String>,
+}
+
+/// A key that cannot be converted.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct RefusedKey {
+    /// The key.
+    pub key: String,
+    /// Why not, for people.
+    pub reason: String,
+}
+
+/// The conversion of a bucket.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct ConversionStatus {
+    /// The present kind and N, such as `conflict=siblings n=3`.
+    pub kind: String,
+    /// Absent if no conversion is under way.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "RunningConversion")]
+    pub running: Option<RunningConversion>,
+    /// Why the last conversion stopped. Only the node that stopped it knows that, until it restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub failure: Option<String>,
+    /// Present if the last conversion was cancelled with `accept_loss`: the most keys that were lost.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub lost_keys: Option<u64>,
+}
+
+/// A conversion that is under way.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct RunningConversion {
+    /// The bucket has its new kind from `filling` on. It refuses requests until `cleaning`.
+    #[schemars(extend("enum" = ["draining", "copying", "filling", "cleaning"]))]
+    pub step: String,
+    /// The name of the node that does the work.
+    pub node: String,
+    /// The number of keys that it has copied aside.
+    pub copied: u64,
+    /// The number of keys that it has written back.
+    pub written: u64,
+    /// What holds it up, for people. Absent if nothing does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub waits_for: Option<String>,
+}

@@ -1,0 +1,244 @@
+//! Gives a bucket with data another kind, or a linearizable one another N (docs/decisions/0120-converting-a-bucket.md).
+//!
+//! One node closes the bucket, copies its values to a staging bucket, begins the next generation as for an empty bucket, and
+//! writes the values back. The catalogue has the step, so any node can take over.
+//!
+//! - `rules.rs` has the edits of the catalogue, without I/O.
+//! - `runner.rs` takes the steps, and `worker.rs` decides which node does that.
+//! - `members.rs` makes sure that every member has stopped writing.
+//! - `source.rs` reads and checks the old values, `staging.rs` keeps them, and `item.rs` writes them back.
+
+mod deleted;
+mod item;
+pub(crate) mod members;
+mod retry;
+mod rules;
+mod runner;
+mod source;
+mod staging;
+pub(crate) mod worker;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rondo_api::conversions::{ConversionPlan, ConversionStatus, RunningConversion};
+use rondo_coordinator::{Bucket, Conversion};
+use rondo_ring::topology::Role;
+use rondo_ring::{ClusterVersion, View};
+use rondo_storage::store::ConversionStep;
+use serde_json::{Map, Value};
+
+use crate::background::backup::name_of;
+use crate::catalogue::error::BucketError;
+use crate::observe::forecast::SpaceCheck;
+use crate::observe::health::is_serving;
+use crate::service::Service;
+use source::Source;
+
+/// After this time, a request for a plan is answered with the keys that it has checked so far.
+const PLAN_TIME: Duration = Duration::from_secs(1);
+/// The most keys that a plan names.
+const NAMED_KEYS_MAX: usize = 20;
+/// The most buckets whose last failure a node remembers.
+const FAILURES_MAX: usize = 100;
+/// A disk holds the staging bucket and the new rows before it has freed the old ones.
+const COPIES_ON_DISK: u64 = 2;
+
+/// What an operator has asked for. Only the first steps need it, and those are undone if this node stops.
+#[derive(Clone, Debug)]
+struct Order {
+    fields: Map<String, Value>,
+    space: SpaceCheck,
+}
+
+/// What this node knows of conversions beside the catalogue.
+#[derive(Debug, Default)]
+pub(crate) struct Conversions {
+    /// The orders that the worker has yet to take, by the id of their conversion.
+    orders: Mutex<BTreeMap<u64, Order>>,
+    /// Why this node has undone the last conversion of each bucket.
+    failures: Mutex<BTreeMap<String, String>>,
+}
+
+impl Conversions {
+    fn note_failure(&self, bucket: &str, why: String) {
+        let mut failures = self.failures.lock();
+        if failures.len() >= FAILURES_MAX {
+            failures.pop_first();
+        }
+        failures.insert(bucket.into(), why);
+    }
+}
+
+/// How far a cancellation may go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cancellation {
+    /// It is refused once the bucket has its new kind.
+    Harmless,
+    /// It then opens the bucket without the keys that are not written back yet.
+    AcceptingLoss,
+}
+
+impl Service {
+    /// Whether a conversion keeps clients out of this bucket.
+    pub fn is_converting(&self, name: &str) -> bool {
+        let step = self.driver.local.store().buckets().rule_of(name).conversion;
+        step.is_some_and(|step| step != ConversionStep::Cleaning) || Conversion::is_staging_bucket(name)
+    }
+
+    /// Says what a conversion would do, and checks some of the keys that follow `after`. Changes nothing.
+    pub async fn plan_conversion(
+        &self,
+        name: &str,
+        fields: &Map<String, Value>,
+        after: Option<String>,
+        space: SpaceCheck,
+    ) -> Result<ConversionPlan, BucketError> {
+        let before = self.bucket(name);
+        let wanted = rules::wanted(name, &before, fields, &self.buckets().chosen())?;
+        let mut plan = ConversionPlan {
+            needed: rules::is_needed(&before, &wanted),
+            from: described(&before),
+            to: described(&wanted),
+            dropped: before.lost_by_conversion(&wanted).into_iter().map(String::from).collect(),
+            ..ConversionPlan::default()
+        };
+        if !plan.needed {
+            return Ok(plan);
+        }
+
+        let space = if after.is_none() { space } else { SpaceCheck::Ignore };
+        self.check_cluster(name, &wanted, space).await?;
+
+        let closed_us = self.driver.local.store().clock().now_us();
+        let source = Source { driver: self.driver.clone(), name: name.into(), before, wanted, closed_us };
+        let until = self.now() + PLAN_TIME;
+        plan.next = after;
+        loop {
+            let checked = source.check_page(plan.next.take()).await;
+            let checked =
+                checked.map_err(|why| BucketError::ConversionImpeded(format!("{why}; nothing was changed")))?;
+            plan.keys += checked.keys;
+            plan.bytes += checked.bytes;
+            plan.refused_keys += checked.refused.len() as u64;
+            plan.refused.extend(checked.refused);
+            plan.refused.truncate(NAMED_KEYS_MAX);
+            plan.next = checked.next;
+
+            if plan.next.is_none() || self.now() >= until {
+                return Ok(plan);
+            }
+        }
+    }
+
+    /// Begins a conversion, unless the bucket is as wanted. It goes on in the background.
+    pub async fn begin_conversion(
+        &self,
+        name: &str,
+        fields: Map<String, Value>,
+        space: SpaceCheck,
+    ) -> Result<(), BucketError> {
+        let (before, defaults) = (self.bucket(name), self.buckets().chosen());
+        let wanted = rules::wanted(name, &before, &fields, &defaults)?;
+        if !rules::is_needed(&before, &wanted) {
+            return Ok(());
+        }
+        self.check_cluster(name, &wanted, space).await?;
+
+        let conversion = Conversion::new(rondo_host::random(), self.shared.node);
+        let (shared, name) = (self.shared.clone(), name.to_owned());
+        shared.conversions.failures.lock().remove(&name);
+        shared.conversions.orders.lock().insert(conversion.id, Order { fields: fields.clone(), space });
+
+        // In a task of its own, so that a client that disconnects leaves no order.
+        let beginning = rondo_host::spawn(async move {
+            let edit = shared.membership.edit(move |entries, writes| {
+                rules::Entry::read(&name, &defaults, entries).begin(conversion, &fields, writes)
+            });
+            let has_begun = edit.await.map(|(has_begun, _)| has_begun);
+            if !matches!(has_begun, Ok(true)) {
+                shared.conversions.orders.lock().remove(&conversion.id);
+            }
+            has_begun.map(drop)
+        });
+        beginning.await.map_err(|_| BucketError::Storage("shutting down".into()))?
+    }
+
+    /// Ends the conversion of a bucket, if it has one.
+    pub async fn cancel_conversion(&self, name: &str, cancellation: Cancellation) -> Result<(), BucketError> {
+        let (bucket, defaults, now_us) = (name.to_owned(), self.buckets().chosen(), self.wall_us());
+        let edit = self.shared.membership.edit(move |entries, writes| {
+            rules::Entry::read(&bucket, &defaults, entries).cancel(cancellation, now_us, writes)
+        });
+
+        let (cancelled, _) = edit.await?;
+        if let Some(step) = cancelled {
+            let lost_keys = self.bucket(name).state.lost_keys;
+            tracing::warn!(bucket = name, ?step, lost_keys, "an operator has cancelled the conversion");
+            self.shared.conversions.note_failure(name, "an operator has cancelled it".into());
+        }
+        Ok(())
+    }
+
+    /// How far the conversion of a bucket has come.
+    pub fn conversion_status(&self, name: &str) -> ConversionStatus {
+        let bucket = self.bucket(name);
+        let running = bucket.state.conversion.zip(self.view()).map(|(conversion, view)| RunningConversion {
+            step: step_name(conversion.step).into(),
+            node: name_of(&view, conversion.runner),
+            copied: conversion.copied.keys,
+            written: conversion.filled.keys,
+            waits_for: conversion.obstacle.map(|obstacle| obstacle.in_words().into()),
+        });
+        let failure = self.shared.conversions.failures.lock().get(name).cloned();
+        ConversionStatus { kind: described(&bucket), running, failure, lost_keys: bucket.state.lost_keys }
+    }
+
+    /// Refuses a conversion that could not finish at present.
+    async fn check_cluster(&self, name: &str, wanted: &Bucket, space: SpaceCheck) -> Result<(), BucketError> {
+        let view = self.view().ok_or(BucketError::NotServing)?;
+        if view.cluster_version() < ClusterVersion::CONVERSIONS {
+            let why = "a conversion needs cluster version 11: finish the upgrade first (see `rondo upgrade`)";
+            return Err(BucketError::NotConvertible(why.into()));
+        }
+        if self.is_lost(name) {
+            let why = format!("{name} has lost keys: first run `rondo restore` or `rondo bucket accept-loss {name}`");
+            return Err(BucketError::NotConvertible(why));
+        }
+
+        let absent = absent_members(&view);
+        if !absent.is_empty() {
+            let why =
+                format!("a conversion needs every member: start or remove {}; nothing was changed", absent.join(", "));
+            return Err(BucketError::ConversionImpeded(why));
+        }
+
+        if space == SpaceCheck::Enforce {
+            let forecaster = &self.admin().forecaster;
+            let bytes = forecaster.bytes_of(name).await.saturating_mul(COPIES_ON_DISK);
+            forecaster.check_writes(&view, bytes, wanted.n).await.map_err(BucketError::NoSpace)?;
+        }
+        Ok(())
+    }
+}
+
+fn absent_members(view: &Arc<View>) -> Vec<String> {
+    let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
+    members.filter(|member| !is_serving(view, member.id)).map(|member| member.name.clone()).collect()
+}
+
+/// The properties that a conversion can change, as the command line takes them.
+fn described(bucket: &Bucket) -> String {
+    format!("{} n={}", super::bucket_change::rules::kind_of(bucket), bucket.n.get())
+}
+
+fn step_name(step: ConversionStep) -> &'static str {
+    match step {
+        ConversionStep::Draining => "draining",
+        ConversionStep::Copying => "copying",
+        ConversionStep::Filling => "filling",
+        ConversionStep::Cleaning => "cleaning",
+    }
+}

@@ -1,0 +1,183 @@
+//! A key on its way from the old generation of a bucket to the new one.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rondo_coordinator::put::WriteRequest;
+use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, Holdup, Origin, QuorumKind, RegisterRequest};
+use rondo_simulation::mutant;
+use rondo_storage::Key;
+use rondo_storage::engine::Durability;
+use rondo_storage::store::{Attempt, BlindPut, Change, Lifetime, Operation, Ttl};
+use rondo_storage::versions::document::{Action, Edit, Fields};
+use rondo_storage::versions::{CausalContext, Conflict, Metadata, Sibling};
+use serde::{Deserialize, Serialize};
+
+use super::retry::retrying;
+use crate::base::aside::aside;
+use crate::request::drive::Driver;
+
+/// What a conversion keeps of a key. A page of the staging bucket is a list of these, so this is a stored format (postcard).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Item {
+    key: String,
+    /// `None` if the key was deleted or has expired.
+    value: Option<Value>,
+    /// The requests whose retries the key must refuse.
+    requests: Bytes,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Value {
+    bytes: Bytes,
+    content_type: Bytes,
+    content_encoding: Bytes,
+    user: Vec<(Bytes, Bytes)>,
+    /// In µs since 1970. 0 means never.
+    expires_us: u64,
+}
+
+impl Item {
+    pub(super) fn with_value(key: String, bytes: Bytes, version: &Sibling, requests: Bytes) -> Self {
+        let Metadata { content_type, content_encoding, user, expires_us, .. } = version.metadata.clone();
+        let value = Value { bytes, content_type, content_encoding, user: user.into_vec(), expires_us };
+        Self { key, value: Some(value), requests }
+    }
+
+    pub(super) fn deleted(key: String, requests: Bytes) -> Self {
+        Self { key, value: None, requests }
+    }
+
+    pub(super) fn has_value(&self) -> bool {
+        self.value.is_some()
+    }
+
+    /// Writes the key to its bucket. This can be repeated, and never replaces anything.
+    ///
+    /// A key without a value gets a tombstone if it has requests. Otherwise the retry of a PUT could bring a deleted value back.
+    pub(super) async fn write(&self, driver: &Arc<Driver>, name: &str, bucket: &Bucket) -> Result<(), Holdup> {
+        let now_us = driver.local.store().clock().slowest_us();
+        let mut change = match &self.value {
+            Some(value) if !value.has_expired(now_us) => value.put(bucket, now_us).await?,
+            _ if self.requests.is_empty() || mutant("converts without the deleted keys") => return Ok(()),
+            _ => delete(bucket),
+        };
+        change.blind = BlindPut::Sibling;
+        change.conflict = bucket.conflict;
+        change.metadata.write_id = Metadata::id_of_conversion(bucket.state.generation);
+        change.attempt.inherited = self.requests.clone();
+
+        let key = Key::new(name, &self.key).map_err(|_| Holdup::Copy)?;
+        if bucket.is_linearizable() {
+            return create_register(driver, &key, bucket, change).await;
+        }
+
+        // With fewer than all replicas, a read with R=1 could get a 404 for a key that every replica had before.
+        let w = if mutant("fills a majority") { ConsistencyLevel::Quorum } else { ConsistencyLevel::All };
+        write(driver, &key, &change, w).await
+    }
+}
+
+impl Value {
+    fn has_expired(&self, now_us: u64) -> bool {
+        (1..=now_us).contains(&self.expires_us)
+    }
+
+    async fn put(&self, bucket: &Bucket, now_us: u64) -> Result<Change, Holdup> {
+        let mut metadata = Metadata {
+            content_type: self.content_type.clone(),
+            content_encoding: self.content_encoding.clone(),
+            user: self.user.iter().cloned().collect(),
+            ..Metadata::default()
+        };
+
+        let mut edit = None;
+        if bucket.holds_documents() {
+            let json = self.bytes.clone();
+            let fields = aside(json.len(), move || Fields::of_document(&json)).await.map_err(|_| Holdup::Copy)?;
+            edit = Some(Box::new(Edit::new(Action::Replace(fields))));
+            metadata.content_type = "application/json".into();
+        }
+
+        // By the slowest clock, the longest TTL can seem too long. Only the fixed time counts.
+        let longest = Ttl::new(Ttl::SECONDS_MAX.into()).expect("invariant: the maximum is in range");
+        let lifetime =
+            Lifetime::until(self.expires_us, now_us).unwrap_or(Lifetime { ttl: longest, until_us: self.expires_us });
+        let ttl = (self.expires_us != 0).then_some(lifetime);
+
+        Ok(Change { metadata, ttl, edit, ..plain_change(Some(self.bytes.clone())) })
+    }
+}
+
+fn delete(bucket: &Bucket) -> Change {
+    let edit = bucket.holds_documents().then(|| Box::new(Edit::new(Action::Delete)));
+    Change { edit, ..plain_change(None) }
+}
+
+/// A write or a delete without options.
+pub(super) fn plain_change(value: Option<Bytes>) -> Change {
+    Change {
+        context: None,
+        blind: BlindPut::Overwrite,
+        conflict: Conflict::Siblings,
+        condition: None,
+        value,
+        metadata: Metadata::default(),
+        ttl: None,
+        siblings_max: Bucket::SIBLINGS_MAX,
+        edit: None,
+        beside: None,
+        durability: Durability::Fsync,
+        attempt: Attempt::default(),
+        findings: Default::default(),
+    }
+}
+
+/// Writes a key of an eventual bucket. All attempts have the id of the change, or else the same random one.
+pub(super) async fn write(driver: &Arc<Driver>, key: &Key, change: &Change, w: ConsistencyLevel) -> Result<(), Holdup> {
+    let write_id =
+        NonZeroU64::new(change.metadata.write_id).unwrap_or_else(|| NonZeroU64::MIN | rondo_host::random() >> 1);
+    retrying(driver, |view, deadline| async move {
+        let mut change = change.clone();
+        change.metadata.write_id = write_id.get();
+        change.attempt.since_us = driver.local.store().clock().slowest_us();
+
+        let request = WriteRequest {
+            key: key.clone(),
+            change,
+            n: driver.buckets.first_n(key.bucket()),
+            w,
+            quorum: QuorumKind::Strict,
+            deadline,
+            origin: Origin::Client { write_id },
+            locality: Default::default(),
+        };
+        driver.write(request, &view, None).await.result.map(drop)
+    })
+    .await
+}
+
+/// Writes a register on the condition that it was never written.
+async fn create_register(driver: &Arc<Driver>, key: &Key, bucket: &Bucket, change: Change) -> Result<(), Holdup> {
+    let write_id = NonZeroU64::new(change.metadata.write_id).expect("invariant: the id of a conversion has its mark");
+    let change = &Change { context: Some(CausalContext::default()), ..change };
+    retrying(driver, |view, deadline| async move {
+        let request = RegisterRequest {
+            key: key.clone(),
+            n: bucket.n,
+            operation: Operation::Write(Box::new(change.clone())),
+            reached: 0,
+            was_attempted: false,
+            is_leased: false,
+            deadline,
+            origin: Origin::Client { write_id },
+        };
+        match driver.register(request, view, None).await.result {
+            // Only an earlier attempt can have written it.
+            Ok(_) | Err(Failure::ConditionFailed { .. }) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    })
+    .await
+}

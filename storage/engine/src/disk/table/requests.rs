@@ -1,0 +1,104 @@
+//! Asks the disk for blocks of tables that will be read soon. See `contents/prefetch.rs`.
+
+use std::ops::Range;
+
+use super::{BlockHandle, KeyHash, Table};
+use crate::disk::row::IoMode;
+
+/// Blocks with at most this much between them are read together. The gap costs less than another read, both in CPU time and on a
+/// network volume, which typically allows one read for every 40 KiB of its throughput.
+const GAP_BYTES_MAX: u64 = 32 << 10;
+/// The kernel cuts longer advice down to its read-ahead limit, which is 128 KiB by default.
+const JOINED_BYTES_MAX: u64 = 128 << 10;
+
+/// A block, and the table that has it.
+pub(in crate::disk) type TableBlock<'a> = (&'a Table, BlockHandle);
+
+/// Asks the disk for those of the blocks that are not cached, and does not wait for them. Returns the last one that it asked for.
+pub(in crate::disk) fn request_blocks(mut blocks: Vec<TableBlock<'_>>) -> Option<TableBlock<'_>> {
+    blocks.sort_unstable_by_key(|(table, block)| (table.info.id, block.offset));
+    blocks.dedup_by_key(|(table, block)| (table.info.id, block.offset));
+    blocks.retain(|(table, block)| !table.is_cached(*block));
+
+    for of_table in blocks.chunk_by(|(one, _), (other, _)| one.info.id == other.info.id) {
+        let Some(content) = &of_table[0].0.content else { continue };
+
+        for read in joined(of_table.iter().map(|(_, block)| *block)) {
+            content.file.begin_read(read.start, read.end - read.start);
+        }
+    }
+    blocks.last().copied()
+}
+
+/// Returns the parts of a file to read for these blocks, which must be sorted.
+fn joined(blocks: impl Iterator<Item = BlockHandle>) -> Vec<Range<u64>> {
+    let mut reads: Vec<Range<u64>> = Vec::new();
+
+    for block in blocks {
+        let end = block.offset + u64::from(block.len);
+        match reads.last_mut() {
+            Some(read) if block.offset <= read.end + GAP_BYTES_MAX && end - read.start <= JOINED_BYTES_MAX => {
+                read.end = end;
+            }
+            _ => reads.push(block.offset..end),
+        }
+    }
+    reads
+}
+
+impl Table {
+    /// False if the table is known not to have the key. Reads nothing.
+    pub(in crate::disk) fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
+        let filter = self.content.as_ref().and_then(|content| content.filter.as_ref());
+        self.spans(key) && filter.is_none_or(|filter| filter.may_have(hash))
+    }
+
+    /// Returns the part of the index that leads to the key, unless the block cache has it.
+    pub(in crate::disk) fn missing_index_part(&self, key: &[u8]) -> Option<BlockHandle> {
+        let top = &self.content.as_ref().filter(|_| self.spans(key))?.top;
+        let part = top.place(top.upper_bound(key));
+        (!self.shared.parts.contains_key(&(self.info.id, part.offset))).then_some(part)
+    }
+
+    /// Returns the block in which the key would be. Waits for the index.
+    pub(in crate::disk) fn block_of(&self, key: &[u8]) -> Option<BlockHandle> {
+        let top = &self.content.as_ref().filter(|_| self.spans(key))?.top;
+        let part = self.part(top, top.upper_bound(key), IoMode::Blocking).ok()?;
+        Some(part.place(part.upper_bound(key)))
+    }
+
+    /// Waits until the beginning of a block is in the page cache.
+    pub(in crate::disk) fn wait_for(&self, block: BlockHandle) {
+        if let Some(content) = &self.content {
+            let _ = content.file.read(block.offset, 1, IoMode::Blocking);
+        }
+    }
+
+    fn is_cached(&self, block: BlockHandle) -> bool {
+        self.content.as_ref().is_some_and(|content| content.file.is_in_memory(block.offset, block.len as usize))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes and returns KiB.
+    fn reads(blocks: &[(u64, u32)]) -> Vec<(u64, u64)> {
+        let blocks = blocks.iter().map(|&(offset, len)| BlockHandle { offset: offset << 10, len: len << 10 });
+        Vec::from_iter(joined(blocks).into_iter().map(|read| (read.start >> 10, read.end >> 10)))
+    }
+
+    #[test]
+    fn only_near_blocks_are_read_together() {
+        assert_eq!(reads(&[(0, 4), (4, 4), (40, 4), (77, 4)]), [(0, 44), (77, 81)]);
+    }
+
+    #[test]
+    fn joining_never_makes_a_read_longer_than_the_kernel_allows() {
+        assert_eq!(
+            reads(&[(0, 100), (124, 4), (128, 4), (132, 500), (632, 4)]),
+            [(0, 128), (128, 132), (132, 632), (632, 636)]
+        );
+    }
+}

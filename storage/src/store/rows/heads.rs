@@ -1,0 +1,141 @@
+//! Reads that need no large value, because the summary beside its key has the answer (`partitions/summary.rs`).
+
+use bytes::Bytes;
+use rondo_ring::Epoch;
+use rondo_simulation::reached;
+
+use crate::Key;
+use crate::engine::{EngineError, Scanned};
+use crate::store::partitions::summary::{Head, Summary};
+use crate::store::write::KeyAccess;
+use crate::store::{Inner, IoMode, Store, StoreError, Stored};
+use crate::versions::{Generation, Object};
+
+/// The result of a read that may not need the values.
+#[derive(Debug)]
+pub enum Found<T, Row = Stored> {
+    /// The summary of a large row had the answer.
+    InSummary(T),
+    /// The row itself was read.
+    Row(Row),
+}
+
+/// The envelope of a row, as the engine returns it.
+pub(in crate::store) type EngineRow = Result<Option<Bytes>, EngineError>;
+
+/// What a write does with the values that the row has.
+#[derive(Clone, Copy)]
+pub(in crate::store) enum OldValues<'a> {
+    /// It may read or keep them.
+    Needed,
+    /// It removes those that this object has replaced.
+    ReplacedBy(&'a Object),
+    /// It drops those that had expired at this time, in µs since 1970.
+    ExpiredAt(u64),
+}
+
+impl Store {
+    /// Like [`read`](Self::read), for a request that needs only the row's digest.
+    pub fn read_digest(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<Found<u64>, StoreError> {
+        let inner = &self.inner;
+        let look_up = || inner.summary_or_row(key, mode, |summary| inner.digest_for_request(key, summary));
+
+        let found = inner.read_cached(key, look_up).ok_or(StoreError::NeedsDisk)?;
+        inner.unless_moved(key, planned, found)
+    }
+
+    /// The approximate size of a key's row, without reading a large value. `None` if it cannot be read in this mode.
+    pub fn size(&self, key: &Key, mode: IoMode) -> Option<usize> {
+        let engine = &self.inner.engine;
+        if let Some(envelope) = self.inner.value_cache.get(key.row()) {
+            return Some(envelope.len());
+        }
+
+        match mode {
+            IoMode::NonBlocking => engine.size_from_memory(key.row(), Head::bytes_in),
+            IoMode::Blocking => engine.size(key.row(), Head::bytes_in),
+        }
+    }
+}
+
+impl Inner {
+    /// Reads a key's summary, and returns what `answer` finds in it. If the row has no summary, or `answer` returns `None`, it
+    /// reads the row. `None` only if the disk has to be read and `mode` does not allow it.
+    pub(in crate::store) fn summary_or_row<T>(
+        &self,
+        key: &Key,
+        mode: IoMode,
+        answer: impl FnOnce(&Bytes) -> Option<T>,
+    ) -> Option<Found<T, EngineRow>> {
+        let scanned = match mode {
+            IoMode::NonBlocking => self.engine.get_summary_from_memory(key.row())?,
+            IoMode::Blocking => self.engine.get_summary(key.row()),
+        };
+
+        match scanned {
+            Ok(Some(Scanned::Summary(summary))) => match answer(&summary) {
+                Some(answer) => Some(Found::InSummary(answer)),
+                None => self.row(key, mode).map(Found::Row),
+            },
+            Ok(Some(Scanned::Value(envelope))) => {
+                self.note_read(key, &envelope);
+                Some(Found::Row(Ok(Some(envelope))))
+            }
+            Ok(None) => Some(Found::Row(Ok(None))),
+            Err(error) => Some(Found::Row(Err(error))),
+        }
+    }
+
+    /// The head in a summary, if it can vote in a request. In all other cases, the rules for whole rows apply.
+    pub(in crate::store) fn head_for_request(&self, key: &Key, summary: &Bytes) -> Option<Head> {
+        Head::decode(summary).filter(|head| self.can_vote(key, head.object.generation))
+    }
+
+    fn digest_for_request(&self, key: &Key, summary: &Bytes) -> Option<u64> {
+        if Head::is_in(summary) {
+            return self.head_for_request(key, summary).map(|head| head.digest);
+        }
+
+        // A short summary does not name the row's generation, so it counts only while no generation of the bucket has ended.
+        Summary::decode(summary).filter(|_| self.can_vote(key, Generation::FIRST)).map(|summary| summary.digest)
+    }
+
+    fn can_vote(&self, key: &Key, generation: Generation) -> bool {
+        generation >= self.gate(key.bucket()).generation() && self.reads_count(key)
+    }
+
+    /// Reads the published row for a write, or only its head if the write removes all of its values.
+    pub(in crate::store) fn head_or_row_for_write(
+        &self,
+        access: &KeyAccess<'_>,
+        key: &Key,
+        old_values: OldValues<'_>,
+        mode: IoMode,
+    ) -> Option<Found<Head, EngineRow>> {
+        // To remove a key's entries from an index, a write must know the fields of the old values.
+        if matches!(old_values, OldValues::Needed) || access.indexing.is_some() {
+            return self.row(key, mode).map(Found::Row);
+        }
+
+        self.summary_or_row(key, mode, |summary| {
+            let head = Head::decode(summary)?;
+            let is_current = head.object.generation == access.gate.generation() && !access.gate.has_ended(&head.object);
+            if !is_current || !old_values.are_all_removed(&head.object) {
+                return None;
+            }
+
+            reached("writes on the head of a row");
+            Some(head)
+        })
+    }
+}
+
+impl OldValues<'_> {
+    fn are_all_removed(self, held: &Object) -> bool {
+        match self {
+            Self::Needed => false,
+            Self::ReplacedBy(newer) => held.is_replaced_by(newer),
+            Self::ExpiredAt(until_us) => held.has_only_expired_values(until_us),
+        }
+    }
+}

@@ -1,0 +1,36 @@
+//! Loads the rows that a loop is about to read. Otherwise the loop would wait for the disk once for each key.
+
+use bytes::Bytes;
+
+use crate::engine::NeedsValue;
+use crate::store::partitions::summary::Head;
+use crate::store::{Inner, Store};
+
+/// How much of each row a loop reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RowPart {
+    /// The row with its values.
+    Whole,
+    /// The row without its values, where that is stored separately.
+    Head,
+}
+
+impl Store {
+    /// Loads rows ([`Key::row`](crate::Key::row)) into the page cache, many at a time. May wait for the disk, and changes no result.
+    pub fn prefetch<'a>(&self, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
+        self.inner.prefetch(rows, part);
+    }
+}
+
+impl Inner {
+    /// See [`Store::prefetch`].
+    pub(in crate::store) fn prefetch<'a>(&self, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
+        let needs_value: NeedsValue = match part {
+            RowPart::Whole => |_| true,
+            RowPart::Head => |summary| !Head::is_in(summary),
+        };
+
+        let rows: Vec<Bytes> = rows.into_iter().cloned().collect();
+        self.engine.prefetch(&rows, needs_value);
+    }
+}

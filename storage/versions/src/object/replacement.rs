@@ -1,0 +1,23 @@
+//! Tells when a change removes all values of an object. Such a change has the same result on the object's
+//! [summary](Object::summary), so a replica need not read the values.
+
+use super::Object;
+
+impl Object {
+    /// Whether a merge with `newer` removes every version of this object.
+    pub fn is_replaced_by(&self, newer: &Self) -> bool {
+        let is_comparable = self.has_plain_versions() && !newer.is_document() && self.generation == newer.generation;
+        is_comparable && self.all().all(|version| newer.has_replaced(version.dot))
+    }
+
+    /// Whether every version has a value that [`drop_expired`](Self::drop_expired) drops at this time (µs since 1970).
+    pub fn has_only_expired_values(&self, until_us: u64) -> bool {
+        self.has_plain_versions() && self.all().all(|version| version.value.is_some() && !version.is_live(until_us))
+    }
+
+    /// Whether there are versions, and their values are all the data. The fields of a document and the value in an intent
+    /// follow other rules.
+    fn has_plain_versions(&self) -> bool {
+        !self.siblings.is_empty() && !self.is_document() && self.intent().is_none()
+    }
+}

@@ -1,0 +1,106 @@
+//! Receipts that a conversion carries over into the next generation of a bucket.
+//!
+//! The dot of such a receipt means nothing there, so a retry cannot get its first response. It is refused instead. The receipt is
+//! stored under another id, which keeps it out of all rules that would take it for an attempt in this generation.
+
+use bytes::Bytes;
+
+use super::{Receipt, Receipts};
+use crate::wire::{Reader, Sink};
+use crate::{ActorId, Dot, Metadata, Object};
+
+/// Turns the id of a request into that of its inherited receipt, and back. It leaves the highest bit, which marks the ids of clients.
+const ID_MASK: u64 = 0x5bd1_e995_c2b2_0000;
+/// No write has this counter.
+const COUNTER: u64 = 0;
+/// Any actor but that of registers, whose receipts are kept for longer.
+const EVENTUAL_ACTOR: ActorId = ActorId(1);
+
+impl Object {
+    /// The latest requests with an `Idempotency-Key` that the row would still recognise at this time, encoded for the
+    /// [write of a conversion](crate::Attempt::inherited). The row must have been merged from all replicas.
+    pub fn requests_to_inherit(&self, now_us: u64) -> Bytes {
+        let mut receipts = self.receipts();
+        receipts.forget(now_us, u64::MAX);
+
+        let of_clients = Vec::from_iter(receipts.iter().filter(|receipt| receipt.has_idempotency_key()));
+        let first = of_clients.len().saturating_sub(Receipts::KEPT);
+
+        let mut ids = Vec::new();
+        for receipt in &of_clients[first..] {
+            let is_inherited = receipt.dot.counter == COUNTER;
+            ids.put_u64(if is_inherited { receipt.id ^ ID_MASK } else { receipt.id });
+        }
+        ids.into()
+    }
+}
+
+impl Receipts {
+    /// Adds the [requests of the last generation](Object::requests_to_inherit). `written` is the dot of the converted value.
+    pub(crate) fn inherit(&mut self, requests: &[u8], written: Dot, now_us: u64) {
+        let actor = if written.actor == ActorId::REGISTER { ActorId::REGISTER } else { EVENTUAL_ACTOR };
+        let dot = Dot { actor, counter: COUNTER };
+
+        let mut reader = Reader::new(requests);
+        while let Ok(id) = reader.u64() {
+            self.add(Receipt::new(id ^ ID_MASK, dot, now_us));
+        }
+    }
+
+    /// Whether a request with this `Idempotency-Key` was applied before a conversion. The content is not compared, because a bucket of
+    /// documents changes the content type before the id is computed.
+    pub(crate) fn has_inherited(&self, id: u64) -> bool {
+        self.iter().any(|receipt| receipt.dot.counter == COUNTER && Metadata::is_same_request(receipt.id, id ^ ID_MASK))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_US: u64 = 3_600_000_000;
+    const OF_CLIENT: u64 = 1 << 63;
+
+    /// A row that has applied this many requests at the time 1.
+    fn row_with(actor: ActorId, requests: u64) -> Object {
+        let mut receipts = Receipts::default();
+        for counter in 1..=requests {
+            receipts.add(Receipt::new(OF_CLIENT | counter << 16, Dot { actor, counter }, 1));
+        }
+
+        let mut row = Object::default();
+        row.set_receipts(&receipts);
+        row
+    }
+
+    fn converted(row: &Object, actor: ActorId, now_us: u64) -> Object {
+        let mut receipts = Receipts::default();
+        receipts.inherit(&row.requests_to_inherit(now_us), Dot { actor, counter: 7 }, now_us);
+
+        let mut row = Object::default();
+        row.set_receipts(&receipts);
+        row
+    }
+
+    fn inherited(row: &Object) -> Vec<u64> {
+        Vec::from_iter((1..=1_000).filter(|counter| row.receipts().has_inherited(OF_CLIENT | counter << 16)))
+    }
+
+    #[test]
+    fn a_row_passes_on_what_it_would_still_recognise() {
+        let (eventual, register) = (ActorId(9), ActorId::REGISTER);
+        for (from, requests, now_us, expected) in [
+            (eventual, 20, 1_000, Vec::from_iter(1..=20)),
+            (eventual, 20, HOUR_US, Vec::new()),
+            (register, 20, HOUR_US, Vec::from_iter(5..=20)),
+            (register, 200, 10_000_000, Vec::from_iter(73..=200)),
+        ] {
+            for to in [eventual, register] {
+                let once = converted(&row_with(from, requests), to, now_us);
+                assert_eq!(inherited(&once), expected);
+                assert_eq!(inherited(&converted(&once, from, now_us + 1_000)), expected);
+                assert_eq!(once.receipts().of(OF_CLIENT | requests << 16), None);
+            }
+        }
+    }
+}
