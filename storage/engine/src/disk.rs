@@ -403,6 +403,11 @@ impl Engine for DiskEngine {
         self.queue.len()
     }
 
+    fn end_threads(&self) {
+        // If the engine is already closed, there is nothing to do. Any other error has no recipient.
+        let _ = self.close();
+    }
+
     fn close(&self) -> Result<(), EngineError> {
         if self.core.closed.swap(true, Ordering::SeqCst) {
             return Err(EngineError::Closed);
@@ -448,7 +453,6 @@ impl Drop for StopBackgroundOnDrop {
 
 impl Drop for DiskEngine {
     fn drop(&mut self) {
-        // If the engine is already closed, there is nothing to do. Any other error has no recipient.
-        let _ = self.close();
+        self.end_threads();
     }
 }

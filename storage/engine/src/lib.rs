@@ -400,6 +400,9 @@ pub trait Engine: Send + Sync + 'static {
         self.submit(generation, batch, Durability::Interval, done)
     }
 
+    /// Ends the engine's threads, if it has any, and waits for them. Its files do not change after that.
+    fn end_threads(&self) {}
+
     /// Returns the damage that was found and not given up yet. Cheap.
     fn damage(&self) -> Vec<Damage> {
         Vec::new()

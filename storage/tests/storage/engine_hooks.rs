@@ -90,6 +90,10 @@ impl Engine for Hooked {
         self.0.status()
     }
 
+    fn end_threads(&self) {
+        self.0.inner().end_threads();
+    }
+
     fn close(&self) -> Result<(), EngineError> {
         self.0.inner().close()
     }

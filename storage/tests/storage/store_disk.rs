@@ -12,6 +12,7 @@ use rondo_ring::{ClusterVersion, PartitionId};
 use rondo_storage::engine::{DiskEngine, EngineError, EngineOptions};
 use rondo_storage::store::{
     DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Rebuild, StartVerdict, Store, StoreOptions, Stored,
+    WriteCallback,
 };
 
 fn options() -> EngineOptions {
@@ -133,6 +134,24 @@ fn a_clean_end_keeps_everything_and_the_trees() {
         fs::remove_dir_all(&path).unwrap();
         copy(&image, &path);
         before = Some((scanned, digests));
+    }
+}
+
+/// The callback of a write holds a part of the store. If the engine ended only with that, its threads would go on changing files.
+#[test]
+fn dropping_the_store_ends_its_engine_although_writes_are_queued() {
+    let dir = tempfile::tempdir().unwrap();
+    for round in 0..20 {
+        let store = start(dir.path());
+        let (done, acked) = mpsc::channel();
+        for name in 0..10 {
+            let done = done.clone();
+            let claim = || Some(Box::new(move |result| drop(done.send(result))) as WriteCallback);
+            store.update(&key(&name.to_string()), &put("x"), &[], ANY, IoMode::Blocking, claim).unwrap();
+        }
+
+        drop(store);
+        assert_eq!(acked.try_iter().count(), 10, "round {round}");
     }
 }
 

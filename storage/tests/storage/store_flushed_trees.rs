@@ -51,10 +51,6 @@ fn scanned(path: &Path) -> Leaves {
 
 /// Ends the store without marking its shutdown as clean. After a long commit log, the next start would flush before it has trees.
 fn interrupt(store: Store) {
-    // The callback of the last write may still hold the store. Its threads would then go on changing files after this returns.
-    let (done, synced) = mpsc::channel();
-    store.sync(Box::new(move |result| done.send(result).unwrap())).unwrap();
-    synced.recv().unwrap().unwrap();
     within(60, "the flushes end", || store.status().engine.memtable_bytes < 72 << 10);
 }
 

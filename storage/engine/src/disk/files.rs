@@ -1,7 +1,7 @@
 //! Helpers for all files of the engine.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -34,10 +34,12 @@ pub(super) fn retry_or_end(what: &str, mut action: impl FnMut() -> io::Result<()
 
 /// Ends the process. Continuing could lose acknowledged writes or hang forever. The cluster can do without a node that
 /// is down, and the next start reads what is on disk.
-#[allow(clippy::print_stderr, reason = "the reason must be visible without a log subscriber")]
 pub(super) fn end_process(reason: &str) -> ! {
     tracing::error!(reason, "the storage engine is terminating the process");
-    eprintln!(
+
+    // The reason must be visible without a log subscriber. A test harness would capture `eprintln!`, and lose it in the abort.
+    let _ = writeln!(
+        io::stderr(),
         "rondo: the storage engine is terminating the process: {reason}; restart it to continue with the data on disk"
     );
     std::process::abort();

@@ -239,6 +239,14 @@ impl Store {
     }
 }
 
+impl Drop for Store {
+    /// The callbacks of queued writes keep the engine alive. If it ended only with the last of them, a flush or a compaction
+    /// could still be changing files after the directory was unlocked, copied or removed.
+    fn drop(&mut self) {
+        self.inner.engine.end_threads();
+    }
+}
+
 impl Inner {
     /// Whether copies have arrived since the last tick, and no other writes. Any other row would hold them up until they are
     /// flushed.
@@ -291,8 +299,6 @@ impl Inner {
                 }
                 inner.sync_progress.on_synced(sync_point, inner.engine.published());
             }
-            // The caller may drop the store next. Only with the last handle does that wait for the engine's threads.
-            drop(inner);
             done(result);
         });
         let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
