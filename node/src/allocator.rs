@@ -33,6 +33,15 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Lets the allocator return single pages. By default it returns only whole huge pages of 2 MiB, so a few live blocks could hold
+/// most of a small node's memory, and the node would keep refusing requests. The variable `MIMALLOC_ALLOW_THP` overrides this.
+pub(crate) fn allow_giving_back_small_pages() {
+    const MAY_SPLIT_HUGE_PAGES: std::ffi::c_long = 1;
+
+    // SAFETY: the option exists, and setting it is one atomic store.
+    unsafe { libmimalloc_sys::mi_option_set_default(libmimalloc_sys::mi_option_allow_thp, MAY_SPLIT_HUGE_PAGES) }
+}
+
 /// Returns freed memory to the operating system. mimalloc does so only during later large allocations. An idle node
 /// makes none and would keep half of its memory. Returning each page at once would cost a tenth of a PUT.
 pub(crate) fn give_back_memory() {
@@ -43,6 +52,24 @@ pub(crate) fn give_back_memory() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    fn a_few_live_blocks_do_not_hold_the_freed_memory_between_them() {
+        const BLOCK_BYTES: usize = 32 << 10;
+        const TOTAL_BYTES: usize = 256 << 20;
+        let used = || rondo_platform::resident().unwrap().anonymous as usize;
+        allow_giving_back_small_pages();
+
+        let blocks = vec![vec![1_u8; BLOCK_BYTES]; TOTAL_BYTES / BLOCK_BYTES];
+        let peak = used();
+        let one_in_each_huge_page = Vec::from_iter(blocks.into_iter().step_by((2 << 20) / BLOCK_BYTES));
+        give_back_memory();
+
+        let returned = peak.saturating_sub(used());
+        assert!(returned > TOTAL_BYTES / 2, "{} MiB were returned", returned >> 20);
+        drop(one_in_each_huge_page);
+    }
 
     #[test]
     fn every_block_has_its_alignment() {

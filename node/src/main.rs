@@ -27,6 +27,7 @@ fn main() -> ExitCode {
     // The parser of the command line would touch several huge pages. Other commands run programs, which would inherit the choice.
     if std::env::args_os().nth(1).is_some_and(|command| command == "server") {
         memory::avoid_huge_pages();
+        allocator::allow_giving_back_small_pages();
     }
     limit_panic_reports();
     panics::end_unless_contained(end_after_panic);
