@@ -14,6 +14,7 @@ pub mod maintenance;
 pub mod many;
 pub mod narrow_paths;
 pub mod pairs;
+pub mod panics;
 pub mod quotas;
 pub mod rankings;
 pub mod restores;

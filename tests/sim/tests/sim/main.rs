@@ -14,6 +14,7 @@ mod growth;
 mod maintenance;
 mod mutants;
 mod narrow_paths;
+mod panics;
 mod quotas;
 mod restores;
 mod scenes;

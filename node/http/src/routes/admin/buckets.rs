@@ -12,6 +12,7 @@ use rondo_api::indexes::DROPPED_HEADER;
 use rondo_coordinator::{Bucket, BucketState, Conversion, FieldError};
 use rondo_gossip::catalogue::EditError;
 use rondo_server::{BucketError, BucketRequest, BucketUsage, ChangedBucket, SpaceCheck};
+use rondo_simulation::mutant;
 use serde_json::{Map, Value};
 
 use super::command::{IGNORE_SPACE, space_check};
@@ -81,6 +82,10 @@ pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerRe
 pub(crate) async fn set(Call { state, parts, incoming, rest, .. }: Call<'_>) -> HandlerResult {
     let (name, space) = changed_bucket(parts, rest)?;
     let fields = fields(&json_body::read(state, parts, incoming).await?)?;
+
+    // No input is known to cause a panic, so the simulator needs this one to test the response.
+    assert!(!mutant("panics in a bucket change"));
+
     Ok(properties(&change(state, &name, BucketRequest::Set(fields), space).await?))
 }
 
