@@ -12,6 +12,10 @@ pub struct ConversionPlan {
     pub from: String,
     /// The kind and N after the conversion.
     pub to: String,
+    /// The number of replicas after the conversion. It is lower than N if the cluster has too few members.
+    pub replicas: usize,
+    /// The regions of those replicas. Empty in a cluster without regions.
+    pub regions: Vec<String>,
     /// The properties that are set, but that the new kind does not have.
     pub dropped: Vec<String>,
     /// The number of keys that this request has checked.
@@ -44,6 +48,9 @@ pub struct RefusedKey {
 pub struct ConversionStatus {
     /// The present kind and N, such as `conflict=siblings n=3`.
     pub kind: String,
+    /// The number of partitions that have yet to get all replicas of the bucket. After a conversion to a higher N, they are
+    /// copied while the bucket is in use.
+    pub pending_partitions: usize,
     /// Absent if no conversion is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "RunningConversion")]

@@ -85,6 +85,7 @@ fn keys_that_cannot_be_converted_are_named_and_nothing_changes() {
     convert(node, "mixed mode=linearizable --yes").expect(6).says(&["1 key of", "twice"]);
     convert(node, "mixed n=2 --yes").expect(6).says(&["rondo bucket set mixed n=2"]);
     convert(node, "mixed ttl=1h --yes").expect(1).says(&["only n, mode and conflict"]);
+    convert(node, "mixed merge").expect(2).says(&["conflict=merge"]);
 
     // Such a key may also be written after the check.
     let url = node.url("/v1/buckets/mixed/conversion");
@@ -198,6 +199,20 @@ fn a_new_replica_refuses_a_retry_from_before_it_was_one() {
             assert_eq!(cluster[0].get(path).text(), "1");
         }
     }
+}
+
+#[test]
+fn the_command_ends_when_a_higher_n_has_its_replicas() {
+    let cluster = Cluster::start(4);
+    let node = &cluster[0];
+    cluster.make_linearizable("locks");
+    send(node, "PUT", "locks/k", "1").expect(204);
+
+    convert(node, "locks n=5 --yes").expect(0).says(&["4 replicas", "no room for more"]);
+
+    let replicas = node.get("/v1/replicas/locks/k").expect(200).json();
+    assert_eq!(replicas["replicas"].as_array().unwrap().len(), 4, "{replicas}");
+    assert_eq!(node.get("/v1/buckets/locks/conversion").json()["pending_partitions"], 0);
 }
 
 #[test]

@@ -9,6 +9,10 @@ const WATCH_ADVICE: &str =
 
 /// What to send instead of a path that has no route.
 pub(crate) fn of_path(path: &str) -> Option<&'static str> {
+    if path.starts_with("/v1/buckets/") && path.ends_with("/convert") {
+        return Some("POST /v1/buckets/{bucket}/conversion changes the kind of a bucket");
+    }
+
     let mut segments = path.split('/').skip(1);
     match (segments.next()?, segments.next()?) {
         ("v1" | "v3", "watch") => Some(WATCH_ADVICE),
@@ -53,6 +57,10 @@ pub(crate) fn of_parameter(name: &str, known: &[&str]) -> Option<&'static str> {
         }
         "match" | "pattern" if is_listing => "send a prefix, which has no wildcards",
         "keys" | "key" if is_listing => "to read several keys, send a get line for each to POST /v1/batch",
+        "offset" | "skip" | "page" if is_listing => {
+            "pages have no numbers; send the next of the previous page as cursor"
+        }
+        "append" if is_write => "to append to a value, read it, and write it back with its ETag in If-Match",
         "maxkeys" if is_listing => "send limit",
         "continuationtoken" if is_listing => "send the next of the previous page as cursor",
         _ => return None,

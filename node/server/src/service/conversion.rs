@@ -7,10 +7,12 @@
 //! - `runner.rs` takes the steps, and `worker.rs` decides which node does that.
 //! - `members.rs` makes sure that every member has stopped writing.
 //! - `source.rs` reads and checks the old values, `staging.rs` keeps them, and `item.rs` writes them back.
+//! - `replicas.rs` says where the converted bucket is stored.
 
 mod deleted;
 mod item;
 pub(crate) mod members;
+mod replicas;
 mod retry;
 mod rules;
 mod runner;
@@ -35,6 +37,7 @@ use crate::catalogue::error::BucketError;
 use crate::observe::forecast::SpaceCheck;
 use crate::observe::health::is_serving;
 use crate::service::Service;
+use crate::service::deletes::RangeDelete;
 use source::Source;
 
 /// After this time, a request for a plan is answered with the keys that it has checked so far.
@@ -98,10 +101,13 @@ impl Service {
     ) -> Result<ConversionPlan, BucketError> {
         let before = self.bucket(name);
         let wanted = rules::wanted(name, &before, fields, &self.buckets().chosen())?;
+        let view = self.view().ok_or(BucketError::NotServing)?;
         let mut plan = ConversionPlan {
             needed: rules::is_needed(&before, &wanted),
             from: described(&before),
             to: described(&wanted),
+            replicas: replicas::count(view.topology(), wanted.n),
+            regions: replicas::regions(view.topology(), wanted.n),
             dropped: before.lost_by_conversion(&wanted).into_iter().map(String::from).collect(),
             ..ConversionPlan::default()
         };
@@ -166,18 +172,28 @@ impl Service {
         beginning.await.map_err(|_| BucketError::Storage("shutting down".into()))?
     }
 
-    /// Ends the conversion of a bucket, if it has one.
-    pub async fn cancel_conversion(&self, name: &str, cancellation: Cancellation) -> Result<(), BucketError> {
+    /// Ends the conversion of a bucket, if it has one. `by` names the sender in the event about lost keys.
+    pub async fn cancel_conversion(
+        &self,
+        name: &str,
+        cancellation: Cancellation,
+        by: String,
+    ) -> Result<(), BucketError> {
         let (bucket, defaults, now_us) = (name.to_owned(), self.buckets().chosen(), self.wall_us());
         let edit = self.shared.membership.edit(move |entries, writes| {
             rules::Entry::read(&bucket, &defaults, entries).cancel(cancellation, now_us, writes)
         });
 
         let (cancelled, _) = edit.await?;
-        if let Some(step) = cancelled {
-            let lost_keys = self.bucket(name).state.lost_keys;
-            tracing::warn!(bucket = name, ?step, lost_keys, "an operator has cancelled the conversion");
-            self.shared.conversions.note_failure(name, "an operator has cancelled it".into());
+        let Some(step) = cancelled else { return Ok(()) };
+
+        let lost_keys = self.bucket(name).state.lost_keys;
+        tracing::warn!(bucket = name, ?step, lost_keys, "an operator has cancelled the conversion");
+        self.shared.conversions.note_failure(name, "an operator has cancelled it".into());
+
+        if let Some(keys) = lost_keys {
+            let range = "at most that many were lost when its conversion was cancelled".into();
+            self.note_range_delete(RangeDelete { bucket: name.into(), range, keys, is_complete: true, by });
         }
         Ok(())
     }
@@ -193,7 +209,14 @@ impl Service {
             waits_for: conversion.obstacle.map(|obstacle| obstacle.in_words().into()),
         });
         let failure = self.shared.conversions.failures.lock().get(name).cloned();
-        ConversionStatus { kind: described(&bucket), running, failure, lost_keys: bucket.state.lost_keys }
+
+        let pending_partitions = match self.view() {
+            Some(view) => replicas::pending_partitions(&view, self.buckets().quorums(&view, name), bucket.n),
+            None => 0,
+        };
+
+        let lost_keys = bucket.state.lost_keys;
+        ConversionStatus { kind: described(&bucket), pending_partitions, running, failure, lost_keys }
     }
 
     /// Refuses a conversion that could not finish at present.

@@ -172,6 +172,9 @@ pub fn lose_a_replica(seed: u64, accepts_loss: bool) -> Report {
             // A command that waits at another node must not take this for a success.
             let status = world.call(RUNNER + 1, request("GET", PATH, "")).await.expect("the node runs");
             assert!(status.body.contains("lost_keys"), "{}", status.body);
+
+            let events = world.call(RUNNER + 1, request("GET", "/v1/events", "")).await.expect("the node runs");
+            assert!(events.body.contains("conversion was cancelled"), "{}", events.body);
             return;
         }
         let name = world.nodes[NODES - 1].name.clone();

@@ -23,8 +23,11 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const POLL_PAUSE: Duration = Duration::from_millis(200);
 /// How long the command follows a conversion that is held up, or that no node reports on.
 const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+const STANDSTILL_ADVICE: &str = "the nodes continue when they can; see `rondo status`, or run the command again";
 /// The most keys that are named.
 const NAMED_KEYS_MAX: usize = 20;
+/// What a conversion can change.
+const PROPERTIES: &str = "conflict=merge, conflict=lww, conflict=siblings, mode=linearizable or n=5";
 
 /// `rondo bucket convert`.
 #[derive(Clone, Debug, Args)]
@@ -56,6 +59,9 @@ pub(super) async fn run(args: &ConvertArgs) -> Result<(), Failure> {
     if args.cancel {
         return cancel(args).await;
     }
+    if let Some(word) = args.properties.iter().find(|word| !word.contains('=')) {
+        return Err(Failure::Usage(format!("{word:?} is not PROPERTY=VALUE; use {PROPERTIES}")));
+    }
     let fields = super::parse(&args.properties)?;
 
     // An earlier command may have begun this conversion. The plan then finds nothing left to do.
@@ -67,6 +73,9 @@ pub(super) async fn run(args: &ConvertArgs) -> Result<(), Failure> {
 
     let plan = check(args, &fields).await?;
     if !plan.needed {
+        if !args.plan {
+            await_replicas(args).await?;
+        }
         return show(args, &plan, false, &format!("bucket {} already has {}", args.bucket, plan.to));
     }
     if plan.refused_keys > 0 {
@@ -91,6 +100,8 @@ pub(super) async fn run(args: &ConvertArgs) -> Result<(), Failure> {
         let advice = "the bucket is unchanged, and accepts requests; run the command again";
         return Err(Failure::Unavailable(format!("the conversion was undone: {why}\n{advice}")));
     }
+
+    await_replicas(args).await?;
     show(args, &plan, true, &format!("bucket {} is converted to {}", args.bucket, plan.to))
 }
 
@@ -138,8 +149,7 @@ async fn follow(args: &ConvertArgs, mut known: ConversionStatus) -> Result<Conve
         match standstill {
             None => moved_at = Instant::now(),
             Some(why) if moved_at.elapsed() > STANDSTILL_MAX => {
-                let advice = "the nodes continue when they can; see `rondo status`, or run the command again";
-                return Err(Failure::Unavailable(format!("the conversion has not ended: {why}\n{advice}")));
+                return Err(Failure::Unavailable(format!("the conversion has not ended: {why}\n{STANDSTILL_ADVICE}")));
             }
             Some(_) => {}
         }
@@ -150,6 +160,34 @@ async fn follow(args: &ConvertArgs, mut known: ConversionStatus) -> Result<Conve
         return Err(Failure::Conflict(loss(&args.bucket, lost_keys)));
     }
     Ok(known)
+}
+
+/// Waits until a bucket with a higher N has its new replicas. Until then, it would not survive the failures that this N is for.
+async fn await_replicas(args: &ConvertArgs) -> Result<(), Failure> {
+    let mut pending = status(args).await?.pending_partitions;
+    if pending > 0 {
+        say(&format!("{} accepts requests; waiting for its new replicas", args.bucket));
+    }
+
+    let mut moved_at = Instant::now();
+    while pending > 0 {
+        if moved_at.elapsed() > STANDSTILL_MAX {
+            let partitions = counted(pending as u64, "partition", "partitions");
+            return Err(Failure::Unavailable(format!(
+                "{} is converted, but still lacks replicas in {partitions}\n{STANDSTILL_ADVICE}",
+                args.bucket
+            )));
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+
+        if let Ok(newer) = status(args).await
+            && newer.pending_partitions != pending
+        {
+            pending = newer.pending_partitions;
+            moved_at = Instant::now();
+        }
+    }
+    Ok(())
 }
 
 fn loss(bucket: &str, lost_keys: u64) -> String {
@@ -238,6 +276,8 @@ fn consequences(bucket: &str, plan: &ConversionPlan) -> String {
         "- Every key gets a new ETag and modification time. Lock holders lose their locks, and watchers get a gap."
             .into(),
     ];
+    lines.push(placement(plan));
+
     if plan.to.starts_with("conflict=merge") {
         lines.push("- Values become JSON documents, with sorted fields and the type application/json.".into());
     }
@@ -248,6 +288,19 @@ fn consequences(bucket: &str, plan: &ConversionPlan) -> String {
         ));
     }
     lines.join("\n")
+}
+
+fn placement(plan: &ConversionPlan) -> String {
+    let mut line = format!("- Each key will have {}", counted(plan.replicas as u64, "replica", "replicas"));
+    if !plan.regions.is_empty() {
+        line += &format!(", in {}", plan.regions.join(", "));
+    }
+
+    let reaches_n = plan.to.ends_with(&format!(" n={}", plan.replicas));
+    if !reaches_n {
+        line += ": the cluster has no room for more";
+    }
+    line + "."
 }
 
 fn refusals(bucket: &str, plan: &ConversionPlan) -> String {

@@ -1,11 +1,14 @@
 //! `/v1/buckets/{bucket}/conversion`: gives a bucket with data another kind, or a linearizable one another N.
 
+use std::sync::Arc;
+
 use http::StatusCode;
 use rondo_server::Cancellation;
 use rondo_storage::Key;
 
 use super::buckets::failed;
 use super::command::{IGNORE_SPACE, space_check};
+use crate::auth::audit::AuditedRequest;
 use crate::problem::Problem;
 use crate::request::query::{Query, SupportedParams};
 use crate::request::{json_body, path};
@@ -51,8 +54,9 @@ pub(crate) async fn cancel(Call { state, parts, rest, .. }: Call<'_>) -> Handler
     let query = Query::parse(parts.uri.query(), &SupportedParams { values: &[], flags: &["accept_loss"] })?;
     let name = bucket_name(state, rest)?;
     let cancellation = if query.has("accept_loss") { Cancellation::AcceptingLoss } else { Cancellation::Harmless };
+    let by = parts.extensions.get::<Arc<AuditedRequest>>().map(|request| request.by()).unwrap_or_default();
 
-    state.service().cancel_conversion(&name, cancellation).await.map_err(|error| failed(&error))?;
+    state.service().cancel_conversion(&name, cancellation, by).await.map_err(|error| failed(&error))?;
     Ok(json(&state.service().conversion_status(&name)))
 }
 

@@ -1,0 +1,26 @@
+//! Where a converted bucket has its replicas.
+//!
+//! A bucket has no more replicas than the ring's table. If its new N is the highest in the cluster, the table is widened by an
+//! ordinary move, which may end after the conversion does.
+
+use rondo_ring::{ReplicationFactor, Topology, View};
+
+use crate::catalogue::quorums::Quorums;
+
+/// The number of replicas that a bucket with this N gets. It is lower than N if the cluster has too few members.
+pub(super) fn count(topology: &Topology, n: ReplicationFactor) -> usize {
+    topology.owners_max().min(n.get().into())
+}
+
+/// The regions of those replicas. Empty in a cluster without regions.
+pub(super) fn regions(topology: &Topology, n: ReplicationFactor) -> Vec<String> {
+    let places = topology.places().of_bucket(n);
+    places.iter().map(|(region, _)| region.to_owned()).collect()
+}
+
+/// The number of partitions in which a bucket has fewer replicas than it will get.
+pub(super) fn pending_partitions(view: &View, quorums: Quorums, n: ReplicationFactor) -> usize {
+    let wanted = count(view.topology(), n);
+    let is_pending = |partition: &_| quorums.placement(view, *partition).read_set().len() < wanted;
+    view.partitions().all().filter(is_pending).count()
+}
