@@ -395,7 +395,7 @@ impl Bucket {
 
 fn no_such_field(field: &str) -> String {
     let lower = field.to_lowercase();
-    if matches!(&*lower, "kind" | "type" | "consistency") {
+    if matches!(&*lower, "kind" | "type" | "consistency" | "consistent") {
         let fields = Bucket::FIELDS.join(", ");
         return format!("choose the kind with mode=linearizable or conflict=merge. The fields are {fields}");
     }

@@ -85,6 +85,7 @@ fn keys_that_cannot_be_converted_are_named_and_nothing_changes() {
     convert(node, "mixed mode=linearizable --yes").expect(6).says(&["1 key of", "twice"]);
     convert(node, "mixed n=2 --yes").expect(6).says(&["rondo bucket set mixed n=2"]);
     convert(node, "mixed ttl=1h --yes").expect(1).says(&["only n, mode and conflict"]);
+    convert(node, "mixed consistent=true --yes").expect(1).says(&["mode=linearizable"]);
     convert(node, "mixed merge").expect(2).says(&["conflict=merge"]);
 
     // Such a key may also be written after the check.

@@ -165,13 +165,17 @@ async fn follow(args: &ConvertArgs, mut known: ConversionStatus) -> Result<Conve
 /// Waits until a bucket with a higher N has its new replicas. Until then, it would not survive the failures that this N is for.
 async fn await_replicas(args: &ConvertArgs) -> Result<(), Failure> {
     let mut pending = status(args).await?.pending_partitions;
-    if pending > 0 {
-        say(&format!("{} accepts requests; waiting for its new replicas", args.bucket));
+    if pending == 0 {
+        return Ok(());
     }
+    say(&format!("{} accepts requests; waiting for its new replicas (see `rondo transfers`)", args.bucket));
 
+    let total = pending as u64;
+    let mut progress = Progress::new(Some(total), "partitions copied");
     let mut moved_at = Instant::now();
     while pending > 0 {
         if moved_at.elapsed() > STANDSTILL_MAX {
+            progress.finish();
             let partitions = counted(pending as u64, "partition", "partitions");
             return Err(Failure::Unavailable(format!(
                 "{} is converted, but still lacks replicas in {partitions}\n{STANDSTILL_ADVICE}",
@@ -186,7 +190,10 @@ async fn await_replicas(args: &ConvertArgs) -> Result<(), Failure> {
             pending = newer.pending_partitions;
             moved_at = Instant::now();
         }
+        progress.set(total.saturating_sub(pending as u64), None);
     }
+
+    progress.finish();
     Ok(())
 }
 
@@ -297,10 +304,12 @@ fn placement(plan: &ConversionPlan) -> String {
     }
 
     let reaches_n = plan.to.ends_with(&format!(" n={}", plan.replicas));
-    if !reaches_n {
-        line += ": the cluster has no room for more";
+    if reaches_n {
+        return line + ".";
     }
-    line + "."
+
+    let remedy = if plan.regions.is_empty() { "members" } else { "members or slots (see `rondo regions`)" };
+    format!("{line}: the cluster has no room for more. `rondo status` will report that until you add {remedy}.")
 }
 
 fn refusals(bucket: &str, plan: &ConversionPlan) -> String {
