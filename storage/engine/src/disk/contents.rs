@@ -15,7 +15,7 @@ use super::row::{IoMode, ReadError, Row};
 use super::table::Table;
 use super::values::Values;
 use crate::{Keyspace, NeedsValue, Order, SizeInSummary};
-pub(super) use prefetch::{PrefetchedValues, prefetch};
+pub(super) use prefetch::{PrefetchedValues, prefetch, prefetch_rows};
 
 /// Only the active memtables change.
 #[derive(Clone)]

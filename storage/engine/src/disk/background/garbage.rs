@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use super::merges::is_live;
+use crate::disk::contents::prefetch_rows;
 use crate::disk::levels::Levels;
 use crate::disk::memtable::Memtable;
 use crate::disk::row::{IoMode, ReadError};
@@ -30,18 +31,27 @@ impl<'a> Candidate<'a> {
     /// Returns the share of the table's bytes that is garbage, 0 to 1.
     pub(super) fn garbage(self, levels: &Levels, samples: u64) -> Result<f64, ReadError> {
         match self {
-            Self::Values(values) => share(&values.table, samples, |key| Ok(!is_live(key, values, levels)?)),
+            Self::Values(values) => share(&values.table, samples, levels, |key| Ok(!is_live(key, values, levels)?)),
             Self::Rows(table) => match levels.newer_than(table) {
                 newer if newer.tables().next().is_none() => Ok(0.0),
-                newer => share(table, samples, |key| Ok(newer.get(key, IoMode::Blocking)?.is_some())),
+                newer => share(table, samples, &newer, |key| Ok(newer.get(key, IoMode::Blocking)?.is_some())),
             },
         }
     }
 }
 
-fn share(table: &Table, samples: u64, is_garbage: impl Fn(&[u8]) -> Result<bool, ReadError>) -> Result<f64, ReadError> {
+/// `is_garbage` looks a key up in `levels`.
+fn share(
+    table: &Table,
+    samples: u64,
+    levels: &Levels,
+    is_garbage: impl Fn(&[u8]) -> Result<bool, ReadError>,
+) -> Result<f64, ReadError> {
+    let keys = table.sample(samples)?;
+    prefetch_rows(levels, &keys);
+
     let mut found = 0;
-    for same in table.sample(samples)?.chunk_by(|a, b| a == b) {
+    for same in keys.chunk_by(|a, b| a == b) {
         found += if is_garbage(&same[0])? { same.len() } else { 0 };
     }
     Ok(found as f64 / samples as f64)

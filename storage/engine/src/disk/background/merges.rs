@@ -3,8 +3,11 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::attempt;
 use super::new_tables::NewTables;
+use crate::disk::contents::prefetch_rows;
 use crate::disk::core::Core;
 use crate::disk::damaged_files;
 use crate::disk::files::write_error;
@@ -12,12 +15,14 @@ use crate::disk::levels::{Levels, Limits, Merge, Style};
 use crate::disk::merge_iterator::MergeIterator;
 use crate::disk::row::{IoMode, ReadError, Row, Source};
 use crate::disk::signal::BackgroundWork;
-use crate::disk::table::{Codec, Table, WriteBack};
+use crate::disk::table::{BlockHandle, Codec, Table, WriteBack};
 use crate::disk::values::{Gap, Reference, ValueChange, ValueTable};
 use crate::{EngineError, Keyspace, Order};
 
 /// A merge reads its tables in steps of this size.
 const MERGE_READ_BYTES: usize = 256 << 10;
+/// The number of keys of a value table whose rows are prefetched together.
+const PREFETCHED_KEYS: usize = 128;
 /// Size limit of level 1, as a multiple of the size of the memtables.
 const LEVEL_MEMTABLES: u64 = 4;
 /// A merge replaces the tables of the deeper level in steps of this many full ones, and needs room for only one step.
@@ -161,13 +166,32 @@ pub(super) fn rewrite_values(core: &Core, run: Vec<ValueTable>) -> Result<(), En
 
 /// True if any value of the table is not live. Reads only its index.
 pub(super) fn has_dead_values(values: &ValueTable, levels: &Levels) -> Result<bool, ReadError> {
-    for entry in values.table.entries() {
+    for entry in prefetched_entries(values, levels) {
         let (key, _) = entry?;
         if !is_live(&key, values, levels)? {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// The entries of a value table. Their rows are prefetched, for [`is_live`].
+fn prefetched_entries<'a>(
+    values: &'a ValueTable,
+    levels: &'a Levels,
+) -> impl Iterator<Item = Result<(Bytes, BlockHandle), ReadError>> {
+    let mut entries = values.table.entries();
+
+    let chunks = std::iter::from_fn(move || {
+        let chunk = Vec::from_iter(entries.by_ref().take(PREFETCHED_KEYS));
+        if chunk.is_empty() {
+            return None;
+        }
+
+        prefetch_rows(levels, chunk.iter().flatten().map(|(key, _)| key));
+        Some(chunk)
+    });
+    chunks.flatten()
 }
 
 /// True if the newest row of the key refers to the value that this table has for it.
@@ -202,7 +226,7 @@ impl<'a> Losses<'a> {
     fn live_values(&'a self, values: &'a ValueTable, levels: &'a Levels) -> Source<'a> {
         let table = &values.table;
         let read = move |entry| {
-            let Some((key, place)): Option<(bytes::Bytes, _)> = self.unless_lost(table, entry)? else {
+            let Some((key, place)): Option<(Bytes, _)> = self.unless_lost(table, entry)? else {
                 return Ok(None);
             };
             if !is_live(&key, values, levels)? {
@@ -211,7 +235,7 @@ impl<'a> Losses<'a> {
             let value = self.unless_lost(table, table.value_at(&key, place, IoMode::Blocking))?;
             Ok(value.map(|value| Row::new(key, Some(value))))
         };
-        Box::new(table.entries().filter_map(move |entry| read(entry).transpose()))
+        Box::new(prefetched_entries(values, levels).filter_map(move |entry| read(entry).transpose()))
     }
 
     fn unless_lost<T>(&self, table: &Table, read: Result<T, ReadError>) -> Result<Option<T>, ReadError> {

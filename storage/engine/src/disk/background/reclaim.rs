@@ -26,7 +26,8 @@ const SHARE_FULL: f64 = 1.0 / 64.0;
 const HITS: f64 = 8.0;
 /// Tables are sampled for this long at a time.
 const SURVEY_TURN: Duration = Duration::from_millis(100);
-/// The pause after sampling, as a multiple of its time, for each whole of the tolerated share: 32 times at a third.
+/// The pause after sampling, as a multiple of the time that was spent in vain, for each whole of the tolerated share: 32 times at
+/// a third. A table that is found due causes no pause, or clients could make garbage faster than it is found.
 const SURVEY_PAUSE: f64 = 96.0;
 /// This many neighbouring value tables become one if they are small, because each needs a file descriptor.
 const SMALL_RUN: usize = 4;
@@ -43,7 +44,8 @@ struct Estimate {
     samples: u64,
     /// The number of flushes before it. Only a flush adds garbage.
     flushes: u64,
-    made: Instant,
+    /// The id of the next new table when the estimate was made.
+    next_id: u64,
 }
 
 /// The last sign of load. Flushes alone would not show it: at a few megabytes a second they are further apart than the interval,
@@ -163,26 +165,64 @@ impl<'a> Reclaimer<'a> {
 
     /// Renews the oldest estimates that are out of date. Returns true if there were any, and all tables could be read.
     fn survey(&mut self, candidates: &[Candidate<'_>], levels: &Levels, tolerated: f64) -> bool {
-        let (began, samples, flushes) = (Instant::now(), (HITS / tolerated) as u64, self.load.flushes);
+        let began = Instant::now();
         if began < self.next_survey && tolerated > SHARE_FULL {
             return false;
         }
+
         let mut old = std::mem::take(&mut self.estimates);
         let ids = candidates.iter().map(|candidate| candidate.table().info.id);
         self.estimates = ids.filter_map(|id| old.remove_entry(&id)).collect();
-        let mut due: Vec<_> = candidates.iter().map(|it| (self.estimates.get(&it.table().info.id), *it)).collect();
-        due.retain(|(estimate, _)| estimate.is_none_or(|it| it.flushes != flushes || 2 * it.samples <= samples));
-        due.sort_by_key(|(estimate, _)| estimate.map(|it| it.made));
-        let due: Vec<_> = due.into_iter().map(|(_, candidate)| candidate).collect();
-        let mut is_good = !due.is_empty();
-        for candidate in due.into_iter().take_while(|_| began.elapsed() < SURVEY_TURN) {
-            let (share, samples) = candidate.garbage(levels, samples).map_or((0.0, 0), |share| (share, samples));
-            is_good &= samples > 0;
-            self.estimates
-                .insert(candidate.table().info.id, Estimate { share, samples, flushes, made: Instant::now() });
+
+        let samples = (HITS / tolerated) as u64;
+        let outdated = self.outdated(candidates, samples);
+        let mut is_good = !outdated.is_empty();
+        let mut in_vain = Duration::ZERO;
+
+        for candidate in outdated.into_iter().take_while(|_| began.elapsed() < SURVEY_TURN) {
+            let sampling_began = Instant::now();
+            let estimate = self.estimate(candidate, levels, samples);
+            if estimate.share < tolerated {
+                in_vain += sampling_began.elapsed();
+            }
+
+            is_good &= estimate.samples > 0;
+            self.estimates.insert(candidate.table().info.id, estimate);
         }
-        self.next_survey = Instant::now() + began.elapsed().min(SURVEY_TURN * 10).mul_f64(SURVEY_PAUSE * tolerated);
+
+        self.next_survey = Instant::now() + in_vain.min(SURVEY_TURN * 10).mul_f64(SURVEY_PAUSE * tolerated);
         is_good
+    }
+
+    /// Returns the tables that need a new estimate, beginning with those that have gone longest without one.
+    fn outdated<'c>(&self, candidates: &[Candidate<'c>], samples: u64) -> Vec<Candidate<'c>> {
+        let mut outdated = Vec::new();
+
+        for &candidate in candidates {
+            let id = candidate.table().info.id;
+            match self.estimates.get(&id) {
+                // A new table had no garbage when it was written, so it waits like one that was sampled then. If new tables came
+                // first, steady flushes would keep the old ones, whose values have expired, from ever being sampled again.
+                None => outdated.push((id, candidate)),
+                Some(estimate) if estimate.flushes != self.load.flushes || 2 * estimate.samples <= samples => {
+                    outdated.push((estimate.next_id, candidate));
+                }
+                Some(_) => {}
+            }
+        }
+
+        outdated.sort_by_key(|(waits_since, _)| *waits_since);
+        outdated.into_iter().map(|(_, candidate)| candidate).collect()
+    }
+
+    fn estimate(&self, candidate: Candidate<'_>, levels: &Levels, samples: u64) -> Estimate {
+        let unread =
+            Estimate { share: 0.0, samples: 0, flushes: self.load.flushes, next_id: self.core.catalogue.next_id() };
+
+        match candidate.garbage(levels, samples) {
+            Ok(share) => Estimate { share, samples, ..unread },
+            Err(_) => unread,
+        }
     }
 
     fn share(&self, candidate: Candidate<'_>) -> f64 {

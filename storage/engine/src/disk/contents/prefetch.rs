@@ -7,6 +7,8 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
+
 use crate::NeedsValue;
 use crate::disk::core::ScanLimits;
 use crate::disk::levels::Levels;
@@ -43,6 +45,12 @@ pub(in crate::disk) fn prefetch(levels: &Levels, values: &Values, keys: &[&[u8]]
         let rows: Vec<Row> = keys.iter().filter_map(|key| levels.get(key, IoMode::Blocking).ok()?).collect();
         last_requested = request_values(values, &rows, needs_value, &mut bytes_left);
     }
+}
+
+/// Like [`prefetch`], but loads no large value.
+pub(in crate::disk) fn prefetch_rows<'k>(levels: &Levels, keys: impl IntoIterator<Item = &'k Bytes>) {
+    let keys: Vec<&[u8]> = keys.into_iter().map(|key| &key[..]).collect();
+    prefetch(levels, &Values::default(), &keys, |_| false);
 }
 
 /// Returns the block of each key. Waits for the parts of the indexes.
