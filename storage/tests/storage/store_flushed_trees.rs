@@ -140,6 +140,29 @@ fn the_result_of_a_scan_is_saved_without_further_writes() {
 }
 
 #[test]
+fn a_clean_restart_does_not_hide_that_the_last_flush_lacks_the_trees() {
+    let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(8));
+    let store = start(dir.path());
+    change(&store, random, 300);
+    interrupt(store);
+    fs::remove_file(dir.path().join(FILE)).unwrap();
+
+    // These writes are flushed before the scan has built any tree.
+    let store = start(dir.path());
+    change(&store, random, 300);
+    within(60, "the flushes end", || store.status().engine.memtable_bytes < 72 << 10);
+    let (leaves, _) = build(&store);
+    store.close().unwrap();
+    drop(store);
+
+    let store = start(dir.path());
+    await_saved_trees(&store);
+    interrupt(store);
+
+    assert_eq!(build(&start(dir.path())), (leaves, false));
+}
+
+#[test]
 fn the_trees_are_saved_after_a_flush_at_the_start() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(7));
     let mut store = start(dir.path());

@@ -139,12 +139,13 @@ impl Lifecycle {
         let same_engine =
             |mark: &HighWaterMark| matches!(&barrier, Ok(Some(row)) if row[..] == mark.published.to_le_bytes());
         let replay = engine.take_replay();
-        let trees = clean
+        let mut trees = clean
             .filter(same_engine)
-            .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark))
-            .or_else(|| self.flushed_trees.load(partitions, engine, replay?));
-        if trees.as_ref().is_some_and(|trees| trees.need_no_scan()) {
-            self.flushed_trees.note_loaded(engine);
+            .and_then(|mark| digests::load(&self.directory.file(DIGESTS_FILE), partitions, mark));
+        if trees.is_some() {
+            self.flushed_trees.check_last_record(partitions, engine);
+        } else if let Some(replay) = replay {
+            trees = self.flushed_trees.load(partitions, engine, replay);
         }
 
         let mark =

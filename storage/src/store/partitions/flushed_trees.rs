@@ -78,24 +78,41 @@ impl FlushedTrees {
         engine: &dyn Engine,
         replay: Replay,
     ) -> Option<Trees> {
-        let row = engine.get(Keyspace::Meta, ROW).ok()??;
-        let wanted = u64::from_le_bytes(row.strip_prefix(&replay.flushed.to_le_bytes())?.try_into().ok()?);
-        let (content, trees) = (files::read(&self.path).ok()??, Trees::new(partitions, false));
-        let mut rest = &content[..];
-        let mut last = digests::decode(&mut rest, &trees, [0; 2])?;
-        while last != wanted {
-            last = digests::decode(&mut rest, &trees, [0, last])?;
+        let (last_batch, trees) = self.read_last_record(partitions, engine)?;
+        if last_batch != replay.flushed {
+            return None;
         }
+
         trees.begin_replay();
         *self.replay.lock() = Some(replay);
         Some(trees)
     }
 
-    /// Notes that the start has found all trees, so that the last record needs no successor before the next flush.
-    pub(in crate::store) fn note_loaded(&self, engine: &dyn Engine) {
-        let row = engine.get(Keyspace::Meta, ROW).ok().flatten();
-        let last_batch = row.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_le_bytes);
-        self.saved_through.store(last_batch, Ordering::Relaxed);
+    /// Takes the place of [`load`](Self::load) after a clean shutdown. That has saved all trees, but the last flush before it may
+    /// not have, and [`catch_up`](Self::catch_up) needs to know.
+    pub(in crate::store) fn check_last_record(&self, partitions: PartitionCount, engine: &dyn Engine) {
+        self.read_last_record(partitions, engine);
+    }
+
+    /// Returns the last batch of the record that the tables name, and its trees. Notes whether it has them all.
+    fn read_last_record(&self, partitions: PartitionCount, engine: &dyn Engine) -> Option<(u64, Trees)> {
+        let row = engine.get(Keyspace::Meta, ROW).ok()??;
+        let (last_batch, checksum) = row.split_first_chunk()?;
+        let last_batch = u64::from_le_bytes(*last_batch);
+        let wanted = u64::from_le_bytes(checksum.try_into().ok()?);
+
+        let content = files::read(&self.path).ok()??;
+        let trees = Trees::new(partitions, false);
+        let mut rest = &content[..];
+        let mut last = digests::decode(&mut rest, &trees, [0; 2])?;
+        while last != wanted {
+            last = digests::decode(&mut rest, &trees, [0, last])?;
+        }
+
+        if are_complete(&trees) {
+            self.saved_through.store(last_batch, Ordering::Relaxed);
+        }
+        Some((last_batch, trees))
     }
 
     /// Asks for a flush if the last one came before the trees were complete: at the start, or during a scan. On a node with few

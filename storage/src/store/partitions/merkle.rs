@@ -179,11 +179,6 @@ impl Trees {
         self.trees.iter().filter(|tree| matches!(tree.lock().state, State::Ready)).count()
     }
 
-    /// Whether every tree is ready, or lacks only the rows of the commit log.
-    pub(in crate::store) fn need_no_scan(&self) -> bool {
-        self.trees.iter().all(|tree| matches!(tree.lock().state, State::Ready | State::Replaying))
-    }
-
     /// The number of trees whose last scan failed.
     pub(in crate::store) fn failed(&self) -> usize {
         self.trees.iter().filter(|tree| tree.lock().backoff != Backoff::default()).count()
