@@ -193,7 +193,10 @@ fn a_mode_and_a_revocation_outlast_two_old_disks() {
     cluster.start_missing();
     request("DELETE", &cluster[0].url("/v1/tokens/leaked")).send().expect(204);
     cluster[0].set_bucket("carts", &json!({"conflict": "merge"})).expect(200);
-    cluster[0].object("PUT", "carts", "ann").header("Content-Type", "application/json").body("{}").send().expect(204);
+
+    // With W=2, the only copies could be on the two disks that are replaced below.
+    let cart = cluster[0].object("PUT", "carts", "ann").w(3).header("Content-Type", "application/json");
+    cart.body("{}").send().expect(204);
     cluster.nodes_mut().iter_mut().for_each(Node::kill);
     copies.iter().for_each(|(node, copy)| put_back(&cluster[*node], copy));
     cluster.nodes_mut()[1..].iter_mut().for_each(Node::start);
