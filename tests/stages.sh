@@ -100,8 +100,11 @@ root_tests() {
         --skip manual_ --skip ::child_ --skip ::timed_ --skip ::long_ --skip whatever_the_disk_does
 }
 
+# Clusters that start together look idle at first, and then starve each other. So each core gets at most three tests.
 real_clusters() {
-    local options=(--skip ::timed_)
+    local cores
+    cores=$(getconf _NPROCESSORS_ONLN)
+    local options=(--skip ::timed_ --test-threads $((cores < 4 ? 3 * cores : 12)))
     if $is_complete; then options+=(--include-ignored --skip manual_ --skip ::child_ --skip deploy::containers::); fi
     cargo_test --test system --test faults -- "${options[@]}"
 }

@@ -64,7 +64,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is not responding"
-          description: "A commit log write or sync is blocked. Only the other replicas are storing new writes."
+          description: "A read, write or sync is blocked. Only the other replicas are storing new writes."
           runbook: docs/guides/alerts.md#rondodiskhung
       - alert: RondoProcessStalls
         expr: 'avg_over_time(rondo_check_failing{check="stalls"}[2m]) > 0.5'

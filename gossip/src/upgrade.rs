@@ -220,7 +220,7 @@ impl Upgrade {
             && !decisions.is_proposing()
             && let Some(mut next) = decisions.known().renewed()
         {
-            next.set_cluster_version(given.map_or(next.cluster_version(), |pledge| pledge.version));
+            next.raise_cluster_version(given.map_or(next.cluster_version(), |pledge| pledge.version));
             decisions.propose(next);
         }
     }

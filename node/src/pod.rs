@@ -63,6 +63,8 @@ pub(crate) struct Follower {
     waiting: Mutex<Option<Problem>>,
     /// The broken pods that keep the rollout from getting past this one.
     blocked: Mutex<Option<Problem>>,
+    /// When this node last saw data move.
+    moved: Mutex<Option<Instant>>,
 }
 
 impl Follower {
@@ -75,27 +77,26 @@ impl Follower {
             refusal: Mutex::default(),
             waiting: Mutex::default(),
             blocked: Mutex::default(),
+            moved: Mutex::default(),
         });
         let checking = Arc::downgrade(&this);
         server.add_check(move || checking.upgrade()?.check());
         let checking = Arc::downgrade(&this);
         server.add_check(move || checking.upgrade()?.blocked.lock().clone());
         tokio::spawn(this.clone().run());
+        tokio::spawn(this.clone().watch_for_moves());
         tokio::spawn(this.clone().watch_for_isolation());
         tokio::spawn(this.clone().watch_for_blocked_rollouts());
         this
     }
 
     async fn run(self: Arc<Self>) {
-        let (mut moved, mut was_failing) = (None, false);
+        let mut was_failing = false;
         let mut low_since = None;
         loop {
-            if self.service.view().is_some_and(|view| view.topology().is_changing()) {
-                moved = Some(Instant::now());
-            }
             let followed = async {
                 self.read().await?;
-                self.publish(moved, &mut low_since).await
+                self.publish(&mut low_since).await
             }
             .await;
             if let (Err(error), false) = (&followed, was_failing) {

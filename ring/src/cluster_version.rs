@@ -126,6 +126,10 @@ impl ClusterVersion {
     pub const CONVERSIONS: Self = Self(11);
     /// The reference to a large value has the head of its row.
     pub const ROW_HEADS: Self = Self(11);
+    /// The topology and the defaults say whether the cluster gives the results of release 0.4.0.
+    pub const COMPATIBILITY: Self = Self(11);
+    /// The rejection of a retry says whether it holds for all attempts of the write.
+    pub const FINAL_REJECTIONS: Self = Self(11);
 
     /// The lowest version in which this release works. A cluster rises from any version to the highest in one step.
     pub const LOWEST: Self = Self::FIRST;

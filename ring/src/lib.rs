@@ -101,5 +101,5 @@ pub use layout::{Layout, LayoutError, Member, Move};
 pub use partition_set::PartitionSet;
 pub use regions::Places;
 pub use rondo_simulation::{self as simulation, Random};
-pub use topology::{FirstN, Phase, Placement, Replication, Topology, TopologyMember};
+pub use topology::{Compatibility, FirstN, Phase, Placement, Replication, Topology, TopologyMember};
 pub use view::{Liveness, Measurements, Responsiveness, View};

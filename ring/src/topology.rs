@@ -2,6 +2,7 @@
 
 mod advance;
 mod changes;
+mod compatibility;
 mod foreign;
 mod former;
 mod later_regions;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use advance::{Copied, Facts};
 pub use changes::{Change, ChangeRefused};
+pub use compatibility::Compatibility;
 pub use foreign::ForeignBuckets;
 pub use former::FormerMembers;
 pub use later_regions::LaterSources;
@@ -125,6 +127,7 @@ pub struct Topology {
     former: FormerMembers,
     places: Places,
     losses: Losses,
+    compatibility: Compatibility,
 }
 
 impl Topology {
@@ -177,6 +180,7 @@ impl Topology {
             version: ClusterVersion::FIRST,
             former: FormerMembers::new(),
             losses: Losses::new(),
+            compatibility: Compatibility::Current,
         };
         first.choose_voters(&BTreeSet::new());
         first
@@ -193,7 +197,7 @@ impl Topology {
         self.version
     }
 
-    /// Sets the cluster version of a topology that is being founded, proposed or decoded.
+    /// Sets the cluster version of a topology that is being founded or decoded.
     pub fn set_cluster_version(&mut self, version: ClusterVersion) {
         self.version = version;
     }

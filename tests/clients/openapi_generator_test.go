@@ -99,6 +99,7 @@ func TestWritesCountOnceOverTheFailoverTransport(t *testing.T) {
 	transport, err := failover.New(os.Getenv("NODE_URL"))
 	equal(t, err, nil)
 	transport.Base = &lossy{}
+	transport.DisableHedging = true
 	config := NewConfiguration()
 	config.Servers[0].URL = "http://rondo"
 	config.HTTPClient = &http.Client{Transport: transport}

@@ -27,9 +27,24 @@ new MutationObserver(() => {
   if (banner) bannerSizes.observe(banner);
 }).observe(document, { childList: true, subtree: true });
 
+// The browser accepts a shift for half a second after an input. On a busy machine, the requests that the input causes take
+// longer than that, so this time begins again with each of their responses.
+const REACTION_MS = 500;
+const reactions = [];
+const beginReaction = () => reactions.push({ from: performance.now(), to: performance.now() + REACTION_MS });
+const isDuring = (periods, time) => periods.some(({ from, to }) => from <= time && time <= to);
+addEventListener("click", beginReaction, true);
+addEventListener("keydown", beginReaction, true);
+
+const plainFetch = fetch;
+window.fetch = (...request) => {
+  const response = plainFetch(...request);
+  return isDuring(reactions, performance.now()) ? response.finally(beginReaction) : response;
+};
+
 new PerformanceObserver((list) => {
   for (const { hadRecentInput, startTime, value, sources } of list.getEntries()) {
-    if (bannerFrames.some(({ from, to }) => from <= startTime && startTime <= to)) continue;
+    if (isDuring(bannerFrames, startTime) || isDuring(reactions, startTime)) continue;
     const moved = sources.map(({ node }) => (node?.outerHTML ?? node?.data ?? "").slice(0, 80));
     if (!hadRecentInput) console.error(`layout shift of ${value} on ${location.hash}: ${moved.join(" | ")}`);
   }

@@ -12,8 +12,9 @@ use crate::wait::ticks;
 /// The load is measured so many times, at this interval.
 const SAMPLES: usize = 8;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(25);
-/// A test begins after so many measurements in any case, because those that run may be waiting for it.
-const MEASUREMENTS_MAX: usize = 100;
+/// A test begins after so many measurements in any case, because those that run may be waiting for it. They take a minute. If
+/// they took less than a test does on a slow machine, tests would begin faster than they end, and slow it down further.
+const MEASUREMENTS_MAX: usize = 300;
 /// A machine is not busy while more than one in so many parts of its time is spare.
 const SPARE_PART: u64 = 5;
 const FILES_MAX: u64 = 1 << 20;

@@ -98,6 +98,8 @@ pub struct Totals {
     pub sync_time: Duration,
     /// The age of the log's write or sync that is in progress, or zero.
     pub log_wait: Duration,
+    /// The age of the oldest read that is in progress, or zero.
+    pub read_wait: Duration,
     /// Whether the last write has ended with an error.
     pub last_write_failed: bool,
 }

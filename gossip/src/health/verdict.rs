@@ -34,7 +34,7 @@ pub enum Finding {
     FailedDisk,
     /// This node's disk hangs.
     HungDisk {
-        /// For how long a write or sync has not returned.
+        /// For how long a read, write or sync has not returned.
         wait: Duration,
     },
     /// This node's disk is slow.
@@ -80,6 +80,11 @@ impl Verdict {
             routing.lagging.insert(this, Responsiveness::Stalled);
         }
         Self { cannot_write, routing, narrow_paths, findings }
+    }
+
+    /// Whether a call to this node's disk hangs, whatever else is wrong with it.
+    pub fn has_hung_disk(&self) -> bool {
+        self.findings.iter().any(|finding| matches!(finding, Finding::HungDisk { .. }))
     }
 
     /// Whether large packets are lost between the node `this` and all of its peers, whatever else is wrong with it.

@@ -60,7 +60,10 @@ impl Vitals {
         // The log is not the only file that can block the writer. So a sync that waits in the writer's queue counts too, but only
         // while no other sync completes. A slow disk has a long queue, but does not hang.
         let sync_age = sample.disk.sync_age.saturating_sub(sample.now.saturating_sub(totals.at));
-        self.blocked_for = totals.log_wait.max(sync_age.min(self.without_sync));
+        let write_wait = totals.log_wait.max(sync_age.min(self.without_sync));
+
+        // A node that gets no writes would otherwise never notice that its disk hangs.
+        self.blocked_for = write_wait.max(totals.read_wait);
     }
 
     fn push(&mut self, interval: Interval) {
@@ -76,7 +79,7 @@ impl Vitals {
         self.last.is_some_and(|totals| totals.last_write_failed)
     }
 
-    /// For how long a write or sync has not returned, if the disk hangs.
+    /// For how long a read, write or sync has not returned, if the disk hangs.
     pub(super) fn hung_for(&self) -> Option<Duration> {
         let is_hung = self.blocked_for >= self.long && self.without_pauses(self.blocked_for) >= HUNG_AFTER;
         is_hung.then_some(self.blocked_for)

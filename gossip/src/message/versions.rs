@@ -1,4 +1,4 @@
-//! What is encoded at the end of a message: its cluster versions, and the former members, places and losses of its topology.
+//! What is encoded at the end of a message: its cluster versions, and the parts of its topology that later releases added.
 
 use rondo_ring::regions::region_of;
 use rondo_ring::{ClusterVersion, Topology};
@@ -18,8 +18,8 @@ impl Message {
         matches!(self, Self::Join(info, _) if region_of(&info.zone).is_some())
     }
 
-    /// The versions in the order of the fields, and then the former members, the places and the losses, as far as there
-    /// are any. Empty in the first version.
+    /// The versions in the order of the fields, and then the [later parts](append_later_parts) of a topology.
+    /// Empty in the first version.
     pub(super) fn trailer(&self) -> Vec<u8> {
         let own = match self {
             Self::Introduce(candidates) => Some(candidates.version),
@@ -33,13 +33,9 @@ impl Message {
             return Vec::new();
         }
         let mut bytes = Vec::from_iter(versions.map(|version| version.0));
-        let written = match self.topology().map(|it| (it.former_members(), it.places(), it.losses())) {
-            Some(all @ (.., losses)) if !losses.is_empty() => postcard::to_extend(&all, &mut bytes),
-            Some((former, places, _)) if !places.is_empty() => postcard::to_extend(&(former, places), &mut bytes),
-            Some((former, ..)) if !former.is_empty() => postcard::to_extend(former, &mut bytes),
-            _ => Ok(()),
-        };
-        written.expect("writing to a vector cannot fail");
+        if let Some(topology) = self.topology() {
+            append_later_parts(topology, &mut bytes);
+        }
         bytes
     }
 
@@ -61,6 +57,9 @@ impl Message {
         topology.set_places(take_part(&mut rest)?).map_err(|_| MessageError::Malformed)?;
         if topology.cluster_version() >= ClusterVersion::LOSSES {
             topology.set_losses(take_part(&mut rest)?);
+        }
+        if topology.cluster_version() >= ClusterVersion::COMPATIBILITY {
+            topology.set_compatibility(take_part(&mut rest)?);
         }
         Ok(())
     }
@@ -94,6 +93,30 @@ impl Message {
             _ => None,
         }
     }
+}
+
+/// Appends the former members, the places, the losses and the compatibility. Empty parts at the end are left out.
+fn append_later_parts(topology: &Topology, bytes: &mut Vec<u8>) {
+    let former = topology.former_members();
+    let places = topology.places();
+    let losses = topology.losses();
+    let compatibility = topology.compatibility();
+
+    // In earlier versions, the version itself implies the compatibility.
+    let has_compatibility = topology.cluster_version() >= ClusterVersion::COMPATIBILITY && !compatibility.is_current();
+
+    let written = if has_compatibility {
+        postcard::to_extend(&(former, places, losses, compatibility), bytes)
+    } else if !losses.is_empty() {
+        postcard::to_extend(&(former, places, losses), bytes)
+    } else if !places.is_empty() {
+        postcard::to_extend(&(former, places), bytes)
+    } else if !former.is_empty() {
+        postcard::to_extend(former, bytes)
+    } else {
+        Ok(())
+    };
+    written.expect("writing to a vector cannot fail");
 }
 
 /// Takes the next part of a trailer. Empty parts at its end are left out.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rondo_gossip::bootstrap::{Admission, Founding};
 use rondo_gossip::{Bootstrap, FoundingState, Message, NodeInfo};
 use rondo_ring::topology::{Change, Facts};
-use rondo_ring::{ClusterVersion, NodeId, PartitionCount, ReplicationFactor, Topology};
+use rondo_ring::{ClusterVersion, Compatibility, NodeId, PartitionCount, ReplicationFactor, Topology};
 
 pub(crate) fn info(id: u128) -> NodeInfo {
     NodeInfo {
@@ -91,6 +91,19 @@ fn losses_travel_with_and_without_regions() {
         let topology = before.recover(&[NodeId(1)].into(), 7).unwrap().topology;
         assert!(!topology.losses().is_empty());
         let admitted = Message::Admitted(Box::new(Admission { founding: founding.clone(), topology, members: vec![] }));
+        assert_eq!(Message::decode(&admitted.encode()), Ok(admitted));
+    }
+}
+
+#[test]
+fn a_new_member_learns_from_which_release_its_cluster_came() {
+    for (version, compatibility) in [(9, Compatibility::Release4), (10, Compatibility::Current)] {
+        let founding = Founding { version: ClusterVersion(version), ..founding(7) };
+        let mut topology = founding.topology().unwrap();
+        topology.raise_cluster_version(ClusterVersion::HIGHEST);
+        assert_eq!(topology.compatibility(), compatibility);
+
+        let admitted = Message::Admitted(Box::new(Admission { founding, topology, members: vec![] }));
         assert_eq!(Message::decode(&admitted.encode()), Ok(admitted));
     }
 }

@@ -17,6 +17,10 @@ pub struct BucketList<P = Map<String, Value>> {
     #[serde(default)]
     #[schemars(with = "schema::BucketProperties")]
     pub defaults: P,
+    /// Present if the cluster gives the results of this earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub compatibility: Option<String>,
     /// Present if a member did not answer, so that its part of the counts is estimated, if a replica is behind,
     /// or if buckets are missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

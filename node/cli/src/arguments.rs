@@ -371,9 +371,9 @@ pub(super) enum BucketCommand {
         #[command(flatten)]
         target: Target,
     },
-    /// Show or change the default replication factor (N), R, W and quorum type
+    /// Show or change the default replication factor (N), R, W and other defaults
     Defaults {
-        /// Any of n=…, r=…, w=… and strict=…
+        /// Any of n=…, r=…, w=…, strict=… and compatibility=…
         #[arg(value_name = "PROPERTY=VALUE")]
         properties: Vec<String>,
         #[command(flatten)]

@@ -36,6 +36,9 @@ func serve(t *testing.T, answers ...http.HandlerFunc) *script {
 	t.Cleanup(server.Close)
 	s.Transport, _ = New(server.URL+"/a/", server.URL+"/b")
 	s.AttemptTimeout = time.Minute
+
+	// A probe or a hedge would use up an answer.
+	s.DisableHedging = true
 	return s
 }
 
@@ -170,4 +173,21 @@ func TestAWatchIsPassedOnAsItArrives(t *testing.T) {
 	defer response.Body.Close()
 	_, err = io.ReadFull(response.Body, make([]byte, 1))
 	equal(t, err, nil)
+}
+
+func TestThePathIsRepeatedOnlyWhereAKeyCouldBeRewritten(t *testing.T) {
+	for route, wanted := range map[string]string{
+		"GET /v1/kv/b/a//b":      "/v1/kv/b/a//b",
+		"GET /v1/kv/b/a/":        "/v1/kv/b/a/",
+		"GET /v1/replicas/b/..":  "/v1/replicas/b/..",
+		"DELETE /v1/kv/b/":       "/v1/kv/b/",
+		"GET /v1/kv/b/?prefix=a": "",
+		"GET /v1/buckets/":       "",
+		"GET /v1/buckets/b/":     "",
+		"GET /v1/cluster/":       "",
+	} {
+		s := serve(t, status(200, ""))
+		send(context.Background(), s.Transport, route, "", nil)
+		equal(t, s.requests()[0].Header.Get("X-Rondo-Path"), wanted)
+	}
 }

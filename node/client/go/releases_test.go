@@ -21,6 +21,8 @@ var (
 	_ *func() (string, error)                      = &transport.Token
 	_ *time.Duration                               = &transport.Timeout
 	_ *time.Duration                               = &transport.AttemptTimeout
+	_ *bool                                        = &transport.DisableHedging
+	_ func()                                       = transport.CloseIdleConnections
 )
 
 func TestTheDefaultsOfAReleaseStay(t *testing.T) {

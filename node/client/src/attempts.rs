@@ -1,5 +1,7 @@
 //! Failover and retries: which node gets the next attempt of a request, and when (K1).
 
+mod check;
+mod probe;
 mod race;
 mod tokens;
 
@@ -9,14 +11,12 @@ use std::time::{Duration, Instant};
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use parking_lot::Mutex;
-use rondo_api::Ring;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Reach;
-use crate::hedging::Kind;
-use crate::http::transport::{Reading, silent};
+use crate::http::transport::{Progress, Reading, Transport, silent};
 use crate::idempotency::{AGE, KEY, SERIES, milliseconds};
-use crate::routing::{Member, Router, is_cut_off};
+use crate::routing::{Member, Router};
 use crate::series::Series;
 use crate::{Answer, Client, Endpoint, Error, ErrorKind, Lines, Request, Result, TokenFile};
 
@@ -36,6 +36,8 @@ pub(crate) struct Patience {
     pub(crate) fails_fast: bool,
     /// The time for the check of [`Client::checking`].
     pub(crate) check_within: Option<Duration>,
+    /// The shortest silence after which an attempt is hedged. `None` if it never is.
+    pub(crate) hedge_after: Option<Duration>,
     /// Whether the refusal of a hedged write waits for the other attempt until that times out.
     pub(crate) needs_certainty: bool,
 }
@@ -113,6 +115,8 @@ struct Candidate {
     pauses: Pauses,
     is_checked: bool,
     failure: Option<Error>,
+    /// For an endpoint whose pooled connections may be dead, the connection that this request uses instead.
+    connection: Option<Arc<Transport>>,
 }
 
 enum Way {
@@ -123,18 +127,28 @@ enum Way {
 /// One attempt at one node.
 struct Sending {
     node: usize,
+    /// Replaces the client's pool.
+    connection: Option<Arc<Transport>>,
     silence: Duration,
     reading: Reading,
     is_hedge: bool,
     began: Instant,
+    progress: Progress,
     /// When the last part of the response arrived. A download that makes progress is not late.
     received_at: Mutex<Instant>,
 }
 
 impl Sending {
-    fn new(node: usize, silence: Duration, reading: Reading) -> Self {
+    fn new(node: usize, connection: Option<Arc<Transport>>, silence: Duration, reading: Reading) -> Self {
         let began = Instant::now();
-        Self { node, silence, reading, is_hedge: false, began, received_at: began.into() }
+        let progress = Progress::default();
+        Self { node, connection, silence, reading, is_hedge: false, began, progress, received_at: began.into() }
+    }
+}
+
+impl Candidate {
+    fn untried(way: Way) -> Self {
+        Self { way, ready_at: None, pauses: Pauses::default(), is_checked: false, failure: None, connection: None }
     }
 }
 
@@ -143,7 +157,7 @@ impl Attempts {
     pub fn new(client: &Client, request: &Request) -> Self {
         let router = client.shared.router.as_ref();
         let owners = router.zip(request.token).map(|(router, token)| router.owners(client, token)).unwrap_or_default();
-        let needs_spares = owners.is_empty() && client.may_hedge() && Kind::of(request).is_some() && request.is_url();
+        let needs_spares = owners.is_empty() && client.patience.hedged_kind(request).is_some();
         let spares = router.filter(|_| needs_spares).map(Router::spares).unwrap_or_default();
         let mut attempts = Self::with(client, owners, spares);
         let hedging = client.shared.hedging.lock();
@@ -156,19 +170,20 @@ impl Attempts {
     pub(crate) fn once(client: &Client, request: &Request, wait: Duration) -> Self {
         let mut attempts = Self::with(&client.retrying_for(wait), Vec::new(), Vec::new());
         (attempts.policy, attempts.is_repeatable) = (Policy::Once, request.sets_key);
+
+        // An `Answer` cannot tell the caller that another attempt is in doubt.
+        attempts.patience.needs_certainty |= request.is_write;
         attempts
     }
 
     fn with(client: &Client, owners: Vec<Arc<Member>>, spares: Vec<Arc<Member>>) -> Self {
-        let untried =
-            |way| Candidate { way, ready_at: None, pauses: Pauses::default(), is_checked: false, failure: None };
         let mut owners = owners.into_iter().map(Way::Owner);
         let ways = owners.next().into_iter().chain(client.ranking().into_iter().map(Way::Endpoint)).chain(owners);
         Self {
             client: client.clone(),
             patience: client.patience,
             policy: Policy::Repeat,
-            nodes: ways.chain(spares.into_iter().map(Way::Owner)).map(untried).collect(),
+            nodes: ways.chain(spares.into_iter().map(Way::Owner)).map(Candidate::untried).collect(),
             current: 0,
             began: Instant::now(),
             counted_from: Duration::ZERO,
@@ -314,30 +329,16 @@ impl Attempts {
             if !self.maybe_applied() {
                 self.attempted = Instant::now();
             }
-            let (answer, lines) = self.race(request, reading).await?;
+            let kind = self.patience.hedged_kind(request).filter(|_| self.is_repeatable || !request.is_write);
+            let (answer, lines) = self.race(request, kind, self.patience.silence, reading).await?;
             self.reach = Reach::Sent;
+            if answer.is_final_rejection() {
+                self.in_doubt = None;
+            }
             if !self.replace_token(request, &answer, &mut refused_tokens).await {
                 return Ok((answer, lines));
             }
         }
-    }
-
-    /// Turns to a node that answers and sees most members. One that does not see them has not failed, so it still gets the
-    /// request if no other node is better.
-    async fn check(&mut self) -> Result<()> {
-        while let Some(silence) = self.patience.check_within.filter(|_| !self.nodes[self.current].is_checked) {
-            let sending = Sending::new(self.current, silence, Reading::Whole);
-            let (answer, _) = self.exchange_at(&Request::get("/v1/partitions"), &sending).await?;
-            self.reach = Reach::Sent;
-            let is_cut_off = answer.json().is_ok_and(|ring: Ring| is_cut_off(&ring));
-            let node = &mut self.nodes[self.current];
-            node.is_checked = true;
-            if let (Way::Endpoint(index), None, true) = (&node.way, node.ready_at, is_cut_off) {
-                self.client.shared.failed.lock()[*index] = Some(Instant::now());
-                self.turn();
-            }
-        }
-        Ok(())
     }
 
     async fn exchange_at(&self, request: &Request, sending: &Sending) -> Result<(Answer, Lines)> {
@@ -384,8 +385,11 @@ impl Attempts {
             ("Rondo-Restoring", self.client.is_restoring.then_some("true")),
         ];
         let (mut answer, mut lines) = match &self.nodes[sending.node].way {
-            Way::Endpoint(_) => self.client.shared.transport.exchange(endpoint, request, &headers, silence).await?,
-            Way::Owner(member) => member.exchange(request, headers, silence).await?,
+            Way::Endpoint(_) => {
+                let transport = sending.connection.as_ref().unwrap_or(&self.client.shared.transport);
+                transport.exchange(endpoint, request, &headers, silence, &sending.progress).await?
+            }
+            Way::Owner(member) => member.exchange(request, headers, silence, &sending.progress).await?,
         };
         for warning in answer.headers.get_all("rondo-warning").iter().filter_map(|value| value.to_str().ok()) {
             (self.client.shared.on_warning)(warning);
@@ -404,6 +408,11 @@ impl Attempts {
 
     /// Puts the present node behind the others, in this request and in later ones. An owner can be an endpoint too.
     fn postpone(&mut self, error: &Error) {
+        // Behind a load balancer, other pooled connections may lead to the same node.
+        if error.0.reach == Reach::Silent {
+            self.nodes[self.current].connection = Some(self.client.shared.transport.for_new_connection().into());
+        }
+
         // A node that hangs must not get the time that others need.
         let has_hung = error.0.reach == Reach::Silent && self.nodes.len() > 1;
         let silence = self.patience.check_within.unwrap_or(self.patience.silence);

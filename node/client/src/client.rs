@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::attempts::{Limit, Patience};
 use crate::credentials::token_file::checked;
-use crate::hedging::Hedging;
+use crate::hedging::{DELAY_MIN, Hedging};
 use crate::http::transport::Transport;
 use crate::routing::{Router, Routing};
 use crate::series::IdleSeries;
@@ -49,7 +49,6 @@ pub(crate) struct Shared {
     pub(crate) transport: Arc<Transport>,
     pub(crate) router: Option<Router>,
     pub(crate) hedging: Mutex<Hedging>,
-    is_hedging: bool,
     pub(crate) retries: AtomicU64,
     pub(crate) series: IdleSeries,
     /// When a node has last said that the cluster version has no receipts.
@@ -97,6 +96,13 @@ impl Client {
     #[must_use]
     pub fn with_attempt_timeout(&self, silence: Duration) -> Self {
         self.with(Patience { silence, ..self.patience })
+    }
+
+    /// Returns a clone that hedges a request only after this time of silence, or later. The default is 50 ms. A program that
+    /// makes few requests cannot measure their latency, and needs more to send nothing twice to a distant cluster.
+    #[must_use]
+    pub fn hedging_after(&self, silence: Duration) -> Self {
+        self.with(Patience { hedge_after: Some(silence), ..self.patience })
     }
 
     /// Returns a clone that gives up at once if no endpoint accepts a connection.
@@ -150,11 +156,12 @@ impl Client {
     /// has certainly changed nothing, or has left a PUT, PATCH or DELETE of a key in doubt. After that, only a success
     /// replaces its result. No endpoint is asked twice, and the attempt timeout is the only limit.
     pub async fn send_once(&self, request: &Request) -> Result<Answer> {
-        self.send_once_waiting(request, Duration::ZERO).await
+        let client = self.with(Patience { hedge_after: None, ..self.patience });
+        client.send_once_waiting(request, Duration::ZERO).await
     }
 
     /// Like [`send_once`](Self::send_once), but comes back as `Retry-After` says: for this time after a 429, and for at
-    /// most 5 s of it after other answers.
+    /// most 5 s of it after other answers. A read, or a PUT, PATCH or DELETE of a key, is hedged.
     pub async fn send_once_waiting(&self, request: &Request, wait: Duration) -> Result<Answer> {
         let mut attempts = Attempts::once(self, request, wait);
         attempts.succeed(request).await.or_else(|error| attempts.explain(error))
@@ -173,11 +180,6 @@ impl Client {
     /// A clone for a write whose caller cannot act on a refusal that is in doubt.
     pub(crate) fn needing_certainty(&self) -> Self {
         self.with(Patience { needs_certainty: true, ..self.patience })
-    }
-
-    /// A hedge would bypass the check of [`checking`](Self::checking).
-    pub(crate) fn may_hedge(&self) -> bool {
-        self.shared.is_hedging && self.patience.check_within.is_none()
     }
 
     /// The indexes of the endpoints, the best first. Requests stay with one until it fails.
@@ -290,7 +292,7 @@ impl Builder {
         Self { routing: Routing::Never, ..self }
     }
 
-    /// Sends a request to a second node only after the first has failed or timed out.
+    /// Sends a request again only after an attempt has failed or timed out.
     pub fn without_hedging(self) -> Self {
         Self { is_hedging: false, ..self }
     }
@@ -302,7 +304,7 @@ impl Builder {
             return Err(Error::invalid("at least one endpoint is required"));
         }
         let of_system = || endpoints.iter().any(Endpoint::is_tls).then(Authorities::of_system);
-        let transport = Transport::new(reqwest::Client::builder(), authorities.or_else(of_system).unwrap_or_default())?;
+        let transport = Transport::new(authorities.or_else(of_system).unwrap_or_default());
         let (failed, router) = (vec![None; endpoints.len()].into(), Router::new(routing));
         let (retries, series, lacked_receipts) = Default::default();
         let shared = Shared {
@@ -311,7 +313,6 @@ impl Builder {
             transport: transport.into(),
             router,
             hedging: Mutex::default(),
-            is_hedging,
             retries,
             series,
             lacked_receipts,
@@ -323,6 +324,7 @@ impl Builder {
             silence: ATTEMPT_TIMEOUT,
             fails_fast: false,
             check_within: None,
+            hedge_after: is_hedging.then_some(DELAY_MIN),
             needs_certainty: false,
         };
         Ok(Client { shared: shared.into(), patience, preferred: None, is_restoring: false })

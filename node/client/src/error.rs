@@ -145,6 +145,11 @@ impl Error {
     /// Notes that an earlier attempt may have been carried out.
     pub(crate) fn after(mut self, maybe_applied: bool) -> Self {
         self.0.maybe_applied |= maybe_applied;
+
+        // The node has spoken only of one attempt. A script that reads `not-applied` would repeat the write.
+        if maybe_applied {
+            self.0.message = self.0.message.replace("outcome: not-applied", "outcome: unknown");
+        }
         self
     }
 
@@ -205,5 +210,19 @@ impl fmt::Debug for Error {
 impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         Some(self.0.source.as_deref()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_after_an_attempt_in_doubt_does_not_say_not_applied() {
+        let rejection = Error::from(Problem { status: 409, outcome: Some("not-applied".into()), ..Problem::default() });
+        assert!(rejection.clone().after(false).to_string().contains("outcome: not-applied"));
+
+        let text = rejection.after(true).to_string();
+        assert!(text.contains("outcome: unknown") && !text.contains("not-applied"), "{text}");
     }
 }

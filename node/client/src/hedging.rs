@@ -1,6 +1,6 @@
-//! When a late request is also sent to a second node, and which response counts.
+//! When a late request is sent a second time, and which response counts.
 //!
-//! This module does no I/O. `_hedging.py` of the Python client has the same rules, and docs/decisions/0010 explains them.
+//! This module does no I/O. All clients follow these rules (docs/reference/failover.md), and docs/decisions/0010 explains them.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -10,14 +10,15 @@ use crate::error::is_unavailable;
 use crate::{Endpoint, Request};
 
 /// Leaves a node time for its own hedge, which is cheaper.
-const DELAY_MIN: Duration = Duration::from_millis(50);
+pub(crate) const DELAY_MIN: Duration = Duration::from_millis(50);
 const DELAY_UNMEASURED: Duration = Duration::from_millis(100);
 const SAMPLES_MAX: usize = 64;
 const TABLE_ENTRIES_MAX: usize = 1024;
 /// The budget is counted in responses: this many pay for one hedge.
-const HEDGE_COST: i32 = 64;
-const BUDGET_MAX: i32 = 4 * HEDGE_COST;
-const OVERDRAFT_INTERVAL: Duration = Duration::from_secs(1);
+const HEDGE_COST: u32 = 64;
+const BUDGET_MAX: u32 = 4 * HEDGE_COST;
+/// Without a budget, an attempt must be silent for this long, and an endpoint gets one hedge in this time.
+const OVERDRAFT_INTERVAL: Duration = Duration::from_millis(250);
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
 /// How long a refusal waits for the other attempt, which may still succeed.
 pub(crate) const GRACE_MIN: Duration = Duration::from_millis(300);
@@ -50,12 +51,11 @@ impl Kind {
 pub(crate) struct Hedging {
     latencies: HashMap<Kind, VecDeque<Duration>>,
     nodes: HashMap<Endpoint, Standing>,
-    budget: i32,
+    budget: u32,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Standing {
-    answered_at: Option<Instant>,
     lost_at: Option<Instant>,
     overdrawn_at: Option<Instant>,
 }
@@ -82,16 +82,20 @@ impl Hedging {
         DELAY_MIN.max(2 * *samples.select_nth_unstable(rank).1)
     }
 
-    pub(crate) fn record(&mut self, kind: Kind, node: &Endpoint, began: Instant, now: Instant) {
+    pub(crate) fn record(&mut self, kind: Kind, latency: Duration) {
         let samples = entry(&mut self.latencies, &kind);
         samples.truncate(SAMPLES_MAX - 1);
-        samples.push_front(now - began);
-        entry(&mut self.nodes, node).answered_at = Some(now);
+        samples.push_front(latency);
         self.budget = BUDGET_MAX.min(self.budget + 1);
     }
 
     pub(crate) fn avoid(&mut self, node: &Endpoint, now: Instant) {
         entry(&mut self.nodes, node).lost_at = Some(now);
+    }
+
+    /// Notes that a node was faster than the hedge. So it is not to blame for the delay, and its hedges cost budget again.
+    pub(crate) fn acquit(&mut self, node: &Endpoint) {
+        entry(&mut self.nodes, node).lost_at = None;
     }
 
     /// When the node last lost a race.
@@ -103,24 +107,27 @@ impl Hedging {
         self.lost_at(node).is_some_and(|at| now - at < AVOIDED_FOR)
     }
 
-    /// Whether a late request may also go to a spare node. Charges the budget if so.
-    pub(crate) fn admit(&mut self, late: &Late<'_>, spare: &Endpoint, now: Instant) -> bool {
-        let standing = self.nodes.get(late.node).copied().unwrap_or_default();
-        let is_silent = standing.answered_at.is_none_or(|at| now - at >= late.delay);
-        // Another hedge has shown that the node is at fault. It does no work, so replacing it adds no load.
-        if is_silent && self.is_avoided(late.node, now) && !self.is_avoided(spare, now) {
+    /// Whether a late attempt may be hedged. Charges the budget if so.
+    pub(crate) fn admit(&mut self, late: &Late<'_>, now: Instant) -> bool {
+        // Another hedge has shown that a node or a connection is at fault, and that hedges help.
+        if self.is_avoided(late.node, now) {
             return true;
         }
-        if self.budget < HEDGE_COST {
-            // If all callers wait for a frozen node, no response refills the budget.
-            let is_stuck = is_silent && now - late.began >= 2 * late.delay;
-            if !is_stuck || standing.overdrawn_at.is_some_and(|at| now - at < OVERDRAFT_INTERVAL) {
-                return false;
-            }
-            entry(&mut self.nodes, late.node).overdrawn_at = Some(now);
+
+        if self.budget >= HEDGE_COST {
+            self.budget -= HEDGE_COST;
+            return true;
         }
-        self.budget = (self.budget - HEDGE_COST).max(-BUDGET_MAX);
-        true
+
+        // If all callers wait for a frozen node, no response refills the budget. One of them must find the way out.
+        let is_stuck = now - late.began >= OVERDRAFT_INTERVAL.max(2 * late.delay);
+        let standing = entry(&mut self.nodes, late.node);
+        if is_stuck && standing.overdrawn_at.is_none_or(|at| now - at >= OVERDRAFT_INTERVAL) {
+            standing.overdrawn_at = Some(now);
+            return true;
+        }
+
+        false
     }
 }
 
@@ -167,43 +174,45 @@ mod tests {
 
     #[test]
     fn the_delay_follows_the_latency_of_its_kind() {
-        let [node, _] = nodes();
-        let now = Instant::now();
         let mut hedging = Hedging::default();
         for (responses, latency_ms, delay_ms) in [(64, 1, 50), (1, 5_000, 50), (8, 200, 400), (64, 40, 80)] {
-            (0..responses).for_each(|_| hedging.record(KIND, &node, now, now + Duration::from_millis(latency_ms)));
+            (0..responses).for_each(|_| hedging.record(KIND, Duration::from_millis(latency_ms)));
             assert_eq!(hedging.delay(KIND), Duration::from_millis(delay_ms));
         }
         assert_eq!(hedging.delay(Kind(1)), DELAY_UNMEASURED);
     }
 
     #[test]
-    fn a_slow_node_that_answers_causes_under_two_percent_of_hedges() {
-        let [node, spare] = nodes();
-        let late = Late { node: &node, began: Instant::now(), delay: DELAY_MIN };
+    fn hedges_that_do_not_help_stay_under_two_percent() {
+        let [node, _] = nodes();
+        let start = Instant::now();
         let mut hedging = Hedging::default();
-        let hedges = (0..6_400).map(|tick| late.began + tick * DELAY_MIN).filter(|&now| {
-            hedging.record(KIND, &node, late.began, now);
-            hedging.avoid(&node, now);
-            hedging.admit(&late, &spare, now)
+
+        let hedges = (0..6_400).map(|tick| start + tick * DELAY_MIN).filter(|&began| {
+            hedging.record(KIND, DELAY_MIN);
+            hedging.acquit(&node);
+            hedging.admit(&Late { node: &node, began, delay: DELAY_MIN }, began + 2 * DELAY_MIN)
         });
         assert_eq!(hedges.count(), 103);
     }
 
     #[test]
     fn without_a_budget_one_hedge_frees_all_callers_of_a_frozen_node() {
-        let [node, spare] = nodes();
+        let [node, other] = nodes();
         let late = Late { node: &node, began: Instant::now(), delay: DELAY_MIN };
-        let now = late.began + 2 * DELAY_MIN;
+        let now = late.began + OVERDRAFT_INTERVAL;
         let mut hedging = Hedging { budget: 0, ..Hedging::default() };
-        let admitted = |hedging: &mut Hedging| (0..64).filter(|_| hedging.admit(&late, &spare, now)).count();
-        assert!(hedging.admit(&Late { node: &spare, ..late }, &node, now), "each node has its own overdraft");
+        let admitted = |hedging: &mut Hedging| (0..64).filter(|_| hedging.admit(&late, now)).count();
+
+        assert!(hedging.admit(&Late { node: &other, ..late }, now), "each node has its own overdraft");
         assert_eq!(admitted(&mut hedging), 1);
+
         hedging.avoid(&node, now);
         assert_eq!(admitted(&mut hedging), 64);
-        hedging.avoid(&spare, now);
-        assert_eq!(admitted(&mut hedging), 0);
         assert!(!hedging.is_avoided(&node, now + AVOIDED_FOR));
+
+        hedging.acquit(&node);
+        assert_eq!(admitted(&mut hedging), 0);
     }
 
     #[test]

@@ -9,14 +9,15 @@
 //!   token, only after it has confirmed that it belongs to this cluster. Each request names the cluster again.
 //! - **K4** No call waits for the table of owners, or for a member that has not answered before.
 //! - **K5** Every key arrives as it is, also `.` and `..`. Redirects and the proxies of the environment are not used.
-//! - **K6** A hedge is marked as a retry. A refused write is reported as certain only if both attempts have ended without effect.
+//! - **K6** A hedge is marked as a retry. A refused write is reported as certain only if both attempts have ended without effect,
+//!   or if a node says that the rejection is final.
 //! - **K7** A token file or a CA file is followed while the client runs. A file that is briefly empty or incomplete fails no call.
 //! - **K8** Unless it is told to, the client sends nothing around an endpoint that is no member.
 //!
 //! # Code map
 //! - `src/attempts.rs` chooses the node and the time of each attempt. `src/credentials.rs` reloads token and CA files.
 //!   The command line uses both.
-//! - `src/routing.rs` finds the replicas of a key, and `src/hedging.rs` sends a late request to a second node.
+//! - `src/routing.rs` finds the replicas of a key, and `src/hedging.rs` decides when a late request is sent again.
 //! - `src/calls/lock/queue.rs` orders the clients that wait for a lock.
 //! - `python/`, `typescript/` and `go/` have the other clients. The repository's `tests/tests/client/table` tests them
 //!   all with the same faults.

@@ -31,7 +31,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 use tokio_rustls::server::TlsStream;
 
 use crate::admission::connection_limit::ConnectionPermit;
@@ -105,7 +106,10 @@ async fn accept_tls(
         socket.try_write(&problem.raw(&http.state().ids().request_id()))?;
         return Err(io::Error::other("the client is not using TLS"));
     }
-    TlsAcceptor::from(identity.current().server.clone()).accept(stream).await
+
+    let handshake = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+    let config = identity.current().for_offer(handshake.client_hello().alpn().into_iter().flatten());
+    handshake.into_stream(config).await
 }
 
 async fn serve(

@@ -20,6 +20,7 @@ use super::connection::Connection;
 use super::connection::opening::{Opening, until};
 use super::connection_worker::{Channel, CloseReason, TICK, WorkerConnection};
 use super::traffic_class::TrafficClass;
+use slow_writes::OwnSyncs;
 pub(super) use slow_writes::SlowWrites;
 
 /// Maximum number of further connections of one queue whose batches take long. As many batches leave during one trip.
@@ -83,8 +84,14 @@ impl Channel {
     /// that hangs.
     pub(super) fn note_write_time(&self, took: Duration) {
         if self.class == TrafficClass::Write && !mutant("queues writes behind a slow sync") {
-            self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time());
+            self.slow_writes.note(took, Instant::now(), || self.stats.answered_write_time(), || self.own_syncs());
         }
+    }
+
+    fn own_syncs(&self) -> OwnSyncs {
+        let Some(store) = self.network.store.get() else { return OwnSyncs::default() };
+        let engine = store.status().engine;
+        OwnSyncs { count: engine.fsyncs_total, time: engine.fsync_time_total }
     }
 
     fn has_stuck_forwards(&self) -> bool {

@@ -25,14 +25,13 @@
 //! - `src/client.rs` sends batches, and `src/session.rs` receives them.
 //! - Distant peers: `src/times/round_trips.rs` measures the distance, `src/further_connections.rs` keeps several
 //!   batches in flight, and `src/window.rs` shrinks them while the link is congested.
-//! - Slow links: `src/progress.rs` notes when bytes move, and `src/interim.rs` tells the sender.
+//! - Slow links: `src/progress.rs` notes when bytes move, and `src/session/interim.rs` tells the sender.
 //! - Slow peers: `src/times/pace.rs` records how long each node takes, and `src/sampler.rs` hands all measurements to the
 //!   monitor (`gossip/src/health.rs`), which judges them.
 
 mod address;
 mod backoff;
 mod batch;
-mod batch_reply;
 mod body;
 mod client;
 mod connection;
@@ -45,7 +44,6 @@ mod further_connections;
 pub mod fuzzing;
 mod handshake;
 mod identity;
-mod interim;
 mod options;
 mod progress;
 mod reconnect;

@@ -1,5 +1,7 @@
 //! An accepted connection: the progress of its handshake, and which requests it may send.
 
+mod batch_reply;
+mod interim;
 mod operations;
 
 use std::net::SocketAddr;
@@ -20,13 +22,13 @@ use tokio::time::{Instant, timeout};
 use super::batch::BatchError;
 use super::error::PeerError;
 use super::handshake::{self, End, Hello, MESSAGE_BYTES_MAX, Purpose, Transcript};
-use super::interim::Interim;
 use super::options::CONTROL_BYTES_MAX;
 use super::progress::Progress;
 use super::refusal::{Cause, Refused};
 use super::serve::PeerServer;
 use super::tls::{Exporter, TlsFailure};
 use super::{ROUTE_CONTROL, ROUTE_HELLO, ROUTE_OPS, ROUTE_PROOF, ROUTE_REST, body};
+use interim::Interim;
 use operations::OpenBatch;
 
 type HttpAnswer = Response<Full<Bytes>>;

@@ -19,6 +19,7 @@ use rondo_storage::store::kept::{KeptPage, KeptQuestion, Origin};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::base::events::Event;
 use crate::error::JoinRefusal;
@@ -60,6 +61,8 @@ pub(crate) const CONVERSION: u8 = 34;
 const CALL_LIMIT: Duration = Duration::from_secs(1);
 /// Time limit for an answer about buckets, which the receiver may have to count, and for events.
 const USAGE_LIMIT: Duration = Duration::from_secs(5);
+/// How often a node that is still working on such an answer is asked whether it responds at all.
+const RESPONSIVENESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for the changes of watched buckets. The receiver waits for a second if there are none.
 const WATCH_LIMIT: Duration = Duration::from_secs(3);
 /// Time limit for an answer of anti-entropy, which may have to be read from disk.
@@ -156,6 +159,27 @@ impl PeerControl {
         asked
     }
 
+    /// Asks a question that may take a node seconds, while a client waits. A frozen node is given up as soon as it would be for an
+    /// ordinary question.
+    async fn call_while_responsive(&self, node: NodeId, question: Bytes) -> Option<Bytes> {
+        tokio::select! {
+            biased;
+            answer = self.control.call_node(node, question, USAGE_LIMIT) => answer.ok(),
+            () = self.until_silent(node) => None,
+        }
+    }
+
+    async fn until_silent(&self, node: NodeId) {
+        loop {
+            sleep(RESPONSIVENESS_INTERVAL).await;
+
+            // A node answers this question without its disk.
+            if self.transfers(node).await.is_none() {
+                return;
+            }
+        }
+    }
+
     /// The median of the last round trips to a node, in µs.
     pub(crate) fn round_trip_us(&self, node: NodeId) -> Option<u32> {
         self.network.health().get(node)?.round_trips.median()?.as_micros().try_into().ok()
@@ -175,7 +199,7 @@ impl PeerControl {
 
     /// Returns the last events of a node with a number below `before`, newest first. `None` if it did not answer.
     pub(crate) async fn events(&self, node: NodeId, before: Option<u64>) -> Option<Vec<Event>> {
-        let answer = self.control.call_node(node, framed(EVENTS, &encode(&before)), USAGE_LIMIT).await.ok()?;
+        let answer = self.call_while_responsive(node, framed(EVENTS, &encode(&before))).await?;
         answer.strip_prefix(&[EVENTS]).and_then(|page| postcard::from_bytes(page).ok())
     }
 
@@ -188,7 +212,7 @@ impl PeerControl {
 
     /// Returns what the buckets hold in a node's partitions. Empty if it has no count, `None` if it did not answer.
     pub(crate) async fn usage(&self, node: NodeId) -> Option<Bytes> {
-        let answer = self.control.call_node(node, framed(USAGE, &[]), USAGE_LIMIT).await.ok()?;
+        let answer = self.call_while_responsive(node, framed(USAGE, &[])).await?;
         (answer.first() == Some(&USAGE)).then(|| answer.slice(1..))
     }
 

@@ -91,7 +91,7 @@ pub enum Problem {
     NoSpaceToTakeOver { missing: MissingSpace, down: Vec<String> },
     /// The last write to a disk has failed.
     DiskFailed { member: String },
-    /// A write or sync has not returned for this long.
+    /// A read, write or sync has not returned for this long.
     DiskHung { member: String, wait: Duration },
     /// Syncs take this long.
     DiskSlow { member: String, sync: Duration },

@@ -158,18 +158,28 @@ impl Service {
     /// Whether the node is ready to serve requests. A member that leaves still serves, but clients should go elsewhere.
     pub fn readiness(&self) -> Readiness {
         let readiness = self.shared.readiness.borrow().clone();
-        let own_role = || self.view()?.topology().member(self.shared.node).map(|member| member.role);
-        if readiness == Readiness::Ready && own_role() == Some(Role::Leaving) {
+        if readiness != Readiness::Ready {
+            return readiness;
+        }
+
+        if self.is_leaving() {
             return Readiness::Waiting("the end of its membership: this node is leaving the cluster".into());
         }
-        if readiness == Readiness::Ready && self.is_isolated() {
+        if self.is_isolated() {
             let what = "a network that delivers large packets: only small ones reach the other members. Check the MTU";
             return Readiness::Waiting(what.into());
         }
-        if readiness == Readiness::Ready && self.is_cut_off() {
+        if self.shared.is_cut_off.load(Ordering::Relaxed) {
             return Readiness::Waiting("a connection to the other members: this node is cut off from them".into());
         }
-        readiness
+        Readiness::Ready
+    }
+
+    /// Every response asks this, so it borrows the view instead of cloning it.
+    fn is_leaving(&self) -> bool {
+        let published = self.shared.membership.now();
+        let member = published.view.as_ref().and_then(|view| view.topology().member(self.shared.node));
+        member.is_some_and(|member| member.role == Role::Leaving)
     }
 
     /// Whether this node is known to be cut off from a majority that works.
@@ -224,6 +234,18 @@ impl Service {
     pub fn level(&self, name: &str, bucket: &Bucket, level: ConsistencyLevel) -> ConsistencyLevel {
         let view = (level.for_any_n(bucket.n) != level).then(|| self.view()).flatten();
         view.map_or(level, |view| level_in_force(&view, name, bucket, level))
+    }
+
+    /// Waits until the cluster moves data between its members. Returns at once if it already does.
+    pub async fn until_data_moves(&self) {
+        let mut changes = self.shared.membership.changes();
+
+        while !self.view().is_some_and(|view| view.topology().is_changing()) {
+            if changes.changed().await.is_err() {
+                // The process is ending.
+                return std::future::pending().await;
+            }
+        }
     }
 
     /// Waits until this node shuts down.

@@ -1,25 +1,36 @@
 //! Holds the autoscaler while data moves, and keeps the zones even by the rule of [`Autoscaler`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_kubernetes::{Autoscaler, Kind, KubernetesError, Pod, Resize, Scaling};
 use rondo_ring::capacity::must_grow_together;
 use rondo_ring::topology::Role;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::Follower;
 
 /// The CPU time of a move shows in the autoscaler's metrics for this long.
 const MEASURED_FOR: Duration = Duration::from_secs(60);
+/// How often a node records that a move is still going on.
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Follower {
-    /// `moved`: when this node last saw partitions move. Takes and returns since when the load has allowed a step down.
+    /// Records when data moves. This is a task of its own, because a move can begin and end between two reads of the StatefulSet.
+    pub(super) async fn watch_for_moves(self: Arc<Self>) {
+        loop {
+            self.service.until_data_moves().await;
+            *self.moved.lock() = Some(Instant::now());
+            sleep(MOVE_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Takes and returns since when the load has allowed a step down.
     pub(super) async fn autoscale(
         &self,
         scaling: &Scaling,
-        moved: Option<Instant>,
         low_since: Option<Instant>,
     ) -> Result<Option<Instant>, KubernetesError> {
         let Pod { set, api, .. } = &self.pod;
@@ -28,7 +39,7 @@ impl Follower {
             Some(zones) if self.may_scale().await? => Some(zones),
             _ => None,
         };
-        let has_moved = moved.is_some_and(|moved| moved.elapsed() < MEASURED_FOR);
+        let has_moved = self.moved.lock().is_some_and(|moved| moved.elapsed() < MEASURED_FOR);
         // A move that waits for a member may never end, and the others then need help most.
         let can_grow = !has_moved || scaling.members.iter().any(|member| member.is_down);
         let can_shrink = !has_moved && scaling.can_shrink();

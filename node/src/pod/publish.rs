@@ -17,12 +17,8 @@ fn optional(result: Result<(), KubernetesError>) -> Result<(), KubernetesError> 
 }
 
 impl Follower {
-    /// `moved`: when this node last saw partitions move. `low_since`: since when the load has allowed fewer pods.
-    pub(super) async fn publish(
-        &self,
-        moved: Option<Instant>,
-        low_since: &mut Option<Instant>,
-    ) -> Result<(), KubernetesError> {
+    /// `low_since`: since when the load has allowed fewer pods.
+    pub(super) async fn publish(&self, low_since: &mut Option<Instant>) -> Result<(), KubernetesError> {
         // A round that ends early has not seen the load, so the wait begins again.
         let was_low_since = low_since.take();
         let (Some(scaling), Some(cluster)) = (self.scaling(), self.service.cluster_id()) else { return Ok(()) };
@@ -36,7 +32,7 @@ impl Follower {
                 api.ensure(Kind::ConfigMap, &format!("{set}-ca"), &json!({"data": {"ca.crt": certificates}})).await,
             )?;
         }
-        let held = self.autoscale(&scaling, moved, was_low_since).await.map(|since| *low_since = since);
+        let held = self.autoscale(&scaling, was_low_since).await.map(|since| *low_since = since);
         if scaling.set.is_autoscaled() { held } else { optional(held) }
     }
 

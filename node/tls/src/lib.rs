@@ -19,6 +19,7 @@ pub use peers::{PeerCertificates, for_peers};
 
 /// The name of HTTP/2, which a client can choose when it begins TLS (ALPN).
 pub const HTTP2: &[u8] = b"h2";
+const HTTP1: &[u8] = b"http/1.1";
 /// The first byte of a TLS connection: a handshake record.
 const HANDSHAKE: u8 = 0x16;
 
@@ -42,10 +43,25 @@ pub type TlsIdentity = Followed<ClientPort>;
 /// What a node needs for TLS with clients.
 #[derive(Debug)]
 pub struct ClientPort {
-    /// For connections that it accepts.
+    /// For connections that may use HTTP/2.
     pub server: Arc<ServerConfig>,
+    /// For connections that use HTTP/1.1.
+    http1: Arc<ServerConfig>,
     /// When the certificate chain expires, in seconds since 1970.
     pub expires_s: i64,
+}
+
+impl ClientPort {
+    /// The settings for a client that offers these protocols in ALPN. It gets the first one that the node speaks.
+    ///
+    /// Node.js lists HTTP/1.1 first, and needs it: with HTTP/2, its `fetch` never leaves the connection to a frozen node.
+    /// Browsers list HTTP/2 first, and need it: with HTTP/1.1, six watches would take all their connections.
+    pub fn for_offer<'a>(&self, mut protocols: impl Iterator<Item = &'a [u8]>) -> Arc<ServerConfig> {
+        match protocols.find(|protocol| [HTTP1, HTTP2].contains(protocol)) {
+            Some(HTTP1) => self.http1.clone(),
+            _ => self.server.clone(),
+        }
+    }
 }
 
 /// Reads the certificate chain and the key of the client port, both in PEM format.
@@ -59,8 +75,12 @@ fn client_port(certificate: &Path, key: &Path) -> Result<ClientPort, TlsError> {
     let builder = builder.map_err(|error| TlsError::new(certificate, error))?.with_no_client_auth();
     let config = builder.with_single_cert(chain, pem::key(key)?);
     let mut config = config.map_err(|error| pem::unfit(certificate, error))?;
-    config.alpn_protocols = vec![HTTP2.to_vec(), b"http/1.1".to_vec()];
-    Ok(ClientPort { server: Arc::new(config), expires_s: fields::end_of(&fields) })
+
+    let mut http1 = config.clone();
+    http1.alpn_protocols = vec![HTTP1.to_vec()];
+    config.alpn_protocols = vec![HTTP2.to_vec(), HTTP1.to_vec()];
+
+    Ok(ClientPort { server: Arc::new(config), http1: Arc::new(http1), expires_s: fields::end_of(&fields) })
 }
 
 /// Whether the first byte of a connection can begin a TLS handshake.

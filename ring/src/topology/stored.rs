@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FormerMembers, Losses, Phase, Resizes, Role, Topology, TopologyMember};
+use super::{Compatibility, FormerMembers, Losses, Phase, Resizes, Role, Topology, TopologyMember};
 use crate::cluster_version::{ClusterVersion, only_in_json};
 use crate::ids::{Epoch, NodeId, PartitionId, ReplicationFactor};
 use crate::layout::{Layout, LayoutError, check_members};
@@ -78,6 +78,8 @@ pub(super) struct StoredTopology {
     places: Places,
     #[serde(default, skip_serializing_if = "Vec::is_empty", with = "only_in_json")]
     losses: Losses,
+    #[serde(default, skip_serializing_if = "Compatibility::is_current", with = "only_in_json")]
+    compatibility: Compatibility,
 }
 
 /// The phase of a partition for all buckets.
@@ -139,6 +141,7 @@ impl From<Topology> for StoredTopology {
             former,
             places: topology.places,
             losses: topology.losses,
+            compatibility: topology.compatibility,
         }
     }
 }
@@ -169,6 +172,7 @@ impl TryFrom<StoredTopology> for Topology {
             former,
             places: stored.places,
             losses: stored.losses,
+            compatibility: stored.compatibility,
         }
         .checked()
     }

@@ -31,7 +31,6 @@ pub mod fuzzing;
 mod gaps;
 mod levels;
 mod log;
-mod log_syncer;
 mod manifest;
 mod memtable;
 mod merge_iterator;
@@ -147,7 +146,7 @@ impl DiskEngine {
         engine.spawn("engine-compact", move || background::merge_loop(&shared, &[Keyspace::Objects]))?;
         let (shared, others) = (Arc::clone(&core), [Keyspace::Names, Keyspace::Hints, Keyspace::Meta]);
         engine.spawn("engine-compact", move || background::merge_loop(&shared, &others))?;
-        engine.spawn("engine-log", move || log_syncer::run(&core, &woken, &queue))?;
+        engine.spawn("engine-log", move || log::syncer::run(&core, &woken, &queue))?;
         engine.core.signal.request();
         Ok(engine)
     }
@@ -380,6 +379,7 @@ impl Engine for DiskEngine {
             fsyncs_total: syncs.calls,
             fsync_time_total: syncs.total,
             log_wait: syncs.pending.max(self.core.log.writes.read().pending),
+            read_wait: self.core.catalogue.shared.reads.oldest_age(),
             flushes_total: of(&counters.flushes),
             compactions_total: of(&counters.compactions),
             stall_ms_total: of(&counters.stall_us) / 1_000,

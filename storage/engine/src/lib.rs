@@ -135,6 +135,8 @@ pub struct EngineStatus {
     pub fsync_time_total: std::time::Duration,
     /// The age of the commit log's write or sync in progress, or zero. It grows while the disk hangs.
     pub log_wait: std::time::Duration,
+    /// The age of the oldest read of a table that is in progress, or zero.
+    pub read_wait: std::time::Duration,
     pub flushes_total: u64,
     pub compactions_total: u64,
     pub stall_ms_total: u64,

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, mpsc};
 
+use crate::engine_support::copy_dir;
 use crate::store_support::*;
 use rondo_ring::{ClusterVersion, PartitionId};
 use rondo_storage::engine::{DiskEngine, EngineError, EngineOptions};
@@ -88,14 +89,6 @@ pub(crate) fn put_durably(store: &Store, name: &str, value: &str) {
     acked.recv().unwrap().unwrap();
 }
 
-pub(crate) fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let (entry, to) = (entry.as_ref().unwrap().path(), to.join(entry.as_ref().unwrap().file_name()));
-        if entry.is_dir() { copy(&entry, &to) } else { assert!(fs::copy(entry, to).is_ok()) }
-    }
-}
-
 fn rebuild(store: &Store) -> Vec<Option<u64>> {
     while store.recovery().rebuild() != Rebuild::Finished {}
     (0..8).map(|p| store.merkle().root(PartitionId(p))).collect()
@@ -105,13 +98,13 @@ fn rebuild(store: &Store) -> Vec<Option<u64>> {
 fn a_clean_end_keeps_everything_and_the_trees() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("data");
-    let mut before: Option<(Store, Vec<Option<u64>>)> = None;
+    let mut before = None;
     for round in 0..4 {
         let store = start(&path);
-        if let Some((old, digests)) = before.take() {
+        if let Some((actor, digests)) = before.take() {
             assert_eq!(store.status().digests_ready, 8, "round {round}: the saved trees were not loaded");
             assert_eq!(rebuild(&store), digests);
-            assert_eq!(store.actor(), old.actor());
+            assert_eq!(store.actor(), actor);
             assert!(store.recovery().untrusted().is_empty());
         }
         for n in 0..40 {
@@ -125,15 +118,16 @@ fn a_clean_end_keeps_everything_and_the_trees() {
         // A scan of the same rows must build the same trees.
         fs::remove_file(path.join("digests")).unwrap();
         let image = dir.path().join(format!("image{round}"));
-        copy(&path, &image);
+        copy_dir(&path, &image);
         let scanned = start(&image);
         assert_eq!((scanned.status().digests_ready, scanned.actor()), (0, actor));
         assert_eq!(rebuild(&scanned), digests);
         assert_eq!(values(&scanned, &key("7")), [round.to_string()]);
         scanned.close().unwrap();
+        drop(scanned);
         fs::remove_dir_all(&path).unwrap();
-        copy(&image, &path);
-        before = Some((scanned, digests));
+        copy_dir(&image, &path);
+        before = Some((actor, digests));
     }
 }
 
@@ -208,14 +202,14 @@ fn an_older_engine_put_back_is_noticed() {
     put_durably(&store, "a", "1");
     store.close().unwrap();
     drop(store);
-    copy(&path.join("engine"), &dir.path().join("older"));
+    copy_dir(&path.join("engine"), &dir.path().join("older"));
     let store = start(&path);
     put_durably(&store, "b", "2");
     store.close().unwrap();
     drop(store);
 
     fs::remove_dir_all(path.join("engine")).unwrap();
-    copy(&dir.path().join("older"), &path.join("engine"));
+    copy_dir(&dir.path().join("older"), &path.join("engine"));
     let store = start(&path);
     assert_eq!(store.recovery().untrusted().len(), 8);
     assert_eq!(store.stored(&key("b")), Stored::Unknown(None), "the key must not count as missing");

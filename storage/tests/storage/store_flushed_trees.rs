@@ -10,8 +10,8 @@ use rondo_ring::{ClusterVersion, PartitionId, Random};
 use rondo_storage::engine::EngineError;
 use rondo_storage::store::{IoMode, PartitionSyncStatus, Rebuild, Store, WriteCallback};
 
-use crate::engine_support::within;
-use crate::store_disk::{copy, crash, crash_dir, crashed, put_durably, start, start_held_at};
+use crate::engine_support::{copy_dir, within};
+use crate::store_disk::{crash, crash_dir, crashed, put_durably, start, start_held_at};
 use crate::store_support::*;
 
 const FILE: &str = "digests-flushed";
@@ -42,7 +42,7 @@ fn build(store: &Store) -> (Leaves, bool) {
 /// The trees that a scan builds from a copy of the directory.
 fn scanned(path: &Path) -> Leaves {
     let image = tempfile::tempdir().unwrap();
-    copy(path, image.path());
+    copy_dir(path, image.path());
     [FILE, "digests"].into_iter().for_each(|name| drop(fs::remove_file(image.path().join(name))));
     let (leaves, is_scanned) = build(&start(image.path()));
     assert!(is_scanned);
@@ -107,7 +107,7 @@ fn a_file_that_does_not_describe_the_tables_leads_to_a_scan() {
     flipped[whole.len() / 2] ^= 1;
     for content in [&older[..], &flipped, &whole[..whole.len() / 2], &[]] {
         let image = tempfile::tempdir().unwrap();
-        copy(dir.path(), image.path());
+        copy_dir(dir.path(), image.path());
         fs::write(image.path().join(FILE), content).unwrap();
         assert_eq!(build(&start(image.path())), (expected.clone(), true), "{} bytes", content.len());
     }
@@ -194,7 +194,9 @@ fn nothing_is_saved_while_an_earlier_release_may_come_back() {
     change(&store, random, 300);
     interrupt(store);
     assert!(!dir.path().join(FILE).exists());
-    assert_eq!(build(&start_held_at(ClusterVersion::VALUE_TABLES, dir.path())), (scanned(dir.path()), true));
+
+    let expected = scanned(dir.path());
+    assert_eq!(build(&start_held_at(ClusterVersion::VALUE_TABLES, dir.path())), (expected, true));
 }
 
 /// Otherwise the trees would equal those of the other owners, who would never send the rows again.
@@ -242,7 +244,7 @@ fn a_kill_at_any_moment_leaves_the_trees_of_a_scan() {
         crashed("store_flushed_trees::child_is_killed_amid_writes", dir.path());
         let (data, image) = (dir.path().join("data"), tempfile::tempdir().unwrap());
         fs::remove_file(dir.path().join("said")).unwrap();
-        copy(&data, image.path());
+        copy_dir(&data, image.path());
         let (leaves, is_scanned) = build(&start(image.path()));
         assert_eq!(leaves, scanned(&data), "kill {seed}");
         scans += usize::from(is_scanned);

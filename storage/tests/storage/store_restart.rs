@@ -3,11 +3,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 
 use crate::engine_hooks::{Hooks, hooked};
+use crate::engine_support::copy_dir;
 use crate::store_support::*;
 use bytes::Bytes;
 use proptest::prelude::Rng;
@@ -123,14 +122,6 @@ fn an_unconfirmed_start_is_a_new_instance_whose_reads_count() {
     assert!(matches!(store.stored(&key("a")), Stored::Found(_)));
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap() {
-        let (entry, to) = (entry.as_ref().unwrap().path(), to.join(entry.as_ref().unwrap().file_name()));
-        if entry.is_dir() { copy(&entry, &to) } else { assert!(fs::copy(entry, to).is_ok()) }
-    }
-}
-
 #[test]
 fn an_old_copy_of_the_directory_is_found_out() {
     let machine = Machine::new();
@@ -138,7 +129,7 @@ fn an_old_copy_of_the_directory_is_found_out() {
     write(&store, &key("a"), put("old"));
     machine.stop(store);
     let old = Machine::new();
-    copy(&machine.dir.path().join("data"), &old.dir.path().join("data"));
+    copy_dir(&machine.dir.path().join("data"), &old.dir.path().join("data"));
     *old.engine.lock() = Arc::new(machine.engine.lock().crash(CrashLoss::Process));
     *machine.engine.lock() = Arc::new(old.engine.lock().crash(CrashLoss::Process));
     *old.engine.lock() = Arc::new(machine.engine.lock().crash(CrashLoss::Process));

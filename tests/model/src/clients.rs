@@ -40,6 +40,8 @@ pub struct Workload {
     pub renews: bool,
     /// Whether clients of linearizable buckets send bounds and JSON Patches, which need cluster version 8.
     pub has_guards: bool,
+    /// Whether all writes have a condition and an idempotency key.
+    pub is_conditional: bool,
     /// The requests that go into a batch, per thousand.
     pub batches: u64,
     /// The requests that are a batch with several lines on their key, per thousand. Their order needs cluster version 9.
@@ -64,6 +66,7 @@ impl Workload {
             has_sessions: false,
             renews: false,
             has_guards: false,
+            is_conditional: false,
             batches: 0,
             long_batches: 0,
             padding: 0,
@@ -267,7 +270,7 @@ impl Clients {
         let is_refusal_final = !open.may_be_applied || is_single_copy && !open.may_be_running;
         let is_final = match reply.answer {
             Answer::Read(_) | Answer::Written(_) | Answer::Unexpected(_) => true,
-            Answer::Refused(_) => is_refusal_final,
+            Answer::Refused(_) => is_refusal_final || reply.is_final,
             Answer::NotApplied if reply.is_overtaken => is_refusal_final,
             Answer::NotApplied | Answer::Unknown => !open.may_be_applied,
         };

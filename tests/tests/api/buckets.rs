@@ -196,3 +196,18 @@ fn every_bucket_is_listed_with_what_it_holds() {
     );
     counted(&cluster, &[0, 2], &expected);
 }
+
+#[test]
+fn timed_a_member_that_has_just_frozen_does_not_hold_up_the_list() {
+    let cluster = Cluster::for_faults(3).start();
+    cluster[0].object("PUT", "b", "k").w("all").body("v").send().expect(204);
+    cluster[2].pause();
+
+    // A member that is still counting gets 5 s.
+    let began = std::time::Instant::now();
+    cluster[0].get("/v1/buckets").expect(200);
+    let took = began.elapsed();
+
+    cluster[2].resume();
+    assert!(took.as_secs() < 4, "{took:?}");
+}

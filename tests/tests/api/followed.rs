@@ -48,7 +48,11 @@ fn one_search_finds_a_request_on_every_node_it_touched() {
     // There can be more on a busy machine: if an owner is late, the write is forwarded to another.
     let (forwards, writes) = (count("operation=\"forward\""), count("operation=\"write\""));
     assert!(forwards >= 1 && writes >= 2, "{operations:#?}");
-    assert_eq!(count("status=204"), 1, "{operations:#?}");
+
+    // If the request was slow, a warning repeats its status.
+    let responses = operations.iter().filter(|line| line.contains("status=204") && !line.contains("slow request"));
+    assert_eq!(responses.count(), 1, "{operations:#?}");
+
     // A request without a trace must not appear in the logs of other nodes.
     asked.object("GET", "f", "k").r(3).header("X-Request-Id", "untraced-of-this-test").send().expect(200);
     eventually(SOON, "the answer in the log", || {

@@ -298,3 +298,29 @@ fn the_answer_to_a_retry_is_marked_as_replayed() {
         }
     }
 }
+
+#[test]
+fn a_rejection_is_final_only_if_no_attempt_can_ever_pass() {
+    let cluster = Cluster::start(1);
+    cluster.make_linearizable("registers");
+
+    for bucket in ["plain", "registers"] {
+        let ask = |method| at(&cluster[0], method, &format!("{bucket}/k"));
+        let replaced = ask("PUT").body("1").send().expect(204).header("ETag").unwrap().to_owned();
+        ask("PUT").body("2").send().expect(204);
+
+        let is_final = |condition: &str, value: &str, age: &str| {
+            let put = ask("PUT").header(condition, value).header("Idempotency-Key", "rejected").body("3");
+            put.header("Idempotency-Age", age).send().expect(412).header("Idempotency-Final") == Some("true")
+        };
+        assert_eq!(is_final("If-Match", &replaced, "100"), bucket == "registers");
+        assert!(!is_final("If-Match", &replaced, ""), "without an age, an earlier attempt may be forgotten");
+        assert!(!is_final("If-None-Match", "*", "100"), "the key can be deleted again");
+
+        let line =
+            json!({"op": "put", "bucket": bucket, "key": "k", "value": 3, "if_match": replaced.trim_matches('"')});
+        let batch = request("POST", &cluster[0].url("/v1/batch")).header("Idempotency-Key", "line");
+        let result = batch.header("Idempotency-Age", "100").body(line.to_string()).send().expect(200).json();
+        assert_eq!((&result["status"], result["final"] == true), (&json!(412), bucket == "registers"), "{result}");
+    }
+}

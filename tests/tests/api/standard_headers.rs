@@ -142,5 +142,8 @@ fn a_last_slash_matters_only_in_keys_and_writes() {
     assert_eq!(node.get("/v1/kv/slash/?limit=1").json()["items"][0]["key"], "a/");
     assert_eq!(node.get("/v1/kv/slash/a/").text(), "v");
     node.get("/v1/buckets/").expect(200);
+    for (path, sent, status) in [("/v1/buckets/", "/v1/buckets/", 200), ("/v1/kv/slash/", "/v1/kv/slash/.", 400)] {
+        request("GET", &node.url(path)).header("X-Rondo-Path", sent).send().expect(status);
+    }
     assert!(node.get("/ui").expect(200).text().contains("src=\"ui/app.js\""));
 }

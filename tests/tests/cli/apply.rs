@@ -138,6 +138,8 @@ fn the_refusal_of_an_old_node_is_retried_until_an_upgraded_one_answers() {
                 Vec::from_iter(BufReader::new(&stream).lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
             let (status, body) = if head[0].contains("/v1/cluster") {
                 (200, old.to_string())
+            } else if head[0].contains("/v1/partitions") {
+                (404, String::new())
             } else {
                 (
                     400,

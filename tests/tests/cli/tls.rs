@@ -110,6 +110,18 @@ fn openssl(folder: &Path, line: &str) {
 }
 
 #[test]
+fn new_keys_are_on_the_curve_with_the_cheapest_handshakes() {
+    // 1.2.840.10045.3.1.7, at the place where a key in PKCS #8 has it.
+    const P256_IN_BASE64: &str = "CCqGSM49AwEH";
+
+    let folder = tempfile::tempdir().unwrap();
+    certify(folder.path(), "n1");
+    for name in ["ca-key.pem", "n1-key.pem"] {
+        assert!(std::fs::read_to_string(folder.path().join(name)).unwrap().contains(P256_IN_BASE64), "{name}");
+    }
+}
+
+#[test]
 #[cfg_attr(not(has = "openssl"), ignore = "needs openssl")]
 fn authorities_of_openssl_sign() {
     for key in ["genrsa -traditional", "ecparam -genkey -name secp384r1", "genpkey -algorithm ed25519"] {

@@ -18,6 +18,11 @@ impl Sent {
         self.head.starts_with("GET ")
     }
 
+    /// Whether a client asks if it can send a hedge. The check of a member names its cluster.
+    fn is_probe(&self) -> bool {
+        self.head.starts_with("GET /readyz ") && self.header("rondo-cluster").is_none()
+    }
+
     /// The path, without the query.
     pub(crate) fn path(&self) -> &str {
         self.head.split([' ', '?']).nth(1).unwrap()
@@ -60,12 +65,31 @@ pub(crate) fn page(head: &str) -> Vec<u8> {
 }
 
 /// A proxy that runs while `test` does. That gets its URL, and returns with the requests so far.
+///
+/// It fails all probes. Otherwise the requests that it sees would depend on the speed of the machine.
 pub(crate) fn with_proxy<T>(answer: impl Fn(&Sent) -> Vec<u8> + Sync, test: impl FnOnce(&str) -> T) -> (T, Vec<Sent>) {
     with_proxy_at(SocketAddr::from(([127, 0, 0, 1], 0)), answer, test)
 }
 
+/// Like [`with_proxy`], but it passes probes, so it can get hedges.
+pub(crate) fn with_ready_proxy<T>(
+    answer: impl Fn(&Sent) -> Vec<u8> + Sync,
+    test: impl FnOnce(&str) -> T,
+) -> (T, Vec<Sent>) {
+    run(SocketAddr::from(([127, 0, 0, 1], 0)), "200 OK", answer, test)
+}
+
 pub(crate) fn with_proxy_at<T>(
     address: SocketAddr,
+    answer: impl Fn(&Sent) -> Vec<u8> + Sync,
+    test: impl FnOnce(&str) -> T,
+) -> (T, Vec<Sent>) {
+    run(address, "503 Service Unavailable", answer, test)
+}
+
+fn run<T>(
+    address: SocketAddr,
+    status_of_probes: &str,
     answer: impl Fn(&Sent) -> Vec<u8> + Sync,
     test: impl FnOnce(&str) -> T,
 ) -> (T, Vec<Sent>) {
@@ -85,6 +109,11 @@ pub(crate) fn with_proxy_at<T>(
         // A client's pool can open a connection that it does not use.
         stream.set_read_timeout(Some(std::time::Duration::from_secs(5))).unwrap();
         let Some(sent) = Sent::read(&stream) else { return };
+        if sent.is_probe() {
+            let _ = stream.write_all(&page(status_of_probes));
+            return;
+        }
+
         seen.lock().unwrap().push(sent.clone());
         let _ = stream.write_all(&answer(&sent));
     };

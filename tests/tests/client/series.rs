@@ -6,7 +6,7 @@ use rondo_client::Client;
 use rondo_tests::{eventually, holds, request};
 
 use super::hedging::hedged;
-use super::proxy::{Sent, page, with_proxy};
+use super::proxy::{Sent, page, with_proxy, with_ready_proxy};
 use super::{SOON, ok, shared, start};
 
 #[test]
@@ -50,7 +50,8 @@ fn a_retry_or_hedge_names_its_series_and_ends_it() {
                 ok(db.put("series", "k", value));
             }
         };
-        let (((), at_second), at_first) = with_proxy(answer, |first| with_proxy(answer, |second| write(first, second)));
+        let (((), at_second), at_first) =
+            with_proxy(answer, |first| with_ready_proxy(answer, |second| write(first, second)));
         let sent = [at_first, at_second].concat();
         let series_of = |value: &str| {
             let attempts = sent.iter().filter(|it| it.body == value.as_bytes());

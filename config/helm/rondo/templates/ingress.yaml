@@ -8,15 +8,11 @@ kind: Ingress
 metadata:
   name: {{ include "rondo.name" . }}
   labels: {{- include "rondo.labels" . | nindent 4 }}
-  {{- $annotations := $ingress.annotations | default dict | deepCopy }}
-  {{- /* Charts before 0.5.0 annotated every Ingress for ingress-nginx. An existing one may depend on that. */}}
-  {{- $existing := lookup "networking.k8s.io/v1" "Ingress" (include "rondo.namespace" .) (include "rondo.name" .) }}
-  {{- $protocol := "nginx.ingress.kubernetes.io/backend-protocol" }}
-  {{- if or (list $ingress.className $annotations | toJson | contains "nginx") (dig "metadata" "annotations" $protocol "" $existing) }}
+  {{- /* These are for ingress-nginx, which can have any class name. Other controllers ignore them. */}}
+  {{- $protocol := dict "nginx.ingress.kubernetes.io/backend-protocol" (.Values.tls.enabled | ternary "HTTPS" "HTTP") }}
   {{- /* The largest batch. The default of 1 MiB would refuse large values. */}}
-  {{- $_ := merge $annotations (dict $protocol (.Values.tls.enabled | ternary "HTTPS" "HTTP") "nginx.ingress.kubernetes.io/proxy-body-size" "64m") }}
-  {{- end }}
-  annotations: {{ toJson $annotations }}
+  {{- $size := dict "nginx.ingress.kubernetes.io/proxy-body-size" "64m" }}
+  annotations: {{ merge dict ($ingress.annotations | default dict) $protocol $size | toJson }}
 spec:
   {{- with $ingress.className }}
   ingressClassName: {{ . }}

@@ -14,6 +14,7 @@ struct Second {
     each: u64,
     paused: u64,
     log_wait: u64,
+    read_wait: u64,
     /// The age of a sync that waits for the writer.
     queued: u64,
 }
@@ -22,7 +23,7 @@ const QUICK: Second = syncs(900, 1);
 const IDLE: Second = syncs(0, 0);
 
 const fn syncs(syncs: u64, each: u64) -> Second {
-    Second { syncs, each, paused: 0, log_wait: 0, queued: 0 }
+    Second { syncs, each, paused: 0, log_wait: 0, read_wait: 0, queued: 0 }
 }
 
 fn waiting(log_wait: u64) -> Second {
@@ -45,6 +46,7 @@ fn verdict(peer_timeout_min: Duration, seconds: &[Second]) -> Verdict {
         totals.syncs += second.syncs;
         totals.sync_time += ms(second.syncs * second.each);
         totals.log_wait = ms(second.log_wait);
+        totals.read_wait = ms(second.read_wait);
         world.sample.totals = Some(totals);
         world.sample.disk.sync_age = ms(second.queued);
         world.step();
@@ -61,6 +63,7 @@ fn each_cause_is_named_until_it_ends_unless_the_node_is_patient() {
         (vec![syncs(5, 200); 2], slow(200), None),
         (vec![waiting(2_000)], slow(2_000), None),
         (vec![waiting(6_000)], Finding::HungDisk { wait: ms(6_000) }, Some(Cause::HungDisk)),
+        (vec![Second { read_wait: 6_000, ..QUICK }], Finding::HungDisk { wait: ms(6_000) }, Some(Cause::HungDisk)),
         (blocked, Finding::HungDisk { wait: ms(6_000) }, Some(Cause::HungDisk)),
         (vec![pause(400); 6], Finding::Stalls { percent: 24 }, None),
     ] {

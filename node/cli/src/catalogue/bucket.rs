@@ -58,8 +58,13 @@ async fn ls(target: &Target) -> Result<(), Failure> {
 }
 
 async fn show_defaults(target: &Target) -> Result<(), Failure> {
-    let mut defaults = Buckets::read(&target.endpoint).await?.defaults.clone();
+    let listed = Buckets::read(&target.endpoint).await?;
+    let mut defaults = listed.defaults.clone();
     defaults.retain(|name, _| ["n", "r", "w", "strict"].contains(&name.as_str()));
+    if let Some(release) = &listed.compatibility {
+        defaults.insert("compatibility".into(), release.as_str().into());
+    }
+
     match target.output {
         Output::Json => print_json(&Value::Object(defaults)),
         Output::Table => print(&properties(&defaults)),

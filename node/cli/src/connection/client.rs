@@ -20,6 +20,8 @@ const STREAM_PATIENCE: Duration = Duration::from_secs(630);
 const SILENCE: Duration = Duration::from_secs(6);
 /// The same if there is no other.
 const SILENCE_ALONE: Duration = Duration::from_secs(30);
+/// A short command has measured no latency. With less, it would send every request twice to a distant cluster.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
 /// How long a request is repeated.
 const RETRY_FOR: Duration = Duration::from_secs(15);
 /// Maximum number of different warnings that are printed.
@@ -48,9 +50,8 @@ pub(crate) fn connect(endpoints: &[Endpoint]) -> Result<Client, Failure> {
         return Ok(client);
     }
     let builder = credentials::authorize(Builder::new(endpoints.iter().cloned())).without_routing();
-    // A short command has measured no latency, so it would send every request twice to a slow or distant cluster.
-    let builder = builder.without_hedging().on_warning(warn);
-    let client = tls::given().into_iter().fold(builder, Builder::authorities).build()?;
+    let builder = tls::given().into_iter().fold(builder.on_warning(warn), Builder::authorities);
+    let client = builder.build()?.hedging_after(HEDGE_AFTER);
     if endpoints.len() > 1 {
         LAST.set(Some((endpoints.to_vec(), client.clone())));
     }
@@ -92,8 +93,9 @@ fn patience(endpoints: &[Endpoint], timeout: Duration) -> Duration {
 
 /// Sends a request about the cluster to the first endpoint that answers and sees most members.
 pub(crate) async fn call(endpoints: &[Endpoint], request: Request, patience: Duration) -> Result<Answer, Failure> {
-    let client = connect(endpoints)?.with_attempt_timeout(patience);
-    let client = if endpoints.len() > 1 { client.checking(SILENCE) } else { client };
+    // A single endpoint is checked too, because it may be a load balancer.
+    let check_within = if endpoints.len() > 1 { SILENCE } else { patience };
+    let client = connect(endpoints)?.with_attempt_timeout(patience).checking(check_within);
     Ok(client.send_once_waiting(&request, RETRY_FOR).await?)
 }
 
@@ -108,8 +110,19 @@ pub(crate) async fn call_unchecked(
     request: Request,
     timeout: Option<Duration>,
 ) -> Result<Answer, Failure> {
-    let client = connect(endpoints)?.with_attempt_timeout(patience(endpoints, timeout.unwrap_or_default()));
+    let mut client = connect(endpoints)?.with_attempt_timeout(patience(endpoints, timeout.unwrap_or_default()));
+
+    // A frozen node must not get a conditional write. It could apply it later, so no rejection would be certain.
+    if is_conditional_write(&request) {
+        client = client.checking(silence(endpoints));
+    }
+
     Ok(client.send_once_waiting(&request, timeout.unwrap_or(RETRY_FOR)).await?)
+}
+
+fn is_conditional_write(request: &Request) -> bool {
+    let has_header = request.headers.iter().any(|(name, _)| name.to_ascii_lowercase().starts_with("if-"));
+    !request.method.is_safe() && (has_header || request.path.contains("if_field="))
 }
 
 /// The next line of a stream that is not continued elsewhere.

@@ -87,7 +87,7 @@ impl Authority {
             )));
         }
         if !has_key {
-            let key = KeyPair::generate().map_err(refused(&key_file))?;
+            let key = generate_key().map_err(refused(&key_file))?;
             write(&key_file, &key.serialize_pem(), 0o600).map_err(failed(&key_file))?;
         }
         if !has_certificate {
@@ -125,10 +125,15 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, days);
-        let key = KeyPair::generate().map_err(&refused)?;
+        let key = generate_key().map_err(&refused)?;
         let certificate = params.signed_by(&key, &self.issuer).map_err(&refused)?;
         Ok((certificate.pem(), key.serialize_pem()))
     }
+}
+
+/// Makes a key on P-256. With the library's default, P-384, a TLS handshake costs both sides several times the CPU time.
+pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// Valid since yesterday, because clocks differ.

@@ -1,13 +1,12 @@
-"""Measures requests for each CPU second of the client's process, against three nodes.
+"""Measures the CPU time that a call takes in the client's process, against three nodes.
 
-A contender is a folder that has the package `rondo`, or the name of an installed library. They take turns, each in a
-process of its own, and the figures are the medians of the rounds.
+A contender is a folder that has the package `rondo`, or the name of an installed library. They take turns with a bare
+`http.client`, each in a process of its own. The figures are the medians of the rounds.
 """
 
 import argparse
 import asyncio
 import multiprocessing
-import statistics
 import sys
 import time
 from collections import defaultdict
@@ -15,61 +14,72 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import AsyncExitStack
 from pathlib import Path
+from statistics import median
 
 from libraries import ASYNC_LIBRARIES, LIBRARIES
 
-VALUE, KEYS, TASKS = bytes(1024), 48, 16
-REQUESTS, WARM_UP = 7 * KEYS, KEYS
-Rates = dict[str, float]
+VALUE, KEYS = bytes(1024), 48
+REQUESTS, WARM_UP = 3 * KEYS, KEYS
+BASELINE = "http.client"
+# The seconds of one call, for each operation and kind of caller.
+Costs = dict[tuple[str, str], float]
 
 
-def rate(call: Callable[[str], object]) -> float:
+def cost(call: Callable[[str], object]) -> float:
     for count in (WARM_UP, REQUESTS):
         began = time.process_time()
         for number in range(count):
             call(str(number % KEYS))
-    return REQUESTS / (time.process_time() - began)
+    return (time.process_time() - began) / REQUESTS
 
 
-async def rate_of_tasks(call: Callable[[str], Awaitable[object]]) -> float:
+async def cost_in_tasks(call: Callable[[str], Awaitable[object]], tasks: int) -> float:
     async def work(numbers: range) -> None:
         for number in numbers:
             await call(str(number % KEYS))
 
     for count in (WARM_UP, REQUESTS):
         began = time.process_time()
-        await asyncio.gather(*(work(range(first, count, TASKS)) for first in range(TASKS)))
-    return REQUESTS / (time.process_time() - began)
+        await asyncio.gather(*(work(range(first, count, tasks)) for first in range(tasks)))
+    return (time.process_time() - began) / REQUESTS
 
 
-async def of_package(folder: str, endpoint: str) -> Rates:
+async def of_package(folder: str, endpoint: str, tasks: int) -> Costs:
     sys.path.insert(0, folder)
     import rondo
 
     assert Path(rondo.__file__).resolve().is_relative_to(Path(folder).resolve()), f"{folder} has no package rondo"
-    with rondo.Client(endpoint) as db:
-        rates = {"put": rate(lambda key: db.put("b", key, VALUE)), "get": rate(lambda key: db.get("b", key).value)}
-    async with rondo.AsyncClient(endpoint) as db:
-        rates["async put"] = await rate_of_tasks(lambda key: db.put("b", key, VALUE))
-        rates["async get"] = await rate_of_tasks(lambda key: db.get("b", key))
-    return rates
+    costs = {}
+    for routing, name in [(True, "routing"), (False, "one address")]:
+        with rondo.Client(endpoint, routing=routing) as db:
+            costs["put", f"sync, {name}"] = cost(lambda key: db.put("b", key, VALUE))
+            costs["get", f"sync, {name}"] = cost(lambda key: db.get("b", key).value)
+
+        async with rondo.AsyncClient(endpoint, routing=routing) as db:
+            costs["put", f"async, {name}"] = await cost_in_tasks(lambda key: db.put("b", key, VALUE), tasks)
+            costs["get", f"async, {name}"] = await cost_in_tasks(lambda key: db.get("b", key), tasks)
+    return costs
 
 
-async def of_library(name: str, url: str) -> Rates:
+async def of_library(name: str, endpoint: str, tasks: int) -> Costs:
     if name in LIBRARIES:
-        get = LIBRARIES[name](url)
-        assert get() == VALUE
-        return {"get": rate(lambda _: get())}
+        send = LIBRARIES[name](endpoint)
+        put = cost(lambda key: send("PUT", f"/v1/kv/b/{key}", VALUE))
+        get = cost(lambda key: send("GET", f"/v1/kv/b/{key}", None))
+        assert send("GET", "/v1/kv/b/0", None) == VALUE
+        return {("put", "bare"): put, ("get", "bare"): get}
+
     async with AsyncExitStack() as stack:
-        get = await ASYNC_LIBRARIES[name](url, stack)
-        assert await get() == VALUE
-        return {"async get": await rate_of_tasks(lambda _: get())}
+        send = await ASYNC_LIBRARIES[name](endpoint, stack)
+        put = await cost_in_tasks(lambda key: send("PUT", f"/v1/kv/b/{key}", VALUE), tasks)
+        get = await cost_in_tasks(lambda key: send("GET", f"/v1/kv/b/{key}", None), tasks)
+        assert await send("GET", "/v1/kv/b/0", None) == VALUE
+        return {("put", "bare"): put, ("get", "bare"): get}
 
 
-def one_round(contender: str, endpoint: str) -> Rates:
-    if contender in LIBRARIES | ASYNC_LIBRARIES:
-        return asyncio.run(of_library(contender, f"{endpoint}/v1/kv/b/0"))
-    return asyncio.run(of_package(contender, endpoint))
+def one_round(contender: str, endpoint: str, tasks: int) -> Costs:
+    measure = of_library if contender in LIBRARIES | ASYNC_LIBRARIES else of_package
+    return asyncio.run(measure(contender, endpoint, tasks))
 
 
 def main() -> None:
@@ -80,17 +90,26 @@ def main() -> None:
     parser.add_argument("binary", type=Path, help="the program rondo")
     parser.add_argument("contenders", nargs="+")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--tasks", type=int, default=16, help="how many tasks share an async client")
     arguments = parser.parse_args()
-    processes = {name: ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) for name in arguments.contenders}
-    rates = defaultdict(list)
+
+    spawn = multiprocessing.get_context("spawn")
+    processes = {name: ProcessPoolExecutor(1, spawn) for name in [BASELINE, *arguments.contenders]}
+    costs = defaultdict(list)
     with Cluster(arguments.binary.resolve(), "abc") as cluster:
-        cluster.put("b/0", VALUE)
         for _ in range(arguments.rounds):
             for contender, process in processes.items():
-                for load, measured in process.submit(one_round, contender, cluster.url()).result().items():
-                    rates[load, contender].append(measured)
-    for (load, contender), each in sorted(rates.items()):
-        print(f"{load:10}{statistics.median(each):7.0f}  ({min(each):.0f} to {max(each):.0f})  {contender}")
+                for load, seconds in (
+                    process.submit(one_round, contender, cluster.url(), arguments.tasks).result().items()
+                ):
+                    costs[contender, *load].append(seconds)
+
+    for process in processes.values():
+        process.shutdown()
+
+    for (contender, operation, caller), each in costs.items():
+        ratio = median(each) / median(costs[BASELINE, operation, "bare"])
+        print(f"{operation}  {caller:20}{median(each) * 1e6:6.0f} µs{ratio:6.1f} x  {contender}")
 
 
 if __name__ == "__main__":

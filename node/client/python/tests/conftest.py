@@ -12,6 +12,8 @@ from cluster import ADMIN_TOKEN, Cluster
 
 import rondo
 
+LOOP_THREAD = "loop"
+
 
 class Blocking:
     """An `AsyncClient` behind the calls of a `Client`."""
@@ -19,18 +21,24 @@ class Blocking:
     def __init__(self, loop, client):
         self.loop, self.client, self._nodes = loop, client, client._nodes
 
-    def wait(self, awaitable):
+    def start(self, awaitable):
         async def run():
             return await awaitable
 
-        return asyncio.run_coroutine_threadsafe(run(), self.loop).result()
+        return asyncio.run_coroutine_threadsafe(run(), self.loop)
+
+    def wait(self, awaitable):
+        return self.start(awaitable).result()
 
     def each(self, generator):
         try:
             while (item := self.wait(anext(generator, None))) is not None:
                 yield item
         finally:
-            self.wait(generator.aclose())
+            closing = self.start(generator.aclose())
+            # The garbage collector can end this generator in the loop's thread, which would then wait for itself.
+            if threading.current_thread().name != LOOP_THREAD:
+                closing.result()
 
     @contextlib.contextmanager
     def lock(self, *arguments, **options):
@@ -51,7 +59,7 @@ class Blocking:
 @pytest.fixture(scope="session")
 def loop():
     loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, daemon=True).start()
+    threading.Thread(target=loop.run_forever, name=LOOP_THREAD, daemon=True).start()
     return loop
 
 

@@ -27,16 +27,20 @@ class Forward:
         return self.send()
 
 
+Decide = Callable[[int, Forward], Answer | None]
+
+
 def answer(*lines: str, status: int = 200) -> Answer:
     """The response to a batch."""
     return Answer(SimpleNamespace(status=status, headers={}, read="\n".join(lines).encode))
 
 
 @contextlib.contextmanager
-def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> Iterator[str]:
+def relay(cluster: Cluster, decide: Decide, on_probe: Callable[[], Answer | None] = answer) -> Iterator[str]:
     """Gives its address. `decide` gets the number of a request, from 0. If it returns `None`, the connection breaks.
 
-    Requests for the table of owners come at any time, so they are refused and not counted.
+    Requests for the table of owners come at any time, so they are refused and not counted. Nor are probes counted,
+    which `on_probe` decides on.
     """
     numbers = count()
 
@@ -52,7 +56,8 @@ def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> 
                 body or b"",
                 lambda: cluster.send(self.command, self.path, body, **self.headers),
             )
-            if decided := decide(next(numbers), forward):
+            decided = on_probe() if self.path == "/readyz" else decide(next(numbers), forward)
+            if decided:
                 self.send_response(decided.status)
                 for name, value in decided.headers.items():
                     if name.lower() not in ("content-length", "transfer-encoding"):
@@ -68,6 +73,26 @@ def relay(cluster: Cluster, decide: Callable[[int, Forward], Answer | None]) -> 
             yield f"127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()
+
+
+@contextlib.contextmanager
+def racing(cluster: Cluster, on_first: Decide, on_hedge: Decide) -> Iterator[Callable[[], list[str]]]:
+    """Gives a function that returns two endpoints for the next call. Its hedge follows the arrival of its first attempt."""
+    arrived = threading.Event()
+
+    def arrive(number: int, forward: Forward) -> Answer | None:
+        arrived.set()
+        return on_first(number, forward)
+
+    def endpoints() -> list[str]:
+        arrived.clear()
+        return [first, second]
+
+    with (
+        relay(cluster, arrive, lambda: None) as first,
+        relay(cluster, on_hedge, lambda: answer() if arrived.is_set() else None) as second,
+    ):
+        yield endpoints
 
 
 @contextlib.contextmanager

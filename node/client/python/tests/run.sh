@@ -13,5 +13,9 @@ venv=$target/python-client
 [ -x "$venv/bin/python" ] || python3 -m venv --clear "$venv"
 "$venv/bin/pip" install --quiet --disable-pip-version-check --no-compile \
     --requirement tests/requirements.txt --requirement shop/requirements.txt .
+
+# Several tests start programs. Without bytecode, each would compile these packages again.
+PYTHONDONTWRITEBYTECODE='' "$venv/bin/python" -c 'import aiohttp, flask, rondo'
+
 "$venv/bin/mypy" --cache-dir "$venv/mypy" src shop
 "$venv/bin/pytest" --quiet -p no:cacheprovider --timeout 180 "$@"

@@ -1,14 +1,26 @@
-"""Makes the calls of `tests/tests/client/table`, which posts endpoints and lines to the address that this prints."""
+"""Makes the calls of `tests/tests/client/table`, which posts endpoints and lines to the address that this prints.
+
+If the first line has a `session`, all calls with that name share one client. Any other call has a new one.
+"""
 
 import asyncio
 import json
+import threading
 import traceback
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from rondo import AsyncClient, Batch, BatchFailed, Client, Entry, Event, Item, RondoError, Unavailable, Version
 
 Line = dict[str, Any]
+
+# The async clients all run in this loop, because they reconnect in each new one.
+LOOP = asyncio.new_event_loop()
+# A client for each route and session.
+SESSIONS: dict[tuple[str, str], Client | AsyncClient] = {}
+SESSIONS_LOCK = threading.Lock()
 
 
 def call(target: Client | AsyncClient | Batch, line: Line) -> Any:
@@ -40,34 +52,59 @@ def watched(events: list[Event]) -> list[str]:
     return [event.key for event in events if event.key]
 
 
-def results(endpoints: str, settings: Line, lines: list[Line]) -> list[Any]:
-    with Client(endpoints, **settings) as db:
-        match lines:
-            case [{"op": "list", "bucket": bucket, "key": key}]:
-                return [listed(list(db.items(bucket, key)))]
-            case [{"op": "watch", "bucket": bucket, "after": after}]:
-                return [watched(list(db.watch(bucket, after=after, once=True)))]
-            case [line]:
-                return [call(db, line)]
-        return db.batch(batch_of(lines))
+def results(db: Client, lines: list[Line]) -> list[Any]:
+    match lines:
+        case [{"op": "list", "bucket": bucket, "key": key}]:
+            return [listed(list(db.items(bucket, key)))]
+        case [{"op": "watch", "bucket": bucket, "after": after}]:
+            return [watched(list(db.watch(bucket, after=after, once=True)))]
+        case [line]:
+            return [call(db, line)]
+    return db.batch(batch_of(lines))
 
 
-async def async_results(endpoints: str, settings: Line, lines: list[Line]) -> list[Any]:
-    async with AsyncClient(endpoints, **settings) as db:
-        match lines:
-            case [{"op": "list", "bucket": bucket, "key": key}]:
-                return [listed([item async for item in db.items(bucket, key)])]
-            case [{"op": "watch", "bucket": bucket, "after": after}]:
-                return [watched([event async for event in db.watch(bucket, after=after, once=True)])]
-            case [line]:
-                return [await call(db, line)]
-        return await db.batch(batch_of(lines))
+async def async_results(db: AsyncClient, lines: list[Line]) -> list[Any]:
+    match lines:
+        case [{"op": "list", "bucket": bucket, "key": key}]:
+            return [listed([item async for item in db.items(bucket, key)])]
+        case [{"op": "watch", "bucket": bucket, "after": after}]:
+            return [watched([event async for event in db.watch(bucket, after=after, once=True)])]
+        case [line]:
+            return [await call(db, line)]
+    return await db.batch(batch_of(lines))
+
+
+def in_loop(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    return asyncio.run_coroutine_threadsafe(coroutine, LOOP).result()
+
+
+@contextmanager
+def client_for(path: str, endpoints: str, first: Line) -> Iterator[Client | AsyncClient]:
+    kind = AsyncClient if path == "/async" else Client
+    settings = {name: first[name] for name in ["token_file"] if name in first}
+
+    if "session" in first:
+        session = path, first["session"]
+        with SESSIONS_LOCK:
+            if session not in SESSIONS:
+                SESSIONS[session] = kind(endpoints, **settings)
+        yield SESSIONS[session]
+        return
+
+    db = kind(endpoints, **settings)
+    try:
+        yield db
+    finally:
+        if isinstance(db, AsyncClient):
+            in_loop(db.close())
+        else:
+            db.close()
 
 
 def results_or_errors(path: str, endpoints: str, lines: list[Line]) -> list[Any]:
-    arguments = endpoints, {name: lines[0][name] for name in ["token_file"] if name in lines[0]}, lines
     try:
-        return asyncio.run(async_results(*arguments)) if path == "/async" else results(*arguments)
+        with client_for(path, endpoints, lines[0]) as db:
+            return in_loop(async_results(db, lines)) if isinstance(db, AsyncClient) else results(db, lines)
     except RondoError as error:
         return error.results if isinstance(error, BatchFailed) else [error]
 
@@ -107,6 +144,9 @@ class Server(ThreadingHTTPServer):
 
 
 if __name__ == "__main__":
+    threading.Thread(target=LOOP.run_forever, daemon=True).start()
+    # The first `AsyncClient` imports aiohttp, which must not count towards the duration of a call.
+    AsyncClient()
     with Server(("127.0.0.1", 0), Handler) as server:
         print(f"http://127.0.0.1:{server.server_port}", flush=True)
         server.serve_forever()

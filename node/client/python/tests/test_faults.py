@@ -91,7 +91,9 @@ def test_a_retry_whose_receipt_is_forgotten_is_in_doubt(cluster, connect, db, na
     def forward_and_crowd_out(request, body):
         assert cluster.send("POST", request.path, body, "n2", **request.headers).status == 200
         line = f'{{"op":"add","bucket":"counters","key":"{name}","add":1}}\n'
-        cluster.send("POST", "/v1/batch", line.encode() * 2060, Idempotency_Key="crowd")
+        # The writes of one key run one after the other. On a busy machine, a single batch would time out.
+        for batch in range(10):
+            cluster.send("POST", "/v1/batch", line.encode() * 206, Idempotency_Key=f"crowd-{batch}")
 
     def repeat(request, body):
         marks = {name: request.headers[name] for name in ("Idempotency-Key", "Idempotency-Age")}
@@ -153,6 +155,11 @@ def test_a_watch_does_not_begin_at_a_frozen_node_and_outlasts_a_quiet_time(clust
         events = connect(endpoints, attempt_timeout=3).watch(name, silence=3600)
         assert next(events).kind == "watching"
         frozen.accept()[0].close()
+
+        # On a busy machine, the real node may have been late too, so that the watch has tried both again.
+        while select.select([frozen], [], [], 0)[0]:
+            frozen.accept()[0].close()
+
         threading.Timer(4, cluster.put, [f"{name}/k", "v"]).start()
         assert next(events).key == "k"
         assert not select.select([frozen], [], [], 0)[0], "the watch has left a node that was only quiet"

@@ -86,3 +86,22 @@ def test_closing_ends_a_call_that_waits(connect: type[Client]) -> None:
             db.close()
             with pytest.raises(RuntimeError, match="client is closed"):
                 call.result()
+
+
+@pytest.mark.parametrize(
+    ("path", "is_guarded"),
+    [("/v1/buckets/", False), ("/v1/kv/b/?prefix=a//", False), ("/v1/kv/b/k/", True), ("/v1/local/b/a//k", True)],
+)
+def test_only_the_path_of_a_key_is_guarded(path: str, is_guarded: bool) -> None:
+    with answering(BODY) as (address, heads), Client(address, hedging=False) as db:
+        db.request("GET", path)
+    assert (b"X-Rondo-Path" in heads.get()) == is_guarded
+
+
+def test_no_library_repeats_a_write_or_adds_a_header(connect: type[Client]) -> None:
+    with answering(b"", BODY) as (address, heads), pytest.raises(RondoError) as raised:
+        connect(address, token="").request("PUT", "/")
+    assert raised.value.maybe_applied
+
+    names = {field.partition(b":")[0] for field in heads.get().splitlines()[1:]}
+    assert names == {b"Host", b"Content-Length", b"Idempotency-Key"}

@@ -104,7 +104,7 @@ def test_a_client_serves_one_event_loop_after_another(name: str) -> None:
 
 def test_many_calls_at_once_take_turns_on_the_same_connections(mirror: str) -> None:
     async def ports() -> set[str]:
-        async with AsyncClient(mirror, timeout=150, attempt_timeout=150) as db:
+        async with AsyncClient(mirror, timeout=150, attempt_timeout=150, hedging=False) as db:
             return {entry.value.text for entry in await asyncio.gather(*(db.get("b", "k") for _ in range(400)))}
 
     assert len(asyncio.run(ports())) == CONNECTIONS_MAX[Use.CALLS]
@@ -141,7 +141,7 @@ def test_a_task_that_is_cancelled_again_and_again_frees_its_lock(
             await asyncio.Event().wait()
 
     async def cancel(url: str) -> None:
-        async with AsyncClient(url) as db:
+        async with AsyncClient(url, hedging=False) as db:
             task = asyncio.create_task(job(db))
             await asyncio.to_thread(eventually, "the request", lambda: delayed)
             while task.cancel():

@@ -320,7 +320,12 @@ fn request(slots: &[&mut Slot], marks: &Marks) -> Request {
 fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
     let answers = body.split(|&byte| byte == b'\n').chain(std::iter::repeat(&[][..]));
     for (slot, answer) in slots.iter_mut().zip(answers).filter(|(slot, _)| slot.is_open) {
-        match serde_json::from_slice(answer).ok().and_then(|stored| result_of(&slot.line, stored)) {
+        let stored = serde_json::from_slice::<Stored>(answer).ok();
+        if stored.as_ref().is_some_and(|stored| stored.is_final) {
+            slot.clear_doubt();
+        }
+
+        match stored.and_then(|stored| result_of(&slot.line, stored)) {
             Some(result) => slot.note(result.map_err(Error::within_response), Some(body.slice_ref(answer))),
             // The node has ended before it could answer.
             None => {
@@ -355,6 +360,12 @@ impl Slot {
 
     fn maybe_applied(&self) -> bool {
         self.result.as_ref().is_err_and(Error::maybe_applied)
+    }
+
+    fn clear_doubt(&mut self) {
+        if let Err(error) = &mut self.result {
+            error.0.maybe_applied = false;
+        }
     }
 
     fn note(&mut self, result: Result<Entry>, answer: Option<Bytes>) {

@@ -18,6 +18,8 @@ pub(crate) struct Stored {
     pub(crate) error: Option<Problem>,
     pub(crate) etag: Option<String>,
     pub(crate) replayed: bool,
+    #[serde(rename = "final")]
+    pub(crate) is_final: bool,
     context: Option<String>,
     siblings: Vec<Stored>,
     #[serde(deserialize_with = "also_null")]

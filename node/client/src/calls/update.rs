@@ -40,7 +40,7 @@ impl Client {
     ///
     /// # Errors
     /// That of `change`, after which nothing has changed. [`ErrorKind::Unavailable`] with [`Error::maybe_applied`] if a write
-    /// got no answer and the key has changed since: another attempt could make the change twice.
+    /// got no answer, the key has changed since, and no node can rule out that the write was applied.
     pub async fn update<V: IntoValue>(
         &self,
         bucket: &str,

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use http::Method;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rondo_ring::{KeyGroup, Token};
 
 /// Characters that are percent-encoded in bucket names and query parameters.
@@ -60,17 +60,9 @@ impl Request {
     pub fn object(method: Method, bucket: &str, key: &str) -> Self {
         let path = format!("/v1/kv/{}/{}", encoded(bucket), utf8_percent_encode(key, KEY));
         let request = Self::new(method, path);
-        let token = request.is_url().then(|| Token::of(bucket.as_bytes(), key.as_bytes()));
+        let token = Some(Token::of(bucket.as_bytes(), key.as_bytes()));
         let sets_key = [Method::PUT, Method::PATCH, Method::DELETE].contains(&request.method);
         Self { token, sets_key, may_overlap: sets_key, ..request }
-    }
-
-    /// Whether the path is that of a URL as it stands. The connections to members take no other (K3).
-    pub(crate) fn is_url(&self) -> bool {
-        let path = self.path.split('?').next().unwrap_or_default();
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%".contains(&byte);
-        let is_dots = |segment| [".", ".."].iter().any(|dots| percent_decode_str(segment).eq(dots.bytes()));
-        path.bytes().all(is_plain) && !path.split('/').any(is_dots)
     }
 
     /// Allows a hedge of a POST.

@@ -4,6 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, StatusCode};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -53,6 +55,11 @@ impl Answer {
         error
     }
 
+    /// Whether the node says that no attempt of this write was applied, and that none will be.
+    pub(crate) fn is_final_rejection(&self) -> bool {
+        self.headers.contains_key("Idempotency-Final")
+    }
+
     /// Fails for a page that is no stored value, such as the login form of a proxy.
     pub(crate) fn refuse_web_page(&self) -> Result<()> {
         let is_page = self.header("Content-Type").is_some_and(|kind| kind.starts_with("text/html"));
@@ -80,7 +87,7 @@ fn retry_after(text: &str) -> Option<Duration> {
 /// The body of a response, which is read line by line.
 #[derive(Debug)]
 pub struct Lines {
-    response: reqwest::Response,
+    body: Incoming,
     /// Bytes that were received and not yet returned.
     rest: BytesMut,
     /// How many of these bytes are known to have no line break.
@@ -92,11 +99,11 @@ pub struct Lines {
 }
 
 impl Lines {
-    pub(crate) fn new(response: reqwest::Response, headers: &HeaderMap, silence: Duration) -> Self {
+    pub(crate) fn new(body: Incoming, headers: &HeaderMap, silence: Duration) -> Self {
         let header = |name: &str| headers.get(name)?.to_str().ok();
         let skipped = header("Rondo-Skipped").and_then(|count| count.parse().ok()).unwrap_or(0);
         let watch_id = header("Rondo-Watch-Id").map(str::to_owned);
-        Self { response, rest: BytesMut::new(), searched: 0, silence, skipped, watch_id }
+        Self { body, rest: BytesMut::new(), searched: 0, silence, skipped, watch_id }
     }
 
     /// For a listing with `watch=true`, the id after which a watch has every write that the listing may lack.
@@ -142,9 +149,14 @@ impl Lines {
         if self.rest.len() > bytes_max {
             return Err(Error::not_rondo(format!("more than {bytes_max} bytes in one piece")));
         }
-        let piece = timeout(self.silence, self.response.chunk()).await.map_err(|_| silent(self.silence))?;
-        let piece = piece.map_err(|error| broken(&error))?;
-        Ok(piece.inspect(|piece| self.rest.extend_from_slice(piece)).is_some())
+
+        let frame = timeout(self.silence, self.body.frame()).await.map_err(|_| silent(self.silence))?;
+        let Some(frame) = frame else { return Ok(false) };
+
+        if let Some(piece) = frame.map_err(|error| broken(&error))?.data_ref() {
+            self.rest.extend_from_slice(piece);
+        }
+        Ok(true)
     }
 }
 

@@ -1,14 +1,22 @@
 //! Connections, and one exchange over them (K5).
 
 use std::error::Error as StdError;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::{self, connect::HttpConnector};
-use hyper_util::rt::TokioExecutor;
-use reqwest::{Body, ClientBuilder, Url};
-use tokio::time::timeout;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::Uri;
+use http_body_util::Full;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder, MaybeHttpsStream};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, capture_connection};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tower::util::BoxCloneSyncService;
+use tower::{BoxError, ServiceExt, service_fn};
 
 use crate::error::Reach;
 use crate::{Answer, Authorities, Endpoint, Error, Lines, Request, Result};
@@ -17,16 +25,26 @@ use crate::{Answer, Authorities, Endpoint, Error, Lines, Request, Result};
 const CONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Nodes close a connection after 75 s without a request. A write must not be on its way at that moment.
 const IDLE_MAX: Duration = Duration::from_secs(50);
+/// TCP keepalive finds a lost machine even while a stream may be silent.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+const KEEPALIVE_RETRIES: u32 = 3;
+/// The time that a connection gets to return to its pool after a response.
+const RETURN_WITHIN: Duration = Duration::from_millis(20);
 /// A request gets more time by its size, because the client cannot see how far the upload is.
 const UPLOAD_BYTES_PER_SECOND_MIN: usize = 256 << 10;
 
-/// A pool of connections.
-#[derive(Debug)]
+type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
+type Connector = BoxCloneSyncService<Uri, Stream, BoxError>;
+
+/// Runs before a connection is opened. An error keeps it from being opened.
+pub(crate) type Guard = Arc<dyn Fn() -> BoxFuture<'static, Result<(), BoxError>> + Send + Sync>;
+
+/// A pool of HTTP/1.1 connections. Dropping a request closes its connection, which HTTP/2 would keep using.
+///
+/// It takes a URI as it is. A client that is built on a URL type would resolve `.` and `..`, which are valid keys.
 pub(crate) struct Transport {
-    http: reqwest::Client,
-    /// For paths that reqwest cannot send. Its URL type resolves `.` and `..`, also percent-encoded, which are valid keys.
-    verbatim: OnceLock<legacy::Client<HttpsConnector<HttpConnector>, Body>>,
-    pub(crate) authorities: Authorities,
+    pool: Client<Connector, Full<Bytes>>,
+    authorities: Authorities,
 }
 
 /// Whether the body of a success is read at once.
@@ -36,19 +54,60 @@ pub(crate) enum Reading {
     Lines,
 }
 
+/// Shows whether one request has got a connection. Until it has, nothing was sent.
+#[derive(Default)]
+pub(crate) struct Progress(OnceLock<CaptureConnection>);
+
+impl Progress {
+    pub(crate) fn has_connected(&self) -> bool {
+        self.0.get().is_some_and(|capture| capture.connection_metadata().is_some())
+    }
+}
+
 impl Transport {
-    pub(crate) fn new(builder: ClientBuilder, authorities: Authorities) -> Result<Self> {
-        let builder = builder
-            .tls_backend_preconfigured(authorities.config())
-            .http1_only()
-            .connect_timeout(CONNECT_WITHIN)
+    pub(crate) fn new(authorities: Authorities) -> Self {
+        Self::build(authorities, None)
+    }
+
+    /// An empty pool with the same authorities, which asks the guard before it opens a connection.
+    pub(crate) fn guarded(&self, guard: Guard) -> Self {
+        Self::build(self.authorities.clone(), Some(guard))
+    }
+
+    /// An empty pool for one request after another, which stays with its first connection while that is open.
+    pub(crate) fn for_new_connection(&self) -> Self {
+        let has_connected = AtomicBool::new(false);
+
+        // A pool races a new connection against the return of the old one. Behind a load balancer, that could reach another node.
+        self.guarded(Arc::new(move || {
+            let must_wait = has_connected.swap(true, Ordering::Relaxed);
+            Box::pin(async move {
+                if must_wait {
+                    sleep(RETURN_WITHIN).await;
+                }
+                Ok(())
+            })
+        }))
+    }
+
+    fn build(authorities: Authorities, guard: Option<Guard>) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+        tcp.set_keepalive(Some(KEEPALIVE_INTERVAL));
+        tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+        tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+
+        let tls = HttpsConnectorBuilder::new().with_tls_config(authorities.config());
+        let https = tls.https_or_http().enable_http1().wrap_connector(tcp);
+        let connector = service_fn(move |target| connect(https.clone(), guard.clone(), target));
+
+        let pool = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_MAX)
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never());
-        // Another crate of the program may turn these features on. A value must stay as it was stored.
-        let builder = builder.no_gzip().no_brotli().no_zstd().no_deflate();
-        Ok(Self { http: builder.build().map_err(Error::invalid)?, verbatim: OnceLock::new(), authorities })
+            .build(BoxCloneSyncService::new(connector));
+        Self { pool, authorities }
     }
 
     /// Sends a request with further headers, and returns the response with any status, before its body. `silence` limits each wait.
@@ -58,59 +117,57 @@ impl Transport {
         request: &Request,
         further: &[(&str, Option<&str>)],
         silence: Duration,
+        progress: &Progress,
     ) -> Result<(Answer, Lines)> {
         if endpoint.is_tls() && self.authorities.is_empty() {
             let why =
                 "cannot connect: no certificate authority is trusted: provide a CA file (--ca-file, RONDO_CA_FILE)";
             return Err(Error::unanswered(Reach::Distrusted, why));
         }
-        let built =
+
+        let mut built =
             build(endpoint, request, further).map_err(|why| Error::invalid(format!("invalid request: {why}")))?;
+        progress.0.get_or_init(|| capture_connection(&mut built));
+
         let upload = Duration::from_secs((request.body.len() / UPLOAD_BYTES_PER_SECOND_MIN) as u64);
         let patience = silence.saturating_add(upload);
-        let mut response = timeout(patience, self.send(built)).await.map_err(|_| silent(patience))??;
-        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
-        let lines = Lines::new(response, &headers, silence);
-        Ok((Answer { status, headers, body: Default::default() }, lines))
+        let response = timeout(patience, self.pool.request(built)).await.map_err(|_| silent(patience))?;
+        let (head, body) = response.map_err(|error| failed(&error, error.is_connect()))?.into_parts();
+
+        let lines = Lines::new(body, &head.headers, silence);
+        Ok((Answer { status: head.status, headers: head.headers, body: Bytes::new() }, lines))
     }
 
-    async fn send(&self, request: http::Request<Body>) -> Result<reqwest::Response> {
-        let url = Url::parse(&request.uri().to_string()).ok().filter(|url| url.path() == request.uri().path());
-        let Some(url) = url else {
-            let response = self.verbatim().request(request).await.map_err(|e| failed(&e, e.is_connect()))?;
-            return Ok(response.map(Body::wrap).into());
-        };
-        let (parts, body) = request.into_parts();
-        let sending = self.http.request(parts.method, url).headers(parts.headers).body(body).send();
-        sending.await.map_err(|error| failed(&error, error.is_connect()))
+    /// Sends a GET without an access token, and reads the whole response, so that its connection can be used again.
+    pub(crate) async fn probe(&self, endpoint: &Endpoint, request: &Request, silence: Duration) -> Result<Answer> {
+        let (answer, mut body) = self.exchange(endpoint, request, &[], silence, &Progress::default()).await?;
+        body.whole(1, || ()).await?;
+        Ok(answer)
+    }
+}
+
+/// The time limit includes the TLS handshake, because the kernel accepts connections for a frozen process.
+async fn connect(https: HttpsConnector<HttpConnector>, guard: Option<Guard>, target: Uri) -> Result<Stream, BoxError> {
+    if let Some(guard) = guard {
+        guard().await?;
     }
 
-    fn verbatim(&self) -> &legacy::Client<HttpsConnector<HttpConnector>, Body> {
-        self.verbatim.get_or_init(|| {
-            let mut tcp = HttpConnector::new();
-            tcp.enforce_http(false);
-            tcp.set_nodelay(true);
-            tcp.set_connect_timeout(Some(CONNECT_WITHIN));
-            let tls = HttpsConnectorBuilder::new().with_tls_config(self.authorities.config());
-            let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
-            legacy::Client::builder(TokioExecutor::new()).pool_idle_timeout(IDLE_MAX).build(connector)
-        })
-    }
+    timeout(CONNECT_WITHIN, https.oneshot(target)).await.map_err(|_| "operation timed out")?
 }
 
 fn build(
     endpoint: &Endpoint,
     request: &Request,
     further: &[(&str, Option<&str>)],
-) -> http::Result<http::Request<Body>> {
+) -> http::Result<http::Request<Full<Bytes>>> {
     let mut builder = http::Request::builder().method(&request.method).uri(format!("{endpoint}{}", request.path));
     // A proxy may normalise such a path to that of another key. The node then refuses the request.
     if let Some(path) = request.path.split('?').next().filter(|path| path.contains("//") || path.contains("/.")) {
         builder = builder.header("X-Rondo-Path", path);
     }
     let own = request.headers.iter().map(|(name, value)| (&**name, &**value));
-    let agent = [("User-Agent", Some(concat!("rondo/", env!("CARGO_PKG_VERSION"))))];
-    let further = agent
+    let usual = [("User-Agent", Some(concat!("rondo/", env!("CARGO_PKG_VERSION")))), ("Accept", Some("*/*"))];
+    let further = usual
         .iter()
         .chain(further)
         .filter_map(|&(name, value)| Some((name, value.filter(|_| !request.has_header(name))?)));

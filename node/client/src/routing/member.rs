@@ -5,11 +5,9 @@ use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use parking_lot::Mutex;
-use tower::util::BoxCloneSyncService;
-use tower::{BoxError, Service, ServiceExt, service_fn};
 
 use crate::error::Reach;
-use crate::http::transport::Transport;
+use crate::http::transport::{Guard, Progress, Transport};
 use crate::{Answer, Endpoint, Error, Lines, Request, Result};
 
 const CLUSTER: &str = "Rondo-Cluster";
@@ -41,13 +39,13 @@ struct Check {
 
 impl Member {
     pub(super) fn new(endpoint: Endpoint, cluster: &str, shared: &Arc<Transport>) -> Option<Arc<Self>> {
-        // Any other address would take the transport's second way, which has no check.
-        reqwest::Url::parse(&endpoint.to_string()).ok().filter(|url| url.path() == "/")?;
+        // A member advertises only a host and a port.
+        if !endpoint.target("").is_empty() {
+            return None;
+        }
+
         let check = Arc::new(Check { endpoint, cluster: cluster.into(), transport: shared.clone() });
-        let guard = check.clone();
-        let layer = tower::layer::layer_fn(move |connect| checked(connect, guard.clone()));
-        let builder = reqwest::Client::builder().connector_layer(layer);
-        let transport = Transport::new(builder, shared.authorities.clone()).ok()?;
+        let transport = shared.guarded(guard(check.clone()));
         let standing = Standing::Avoided { check_at: Instant::now(), next_pause: PAUSE_MIN };
         Some(Arc::new(Self { check, transport, standing: standing.into() }))
     }
@@ -91,9 +89,10 @@ impl Member {
         request: &Request,
         [authorization, key, age, series, restoring]: [(&str, Option<&str>); 5],
         silence: Duration,
+        progress: &Progress,
     ) -> Result<(Answer, Lines)> {
         let headers = [authorization, key, age, series, restoring, (CLUSTER, Some(self.cluster()))];
-        let (answer, lines) = self.transport.exchange(self.endpoint(), request, &headers, silence).await?;
+        let (answer, lines) = self.transport.exchange(self.endpoint(), request, &headers, silence, progress).await?;
         // A member can learn of a new access token later than an endpoint.
         if self.check.is_confirmed_by(&answer) && answer.status != StatusCode::UNAUTHORIZED {
             return Ok((answer, lines));
@@ -107,9 +106,8 @@ impl Check {
     /// A member that is drained is not ready.
     async fn passes(&self) -> bool {
         let request = Request::get("/readyz").header(CLUSTER, &self.cluster);
-        let asking = self.transport.exchange(&self.endpoint, &request, &[], CHECK_WITHIN);
-        let Ok((answer, mut body)) = asking.await else { return false };
-        answer.status.is_success() && self.is_confirmed_by(&answer) && body.whole(1, || ()).await.is_ok()
+        let answer = self.transport.probe(&self.endpoint, &request, CHECK_WITHIN).await;
+        answer.is_ok_and(|answer| answer.status.is_success() && self.is_confirmed_by(&answer))
     }
 
     fn is_confirmed_by(&self, answer: &Answer) -> bool {
@@ -117,20 +115,13 @@ impl Check {
     }
 }
 
-/// Lets a connector open a connection only after a check. An open connection stays with its process, but the pool replaces
+/// Lets a pool open a connection only after a check. An open connection stays with its process, but the pool replaces
 /// closed ones without notice.
-fn checked<S, R>(connect: S, check: Arc<Check>) -> BoxCloneSyncService<R, S::Response, BoxError>
-where
-    S: Service<R, Error = BoxError, Future: Send> + Clone + Send + Sync + 'static,
-    R: Send + 'static,
-{
-    BoxCloneSyncService::new(service_fn(move |target| {
-        let (connect, check) = (connect.clone(), check.clone());
-        async move {
-            if !check.passes().await {
-                return Err("no member of the cluster is ready".into());
-            }
-            connect.oneshot(target).await
-        }
-    }))
+fn guard(check: Arc<Check>) -> Guard {
+    Arc::new(move || {
+        let check = check.clone();
+        Box::pin(
+            async move { if check.passes().await { Ok(()) } else { Err("no member of the cluster is ready".into()) } },
+        )
+    })
 }

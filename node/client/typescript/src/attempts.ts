@@ -1,25 +1,19 @@
 // Failover and retries. All attempts of a write count as one (docs/reference/retries.md).
 
+import { Attempt, type AttemptPlan, type Reader } from "./attempt.js";
 import { Connection, type Request } from "./connection.js";
 import { Aborted, Failure, RondoError } from "./errors.js";
-import { checkNames, randomName } from "./text.js";
-import { backoffMs, duration, pause, stopwatch, unlessLate } from "./time.js";
+import type { Nodes, Series } from "./nodes.js";
+import { type Outcome, Race } from "./race.js";
+import { randomName, toUtf8, VISIBLE_ASCII } from "./text.js";
+import { backoffMs, pause, stopwatch } from "./time.js";
+import type { Route } from "./transport.js";
 
 const ATTEMPT_MS_MIN = 20;
 const TOKEN_WAIT_MS = 5000;
 const SERIES_NUMBER_MAX = 2 ** 32 - 1;
-const VISIBLE_ASCII = /^[!-~]+$/;
-
-export interface Settings {
-  /** An access token, or a function that returns the current one. It is called for each attempt. */
-  token?: string | (() => string | Promise<string>);
-  /** The time for a request with all its attempts. The default is 30,000. */
-  timeoutMs?: number;
-  /** The silence after which an attempt fails. The default is 6,000, a second more than a node's own timeout. */
-  attemptTimeoutMs?: number;
-  /** Replaces the global `fetch`, for example to add headers. */
-  fetch?: typeof fetch;
-}
+/** A larger request is slow because of its size. */
+const HEDGED_BODY_BYTES_MAX = 64 << 10;
 
 export interface Interruptible {
   signal?: AbortSignal;
@@ -34,49 +28,8 @@ export interface Idempotency {
 
 export const REQUEST_OPTIONS = ["signal", "idempotencyKey", "idempotencyAgeMs"];
 
-/** Writes of which each began after the one before it was answered. A key can forget those that are over. */
-interface Series {
-  name: string;
-  number: number;
-}
-
-/** What the requests of a client share. */
-export class Nodes {
-  /** Requests begin at the first one. The one that has failed last is at the end. */
-  readonly endpoints: string[];
-  readonly timeoutMs: number;
-  readonly attemptTimeoutMs: number;
-  /** There are at most as many as the client has had writes at once. */
-  readonly idleSeries: Series[] = [];
-  readonly fetch: typeof fetch;
-  readonly #token: Settings["token"];
-
-  constructor(endpoints: string | readonly string[], settings: Settings) {
-    checkNames(settings, ["token", "timeoutMs", "attemptTimeoutMs", "fetch"]);
-    this.endpoints = (typeof endpoints === "string" ? endpoints.split(",") : endpoints).map(baseUrl);
-    if (this.endpoints.length === 0) throw new TypeError("at least one endpoint is required");
-    this.timeoutMs = duration(settings.timeoutMs ?? 30_000, "timeoutMs");
-    this.attemptTimeoutMs = duration(settings.attemptTimeoutMs ?? 6_000, "attemptTimeoutMs");
-    this.fetch = settings.fetch ?? ((url, init) => fetch(url, init));
-    this.#token = settings.token;
-  }
-
-  leave(endpoint: string): void {
-    this.endpoints.sort((one, other) => Number(one === endpoint) - Number(other === endpoint));
-  }
-
-  async authorization(): Promise<string | undefined> {
-    const token = (typeof this.#token === "function" ? await this.#token() : this.#token)?.trim();
-    if (token && !VISIBLE_ASCII.test(token)) throw new TypeError("it may contain only visible ASCII characters");
-    return token ? `Bearer ${token}` : undefined;
-  }
-}
-
-function baseUrl(endpoint: string): string {
-  const isPlain = /^\s*https?:\/\/[^/?#@]+(\/[^?#]*)?$/i.test(endpoint);
-  if (!isPlain) throw new TypeError("expected an endpoint like http://127.0.0.1:7700, without credentials or a query");
-  return new URL(endpoint).href.replace(/\/+$/, "");
-}
+/** A `definite-write` waits for both attempts of a race before it reports a rejection. */
+export type Effect = "read" | "write" | "definite-write";
 
 /** The attempts of one request. */
 export class Attempts {
@@ -85,6 +38,7 @@ export class Attempts {
   /** The endpoint of the present attempt. */
   endpoint: string;
   readonly #nodes: Nodes;
+  readonly #effect: Effect;
   readonly #options: Interruptible & Idempotency;
   /** Only a write has one. */
   readonly #idempotencyKey: string | undefined;
@@ -95,16 +49,24 @@ export class Attempts {
   /** Until then, a 401 is retried. After progress, the next one starts the wait. */
   #tokenDeadline = 0;
   #failures = 0;
+  #hasHedged = false;
   #authorization: string | undefined;
   readonly #notBefore = new Map<string, number>();
+  /** The route of the latest attempt that was not a hedge. */
+  #route: Route | undefined;
+  /** The silent attempts, by endpoint. The next attempt at such an endpoint uses a new connection. */
+  readonly #silent = new Map<string, { route: Route; began: number }>();
+  #began = 0;
 
-  constructor(nodes: Nodes, kind: "read" | "write", options: Interruptible & Idempotency) {
+  constructor(nodes: Nodes, effect: Effect, options: Interruptible & Idempotency) {
     checkIdempotency(options);
     this.#nodes = nodes;
+    this.#effect = effect;
     this.#options = options;
     this.endpoint = nodes.endpoints[0] as string;
     this.#deadline = performance.now() + nodes.timeoutMs;
-    if (kind === "read") return;
+    if (effect === "read") return;
+
     this.#idempotencyKey = options.idempotencyKey ?? randomName();
     // A series lets the nodes forget a write once it is answered, but a caller with its own key may repeat it later.
     if (!options.idempotencyKey) this.#series = nodes.idleSeries.pop() ?? { name: randomName(), number: 1 };
@@ -113,44 +75,44 @@ export class Attempts {
   /** Repeats the request until `read` accepts a response. */
   async run<T>(request: Request, read: (connection: Connection) => Promise<T>): Promise<T> {
     for (;;) {
-      try {
-        const result = await this.once(request, read);
+      const { winner, loser } = await this.once(request, { read });
+      if (!(winner.result instanceof Failure)) {
         this.finish();
-        return result;
-      } catch (error) {
-        await this.retryAfter(error);
+        return winner.result;
       }
+
+      if (loser?.result instanceof Failure) this.#noteDoubt(loser.result);
+      await this.retryAfter(winner.result);
     }
   }
 
-  async once<T>(request: Request, read: (connection: Connection) => Promise<T>): Promise<T> {
-    const connection = await this.open(request);
-    try {
-      return await read(connection);
-    } catch (error) {
-      throw error instanceof Failure ? error : Failure.lost(`invalid response: ${error}`);
-    } finally {
-      connection.close();
-    }
+  /** Makes the next attempt, and hedges it if it is late. The endpoint of the winner becomes the present one. */
+  async once<T>(request: Request, reader: Reader<T>): Promise<Outcome<T>> {
+    const route = await this.#begin();
+    const first = new Attempt(route, this.#plan(request, this.maybeApplied), reader);
+    const outcome = await this.#race(first, request, reader);
+    route.close();
+
+    const { winner } = outcome;
+    this.endpoint = winner.route.endpoint;
+    if (winner.connection.hasResponse) this.#noteResponse(winner.route);
+    else this.#leaveIfAborted();
+    return outcome;
   }
 
-  /** Begins the next attempt. The caller closes the connection. */
-  async open({ method, target, headers, body }: Request): Promise<Connection> {
-    this.#authorization = await this.#currentAuthorization();
-    this.#throwIfAborted();
-    const all = { ...headers, ...this.#idempotencyHeaders(), authorization: this.#authorization };
-    const given = Object.entries(all).filter((header): header is [string, string] => header[1] !== undefined);
-    const init = { method, headers: new Headers(given), body: body as BodyInit | undefined };
-    // A node that hangs must leave time for another one.
-    const shareMs = Math.max(ATTEMPT_MS_MIN, this.#msLeft() / Math.min(2, this.#nodes.endpoints.length));
-    const connection = new Connection(Math.min(this.#nodes.attemptTimeoutMs, shareMs), this.#options.signal);
+  /** Begins the next attempt of a stream, which is never hedged. The caller closes the connection. */
+  async open(request: Request): Promise<Connection> {
+    const route = await this.#begin();
+    const { target, init, silenceMs, signal } = this.#plan(request, this.maybeApplied);
+    const connection = new Connection(silenceMs, signal, route.close);
+
     try {
-      await connection.open(this.#nodes.fetch, this.endpoint + target, init);
+      await connection.open(route, target, init);
+      this.#noteResponse(route);
       return connection;
     } catch (error) {
       connection.close();
-      // Callers with a short time limit of their own give up before any attempt finds that the node is frozen.
-      if (this.#options.signal?.aborted) this.#nodes.leave(this.endpoint);
+      this.#leaveIfAborted();
       throw error;
     }
   }
@@ -158,13 +120,16 @@ export class Attempts {
   /** Turns to the next endpoint and waits until it may be asked. Throws the caller's error if there is no next attempt. */
   async retryAfter(failure: unknown): Promise<void> {
     if (!(failure instanceof Failure)) throw failure;
-    this.maybeApplied ||= failure.isUnknown && this.#idempotencyKey !== undefined;
+    this.#noteDoubt(failure);
+    this.#noteSilence(failure);
     this.#throwIfAborted();
+
     const error = failure.toError(this.endpoint, this.maybeApplied);
     if (!failure.isRetryable && !(failure.problem.status === 401 && (await this.#expectsToken()))) {
       this.finish();
       throw error;
     }
+
     const pauseMs = this.#moveOn(failure.retryAfterMs);
     if (pauseMs >= this.#msLeft()) throw error;
     await pause(pauseMs, this.#options.signal);
@@ -183,13 +148,97 @@ export class Attempts {
   finish(): void {
     const series = this.#series;
     this.#series = undefined;
-    if (!series || this.#failures > 0 || this.maybeApplied || series.number === SERIES_NUMBER_MAX) return;
+    if (!series || series.number === SERIES_NUMBER_MAX) return;
+    if (this.#failures > 0 || this.#hasHedged || this.maybeApplied) return;
+
     this.#nodes.idleSeries.push({ name: series.name, number: series.number + 1 });
   }
 
-  #idempotencyHeaders(): Record<string, string | undefined> {
+  /** Gets the token and the route for the next attempt. */
+  async #begin(): Promise<Route> {
+    this.#authorization = await this.#currentAuthorization();
+    this.#throwIfAborted();
+
+    const { transport } = this.#nodes;
+    const fresh = this.#silent.has(this.endpoint) ? transport.newConnection(this.endpoint) : undefined;
+    this.#route = fresh ?? transport.pooled(this.endpoint);
+    this.#began = performance.now();
+    return this.#route;
+  }
+
+  #plan({ method, target, headers, body }: Request, followsDoubt: boolean): AttemptPlan {
+    const all = { ...headers, ...this.#idempotencyHeaders(followsDoubt), authorization: this.#authorization };
+    const given = Object.entries(all).filter((header): header is [string, string] => header[1] !== undefined);
+    const init = { method, headers: new Headers(given), body: body as BodyInit | undefined };
+
+    // A node that hangs must leave time for another one.
+    const shareMs = Math.max(ATTEMPT_MS_MIN, this.#msLeft() / Math.min(2, this.#nodes.endpoints.length));
+    const silenceMs = Math.min(this.#nodes.attemptTimeoutMs, shareMs);
+    return { target, init, silenceMs, signal: this.#options.signal };
+  }
+
+  async #race<T>(first: Attempt<T>, request: Request, reader: Reader<T>): Promise<Outcome<T>> {
+    const { hedging } = this.#nodes;
+    const { kind, body } = request;
+    if (!hedging || kind === undefined || !isSmall(body)) return { winner: await first.ended };
+
+    const race = new Race(this.#nodes, hedging, first, {
+      kind,
+      reader,
+      isWrite: this.#effect !== "read",
+      needsCertainty: this.#effect === "definite-write",
+      otherEndpoints: () => this.#otherEndpoints(),
+      sendHedge: (route) => this.#hedge(route, request, reader),
+    });
+    return race.run();
+  }
+
+  /** Leaves out endpoints whose `Retry-After` or backoff has not passed. */
+  #otherEndpoints(): string[] {
+    const now = performance.now();
+    return this.#nodes.endpoints.filter((other) => other !== this.endpoint && this.#readyAt(other) <= now);
+  }
+
+  #hedge<T>(route: Route, request: Request, reader: Reader<T>): Attempt<T> {
+    this.#hasHedged = true;
+
+    // The first attempt may have been applied, so the hedge states its age like a retry.
+    const plan = this.#plan(request, this.#effect !== "read");
+    // A browser would otherwise make a GET wait for the first attempt, whose response it hopes to cache.
+    plan.init.cache = "no-store";
+    return new Attempt(route, plan, reader);
+  }
+
+  #noteDoubt(failure: Failure): void {
+    if (failure.isFinal) this.maybeApplied = false;
+    else this.maybeApplied ||= failure.isUnknown && this.#effect !== "read";
+  }
+
+  #noteSilence(failure: Failure): void {
+    const route = this.#route;
+    if (!route) return;
+
+    // A new connection that fails or never opens may lack a CA or a proxy that `fetch` has. So `fetch` is next.
+    if (!failure.isSilence || !failure.isUnknown) this.#silent.delete(route.endpoint);
+    else if (!this.#silent.has(route.endpoint)) this.#silent.set(route.endpoint, { route, began: this.#began });
+  }
+
+  #noteResponse(route: Route): void {
+    const { transport } = this.#nodes;
+    transport.recordResponse(route);
+
+    const silent = this.#silent.get(route.endpoint);
+    if (silent) transport.recordStall(silent.route, silent.began, route);
+  }
+
+  /** Callers with a short time limit of their own give up before any attempt finds that the node is frozen. */
+  #leaveIfAborted(): void {
+    if (this.#options.signal?.aborted) this.#nodes.leave(this.endpoint);
+  }
+
+  #idempotencyHeaders(followsDoubt: boolean): Record<string, string | undefined> {
     const { idempotencyAgeMs } = this.#options;
-    const hasAge = this.maybeApplied || idempotencyAgeMs !== undefined;
+    const hasAge = followsDoubt || idempotencyAgeMs !== undefined;
     if (!hasAge) this.#age = stopwatch();
     return {
       "idempotency-key": this.#idempotencyKey,
@@ -204,9 +253,13 @@ export class Attempts {
     this.#nodes.leave(this.endpoint);
     const round = Math.floor(this.#failures++ / endpoints.length);
     this.#notBefore.set(this.endpoint, performance.now() + retryAfterMs + backoffMs(round));
-    const readyAt = (endpoint: string): number => this.#notBefore.get(endpoint) ?? 0;
-    this.endpoint = endpoints.reduce((best, next) => (readyAt(next) < readyAt(best) ? next : best));
-    return Math.max(0, readyAt(this.endpoint) - performance.now());
+
+    this.endpoint = endpoints.reduce((best, next) => (this.#readyAt(next) < this.#readyAt(best) ? next : best));
+    return Math.max(0, this.#readyAt(this.endpoint) - performance.now());
+  }
+
+  #readyAt(endpoint: string): number {
+    return this.#notBefore.get(endpoint) ?? 0;
   }
 
   /** The token may have been replaced and revoked while the request was on its way, or its successor may be late. */
@@ -217,7 +270,7 @@ export class Attempts {
 
   async #currentAuthorization(): Promise<string | undefined> {
     try {
-      return await unlessLate(this.#nodes.authorization(), this.#nodes.timeoutMs, this.#options.signal);
+      return await this.#nodes.authorization(this.#options.signal);
     } catch (cause) {
       this.#throwIfAborted();
       // A token file can be missing for a moment while it is rotated. A new call fails, because the user may have logged out.
@@ -234,6 +287,12 @@ export class Attempts {
   #msLeft(): number {
     return this.#deadline - performance.now();
   }
+}
+
+function isSmall(body: Request["body"]): boolean {
+  if (body === undefined) return true;
+  if (body.length > HEDGED_BODY_BYTES_MAX) return false;
+  return typeof body !== "string" || toUtf8(body).length <= HEDGED_BODY_BYTES_MAX;
 }
 
 function checkIdempotency(options: Idempotency): void {

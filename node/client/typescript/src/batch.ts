@@ -1,22 +1,28 @@
 // Batches and transactions.
 
-import { Attempts, type Idempotency, type Interruptible, type Nodes } from "./attempts.js";
+import { type Verdict, verdictOfError } from "./attempt.js";
+import { Attempts, type Effect, type Idempotency, type Interruptible } from "./attempts.js";
 import { type Line, textOf } from "./calls.js";
 import type { Connection, Request } from "./connection.js";
 import { Aborted, Failure, kindOf, type Problem, RondoError, Unavailable } from "./errors.js";
 import { parseAnswer } from "./json.js";
+import type { Nodes } from "./nodes.js";
 import { toUtf8 } from "./text.js";
 import { type Answer, Entry } from "./value.js";
 
 const REQUEST_LINES_MAX = 1000;
 /** What nginx takes by default. A longer line gets a request of its own. */
 const REQUEST_BYTES_MAX = 1 << 20;
+/** A larger batch is slow because of its size. */
+const HEDGED_LINES_MAX = 100;
 /** Keeps the place of a line that is done: a node recognises a retried line by the idempotency key and its number. */
 const DONE = '{"end":true}';
 const NDJSON = { "content-type": "application/x-ndjson" };
 
 type Options = Interruptible & Idempotency;
 type Result = Entry | RondoError;
+/** What one attempt reports for a line. */
+type LineResult = Entry | Failure;
 
 /** Some calls of a batch have failed. `maybeApplied` is true if any write has or may have taken effect. */
 export class BatchFailed extends RondoError {
@@ -42,8 +48,18 @@ class Pending {
     this.text = textOf(line);
   }
 
+  succeed(entry: Entry): void {
+    this.result = entry;
+    this.isOpen = false;
+  }
+
+  noteDoubt(failure: Failure): void {
+    if (failure.isFinal) this.maybeApplied = false;
+    else this.maybeApplied ||= failure.isUnknown && this.line.op !== "get";
+  }
+
   fail(failure: Failure, endpoint: string): void {
-    this.maybeApplied ||= failure.isUnknown && this.line.op !== "get";
+    this.noteDoubt(failure);
     this.result = failure.toError(endpoint, this.maybeApplied);
   }
 }
@@ -59,11 +75,11 @@ export async function batch(nodes: Nodes, lines: Line[], options: Options): Prom
   throw new BatchFailed(results, errors, maybeApplied);
 }
 
-/** Returns the result of each line. */
-export async function exchange(nodes: Nodes, lines: Line[], options: Options): Promise<Result[]> {
+/** Returns the result of each line. Without an `effect`, each request has that of its lines. */
+export async function exchange(nodes: Nodes, lines: Line[], options: Options, effect?: Effect): Promise<Result[]> {
   const all = lines.map((line) => new Pending(line));
   for (const request of divided(all, options)) {
-    await decide(nodes, request, options);
+    await decide(nodes, request, options, effect);
     // In an outage, each further request would take the whole timeout too.
     if (request.some((pending) => pending.isOpen)) break;
   }
@@ -94,16 +110,17 @@ function divided(all: Pending[], { idempotencyKey }: Options): Pending[][] {
 }
 
 /** Retries the open lines of one request. Those that no node has decided on in time stay open. */
-async function decide(nodes: Nodes, all: Pending[], options: Options): Promise<void> {
+async function decide(nodes: Nodes, all: Pending[], options: Options, effect: Effect | undefined): Promise<void> {
   const lines = all.map((pending) => pending.line);
-  const attempts = new Attempts(nodes, kindOfLines(lines), options);
+  const attempts = new Attempts(nodes, effect ?? effectOf(lines), options);
+  const kind = lines.length <= HEDGED_LINES_MAX ? kindOfRequest("batch", lines) : undefined;
   const headers = { ...NDJSON, ...versionGuard(lines) };
   const open = (): Pending[] => all.filter((pending) => pending.isOpen);
   try {
     for (;;) {
       const before = open().length;
       const body = all.map((pending) => (pending.isOpen ? pending.text : DONE)).join("\n");
-      const failure = await attempt(attempts, { method: "POST", target: "/v1/batch", headers, body }, all);
+      const failure = await attempt(attempts, { method: "POST", target: "/v1/batch", headers, body, kind }, all);
       attempts.maybeApplied ||= all.some((pending) => pending.maybeApplied);
       if (!failure) return attempts.finish();
       // A bucket with a rate limit lets a few lines through each second, which is no reason to give up.
@@ -119,40 +136,57 @@ async function decide(nodes: Nodes, all: Pending[], options: Options): Promise<v
 
 /** Notes the result of each open line. If some stay open, it returns the failure that asks for the longest pause. */
 async function attempt(attempts: Attempts, request: Request, all: Pending[]): Promise<Failure | undefined> {
-  let results: (Entry | Failure)[];
-  try {
-    results = await attempts.once(request, (connection) =>
-      resultsIn(
-        connection,
-        all.map(({ line }) => line),
-      ),
-    );
-  } catch (failure) {
-    if (!(failure instanceof Failure)) throw failure;
-    for (const pending of all) if (pending.isOpen) pending.fail(failure, attempts.endpoint);
-    return failure;
-  }
+  const lines = all.map((pending) => pending.line);
+  const { winner, loser } = await attempts.once(request, {
+    read: (connection) => resultsIn(connection, lines),
+    verdict: (results) => worstVerdict(results.filter((_, index) => all[index]?.isOpen)),
+  });
+
   let slowest: Failure | undefined;
-  for (const [index, result] of results.entries()) {
-    const pending = all[index];
-    if (!pending?.isOpen) continue;
+  for (const [index, pending] of all.entries()) {
+    if (!pending.isOpen) continue;
+    const result = resultOfLine(winner.result, index);
+    const other = loser && resultOfLine(loser.result, index);
+
     if (result instanceof Entry) {
-      pending.result = result;
-      pending.isOpen = false;
+      pending.succeed(result);
       continue;
     }
+
+    // Both attempts of a race run all lines, so a line can succeed in the attempt that lost.
+    if (other instanceof Entry) {
+      pending.succeed(other);
+      continue;
+    }
+
+    if (other) pending.noteDoubt(other);
     pending.fail(result, attempts.endpoint);
-    // A token can be revoked in the middle of a batch, and its successor may be there already.
-    pending.isOpen = result.isRetryable || result.problem.status === 401;
+
+    // If the whole request failed, `retryAfter` decides. A token can be revoked in the middle of a batch, and its
+    // successor may be there already.
+    pending.isOpen = result === winner.result || result.isRetryable || result.problem.status === 401;
     if (pending.isOpen && result.retryAfterMs >= (slowest?.retryAfterMs ?? 0)) slowest = result;
   }
   return slowest;
 }
 
+function resultOfLine(results: LineResult[] | Failure, index: number): LineResult {
+  return results instanceof Failure ? results : (results[index] as LineResult);
+}
+
+function worstVerdict(results: LineResult[]): Verdict {
+  const verdicts = results.map((result) => (result instanceof Failure ? verdictOfError(result) : "success"));
+  const worstFirst: Verdict[] = ["failure", "rejection", "final-rejection"];
+  return worstFirst.find((verdict) => verdicts.includes(verdict)) ?? "success";
+}
+
 export async function transaction(nodes: Nodes, lines: Line[], options: Options): Promise<Entry[]> {
   if (lines.length === 0) return [];
-  const request = { method: "POST", target: "/v1/transaction", headers: NDJSON, body: lines.map(textOf).join("\n") };
-  return new Attempts(nodes, kindOfLines(lines), options).run(request, async (connection) => {
+
+  const body = lines.map(textOf).join("\n");
+  const kind = kindOfRequest("transaction", lines);
+  const request = { method: "POST", target: "/v1/transaction", headers: NDJSON, body, kind };
+  return new Attempts(nodes, effectOf(lines), options).run(request, async (connection) => {
     const results = await resultsIn(connection, lines);
     const failure = results.find((result) => result instanceof Failure);
     if (failure) throw failure;
@@ -160,14 +194,18 @@ export async function transaction(nodes: Nodes, lines: Line[], options: Options)
   });
 }
 
-async function resultsIn(connection: Connection, lines: Line[]): Promise<(Entry | Failure)[]> {
+async function resultsIn(connection: Connection, lines: Line[]): Promise<LineResult[]> {
   const answers: Answer[] = [];
   for await (const text of connection.lines()) answers.push(parseAnswer(text));
   return lines.map((line, index) => {
     const answer = answers[index];
     if (!answer?.status) throw new Error(`it has no result for line ${index + 1}`);
     const problem = { ...answer.error, status: answer.status, etag: answer.etag, context: answer.context };
-    return answer.status < 300 || isAnswerToRead(line, problem) ? new Entry(answer) : Failure.refused(problem);
+    if (answer.status < 300 || isAnswerToRead(line, problem)) return new Entry(answer);
+
+    const failure = Failure.refused(problem);
+    failure.isFinal = answer.final === true;
+    return failure;
   });
 }
 
@@ -181,6 +219,10 @@ export function versionGuard(lines: Line[]): Record<string, string> {
   return lines.some(({ op }) => op === "add") ? { "rondo-min-version": "8" } : {};
 }
 
-function kindOfLines(lines: Line[]): "read" | "write" {
+function kindOfRequest(route: string, lines: Line[]): string {
+  return `${route} ${effectOf(lines)} ${lines[0]?.bucket}`;
+}
+
+export function effectOf(lines: Line[]): Effect {
   return lines.every(({ op }) => op === "get") ? "read" : "write";
 }

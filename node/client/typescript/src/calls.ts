@@ -1,7 +1,8 @@
 // The calls on a key, and their options. Each becomes a line: the form that it has in a batch.
 
+import { toBase64 } from "./bytes.js";
 import { stringify } from "./json.js";
-import { checkNames, toBase64, wellFormed } from "./text.js";
+import { checkNames, wellFormed } from "./text.js";
 import { Value, type Version } from "./value.js";
 
 /** How many replicas must answer. */

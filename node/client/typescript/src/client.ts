@@ -1,7 +1,7 @@
 // The calls of the client.
 
-import { type Idempotency, type Interruptible, Nodes, REQUEST_OPTIONS, type Settings } from "./attempts.js";
-import { batch, transaction } from "./batch.js";
+import { type Idempotency, type Interruptible, REQUEST_OPTIONS } from "./attempts.js";
+import { batch, effectOf, transaction } from "./batch.js";
 import type {
   AddOptions,
   Call,
@@ -17,6 +17,7 @@ import type {
 import { lineOf } from "./calls.js";
 import { ConditionFailed, Unavailable } from "./errors.js";
 import { ITEMS, KEYS, type KeyInfo, Listing, type ListOptions } from "./listing.js";
+import { Nodes, type Settings } from "./nodes.js";
 import { single } from "./single.js";
 import { checkNames } from "./text.js";
 import { backoffMs, pause } from "./time.js";
@@ -38,7 +39,15 @@ export class Client {
     this.#nodes = new Nodes(endpoints, settings);
   }
 
-  /** Reads a key. A missing key and siblings are no errors. */
+  /**
+   * Reads a key. A missing key and siblings are not errors, so the result is always an `Entry`, and always truthy.
+   * Test its `exists` or `value`:
+   *
+   * ```js
+   * const session = await db.get("sessions", id);
+   * if (!session.exists) throw new Error("not logged in");
+   * ```
+   */
   async get(bucket: string, key: string, options: GetOptions & Interruptible = {}): Promise<Entry> {
     return this.#single({ op: "get", bucket, key }, options);
   }
@@ -100,7 +109,7 @@ export class Client {
       const old = await this.get(bucket, key, { r, signal });
       const line = replacement(bucket, key, old, await change(old));
       try {
-        const { etag, context } = await single(this.#nodes, { ...line, w }, { signal });
+        const { etag, context } = await single(this.#nodes, { ...line, w }, "definite-write", { signal });
         return new Entry({ etag, context }, line.stored && [line.stored]);
       } catch (error) {
         // If an earlier attempt was carried out, the change would be made twice.
@@ -140,7 +149,8 @@ export class Client {
 
   #single(call: SingleCall, options: Interruptible & Idempotency): Promise<Entry> {
     const { signal, idempotencyKey, idempotencyAgeMs, ...ofCall } = options;
-    return single(this.#nodes, lineOf({ ...ofCall, ...call }), { ...options });
+    const line = lineOf({ ...ofCall, ...call });
+    return single(this.#nodes, line, effectOf([line]), { ...options });
   }
 }
 

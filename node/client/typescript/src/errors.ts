@@ -61,8 +61,16 @@ export function kindOf(problem: Problem): string {
   return String(problem.type).replace("urn:rondo:problem:", "");
 }
 
+/** A request ended before its connection was open. */
+export class NotSent extends Error {}
+
 /** The failure of one attempt. It never reaches the caller, who gets the result of all attempts. */
 export class Failure extends Error {
+  /** Whether the attempt timed out. */
+  isSilence = false;
+  /** Whether the node says that no attempt of the write was applied, and that none will be. */
+  isFinal = false;
+
   constructor(
     message: string,
     /** Whether this attempt may have been carried out. */
@@ -77,6 +85,12 @@ export class Failure extends Error {
   /** A response that did not arrive, or not completely. */
   static lost(message: string): Failure {
     return new Failure(message, true, true);
+  }
+
+  static silence(ms: number, maybeSent: boolean): Failure {
+    const failure = new Failure(`no response for ${Math.round(ms)} ms`, maybeSent, true);
+    failure.isSilence = true;
+    return failure;
   }
 
   /** An error response. That of a proxy has only a status, and the line of a batch has no `Retry-After`. */

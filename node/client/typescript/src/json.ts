@@ -7,6 +7,15 @@ const INTEGER = /^-?\d+$/;
 const JSON_KINDS = ["Object", "Array", "Null"];
 const MAY_BE_UNSAFE = /\d{16}|\d[eE]\+?\d+\s*([,\]}]|$)/;
 
+const QUOTE = 0x22;
+const COMMA = 0x2c;
+const COLON = 0x3a;
+const OPEN_BRACKET = 0x5b;
+const BACKSLASH = 0x5c;
+const CLOSE_BRACKET = 0x5d;
+const OPEN_BRACE = 0x7b;
+const CLOSE_BRACE = 0x7d;
+
 /** The digits of an integer that a `number` cannot hold, also if it is written as `1e16` or ends in `.0`. */
 function unsafeInteger(literal: string): string | undefined {
   const spellings = [literal.replace(/\.0+$/, ""), String(Number(literal))];
@@ -32,6 +41,7 @@ export function stringify(value: unknown): string {
   let mark = "";
   const text: string | undefined = JSON.stringify(value, function (name, part) {
     if (typeof part === "number") return exactNumber(part);
+    if (typeof part === "string") return part;
     // The `toJSON` of a `Buffer` has already turned it into a plain object.
     const kind = Object.prototype.toString.call(ArrayBuffer.isView(this[name]) ? this[name] : part).slice(8, -1);
     if (typeof part === "object" && !JSON_KINDS.includes(kind)) throw new TypeError(`JSON cannot represent a ${kind}`);
@@ -55,24 +65,36 @@ export function parts(text: string): string[] {
   const found: string[] = [];
   let start = 1;
   let depth = 0;
-  let isInString = false;
+
   for (let index = 0; index < text.length; index++) {
-    const character = text.charAt(index);
-    if (isInString) {
-      if (character === "\\") index++;
-      isInString = character !== '"';
+    const code = text.charCodeAt(index);
+    if (code === QUOTE) {
+      index = endOfString(text, index);
       continue;
     }
-    isInString = character === '"';
-    if (depth === 1 && ",:]}".includes(character)) {
+
+    const closes = code === CLOSE_BRACKET || code === CLOSE_BRACE;
+    if (depth === 1 && (closes || code === COMMA || code === COLON)) {
       found.push(text.slice(start, index).trim());
       start = index + 1;
     }
-    if ("[{".includes(character)) depth++;
-    if ("]}".includes(character)) depth--;
+
+    if (code === OPEN_BRACKET || code === OPEN_BRACE) depth++;
+    if (closes) depth--;
   }
+
   if (depth !== 0 || found.length === 0) throw new SyntaxError("incomplete JSON");
   return found.filter((part) => part !== "");
+}
+
+/** The position of the quote that closes the string at `start`. A search is much faster than a loop over a large value. */
+function endOfString(text: string, start: number): number {
+  for (let quote = text.indexOf('"', start + 1); quote >= 0; quote = text.indexOf('"', quote + 1)) {
+    let backslashes = 0;
+    while (text.charCodeAt(quote - backslashes - 1) === BACKSLASH) backslashes++;
+    if (backslashes % 2 === 0) return quote;
+  }
+  throw new SyntaxError("incomplete JSON");
 }
 
 /** Parses an object from a node. Its `value` and `siblings` stay JSON text, so that stored data keeps every digit. */

@@ -1,10 +1,11 @@
 // Listings and queries, a page at a time.
 
-import { Attempts, type Interruptible, type Nodes } from "./attempts.js";
+import { Attempts, type Interruptible } from "./attempts.js";
 import type { Level } from "./calls.js";
 import type { Connection } from "./connection.js";
 import { Failure } from "./errors.js";
 import { parseAnswer, stringify } from "./json.js";
+import type { Nodes } from "./nodes.js";
 import { bucketSegment, checkNames, type Parameter, query } from "./text.js";
 import { type Answer, Item } from "./value.js";
 
@@ -51,6 +52,13 @@ interface Form<T> {
   read(line: string): T;
 }
 
+interface Page<T> {
+  found: T[];
+  /** The cursor of the next page. */
+  next: string | undefined;
+  headers: Headers;
+}
+
 export const KEYS: Form<KeyInfo> = { pageSize: 1000, hasValues: false, read: (line) => JSON.parse(line) };
 export const ITEMS: Form<Item> = { pageSize: 100, hasValues: true, read: (line) => new Item(parseAnswer(line)) };
 
@@ -82,26 +90,29 @@ export class Listing<T> implements AsyncIterable<T> {
     const parameters: Parameter[] = [...parametersOf(this.#options), ["values", hasValues]];
     // Values always come as lines. With this header, they would be a dump, which reads from a majority.
     const headers = hasValues ? {} : { accept: "application/x-ndjson" };
+    const kind = `list ${this.#path}`;
+
     let position: Parameter = ["after", after];
     let left = limit ?? Number.POSITIVE_INFINITY;
     do {
       const target: string = this.#path + query([...parameters, position, ["limit", Math.min(left, pageSize)]]);
       const attempts = new Attempts(this.#nodes, "read", { signal });
-      const page = await attempts.run({ method: "GET", target, headers }, (connection) => this.#page(connection));
+      const page = await attempts.run({ method: "GET", target, headers, kind }, (connection) => this.#page(connection));
+      this.watchId = page.headers.get("rondo-watch-id") ?? this.watchId;
+      this.skipped ||= Number(page.headers.get("rondo-skipped"));
+
       yield* page.found;
       left = page.next ? left - page.found.length : 0;
       position = ["cursor", page.next];
     } while (left > 0);
   }
 
-  async #page(connection: Connection): Promise<{ found: T[]; next: string | undefined }> {
+  async #page(connection: Connection): Promise<Page<T>> {
     const lines: string[] = [];
     for await (const line of connection.lines()) lines.push(line);
     const last = parseAnswer<Answer & { end?: true; next?: string }>(lines.pop() ?? "");
     if (!last.end) throw last.error ? Failure.refused(last.error) : Failure.lost("the listing was cut off");
-    this.watchId = connection.headers.get("rondo-watch-id") ?? this.watchId;
-    this.skipped ||= Number(connection.headers.get("rondo-skipped"));
-    return { found: lines.map(this.#form.read), next: last.next };
+    return { found: lines.map(this.#form.read), next: last.next, headers: connection.headers };
   }
 }
 

@@ -1,12 +1,14 @@
 // A call by itself.
 
-import { Attempts, type Idempotency, type Interruptible, type Nodes } from "./attempts.js";
+import { Attempts, type Effect, type Idempotency, type Interruptible } from "./attempts.js";
 import { exchange, isAnswerToRead, versionGuard } from "./batch.js";
 import type { Line } from "./calls.js";
 import type { Connection, Request } from "./connection.js";
 import { RondoError } from "./errors.js";
 import { parseAnswer, stringify } from "./json.js";
-import { bucketSegment, type Parameter, query } from "./text.js";
+import { boundaryOf, MULTIPART, valuesInParts } from "./multipart.js";
+import type { Nodes } from "./nodes.js";
+import { bucketSegment, lossyText, type Parameter, query } from "./text.js";
 import { type Answer, Entry, type Value } from "./value.js";
 
 const METHODS: Record<string, string> = { get: "GET", put: "PUT", delete: "DELETE", add: "POST" };
@@ -17,15 +19,20 @@ const HEADER_TEXT = /^[!-~]([ -~]*[!-~])?$/;
  * Sends a plain request if that is exact, and otherwise a batch of one line. The plain request costs the nodes less,
  * and is the same write as that of any other client with its idempotency key.
  */
-export async function single(nodes: Nodes, line: Line, options: Interruptible & Idempotency): Promise<Entry> {
+export async function single(
+  nodes: Nodes,
+  line: Line,
+  effect: Effect,
+  options: Interruptible & Idempotency,
+): Promise<Entry> {
   if (!fitsRequest(line)) {
     if (line.op === "renew") throw new TypeError(`fetch cannot renew the key "${line.key}"`);
-    const [result] = await exchange(nodes, [line], options);
+    const [result] = await exchange(nodes, [line], options, effect);
     if (result instanceof Entry) return result;
     throw result;
   }
   const request = requestOf(line);
-  const attempts = new Attempts(nodes, line.op === "get" ? "read" : "write", options);
+  const attempts = new Attempts(nodes, effect, options);
   try {
     return await attempts.run(request, (connection) => entryIn(connection, line));
   } catch (error) {
@@ -52,19 +59,22 @@ function requestOf(line: Line): Request {
   const headers = {
     // A proxy may normalise `a//b` to `a/b`, which is another key. With this header, the node then refuses the request.
     "x-rondo-path": path,
+    // In this form, a read gets all siblings at once, and `fetch` cannot decompress a value with a `Content-Encoding`.
+    accept: line.op === "get" ? MULTIPART : undefined,
     "rondo-context": line.context,
     "if-match": line.if_match === undefined || line.if_match === "*" ? line.if_match : `"${line.if_match}"`,
     "if-none-match": line.if_none_match,
     ...versionGuard([line]),
     ...content.headers,
   };
-  return { method: METHODS[line.op] ?? "PATCH", target: path + query(parametersOf(line)), headers, body: content.body };
+
+  const method = METHODS[line.op] ?? "PATCH";
+  const target = path + query(parametersOf(line));
+  return { method, target, headers, body: content.body, kind: `${method} ${line.bucket}` };
 }
 
-function parametersOf({ op, r, w, ttl, keep_ttl, add, field, min, max, if_fields }: Line): Parameter[] {
-  // In this form, a read gets all siblings at once, and `fetch` cannot decompress a value with a `Content-Encoding`.
-  const siblings = op === "get" && "json";
-  const options = Object.entries({ siblings, r, w, ttl, keep_ttl, add, field, min, max, typed: Boolean(if_fields) });
+function parametersOf({ r, w, ttl, keep_ttl, add, field, min, max, if_fields }: Line): Parameter[] {
+  const options = Object.entries({ r, w, ttl, keep_ttl, add, field, min, max, typed: Boolean(if_fields) });
   const tests = Object.entries(if_fields ?? {}).flatMap(([pointer, value]): Parameter[] => [
     ["if_field", pointer],
     ["eq", stringify(value)],
@@ -82,14 +92,27 @@ function contentOf({ stored, value, json_patch }: Line): Pick<Request, "headers"
 }
 
 async function entryIn(connection: Connection, { op }: Line): Promise<Entry> {
-  const body = await connection.text();
+  const bytes = await connection.bytes();
   const context = connection.headers.get("rondo-context");
   if (context === null) throw new Error("it has no Rondo-Context header");
   // A proxy that compresses makes the ETag weak.
   const etag = connection.headers.get("etag")?.replace(/^(W\/)?"|"$/g, "");
-  if (op === "get") return new Entry({ ...parseAnswer<Answer>(body), etag });
+
+  const boundary = boundaryOf(connection.headers.get("content-type"));
+  if (op === "get" && boundary) return new Entry({ etag, context }, valuesInParts(bytes, boundary));
+
+  const body = lossyText(bytes);
+  if (op === "get") return entryInList(body, etag);
   if (op !== "add") return new Entry({ etag, context });
+
   // Without its line end, the sum may lack digits too.
   if (!/^-?\d+\n$/.test(body)) throw new Error("the body is not an integer");
   return new Entry({ etag, context, value: body });
+}
+
+/** A program's mock of `fetch` may respond with the JSON form of the versions, whatever the request accepts. */
+function entryInList(body: string, etag: string | undefined): Entry {
+  const answer = parseAnswer<Answer>(body);
+  if (answer.context === undefined) throw new Error("it is not a list of versions");
+  return new Entry({ ...answer, etag });
 }

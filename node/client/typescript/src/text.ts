@@ -1,36 +1,33 @@
 // Conversions of text that are exact or throw, and checks of arguments.
 
+export const VISIBLE_ASCII = /^[!-~]+$/;
+
 const LONE_SURROGATE = /\p{Surrogate}/u;
-/** `String.fromCharCode` takes its bytes as arguments, whose number is limited. */
-const BYTES_PER_CALL = 8192;
+const ENCODER = new TextEncoder();
+const EXACT_DECODER = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+const LOSSY_DECODER = new TextDecoder("utf-8", { ignoreBOM: true });
 
 /** Refuses what is not Unicode text. Encoders would replace a lone surrogate, and so name another key. */
 export function wellFormed(text: string, what: string): string {
   if (typeof text !== "string") throw new TypeError(`${what} must be a string, not ${typeof text}`);
-  if (LONE_SURROGATE.test(text)) throw new TypeError(`${what} has a lone surrogate, which UTF-8 cannot represent`);
+
+  const isWellFormed = (text as { isWellFormed?(): boolean }).isWellFormed?.() ?? !LONE_SURROGATE.test(text);
+  if (!isWellFormed) throw new TypeError(`${what} has a lone surrogate, which UTF-8 cannot represent`);
   return text;
 }
 
 export function toUtf8(text: string): Uint8Array {
-  return new TextEncoder().encode(wellFormed(text, "the text"));
+  return ENCODER.encode(wellFormed(text, "the text"));
 }
 
 /** Throws on invalid UTF-8, and keeps a byte order mark. */
 export function fromUtf8(bytes: Uint8Array): string {
-  return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
+  return EXACT_DECODER.decode(bytes);
 }
 
-export function toBase64(bytes: Uint8Array): string {
-  let binary = "";
-  for (let start = 0; start < bytes.length; start += BYTES_PER_CALL) {
-    binary += String.fromCharCode(...bytes.subarray(start, start + BYTES_PER_CALL));
-  }
-  return btoa(binary);
-}
-
-export function fromBase64(text: string): Uint8Array {
-  const binary = atob(text);
-  return new Uint8Array(binary.length).map((_, index) => binary.charCodeAt(index));
+/** Replaces invalid UTF-8 with U+FFFD. */
+export function lossyText(bytes: Uint8Array): string {
+  return LOSSY_DECODER.decode(bytes);
 }
 
 /** 128 random bits in hexadecimal. Browsers offer `crypto.randomUUID` only to pages with HTTPS. */

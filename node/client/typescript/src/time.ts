@@ -37,6 +37,13 @@ export function pause(ms: number, signal: AbortSignal | undefined): Promise<void
   });
 }
 
+/** Waits for the promise, but no longer than this time. */
+export function within(promise: Promise<unknown>, ms: number): Promise<void> {
+  return unlessLate(promise, Math.min(ms, TIMER_MS_MAX), undefined).then(ignore, ignore);
+}
+
+function ignore(): void {}
+
 /** Stops waiting for the promise after this time, or when the signal aborts. */
 export function unlessLate<T>(promise: Promise<T>, ms: number, signal: AbortSignal | undefined): Promise<T> {
   return new Promise((resolve, reject) => {

@@ -1,8 +1,9 @@
 // Values and versions, and how they are read from a node's JSON.
 
+import { fromBase64 } from "./bytes.js";
 import { Conflict, type Problem } from "./errors.js";
 import { parse, parseAnswer, parts, stringify } from "./json.js";
-import { fromBase64, fromUtf8, toUtf8 } from "./text.js";
+import { fromUtf8, toUtf8 } from "./text.js";
 
 export interface ValueAttributes {
   contentType?: string;
@@ -62,7 +63,11 @@ export interface Version {
   readonly context: string | undefined;
 }
 
-/** The values of a key: none, one, or several siblings after concurrent writes. */
+/**
+ * The values of a key: none, one, or several siblings after concurrent writes.
+ *
+ * A missing key has an entry too, and like any object, it is truthy. Test `exists` or `value`, never the entry itself.
+ */
 export class Entry implements Version {
   readonly etag: string | undefined;
   readonly context: string | undefined;
@@ -72,6 +77,11 @@ export class Entry implements Version {
     this.etag = answer.etag && answer.etag !== "absent" ? answer.etag : undefined;
     this.context = answer.context ?? undefined;
     this.values = values;
+  }
+
+  /** Whether a read found at least one value. Unlike `value`, it does not throw if there are siblings. */
+  get exists(): boolean {
+    return this.values.length > 0;
   }
 
   /** The only value, or undefined if there is none. Throws `Conflict` if there are siblings. */
@@ -98,6 +108,7 @@ type HeaderText = string | { base64: string };
 export interface Answer {
   status?: number;
   error?: Problem;
+  final?: boolean;
   key?: string;
   etag?: string | null;
   context?: string | null;

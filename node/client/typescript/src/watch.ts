@@ -1,9 +1,10 @@
 // Watches. After a break, they resume at any node.
 
-import { Attempts, type Interruptible, type Nodes } from "./attempts.js";
+import { Attempts, type Interruptible } from "./attempts.js";
 import type { Connection } from "./connection.js";
 import { Failure } from "./errors.js";
 import { parseAnswer } from "./json.js";
+import type { Nodes } from "./nodes.js";
 import { bucketSegment, checkNames, query } from "./text.js";
 import { duration } from "./time.js";
 import { type Answer, Entry, type Value, type Version } from "./value.js";

@@ -39,11 +39,24 @@ async function inPage(endpoints, settings) {
   const [total] = await db.transaction([{ op: "add", bucket: "browser", key: "n", value: 1 }]);
   const refusal = await db.delete("browser", "n", { ifAbsent: true }).catch((error) => error.name);
 
+  // The first attempt never responds, so the probe and the hedge must pass CORS.
+  let isFirst = true;
+  const stallsOnce = (url, init) => {
+    if (!isFirst) return fetch(url, init);
+    isFirst = false;
+    return new Promise(() => {});
+  };
+  const hedged = await new Client(endpoints[0], { ...settings, hedging: true, fetch: stallsOnce }).get("browser", "n");
+
+  // A browser has no `Buffer`, so it uses other code for bytes.
+  await db.put("bytes", "..", Uint8Array.of(255, 0, 13));
+  const bytes = [...(await db.get("bytes", "..")).value.bytes];
+
   const watched = new Set();
   for await (const event of db.watch("browser", { after: listing.watchId })) {
     if (event.key && watched.add(event.key).size === keys.length + 1) break;
   }
-  return { values, sums: [sum, total.value.json()], refusal, watched: [...watched].sort() };
+  return { values, sums: [sum, total.value.json(), hedged.value.json()], bytes, refusal, watched: [...watched].sort() };
 }
 
 test("the client works in Chromium", { timeout: 180_000 }, async (t) => {
@@ -54,7 +67,7 @@ test("the client works in Chromium", { timeout: 180_000 }, async (t) => {
   </script>`;
   const server = createServer(async (request, response) => {
     if (request.url === "/result") server.emit("result", await json(request));
-    const isScript = /^\/dist\/\w+\.js$/.test(request.url);
+    const isScript = /^\/dist\/[\w-]+\.js$/.test(request.url);
     response.setHeader("content-type", isScript ? "text/javascript" : "text/html");
     response.end(isScript ? await readFile(`node_modules/rondo-client${request.url}`) : page);
   });
@@ -72,7 +85,8 @@ test("the client works in Chromium", { timeout: 180_000 }, async (t) => {
   const [result] = await Promise.race([once(server, "result"), ended]);
   assert.deepEqual(result, {
     values: Array(4).fill("1152921504606846977 b"),
-    sums: [2, 3],
+    sums: [2, 3, 3],
+    bytes: [255, 0, 13],
     refusal: "ConditionFailed",
     watched: [".", "..", "a//b", "n", "é?#%"],
   });

@@ -1,6 +1,7 @@
 // Each call against healthy nodes.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { BatchFailed, Client, ConditionFailed, Conflict, Value } from "rondo-client";
 import { bucket, collect, db, faulty } from "./support.js";
@@ -26,8 +27,8 @@ for (const key of ["plain", ".."]) {
       assert.deepEqual([entry.value, entry.etag], [value, written.etag]);
     }
     await db.delete("values", key);
-    const { value, etag, context } = await db.get("values", key);
-    assert.deepEqual([value, etag, typeof context], [undefined, undefined, "string"]);
+    const { exists, value, etag, context } = await db.get("values", key);
+    assert.deepEqual([exists, value, etag, typeof context], [false, undefined, undefined, "string"]);
   });
 
   test(`conditions hold, under the key ${key}`, async () => {
@@ -54,10 +55,42 @@ for (const key of ["plain", ".."]) {
     await db.put("siblings", key, [2], { after });
     const entry = await db.get("siblings", key);
     assert.throws(() => entry.value, Conflict);
+    assert.equal(entry.exists, true);
     await db.update("siblings", key, ({ values }) => values.flatMap((value) => value.json()).sort());
     assert.deepEqual(await read("siblings", key), [1, 2]);
   });
 }
+
+test("a get returns the same values as a batch, whose response is JSON", async () => {
+  const json = (data, contentType = "application/json") => new Value(data, { contentType });
+  const values = [
+    json(' {\r\n  "a": "\\\\",\n  "b": 1.10\n}\n'),
+    json("\t1 ", "Application/LD+JSON; charset=utf-8"),
+    json("{broken\n"),
+    json("\ufeff1\n"),
+    json(Uint8Array.of(34, 255, 34, 10)),
+    json("1\n", "text/json"),
+    json(""),
+    new Value("\r\n\r\n--\r\n", { meta: { z: " a: b ", a: "", m: "\u2028€" } }),
+    new Value(randomBytes(200_000), { expires: "2031-01-31T12:00:00.5Z" }),
+  ];
+
+  const after = await db.get("forms", "k");
+  for (const value of values) await db.put("forms", "k", value, { after, w: "all" });
+
+  const entry = await db.get("forms", "k");
+  const [batched] = await db.batch([{ op: "get", bucket: "forms", key: "k" }]);
+  assert.equal(entry.values.length, values.length);
+  assert.deepEqual([entry.values, entry.etag], [batched.values, batched.etag]);
+  assert.ok(entry.values.every(({ bytes }) => bytes.buffer.byteLength === bytes.length));
+});
+
+test("a get asks for raw values, but accepts the JSON form from a mock", async () => {
+  const list = { context: "c", siblings: [{ base64: "/wA=" }] };
+  const { client, sent } = faulty(() => Response.json(list, { headers: { "rondo-context": "c" } }));
+  assert.deepEqual((await client.get("b", "k")).value.bytes, Uint8Array.of(255, 0));
+  assert.equal(sent[0].headers.get("accept"), "multipart/mixed");
+});
 
 test("integers beyond 2^53 are exact", async () => {
   const big = 2n ** 53n + 1n;
@@ -110,6 +143,7 @@ test("what would not be exact is refused before it is sent", async () => {
     () => collect(client.watch("b", { prefix: "\ud800" })),
     () => new Client("localhost:7700"),
     () => new Client([]),
+    () => new Client("http://127.0.0.1", { hedging: "false" }),
   ];
   for (const call of calls) await assert.rejects(async () => call(), TypeError, String(call));
   assert.equal(sent.length, 0);

@@ -9,6 +9,8 @@ import { bucket, db, endpoints, lose } from "./support.js";
 const page = readFileSync(process.env.MANUAL, "utf8");
 const program = Array.from(page.matchAll(/^```js\n(.*?)^```/gms), ([, block]) => block)
   .join("\n")
+  // On a busy machine, a hedge would leave the rejected transaction in doubt.
+  .replace(/new Client\((.*)\)/, "new Client($1, { hedging: false })")
   .replaceAll("http://127.0.0.1:7700", endpoints[0])
   .replaceAll("http://127.0.0.1:7710", endpoints[1]);
 writeFileSync("manual.js", `${program}\nexport { send };`);

@@ -68,6 +68,15 @@ test("a response that is cut off is retried", async () => {
   assert.deepEqual(await collect(client.keys(counters, { prefix: "cut" })), ["cut"]);
 });
 
+test("a response whose body neither ends nor follows an abort is retried", async () => {
+  await db.put("stuck", "k", 1);
+  const stuck = () => new Response(new ReadableStream());
+  const { client, sent } = faulty((pass, number) => (number === 1 ? stuck() : pass()), { attemptTimeoutMs: 1000 });
+
+  assert.equal((await client.get("stuck", "k")).value.json(), 1);
+  assert.ok(sent.length > 1);
+});
+
 test("only the open lines of a batch are retried, each in its place", async () => {
   const { client, sent } = faulty(async (pass, number) => {
     const [first, second] = (await (await pass()).text()).split("\n");
@@ -137,7 +146,7 @@ test("a call does not begin at a node that had not answered when its caller gave
     setImmediate(() => controller.abort());
     return hang(init);
   };
-  const client = new Client("http://a,http://b,http://c", { fetch: frozen });
+  const client = new Client("http://a,http://b,http://c", { fetch: frozen, hedging: false });
   const get = (options) => client.get("b", "k", options);
   const batch = (options) => client.batch([{ op: "delete", bucket: "b", key: "k" }], options);
   for (const calls of [[get, get], [batch], [(options) => client.watch("b", options).next()], [get]]) {

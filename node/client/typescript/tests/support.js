@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { Client } from "rondo-client";
 
 export const endpoints = process.env.ENDPOINTS.split(",");
-/** A busy machine is not a fault. */
-export const PATIENT = { timeoutMs: 120_000, attemptTimeoutMs: 60_000 };
+/** A busy machine is not a fault. A hedge would upset the tests that count requests. */
+export const PATIENT = { timeoutMs: 120_000, attemptTimeoutMs: 60_000, hedging: false };
 export const db = new Client(endpoints, PATIENT);
 
 /** Sets the properties of a bucket, and returns its name. Each node is told, so that none learns of it late. */

@@ -59,11 +59,21 @@ function shown(line, result) {
     : { ...version, siblings: values, status: 409 };
 }
 
+/** The client of each session. It keeps its connections, and what it has learned about the nodes. */
+const sessions = new Map();
+
+function clientFor(endpoints, { session, token_file: file }) {
+  if (sessions.has(session)) return sessions.get(session);
+
+  const db = new Client(endpoints, { token: file && (() => readFile(file, "utf8")) });
+  if (session !== undefined) sessions.set(session, db);
+  return db;
+}
+
 const server = createServer(async (request, response) => {
   try {
     const [endpoints, lines] = await json(request);
-    const file = lines[0].token_file;
-    const db = new Client(endpoints, { token: file && (() => readFile(file, "utf8")) });
+    const db = clientFor(endpoints, lines[0]);
     response.end(JSON.stringify((await results(db, lines)).map((result, index) => shown(lines[index], result))));
   } catch (error) {
     response.writeHead(500).end(error.stack);

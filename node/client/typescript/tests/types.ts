@@ -2,10 +2,14 @@
 
 import { Client, type Entry, RondoError } from "rondo-client";
 
-export async function use(db: Client = new Client(["http://127.0.0.1:7700"], { token: async () => "t" })) {
+export async function use(
+  db: Client = new Client(["http://127.0.0.1:7700"], { token: async () => "t", hedging: false }),
+) {
   const entry: Entry = await db.get("carts", "ann", { r: "all" });
+  const isThere: boolean = entry.exists;
   const cart: string[] | undefined = entry.value?.json<string[]>();
   await db.put("carts", "ann", cart, { ifUnchanged: entry, ttl: "1h" });
+  await db.delete("carts", "ann", { ifExists: isThere });
   await db.transaction([{ op: "add", bucket: "stock", key: "tea", value: -1n, min: 0 }]);
   for await (const item of db.items("orders", { index: "status", eq: ["open", 1] })) item.key.toUpperCase();
   // @ts-expect-error A misspelled condition.

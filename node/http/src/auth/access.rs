@@ -84,6 +84,11 @@ impl Client {
         })
     }
 
+    /// Whether the client may know that a token of this name exists: it is its own, or it may list all tokens.
+    pub(crate) fn sees_token(&self, name: &str) -> bool {
+        self.sender().is_none_or(|sender| *sender.name == *name || sender.grant.allows(Scope::Admin, None))
+    }
+
     /// Whether the client may know where the backups are.
     pub(crate) fn sees_backups(&self) -> bool {
         self.sender().is_none_or(|sender| sender.grant.allows_backups())

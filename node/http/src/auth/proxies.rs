@@ -6,6 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode;
 
 use crate::problem::{Kind, Problem};
+use crate::request::path::ArrivedUri;
 
 /// The path as the client has sent it. The name does not begin with `Rondo-`, because earlier releases would refuse that.
 const SENT_PATH: HeaderName = HeaderName::from_static("x-rondo-path");
@@ -21,9 +22,12 @@ pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
 
 /// Refuses a request whose path a proxy has normalised. `a//b` and `x/../a/b` are other keys than `a/b`.
 pub(crate) fn check_path(parts: &Parts) -> Result<(), Problem> {
-    let is_changed =
-        |sent: &&HeaderValue| percent_decode(sent.as_bytes()).ne(percent_decode(parts.uri.path().as_bytes()));
-    let Some(sent) = parts.headers.get(SENT_PATH).filter(is_changed) else { return Ok(()) };
+    let Some(sent) = parts.headers.get(SENT_PATH) else { return Ok(()) };
+    let arrived = parts.extensions.get().map_or(&parts.uri, |ArrivedUri(uri)| uri);
+    if percent_decode(sent.as_bytes()).eq(percent_decode(arrived.path().as_bytes())) {
+        return Ok(());
+    }
+
     let detail =
         "a proxy rewrote the path, so it refers to a different key; configure the proxy to forward paths unchanged";
     Err(Problem::new(Kind::BadRequest, detail).naming("X-Rondo-Path", &String::from_utf8_lossy(sent.as_bytes())))

@@ -87,6 +87,10 @@ fn bad_encoding(raw: &str) -> String {
     format!("bad percent-encoding in {shown:?}: a % must be followed by two hex digits; write a literal % as %25")
 }
 
+/// The URI with which a request has arrived, if [`drop_last_slash`] has changed it.
+#[derive(Clone)]
+pub(crate) struct ArrivedUri(pub(crate) Uri);
+
 /// Lets a read of `/v1/buckets/` or `/v1/kv/fruit/` mean the same as without the last slash. A key keeps its slashes. So does
 /// the path of a write, where the slash mostly stands before a variable that is not set. After a bucket, a read may have that mistake too.
 pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) -> Option<Mistake> {
@@ -99,7 +103,8 @@ pub(crate) fn drop_last_slash<B>(request: &mut Request<B>) -> Option<Mistake> {
     let mut parts = request.uri().clone().into_parts();
     parts.path_and_query = format!("{path}{query}").parse().ok();
     if let Ok(uri) = Uri::from_parts(parts) {
-        *request.uri_mut() = uri;
+        let arrived = std::mem::replace(request.uri_mut(), uri);
+        request.extensions_mut().insert(ArrivedUri(arrived));
     }
     mistake
 }

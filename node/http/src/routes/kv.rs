@@ -3,6 +3,7 @@
 pub(crate) mod absence;
 pub(crate) mod change;
 pub(crate) mod documents;
+mod final_rejection;
 pub(crate) mod get;
 pub(crate) mod majority;
 pub(crate) mod missing;

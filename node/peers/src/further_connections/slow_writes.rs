@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 /// Batches that take this long count at once, whatever the cause. Waiting for them would make writes time out.
 const VERY_SLOW: Duration = Duration::from_millis(100);
-/// Shorter times count only if not even the quickest batch of a period took less than this. On a busy node with a fast disk, most
-/// batches take a few milliseconds too, but some do not.
+/// Shorter times count only if not even the quickest batch of a period took less than this, and neither did this node's own syncs.
+/// If the CPU is the limit, every batch takes a few milliseconds too, but the syncs stay quick.
 const SLOW_SYNC: Duration = Duration::from_millis(3);
 const PERIOD: Duration = Duration::from_millis(500);
 
@@ -24,12 +24,29 @@ pub(crate) struct SlowWrites {
     samples: Mutex<Samples>,
 }
 
+/// The syncs of this node's commit log since its start.
+#[derive(Clone, Copy, Default)]
+pub(super) struct OwnSyncs {
+    pub(super) count: u64,
+    pub(super) time: Duration,
+}
+
+impl OwnSyncs {
+    /// `None` if no sync was timed in between.
+    fn mean_since(self, earlier: Self) -> Option<Duration> {
+        let count = u32::try_from(self.count.saturating_sub(earlier.count)).ok()?;
+        self.time.saturating_sub(earlier.time).checked_div(count).filter(|mean| !mean.is_zero())
+    }
+}
+
 #[derive(Default)]
 struct Samples {
     /// The start of the current period, and its quickest batch.
     period: Option<(Instant, Duration)>,
-    /// The quickest batch of the last period, which took about one sync.
+    /// The estimate of the last period.
     sync_time: Duration,
+    /// Read at the end of the last period that had only slow batches.
+    own_syncs: OwnSyncs,
 }
 
 impl SlowWrites {
@@ -38,8 +55,14 @@ impl SlowWrites {
     }
 
     /// Notes a batch that has got its reply now. `pace` returns the time of the peer's slowest recent batches.
-    pub(super) fn note(&self, took: Duration, now: Instant, pace: impl FnOnce() -> Duration) {
-        let sync_time = self.samples.lock().note(took, now);
+    pub(super) fn note(
+        &self,
+        took: Duration,
+        now: Instant,
+        pace: impl FnOnce() -> Duration,
+        own_syncs: impl FnOnce() -> OwnSyncs,
+    ) {
+        let sync_time = self.samples.lock().note(took, now, own_syncs);
 
         // A batch waits for the sync in progress, and then for its own.
         let mut time = if sync_time >= SLOW_SYNC { 2 * sync_time } else { Duration::ZERO };
@@ -58,13 +81,21 @@ impl SlowWrites {
 
 impl Samples {
     /// Returns the estimated time of a sync.
-    fn note(&mut self, took: Duration, now: Instant) -> Duration {
+    fn note(&mut self, took: Duration, now: Instant, own_syncs: impl FnOnce() -> OwnSyncs) -> Duration {
         let (began, quickest) = self.period.get_or_insert((now, took));
         *quickest = took.min(*quickest);
+        if now < *began + PERIOD {
+            return self.sync_time;
+        }
 
-        if now >= *began + PERIOD {
-            self.sync_time = *quickest;
-            self.period = None;
+        self.sync_time = *quickest;
+        self.period = None;
+
+        if self.sync_time >= SLOW_SYNC {
+            let earlier = std::mem::replace(&mut self.own_syncs, own_syncs());
+            if self.own_syncs.mean_since(earlier).is_some_and(|mean| mean < SLOW_SYNC) {
+                self.sync_time = Duration::ZERO;
+            }
         }
         self.sync_time
     }
@@ -74,34 +105,51 @@ impl Samples {
 mod tests {
     use super::*;
 
-    /// Notes batches of these times in turn for two seconds, and returns the result in milliseconds.
-    fn after(writes: &SlowWrites, now: &mut Instant, batches_ms: &[u64]) -> u128 {
-        let slowest = Duration::from_millis(*batches_ms.iter().max().unwrap());
-        let end = *now + 4 * PERIOD;
+    struct Node {
+        writes: SlowWrites,
+        now: Instant,
+        syncs: OwnSyncs,
+    }
 
-        for &ms in batches_ms.iter().cycle() {
-            *now += Duration::from_millis(ms);
-            writes.note(Duration::from_millis(ms), *now, || slowest);
-            if *now >= end {
-                break;
-            }
+    impl Node {
+        fn new() -> Self {
+            Self { writes: SlowWrites::default(), now: Instant::now(), syncs: OwnSyncs::default() }
         }
-        writes.time().as_millis()
+
+        /// Notes batches of these times in turn for two seconds, and returns the result in milliseconds.
+        fn after(&mut self, batches_ms: &[u64], own_sync_ms: u64) -> u128 {
+            let slowest = Duration::from_millis(*batches_ms.iter().max().unwrap());
+            let end = self.now + 4 * PERIOD;
+
+            for &ms in batches_ms.iter().cycle() {
+                self.now += Duration::from_millis(ms);
+                self.syncs.count += 1;
+                self.syncs.time += Duration::from_millis(own_sync_ms);
+
+                self.writes.note(Duration::from_millis(ms), self.now, || slowest, || self.syncs);
+                if self.now >= end {
+                    break;
+                }
+            }
+            self.writes.time().as_millis()
+        }
     }
 
     #[test]
     fn a_slow_disk_counts_and_a_busy_node_with_a_fast_disk_does_not() {
-        let (writes, mut now) = (SlowWrites::default(), Instant::now());
-        assert_eq!(after(&writes, &mut now, &[5, 8, 10]), 10);
-        assert_eq!(after(&writes, &mut now, &[30, 8, 12, 40, 1]), 0);
+        let mut node = Node::new();
+        assert_eq!(node.after(&[5, 8, 10], 5), 10);
+        assert_eq!(node.after(&[30, 8, 12, 40, 1], 5), 0);
+        assert_eq!(node.after(&[5, 8, 10], 1), 0);
+        assert_eq!(node.after(&[5, 8, 10], 5), 10);
     }
 
     #[test]
     fn a_very_slow_batch_counts_at_once_and_until_the_pace_has_recovered() {
-        let (writes, mut now) = (SlowWrites::default(), Instant::now());
-        writes.note(2 * VERY_SLOW, now, || 2 * VERY_SLOW);
-        writes.note(Duration::from_millis(1), now, || 2 * VERY_SLOW);
-        assert_eq!(writes.time(), 2 * VERY_SLOW);
-        assert_eq!(after(&writes, &mut now, &[1]), 0);
+        let mut node = Node::new();
+        node.writes.note(2 * VERY_SLOW, node.now, || 2 * VERY_SLOW, OwnSyncs::default);
+        node.writes.note(Duration::from_millis(1), node.now, || 2 * VERY_SLOW, OwnSyncs::default);
+        assert_eq!(node.writes.time(), 2 * VERY_SLOW);
+        assert_eq!(node.after(&[1], 1), 0);
     }
 }

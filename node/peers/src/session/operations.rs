@@ -10,10 +10,10 @@ use rondo_ring::ClusterVersion;
 use rondo_simulation::reached;
 use tokio::time::Instant;
 
+use super::batch_reply::BatchReply;
 use super::{Denied, ProvedPeer, Session};
 use crate::TrafficClass;
 use crate::batch::{self, Received};
-use crate::batch_reply::BatchReply;
 use crate::options::OP_BYTES_MAX;
 use crate::serve::Arrival;
 use crate::stats::OVERDUE_TRIPS;

@@ -55,6 +55,8 @@ const PAGE_LIMIT: Duration = Duration::from_secs(30);
 const WORK_MAX: Duration = Duration::from_secs(3_600);
 /// Maximum number of pages that a node reads at the same time. A backup asks for two.
 const PAGES_MAX: usize = 8;
+/// How often work on a page or a survey checks whether the disk hangs.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for other answers.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
@@ -133,6 +135,22 @@ pub(crate) enum Question {
     PageOfSnapshot(PartitionId, PageRequest, Vec<String>, u64),
     /// Asks for rows of the snapshot with this id. The answer is an `Option<Differing>`.
     SnapshotRows(u64, Vec<snapshot::rows::Wanted>),
+}
+
+impl Question {
+    fn may_take_long(&self) -> bool {
+        match self {
+            Self::Page(..)
+            | Self::PageWithout(..)
+            | Self::PageOfSnapshot(..)
+            | Self::Survey(_)
+            | Self::SurveyWithout(..)
+            | Self::Hints(..)
+            | Self::ManyHints(..)
+            | Self::SnapshotRows(..) => true,
+            Self::Last(_) | Self::LastWithConsistency(_) | Self::Mark(_) | Self::Holds | Self::Snapshot(..) => false,
+        }
+    }
 }
 
 /// The part of this node in the cluster's backups.
@@ -230,6 +248,26 @@ impl Backups {
     /// transfers that time out when they make no progress.
     pub fn is_at_work(&self, waited: Duration) -> bool {
         waited < WORK_MAX && self.view().is_ok_and(|view| !view.is_stuck(view.this()))
+    }
+
+    /// The same for the question of another node. Some questions must be answered promptly or not at all.
+    pub(crate) fn is_at_work_on(&self, question: &[u8], waited: Duration) -> bool {
+        decode(question).is_some_and(|question: Question| question.may_take_long()) && self.is_at_work(waited)
+    }
+
+    /// Gives up work that needs this node's disk once that hangs, so that the backup turns to another replica.
+    async fn unless_disk_hangs<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let until_hung = async {
+            while !self.parts.membership.health.verdict().has_hung_disk() {
+                tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            () = until_hung => None,
+            result = work => Some(result),
+        }
     }
 
     fn view(&self) -> Result<Arc<View>, BackupError> {

@@ -208,7 +208,7 @@ impl UsageCounter {
         Some(NodeUsage { partitions: partitions.len() as u16, age: Duration::ZERO, buckets })
     }
 
-    /// Counts what the buckets hold, on all nodes that answer within 5 s. `None` until this node serves requests.
+    /// Counts what the buckets hold, on all nodes that answer within 5 s and are not frozen. `None` until this node serves requests.
     pub async fn of_cluster(self: &Arc<Self>) -> Option<ClusterUsage> {
         let view = self.membership.now().view.clone()?;
         let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;

@@ -1,16 +1,19 @@
 //! The default N, R, W and `strict`, and the buckets that follow them (docs/decisions/0051-changing-the-defaults.md).
+//! The default `compatibility` is for the whole cluster: no bucket has its own.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rondo_coordinator::{Bucket, BucketState, ConsistencyLevel, FieldError, LevelUse};
 use rondo_gossip::catalogue::Entries;
-use rondo_ring::{FirstN, Places, ReplicationFactor};
+use rondo_ring::{Compatibility, FirstN, Places, ReplicationFactor, Topology};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 /// The name of their entry in the catalogue. No bucket has it.
 pub(crate) const ENTRY: &str = "buckets:defaults";
+
+const ALLOWED_FIELDS: &str = "the fields n, r, w, strict and compatibility";
 
 /// What an operator has chosen. The entry is never removed.
 #[derive(Serialize, Deserialize)]
@@ -20,6 +23,8 @@ struct Entry {
     w: ConsistencyLevel,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     strict: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    compatibility: Option<Compatibility>,
     #[serde(flatten)]
     history: History,
 }
@@ -36,24 +41,28 @@ struct History {
 #[derive(Clone, Debug)]
 pub struct Defaults {
     bucket: Arc<Bucket>,
+    /// `None` until an operator chooses one.
+    compatibility: Option<Compatibility>,
     history: History,
 }
 
 impl Defaults {
     /// The properties whose defaults can change.
     pub const FIELDS: [&str; 4] = ["n", "r", "w", "strict"];
+    /// The name of the default that is no property of a bucket.
+    pub(crate) const COMPATIBILITY: &str = "compatibility";
 
     /// Those of a cluster that was founded with these properties.
     pub(crate) fn founded(mut bucket: Bucket) -> Self {
         bucket.state.first_default = Some(bucket.n);
-        Self { bucket: Arc::new(bucket), history: History::default() }
+        Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
 
     /// Those of the same cluster in these entries.
     pub(crate) fn of(&self, entries: &dyn Entries) -> Self {
         match entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok()) {
-            Some(Entry { n, r, w, strict, history }) => {
-                Self { bucket: Arc::new(Bucket { n, r, w, strict, ..self.founding() }), history }
+            Some(Entry { n, r, w, strict, compatibility, history }) => {
+                Self { bucket: Arc::new(Bucket { n, r, w, strict, ..self.founding() }), compatibility, history }
             }
             None => Self::founded(self.founding()),
         }
@@ -62,6 +71,11 @@ impl Defaults {
     /// The properties of a bucket without an entry.
     pub fn bucket(&self) -> &Arc<Bucket> {
         &self.bucket
+    }
+
+    /// The release whose results the cluster gives: the operator's choice, or else what it gave before its upgrade.
+    pub fn compatibility(&self, topology: &Topology) -> Compatibility {
+        self.compatibility.unwrap_or_else(|| topology.compatibility())
     }
 
     /// The defaults with which the cluster was founded.
@@ -154,25 +168,36 @@ impl Defaults {
 
     /// Returns the defaults with these fields changed, in a cluster with these places.
     pub fn changed(&self, fields: &Map<String, Value>, places: &Places) -> Result<Self, Vec<FieldError>> {
+        let mut fields = fields.clone();
+        let compatibility = match fields.remove(Self::COMPATIBILITY) {
+            None => self.compatibility,
+            Some(value) => Some(parse_compatibility(&value)?),
+        };
+
         let others = fields.iter().filter(|(name, _)| !Self::FIELDS.contains(&name.as_str()));
-        let errors =
-            Vec::from_iter(others.map(|(name, value)| FieldError::new(name, value, "the fields n, r, w and strict")));
+        let errors = Vec::from_iter(others.map(|(name, value)| FieldError::new(name, value, ALLOWED_FIELDS)));
         if !errors.is_empty() {
             return Err(errors);
         }
-        let (bucket, mut history) = (self.bucket.changed(fields)?, self.history.clone());
+        let (bucket, mut history) = (self.bucket.changed(&fields)?, self.history.clone());
         history.was_resized |= bucket.n != self.bucket.n;
         if fields.contains_key("n") {
             history.regions = places.iter().map(|(region, _)| region.into()).collect();
         }
-        Ok(Self { bucket: Arc::new(bucket), history })
+        Ok(Self { bucket: Arc::new(bucket), compatibility, history })
     }
 
     pub(crate) fn entry(&self) -> (String, Option<String>) {
         let Bucket { n, r, w, strict, .. } = *self.bucket;
-        let text = serde_json::to_string(&Entry { n, r, w, strict, history: self.history.clone() });
+        let entry = Entry { n, r, w, strict, compatibility: self.compatibility, history: self.history.clone() };
+        let text = serde_json::to_string(&entry);
         (ENTRY.into(), Some(text.expect("invariant: names and numbers have a JSON form")))
     }
+}
+
+fn parse_compatibility(value: &Value) -> Result<Compatibility, Vec<FieldError>> {
+    let refused = |_| vec![FieldError::new(Defaults::COMPATIBILITY, value, r#""0.4.0" or "0.5.0""#)];
+    Compatibility::deserialize(value).map_err(refused)
 }
 
 /// Whether R or W is a number. With another N, R + W > N might not hold any more.

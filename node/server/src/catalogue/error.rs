@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rondo_coordinator::{FieldError, Outcome};
 use rondo_gossip::catalogue::EditError;
+use rondo_ring::ClusterVersion;
 use rondo_storage::index::IndexFields;
 use rondo_text::counted;
 
@@ -36,8 +37,8 @@ pub enum BucketError {
     MayHoldData,
     #[error("other clients keep changing the bucket's mode or N; nothing was changed")]
     Contended,
-    #[error("changing the defaults needs cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
-    Upgrading,
+    #[error("this change of the defaults needs cluster version {0}: finish the upgrade first (see `rondo upgrade`)")]
+    Upgrading(ClusterVersion),
     #[error("a grouped bucket needs cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
     NoGroupsYet,
     #[error("this node is not serving requests yet; nothing was changed")]

@@ -179,6 +179,7 @@ impl Reporter {
             syncs: store.engine.fsyncs_total,
             sync_time: store.engine.fsync_time_total,
             log_wait: store.engine.log_wait,
+            read_wait: store.engine.read_wait,
             last_write_failed: store.engine.last_write_failed,
         };
         self.parts.membership.health.note_totals(totals);

@@ -112,7 +112,10 @@ impl Problem {
             Self::DiskFailed { member } => format!("the disk of {member} has a problem: writes to it fail"),
             Self::DiskTrouble { member, trouble } => format!("the disk of {member} has a problem: {trouble}"),
             Self::DiskHung { member, wait } => {
-                format!("the disk of {member} hangs: a write or sync has not returned for {}", time_in_words(*wait))
+                format!(
+                    "the disk of {member} hangs: a read, write or sync has not returned for {}",
+                    time_in_words(*wait)
+                )
             }
             Self::DiskSlow { member, sync } => {
                 format!("the disk of {member} is slow: syncs take {}", time_in_words(*sync))

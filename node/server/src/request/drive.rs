@@ -135,7 +135,12 @@ impl Driver {
         let read_p95 = |node| self.replicas.read_p95(node);
         let now = self.clock.now();
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
+
+        // The future is moved several times, so it keeps only these parts of the rule.
+        let generation = rule.generation;
+        let readable_since = rule.readable_since();
         let (driver, key, n) = (self.clone(), request.key.clone(), request.n.n());
+
         let is_being_written = self.local.store().is_writing(&request.key);
         let (machine, mut actions) = take_over(Read::start(request, view, read_p95, &self.options, now), now);
         if is_being_written {
@@ -144,9 +149,9 @@ impl Driver {
         let reading = self.run(machine, actions, trace, now);
         reading.map(move |Answered { result, steps }| Answered {
             result: driver
-                .check_unconverted(key.bucket(), n, &rule)
+                .check_unconverted(key.bucket(), n, readable_since)
                 .and(result)
-                .and_then(|answer| answer.in_generation(rule.generation)),
+                .and_then(|answer| answer.in_generation(generation)),
             steps,
         })
     }

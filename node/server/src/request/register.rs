@@ -59,7 +59,8 @@ impl Driver {
         let rule = self.local.store().buckets().rule_of(request.key.bucket());
         let is_read = matches!(request.operation, Operation::Read);
         if let Some(answer) = self.read_leased(&mut request, &view) {
-            let result = self.check_unconverted(request.key.bucket(), request.n, &rule).map(|()| answer);
+            let result =
+                self.check_unconverted(request.key.bucket(), request.n, rule.readable_since()).map(|()| answer);
             return (Answered { result, steps: None }, request);
         }
         self.date(&mut request, &view);
@@ -82,7 +83,7 @@ impl Driver {
                             result = read.in_generation(rule.generation).map(RegisterAnswer::Read);
                         }
                         if is_read {
-                            result = self.check_unconverted(key.bucket(), n, &rule).and(result);
+                            result = self.check_unconverted(key.bucket(), n, rule.readable_since()).and(result);
                         }
                         return (Answered { result, steps: self.slow_steps(&steps, took) }, register.into_request());
                     }

@@ -22,6 +22,6 @@ impl Service {
         let rule = self.driver.local.store().buckets().rule_of(&bucket);
 
         let page = vital(self.driver.list(request, &view, None, trace.as_deref())).await;
-        self.driver.check_unconverted(&bucket, n, &rule).and(page)
+        self.driver.check_unconverted(&bucket, n, rule.readable_since()).and(page)
     }
 }

@@ -85,7 +85,7 @@ impl PeerHandler for Handler {
     }
 
     fn is_at_work(&self, message: &[u8], waited: Duration) -> bool {
-        message.first() == Some(&BACKUP) && self.backups.is_at_work(waited)
+        message.strip_prefix(&[BACKUP]).is_some_and(|question| self.backups.is_at_work_on(question, waited))
     }
 }
 

@@ -5,6 +5,7 @@
 //! After a failed sync, it is unknown what is on disk: the kernel reports the failure once and then treats the pages as
 //! written. So the process ends, and the next start reads the log ([`recovery`](super::recovery)).
 
+pub(super) mod syncer;
 #[cfg(test)]
 mod tests;
 

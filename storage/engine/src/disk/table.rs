@@ -35,6 +35,7 @@ pub(super) use requests::{TableBlock, request_blocks};
 use shared_values::SharedValues;
 pub(super) use writer::{TableWriter, WriteBack};
 
+use super::call_timer::PendingCalls;
 use super::damage::{Damages, FailedReads};
 use super::record::{u32_at, u64_at};
 use super::row::{IoMode, ReadError, Row};
@@ -117,6 +118,7 @@ pub(super) struct TablesShared {
     /// The block cache. It holds parts of indexes. Rows are cached by the kernel's page cache.
     parts: Cache<(u64, u64), Block, Weight>,
     pub(super) damages: Damages,
+    pub(super) reads: Arc<PendingCalls>,
     refusals: FailedReads,
     values: SharedValues,
 }
@@ -136,6 +138,7 @@ impl TablesShared {
         Self {
             parts: Cache::with_weighter(parts, cache_bytes, Weight),
             damages: Damages::default(),
+            reads: Arc::default(),
             refusals: FailedReads::default(),
             values: SharedValues::default(),
         }
@@ -170,7 +173,7 @@ impl Table {
         kind: TableKind,
         shared: &Arc<TablesShared>,
     ) -> Result<Self, ReadError> {
-        let content = match TableContent::open(&path(dir, info.id), &info, kind) {
+        let content = match TableContent::open(&path(dir, info.id), &info, kind, shared) {
             Ok(content) => Some(content),
             Err(ReadError::Damaged(_)) => None,
             Err(error) => return Err(error),
@@ -283,9 +286,9 @@ impl Table {
 }
 
 impl TableContent {
-    fn open(path: &Path, info: &TableInfo, kind: TableKind) -> Result<Self, ReadError> {
+    fn open(path: &Path, info: &TableInfo, kind: TableKind, shared: &TablesShared) -> Result<Self, ReadError> {
         let damaged = || ReadError::Damaged(format!("the footer, filter or index of {} is damaged", path.display()));
-        let file = TableFile::open(path).map_err(|error| match error.kind() {
+        let file = TableFile::open(path, shared.reads.clone()).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => ReadError::Damaged(format!("{} is missing", path.display())),
             _ => ReadError::Disk(format!("{}: {error}", path.display())),
         })?;

@@ -212,7 +212,8 @@ fn a_holder_that_crashes_in_the_middle_goes_on_later() {
 /// within their limit, and they are delivered while the load goes on.
 #[test]
 fn an_outage_under_load_fails_no_request_and_keeps_to_the_bound() {
-    const BOUND: u64 = 100_000;
+    // Even on a starved machine, the load must reach this limit.
+    const BOUND: u64 = 20_000;
     let seconds = std::env::var("RONDO_OUTAGE_SECONDS").map_or(5, |text| text.parse().unwrap());
     let mut cluster = Cluster::for_faults(3).env("RONDO_DISK__HINT_BYTES", BOUND).start();
     cluster.settled(&[0, 1, 2], "healthy");

@@ -60,7 +60,7 @@ fn a_large_key_is_repaired_moved_backed_up_named_and_resolved() {
     answered(|| report(&cluster[2], "PUT").w(1).context(&read.context()).body("one")).expect(204);
     eventually(SOON, "a status without the key", || holds(!is_named(), String::new));
 
-    let other = Cluster::for_faults(1).env("RONDO_LIMITS__VALUE_BYTES", VALUE_BYTES).start();
+    let other = Cluster::builder(1).env("RONDO_LIMITS__VALUE_BYTES", VALUE_BYTES).start();
     rondo(["restore", &folder, "--endpoint", &other.endpoints()]).run().expect(0);
     has_all_versions(&other[0]);
     assert_eq!(other[0].get("/v1/buckets/files").json()["max_siblings"], json!(100));

@@ -42,7 +42,7 @@ fn refilled(node: &mut Node) -> u64 {
 
 #[test]
 fn one_of_six_takes_its_own_keys_only() {
-    let mut cluster = Cluster::for_faults(6).env("RONDO_PARTITIONS", 256).start();
+    let mut cluster = Cluster::builder(6).env("RONDO_PARTITIONS", 256).start();
     cluster.settled(&[0, 1, 2, 3, 4, 5], "healthy");
     let value = "v".repeat(1_000);
     put_all(&cluster[0], 0..KEYS, &value);
@@ -63,7 +63,7 @@ fn one_of_six_takes_its_own_keys_only() {
 
 #[test]
 fn an_older_disk_takes_what_has_changed_since() {
-    let mut cluster = Cluster::for_faults(3).env("RONDO_PARTITIONS", 256).start();
+    let mut cluster = Cluster::builder(3).env("RONDO_PARTITIONS", 256).start();
     cluster.settled(&[0, 1, 2], "healthy");
     put_all(&cluster[0], 0..KEYS, &"v".repeat(2_000));
     let (data, old) = (cluster[2].data_dir().to_path_buf(), cluster.directory().join("old"));

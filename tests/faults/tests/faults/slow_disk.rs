@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use rondo_tests::advice::says;
-use rondo_tests::{Answer, Cluster, Disk, Hang, Node, Request, eventually, holds, ticks};
+use rondo_tests::{Answer, Cluster, Disk, Hang, Node, Request, eventually, holds, rondo, ticks};
 
 /// All values together are much larger than what the nodes of this test keep in memory.
 const KEYS: usize = 600;
@@ -160,10 +160,30 @@ fn every_node_names_a_hung_disk() {
     });
 }
 
-/// Network storage pauses for all nodes at once. Every owner refuses, and is asked again.
+/// No client writes, so only the backup's reads meet the disk.
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
-fn requests_wait_while_all_disks_pause() {
+fn a_backup_gets_past_a_hung_disk() {
+    let disk = Disk::new();
+    let cluster = loaded(&disk, &[2]);
+    let _hung = disk.hang(Hang::ReadsAndSyncs);
+
+    // The sick node is the only endpoint of the first backup, so it is also the first choice for every partition.
+    for node in [2, 0] {
+        let target = cluster.directory().join(format!("backup-{node}"));
+        let backup = rondo(["backup", target.to_str().unwrap(), "--endpoint", &cluster[node].url("")]);
+        let output = backup.run().expect(0);
+        assert!(output.text().contains(&format!("{} keys", KEYS + RECENT)), "{}", output.text());
+        assert!(!output.stderr.contains("did not record"), "{}", output.stderr);
+    }
+    says(&cluster[0], "the disk of n3 hangs");
+}
+
+/// Network storage pauses for all nodes at once. Every owner refuses, and is asked again. A write begins anew for only two
+/// seconds, so the test must end the pause in that time.
+#[test]
+#[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
+fn timed_requests_wait_while_all_disks_pause() {
     let disk = Disk::new();
     let cluster = loaded(&disk, &[0, 1, 2]);
     let read = |key: String| cluster[0].object("GET", "b", &key);

@@ -154,3 +154,44 @@ fn a_hold_outlasts_a_restart_and_ends_with_its_upgrade() {
     let status: Value = serde_json::from_slice(&run(node, "status --output json").stdout).unwrap();
     assert_eq!((&status["upgrade"]["cluster_version"], &status["upgrade"]["held"]), (&11.into(), &false.into()));
 }
+
+/// The two results that differ between releases 0.4.0 and 0.5.0.
+fn release_of_results(node: &Node) -> String {
+    let line = json!({"op": "get", "bucket": "b", "key": "missing"}).to_string();
+    let batch = request("POST", &node.url("/v1/batch")).header("Content-Type", "application/x-ndjson");
+    let etag = batch.body(line).send().expect(200).json()["etag"].take();
+
+    let post = || request("POST", &node.url("/v1/kv/b")).header("Idempotency-Key", "one").body("v").send().expect(201);
+    let [first, second] = [post(), post()].map(|answer| answer.header("Location").unwrap().to_owned());
+
+    match etag.as_str() {
+        None if first < second => "0.4.0".into(),
+        Some("absent") if first == second => "0.5.0".into(),
+        _ => format!("neither: {etag}, {first}, {second}"),
+    }
+}
+
+#[test]
+fn a_cluster_keeps_the_results_that_it_gave_before_its_upgrade() {
+    for (version, own, other) in [(9, "0.4.0", "0.5.0"), (10, "0.5.0", "0.4.0")] {
+        let builder = Cluster::builder(1).env(HOLD, true).env("RONDO_UPGRADE__FOUNDING_VERSION", version);
+        let mut cluster = builder.env(SETTLE, 0).start();
+        assert_eq!(release_of_results(&cluster[0]), own);
+
+        wait_for(&cluster[0], "held");
+        run(&cluster[0], "bucket defaults compatibility=0.4.0 --yes").expect(6).says(&["cluster version 11"]);
+        run(&cluster[0], "upgrade finish").expect(0);
+        wait_for(&cluster[0], "finished");
+        assert_eq!(release_of_results(&cluster[0]), own);
+
+        run(&cluster[0], "bucket defaults strict=false --yes").expect(0);
+        cluster[0].restart();
+        assert_eq!(release_of_results(&cluster[0]), own, "after another change of the defaults, and a restart");
+        assert_eq!(run(&cluster[0], "bucket defaults").expect(0).text().contains("0.4.0"), own == "0.4.0");
+
+        run(&cluster[0], "bucket defaults compatibility=0.4 --yes").expect(1).says(&["0.4.0"]);
+        let changed = run(&cluster[0], &format!("bucket defaults compatibility={other} --yes")).expect(0);
+        assert!(changed.text().contains("A missing key will have"));
+        assert_eq!(release_of_results(&cluster[0]), other);
+    }
+}

@@ -48,6 +48,8 @@ pub(super) struct Reply {
     pub(super) is_overtaken: bool,
     /// Whether it has marked the answer as that of an earlier attempt.
     pub(super) is_replayed: bool,
+    /// Whether it has said that its refusal holds for all attempts.
+    pub(super) is_final: bool,
 }
 
 impl Reply {
@@ -133,6 +135,7 @@ impl Codec {
             is_forgotten: problem == "outcome-forgotten",
             is_overtaken: problem == "overtaken",
             is_replayed: line["replayed"] == true,
+            is_final: line["final"] == true,
         }
     }
 
@@ -254,6 +257,7 @@ fn as_line(history: &KeyHistory, request: &Request, response: &HttpResponse, mut
     };
     line["status"] = response.status.into();
     line["replayed"] = response.headers.contains_key("idempotency-replayed").into();
+    line["final"] = response.headers.contains_key("idempotency-final").into();
     for (name, header) in [("context", "rondo-context"), ("etag", "etag"), ("expires", "rondo-expires")] {
         line[name] = json!(response.headers.get(header).map(|text| text.trim_matches('"')));
     }

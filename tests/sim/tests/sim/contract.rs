@@ -56,6 +56,11 @@ fn bounds_and_json_patches_hold_while_leaders_change() {
 }
 
 #[test]
+fn no_attempt_is_applied_after_a_final_rejection() {
+    run_all((0..6).map(scenes::lost_races), |_| {}).check(&["final rejections"]);
+}
+
+#[test]
 fn nothing_returns_while_a_link_flaps_during_a_join() {
     run_all((0..1).map(kinds::flapping), |_| {}).check(&["calls that wrote", "forwards", "rows copied"]);
 }

@@ -127,6 +127,14 @@ pub(crate) fn guarded_edits(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition, Fault::Crash], Rates { broken: 20, ..slow_requests(20) })
 }
 
+/// Clients race for linearizable keys, and many of their attempts are lost or late.
+pub(crate) fn lost_races(seed: u64) -> Setup {
+    let workload = Workload::new(vec![Bucket::of(Kind::Linearizable)], (0, 20), ms(20));
+    let setup = Setup { workload: Some(Workload { is_conditional: true, ..workload }), ..edits(seed) };
+    let faults = [[Fault::Pause], [Fault::Partition], [Fault::Crash]][seed as usize % 3];
+    with_faults(setup, &faults, Rates { broken: 50, ..slow_requests(100) })
+}
+
 /// Clients repeat batches in a linearizable bucket.
 pub(crate) fn register_batches(seed: u64) -> Setup {
     batches(4 * seed + 1)

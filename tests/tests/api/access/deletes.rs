@@ -26,19 +26,18 @@ fn a_delete_of_many_keys_is_audited_and_every_member_has_its_event() {
     assert_eq!(json!(fields), json!(["cleaner", "DELETE /v1/kv/shop", r#"prefix "ann", end "b""#, 2, 200]));
     assert_eq!((&refused["token"], &refused["status"]), (&json!("stranger"), &json!(403)));
 
-    for (token, detail) in [
-        (&reader, r#"bucket shop, 2 keys: prefix "ann", end "b""#),
-        (&cleaner, "bucket shop, 2 keys"),
-        (&stranger, "bucket (hidden), 2 keys"),
+    let lister = guarded.create(&["lister", "--scope", "admin"]);
+    for (token, by, detail) in [
+        (&reader, "the token (hidden)", r#"bucket shop, 2 keys: prefix "ann", end "b""#),
+        (&cleaner, "the token cleaner", "bucket shop, 2 keys"),
+        (&stranger, "the token (hidden)", "bucket (hidden), 2 keys"),
+        (&lister, "the token cleaner", r#"bucket shop, 2 keys: prefix "ann", end "b""#),
     ] {
         let event = eventually(PATIENCE, "the event on the other member", || {
             let page = ask(other, "GET", "/v1/events", token).json();
             let found = page["events"].as_array().unwrap().iter().find(|event| event["kind"] == "deleted");
             found.cloned().ok_or_else(|| page.to_string())
         });
-        assert_eq!(
-            json!(["node", "by", "detail"].map(|name| &event[name])),
-            json!(["n1", "the token cleaner", detail])
-        );
+        assert_eq!(json!(["node", "by", "detail"].map(|name| &event[name])), json!(["n1", by, detail]));
     }
 }

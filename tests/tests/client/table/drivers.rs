@@ -1,5 +1,5 @@
 //! Clients in other languages. Each runs in a process of its own, which prints its address. It takes a POST with endpoints
-//! and lines, and answers with the results.
+//! and lines, and answers with the results. Each call gets a new client, unless its line names a `session`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -36,15 +36,20 @@ fn build(program: &mut Command) {
     assert!(output.status.success(), "{program:?}: {}", String::from_utf8_lossy(&said));
 }
 
-pub(super) fn typescript(folder: &Path, ca_file: &Path) -> Driver {
+/// Returns the script of the driver.
+pub(super) fn build_typescript(folder: &Path) -> PathBuf {
     let (package, built) = (workspace().join("node/client/typescript"), folder.join("typescript"));
     build(command("tsc".as_ref()).current_dir(&package).arg("--outDir").arg(built.join("dist")));
     // Within a copy of the package, the driver can import it by its name.
     std::fs::copy(package.join("package.json"), built.join("package.json")).unwrap();
     std::fs::copy(package.join("tests/table.js"), built.join("table.js")).unwrap();
-    let mut node = command("node".as_ref());
-    node.arg(built.join("table.js")).env("NODE_EXTRA_CA_CERTS", ca_file);
-    Driver::start(node, &folder.join("typescript.log"))
+    built.join("table.js")
+}
+
+pub(super) fn node(program: &Path, script: &Path, ca_file: &Path, log: &Path) -> Driver {
+    let mut node = command(program);
+    node.arg(script).env("NODE_EXTRA_CA_CERTS", ca_file);
+    Driver::start(node, log)
 }
 
 pub(super) fn go(folder: &Path, ca_file: &Path) -> Driver {

@@ -5,6 +5,7 @@
 //!
 //! The clients also play the [`scenarios`] of a proxy. With `--nocapture`, the test prints all results as a table.
 
+mod balancer;
 mod command_line;
 mod drivers;
 mod faults;
@@ -12,8 +13,10 @@ mod python;
 mod report;
 mod rust;
 mod scenarios;
+mod sick_nodes;
 
-use std::sync::LazyLock;
+use std::path::Path;
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use rondo_client::Authorities;
@@ -24,6 +27,7 @@ use serde_json::{Value, json};
 use faults::{FAULTS, Stage};
 use report::{FAILED, applies};
 
+const NEWEST_NODE: &str = "newest Node";
 const KINDS: &[Kind] = &[Kind::Siblings, Kind::Merge, Kind::Linearizable];
 /// On a busy machine, the healthy nodes can be too slow for a call. Each further one meets the fault again.
 const TRIES_MAX: usize = 3;
@@ -232,6 +236,32 @@ fn judged(cells: &[Cell<'_>]) -> String {
     if complaints.is_empty() { format!("ok, {} calls", cells.len()) } else { FAILED.into() }
 }
 
+/// Starts the drivers, and runs a test with all clients. If `RONDO_NEWEST_NODE` names a program, TypeScript also runs on that.
+fn with_clients(folder: &Path, ca_file: &Path, test: impl FnOnce(&[(&str, Library<'_>)])) {
+    // The tests share the Python environment and the Go program.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let python = python::start(folder, ca_file);
+    let go = drivers::go(folder, ca_file);
+    drop(building);
+
+    let script = drivers::build_typescript(folder);
+    let typescript = drivers::node("node".as_ref(), &script, ca_file, &folder.join("typescript.log"));
+    let start_newest = |node| drivers::node(Path::new(&node), &script, ca_file, &folder.join("newest-node.log"));
+    let newest = std::env::var_os("RONDO_NEWEST_NODE").map(start_newest);
+
+    let all: [(&str, Library<'_>); 7] = [
+        ("Rust", &|endpoints, lines| rust::call(endpoints, Authorities::of_file(ca_file).unwrap(), lines)),
+        ("Python", &|endpoints, lines| python.call("/sync", endpoints, lines)),
+        ("Python async", &|endpoints, lines| python.call("/async", endpoints, lines)),
+        ("command line", &|endpoints, lines| command_line::call(endpoints, ca_file, lines)),
+        ("TypeScript", &|endpoints, lines| typescript.call("/", endpoints, lines)),
+        ("Go", &|endpoints, lines| go.call("/", endpoints, lines)),
+        (NEWEST_NODE, &|endpoints, lines| newest.as_ref().unwrap().call("/", endpoints, lines)),
+    ];
+    test(&Vec::from_iter(all.into_iter().filter(|&(name, _)| name != NEWEST_NODE || newest.is_some())));
+}
+
 #[test]
 #[cfg_attr(
     not(all(has = "python3", has = "node", has = "tsc", has = "go")),
@@ -241,24 +271,20 @@ fn every_client_gets_past_every_fault() {
     let (shared, _) = super::shared();
     let mut stage = Stage::start();
     create_buckets(&stage.cluster);
-    let ca_file = stage.ca_file();
-    let [python, typescript, go] =
-        [python::start, drivers::typescript, drivers::go].map(|start| start(stage.cluster.directory(), &ca_file));
-    let clients: [(&str, Library<'_>); 6] = [
-        ("Rust", &|endpoints, lines| rust::call(endpoints, Authorities::of_file(&ca_file).unwrap(), lines)),
-        ("Python", &|endpoints, lines| python.call("/sync", endpoints, lines)),
-        ("Python async", &|endpoints, lines| python.call("/async", endpoints, lines)),
-        ("command line", &|endpoints, lines| command_line::call(endpoints, &ca_file, lines)),
-        ("TypeScript", &|endpoints, lines| typescript.call("/", endpoints, lines)),
-        ("Go", &|endpoints, lines| go.call("/", endpoints, lines)),
-    ];
-    let mut rows = scenarios::run(&shared, &clients);
-    drop(shared);
-    for ((fault, _), cells) in FAULTS.iter().zip(meet_faults(&mut stage, &clients)) {
-        rows.push((format!("each call: {fault}"), cells.iter().map(|cells| judged(cells)).collect()));
-    }
-    report::print(&clients.map(|(name, _)| name), &rows);
-    assert!(rows.iter().flat_map(|(_, results)| results).all(|result| result != FAILED), "see the table above");
+
+    let (folder, ca_file) = (stage.cluster.directory().to_owned(), stage.ca_file());
+    with_clients(&folder, &ca_file, |clients| {
+        // The version of Node matters only for its connections, which `sick_nodes` tests.
+        let clients = Vec::from_iter(clients.iter().copied().filter(|&(name, _)| name != NEWEST_NODE));
+
+        let mut rows = scenarios::run(&shared, &clients);
+        drop(shared);
+        for ((fault, _), cells) in FAULTS.iter().zip(meet_faults(&mut stage, &clients)) {
+            rows.push((format!("each call: {fault}"), cells.iter().map(|cells| judged(cells)).collect()));
+        }
+
+        report::check(&clients, &rows);
+    });
 }
 
 /// The clients put the lines of one key into separate requests. A program without them relies on the node.

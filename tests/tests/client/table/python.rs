@@ -17,7 +17,7 @@ pub(super) fn start(folder: &Path, ca_file: &Path) -> Driver {
     }
 
     let install =
-        "install --quiet --disable-pip-version-check --constraint tests/requirements.txt httpx sniffio xxhash";
+        "install --quiet --disable-pip-version-check --constraint tests/requirements.txt aiohttp httpx xxhash";
     assert!(command(&pip).current_dir(&package).args(install.split(' ')).status().unwrap().success());
     let mut python = command(&venv.join("bin/python"));
     python.current_dir(package).args(["-B", "tests/table.py"]).env("PYTHONPATH", "src").env("RONDO_CA_FILE", ca_file);

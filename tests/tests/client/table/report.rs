@@ -1,5 +1,7 @@
 //! The results of the table, and the cases that do not apply.
 
+use super::Library;
+
 /// A client, a kind of call or a scenario that it is not tested with, and why.
 const NOT_APPLICABLE: [(&str, &str, &str); 5] = [
     ("TypeScript", "DeleteMany", "it has no such call"),
@@ -15,12 +17,12 @@ pub(super) fn applies(client: &str, case: &str) -> bool {
 
 pub(super) const FAILED: &str = "FAILED";
 
-/// Prints a row for each scenario, with a result for each client, as Markdown.
-pub(super) fn print(clients: &[&str], rows: &[(String, Vec<String>)]) {
+/// Prints a row for each scenario, with a result for each client, as Markdown. Panics if one has failed.
+pub(super) fn check(clients: &[(&str, Library<'_>)], rows: &[(String, Vec<String>)]) {
     let line = |first: &str, others: Vec<&str>| {
         eprintln!("| {first:<34} | {} |", Vec::from_iter(others.iter().map(|text| format!("{text:<13}"))).join(" | "));
     };
-    line("scenario", clients.to_vec());
+    line("scenario", clients.iter().map(|&(name, _)| name).collect());
     line("---", vec!["---"; clients.len()]);
     for (scenario, results) in rows {
         line(scenario, results.iter().map(String::as_str).collect());
@@ -28,4 +30,6 @@ pub(super) fn print(clients: &[&str], rows: &[(String, Vec<String>)]) {
     for (client, case, why) in NOT_APPLICABLE {
         eprintln!("n/a: {case} in {client}, because {why}");
     }
+
+    assert!(rows.iter().flat_map(|(_, results)| results).all(|result| result != FAILED), "see the table above");
 }

@@ -1,5 +1,7 @@
 //! The calls of the table, made by the Rust client.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use rondo_client::kinds::{Add, Edits, Get, Replaces, Stores};
@@ -12,7 +14,12 @@ use crate::client::wait;
 pub(super) fn call(endpoints: &str, authorities: Authorities, lines: &[Value]) -> Vec<Value> {
     let builder = Builder::parse(endpoints).unwrap().authorities(authorities);
     let builder = lines[0]["token_file"].as_str().into_iter().fold(builder, Builder::token_file);
-    let db = builder.without_routing().build().unwrap();
+    let mut db = builder.without_routing().build().unwrap();
+    if let Some(session) = lines[0]["session"].as_str() {
+        static SESSIONS: Mutex<BTreeMap<String, Client>> = Mutex::new(BTreeMap::new());
+        db = SESSIONS.lock().unwrap().entry(session.into()).or_insert(db).clone();
+    }
+
     if let [line] = lines {
         return vec![wait(single(&db, line)).unwrap_or_else(failed)];
     }

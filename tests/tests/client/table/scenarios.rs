@@ -15,10 +15,11 @@ use crate::client::proxy::{Sent, page, with_proxy};
 /// Panics if the client fails. It can return a remark for the table.
 type Scenario = fn(&Play<'_>) -> Option<String>;
 
-const SCENARIOS: [(&str, Scenario); 10] = [
+const SCENARIOS: [(&str, Scenario); 11] = [
     ("lost answer, age of the retry", a_retry_has_the_key_and_an_age),
     ("lost answer, then a later write", a_retry_undoes_no_later_write),
     ("lost answer, then a refusal", a_refused_retry_is_in_doubt),
+    ("lost answer, then a final refusal", a_final_rejection_ends_the_doubt),
     ("429 for a second", a_short_retry_after_is_awaited),
     ("429 for ten minutes", a_long_retry_after_ends_the_call),
     ("rotated token", a_call_takes_the_new_token),
@@ -121,10 +122,6 @@ impl Play<'_> {
         self.through(answer, further, line)
     }
 
-    fn second_endpoint(&self) -> String {
-        format!(",{}", self.cluster[1].url(""))
-    }
-
     fn token_file(&self) -> TokenFile {
         let path = self.cluster.directory().join(format!("{}.token", self.name));
         std::fs::write(&path, "old\n").unwrap();
@@ -189,8 +186,24 @@ fn a_retry_undoes_no_later_write(play: &Play<'_>) -> Option<String> {
 fn a_refused_retry_is_in_doubt(play: &Play<'_>) -> Option<String> {
     play.directly(play.line("put", json!({"value": 2})));
     let create = play.line("put", json!({"value": 1, "if_none_match": "*"}));
-    let (result, _) = play.with_fault(|_| Vec::new(), &play.second_endpoint(), create);
+    let second_node = |sent: &Sent| sent.forward(&play.cluster[1]);
+    let call = |second: &str| play.with_fault(|_| Vec::new(), &format!(",{second}"), create);
+    let ((result, _), _) = with_proxy(second_node, call);
     assert_eq!((&result["error"]["outcome"], play.stored()), (&json!("unknown"), json!(2)), "{result}");
+    None
+}
+
+/// A replaced ETag never returns, so the lost attempt cannot be applied later.
+fn a_final_rejection_ends_the_doubt(play: &Play<'_>) -> Option<String> {
+    let replaced = play.directly(play.line("put", json!({"value": 1})))["etag"].take();
+    play.directly(play.line("put", json!({"value": 2})));
+
+    let put = play.line("put", json!({"value": 3, "if_match": replaced}));
+    let second_node = |sent: &Sent| sent.forward(&play.cluster[1]);
+    let call = |second: &str| play.with_fault(|_| Vec::new(), &format!(",{second}"), put);
+    let ((result, _), _) = with_proxy(second_node, call);
+
+    assert_eq!((&result["status"], &result["error"]["outcome"]), (&json!(412), &json!("not-applied")), "{result}");
     None
 }
 

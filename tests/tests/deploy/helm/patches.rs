@@ -1,6 +1,6 @@
 //! Values that adapt the rendered objects to a platform.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{CHART, objects, output, rendered};
 
@@ -51,11 +51,12 @@ fn a_patch_merges_appends_replaces_and_deletes() {
 
 #[test]
 #[cfg_attr(not(has = "helm"), ignore = "needs helm")]
-fn only_ingress_nginx_gets_its_annotations() {
-    for (class, protocol) in [("", Value::Null), ("traefik", Value::Null), ("nginx-internal", "HTTPS".into())] {
+fn an_ingress_of_any_class_keeps_the_annotations_of_earlier_charts() {
+    for class in ["", "public", "nginx-internal"] {
         let all = rendered("rondo", &[EVERYTHING, &format!("ingress.className={class}")]);
         let annotations = &all["Ingress rondo"]["metadata"]["annotations"];
-        assert_eq!(annotations["nginx.ingress.kubernetes.io/backend-protocol"], protocol, "{class}");
+        assert_eq!(annotations["nginx.ingress.kubernetes.io/backend-protocol"], "HTTPS", "{class}");
+        assert_eq!(annotations["nginx.ingress.kubernetes.io/proxy-body-size"], "64m", "{class}");
         assert_eq!(all["Service rondo"]["spec"]["ports"][0]["appProtocol"], "https");
     }
 }

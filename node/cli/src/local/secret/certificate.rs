@@ -14,7 +14,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::server::ParsedCertificate;
 
-use crate::local::cert::{AUTHORITY_DAYS, Authority};
+use crate::local::cert::{AUTHORITY_DAYS, Authority, generate_key};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::say;
 
@@ -135,7 +135,7 @@ async fn stored_authority(api: &ApiServer, tls: &str) -> Result<Authority, Failu
 }
 
 fn new_key() -> Result<KeyPair, Failure> {
-    KeyPair::generate().map_err(|error| Failure::Failed(format!("cannot generate a CA key: {error}")))
+    generate_key().map_err(|error| Failure::Failed(format!("cannot generate a CA key: {error}")))
 }
 
 fn entry(secret: &Value, name: &str, key: &str) -> Result<String, Failure> {

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"os"
 	"strings"
+	"sync"
 
 	"rondo/failover"
 )
@@ -21,6 +22,11 @@ type object = map[string]any
 
 var methods = map[any]string{"get": "GET", "list": "GET", "put": "PUT", "delete": "DELETE", "add": "POST"}
 var types = map[any]string{"patch": "application/merge-patch+json", "json_patch": "application/json-patch+json"}
+
+var (
+	sessionsLock sync.Mutex
+	sessions     = map[string]*failover.Transport{}
+)
 
 func must[T any](result T, err error) T {
 	if err != nil {
@@ -113,6 +119,32 @@ func listed(first object, body []byte) object {
 	return first
 }
 
+func newTransport(endpoints string, line object) *failover.Transport {
+	transport := must(failover.New(strings.Split(endpoints, ",")...))
+
+	// Like the other clients of the table, it begins without connections.
+	transport.Base = http.DefaultTransport.(*http.Transport).Clone()
+
+	if file, found := line["token_file"].(string); found {
+		transport.Token = func() (string, error) {
+			token, err := os.ReadFile(file)
+			return string(token), err
+		}
+	}
+	return transport
+}
+
+// transportOfSession returns the transport that all calls with this session share. The first call configures it.
+func transportOfSession(name, endpoints string, line object) *failover.Transport {
+	sessionsLock.Lock()
+	defer sessionsLock.Unlock()
+
+	if sessions[name] == nil {
+		sessions[name] = newTransport(endpoints, line)
+	}
+	return sessions[name]
+}
+
 func serve(w http.ResponseWriter, r *http.Request) {
 	var endpoints string
 	var lines []object
@@ -121,17 +153,15 @@ func serve(w http.ResponseWriter, r *http.Request) {
 	if err := decoder.Decode(&[]any{&endpoints, &lines}); err != nil {
 		panic(err)
 	}
-	transport := must(failover.New(strings.Split(endpoints, ",")...))
-	// Like the other clients of the table, it begins without connections.
-	base := http.DefaultTransport.(*http.Transport).Clone()
-	defer base.CloseIdleConnections()
-	transport.Base = base
-	if file, found := lines[0]["token_file"].(string); found {
-		transport.Token = func() (string, error) {
-			token, err := os.ReadFile(file)
-			return string(token), err
-		}
+
+	var transport *failover.Transport
+	if name, found := lines[0]["session"].(string); found {
+		transport = transportOfSession(name, endpoints, lines[0])
+	} else {
+		transport = newTransport(endpoints, lines[0])
+		defer transport.CloseIdleConnections()
 	}
+
 	w.Write(must(json.Marshal([]object{call(transport, lines[0])})))
 }
 

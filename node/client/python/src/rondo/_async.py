@@ -12,8 +12,6 @@ import httpx
 from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
-from ._hedging import Result
-from ._http import Response
 from ._idempotency import IdempotencyOptions
 from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
@@ -30,6 +28,7 @@ from ._ranges import (
     names_in,
     warn_of_skipped,
 )
+from ._results import Result
 from ._routing import Name
 from ._transaction import Decide, transact, transaction
 from ._values import Entry, Head, Item, Page, Version
@@ -40,8 +39,12 @@ class AsyncClient:
     """A connection to a cluster, which tasks can share."""
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
+        # aiohttp takes long to import, and a program with only a `Client` does not need it.
+        from ._async_connection import AsyncConnection
+
         self._nodes = Nodes(endpoints, settings)
-        self._pools = Pools(partial(AsyncPool, credentials=self._nodes.credentials), asyncio.get_running_loop)
+        new_pool = partial(AsyncPool[AsyncConnection], credentials=self._nodes.credentials, connect=AsyncConnection)
+        self._pools = Pools(new_pool, asyncio.get_running_loop)
         self._freeing: set[asyncio.Task[None]] = set()
 
     async def __aenter__(self) -> Self:
@@ -54,7 +57,10 @@ class AsyncClient:
         if freeing := [task for task in self._freeing if task.get_loop() is asyncio.get_running_loop()]:
             await asyncio.wait(freeing)
         for pool in self._pools.end():
-            await pool.close()
+            pool.close()
+
+        # The event loop closes the sockets in its next iteration.
+        await asyncio.sleep(0)
 
     async def get(
         self,
@@ -187,16 +193,17 @@ class AsyncClient:
             result: Result = None
             pool = self._pools.of(Use.WATCHES)
             try:
-                async with pool.turn(attempt) as request, pool.lend(request.address) as connection:
-                    if (message := await connection.begin(request)).is_success:
-                        watch.begin(request, Response.of(message))
-                        async for piece in connection.pieces(message):
+                with await pool.turn(attempt) as request, pool.lend(request) as connection:
+                    response, pieces = await connection.begin(request)
+                    if 200 <= response.status < 300:
+                        watch.begin(request, response)
+                        async for piece in pieces:
                             for event in watch.read(piece):
                                 yield event
                             if watch.has_ended:
                                 return
                     else:
-                        result = watch.attempts.excused(await connection.finish(message))
+                        result = watch.attempts.excused(await connection.finish(response, pieces))
             except httpx.TransportError as error:
                 result = error
             await asyncio.sleep(watch.attempts.fail(result))
@@ -248,10 +255,10 @@ class AsyncClient:
     async def _send(self, attempt: Attempt, use: Use) -> Result:
         pool = self._pools.of(use)
         try:
-            async with pool.turn(attempt) as request:
+            with await pool.turn(attempt) as request:
                 if attempt.race:
-                    return await TaskRace(pool, attempt.race).run(request)
-                async with pool.lend(request.address) as connection:
+                    return await TaskRace(pool, attempt.race, request).run()
+                with pool.lend(request) as connection:
                     return await connection.exchange(request)
         except httpx.TransportError as error:
             return error

@@ -4,19 +4,17 @@ import atexit
 import contextlib
 import contextvars
 import os
-import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator
 
-from ._connections import Connection
-from ._http import Address
+from ._connections import BaseConnection
 
 THREAD_NAME, THREAD_WAIT_SECONDS = "rondo", 3.0
 # A fork or an exit lets routing go on for this long, and then interrupts it.
 GRACE_SECONDS = 0.01
 
-background_connections: set[Connection] = set()
+background_connections: set[BaseConnection] = set()
 
 
 def in_background(work: Callable[[], object]) -> bool:
@@ -29,11 +27,11 @@ def in_background(work: Callable[[], object]) -> bool:
 
 
 @contextlib.contextmanager
-def background_connection(address: Address, tls: ssl.SSLContext) -> Iterator[Connection]:
-    """A connection for a request that no call waits for."""
-    background_connections.add(connection := Connection(address, tls))
+def expendable(connection: BaseConnection) -> Iterator[None]:
+    """Lets a fork or an exit interrupt a request that no call waits for. Closes the connection afterwards."""
+    background_connections.add(connection)
     try:
-        yield connection
+        yield
     finally:
         background_connections.discard(connection)
         connection.close()

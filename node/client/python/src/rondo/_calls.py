@@ -15,7 +15,7 @@ import httpx
 
 from ._errors import ConditionFailed, Conflict, RondoError, Unavailable
 from ._exchange import NO_ETAG, Line, confirms_absence, exchange
-from ._http import Headers, Response
+from ._http import Headers, Response, raw_fields
 from ._idempotency import IdempotencyOptions, aged, marks_among, marks_of
 from ._lines import from_json, line_of
 from ._nodes import (
@@ -24,16 +24,15 @@ from ._nodes import (
     RECEIPTS_VERSION,
     REPLAYS_VERSION,
     Attempts,
-    Failure,
     Nodes,
     Plan,
     Reply,
     backoff,
     check_names,
-    version_of,
 )
 from ._paths import escaped, escaped_bucket, path_of, query_of, query_of_write
 from ._plain import FIELD_OF_HEADER, is_plain
+from ._results import Failure, version_of
 from ._values import Entry, Head, Value, Version, successor
 
 Level = int | str | None
@@ -94,6 +93,9 @@ def own_headers(options: RequestOptions) -> dict[str, str]:
 
 def write_headers(options: WriteOptions) -> dict[str, str]:
     """The same for a write."""
+    if not options:
+        return {}
+
     headers, marks = own_headers(options), marks_of(options)
     for name, text in marks_among(headers).items():
         if marks.get(name, text) != text:
@@ -198,7 +200,7 @@ def write(nodes: Nodes, line: Line, attempts: Attempts | None = None) -> Plan[Ve
     attempts = attempts or Attempts(nodes, is_write=True, name=line.name, headers=line.headers)
     if line.headers and "expires" not in line.fields:
         return (yield from write_plainly(attempts, line))
-    if line.headers.keys() - marks_among(line.headers).keys():
+    if line.headers and line.headers.keys() - marks_among(line.headers).keys():
         raise ValueError("`quorum` and `headers` cannot be used with `expires`; use `ttl` instead")
     if not is_plain(line.fields):
         return (yield from write_line(attempts, line))
@@ -463,7 +465,7 @@ def request(nodes: Nodes, method: str, path: str, body: object, headers: Mapping
     while True:
         result = yield from attempts.make(method, path, sent, value.data if value else b"")
         if isinstance(result, Response) and (result.status < 300 or result.status == 304):
-            return Reply(result.status, httpx.Headers(result.fields), result.body)
+            return Reply(result.status, httpx.Headers(raw_fields(result.fields)), result.body)
         url, pause = attempts.node.url, attempts.fail(result)
         # Not every route recognises a repetition.
         if attempts.maybe_applied:

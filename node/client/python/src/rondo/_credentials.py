@@ -61,6 +61,7 @@ def trusting(ca_file: Path | None) -> ssl.SSLContext:
     tls = ssl.create_default_context(cafile=ca_file)
     # Python 3.13 would refuse certificates without key identifiers, which nodes and curl accept.
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    tls.set_alpn_protocols(["http/1.1"])
     return tls
 
 

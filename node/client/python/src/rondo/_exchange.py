@@ -8,10 +8,11 @@ from itertools import chain, repeat
 from typing import Any
 
 from ._errors import RondoError, Unavailable
-from ._hedging import BATCH_LINES_MAX, Result
+from ._hedging import BATCH_LINES_MAX
 from ._http import Response
 from ._lines import members, text_of, values_in
-from ._nodes import BATCH, MIN_VERSION, RECEIPTS_VERSION, Attempts, Failure, Plan
+from ._nodes import MIN_VERSION, RECEIPTS_VERSION, Attempts, Plan
+from ._results import BATCH, Failure, Result
 from ._values import Entry
 
 # Keeps the place of a line that is done: a node knows a repeated write by the Idempotency-Key and the line's number.
@@ -58,6 +59,8 @@ class Line:
             self.is_replayed = json.loads(answer.get("replayed", "false")) is True
         except (ValueError, LookupError, TypeError):
             return replace(reply, status=502, body=b"")
+        if answer.get("final") == "true":
+            self.maybe_applied = False
         is_answer = problem.get("type") in ANSWERS if self.op == "get" else confirms_absence(self.fields, problem)
         if status >= 300 and not is_answer:
             return replace(reply, status=status, body=json.dumps(problem).encode())

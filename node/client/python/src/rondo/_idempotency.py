@@ -33,6 +33,9 @@ def marks_of(options: IdempotencyOptions) -> dict[str, str]:
 
 def marks_among(headers: Mapping[str, object]) -> dict[str, str]:
     """The caller's own marks. An empty one counts as absent, as it does for a node."""
+    if KEY not in headers and AGE not in headers and SERIES not in headers:
+        return {}
+
     given = {name: str(headers[name]).strip() for name in (KEY, AGE, SERIES) if headers.get(name) is not None}
     return {name: text for name, text in given.items() if text}
 

@@ -3,38 +3,36 @@
 import math
 import os
 import random
-import secrets
 import time
 from collections.abc import Awaitable, Callable, Generator, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import Any, TypedDict, TypeVar
 
 import httpx
 
+from ._connections import Withdrawn
 from ._credentials import Credentials
-from ._errors import ConditionFailed, RondoError, Unavailable
-from ._hedging import BODY_BYTES_MAX, GRACE_SECONDS_MIN, HEDGED_READS, Hedging, Race, Result, Verdict, kind_of_request
-from ._http import RETRYABLE, Address, Headers, Request, Response
+from ._errors import RondoError, Unavailable
+from ._hedging import BODY_BYTES_MAX, GRACE_SECONDS_MIN, HEDGED_READS, Hedging, kind_of_request
+from ._http import RETRYABLE, Address, Headers, Request, Response, probe_of
 from ._idempotency import AGE, KEY, SERIES, aged, marks_among
 from ._lines import object_in
+from ._race import Race
+from ._results import FINAL, NOT_SENT, Failure, Result, Verdict, confirmed, is_web_page, may_have_done_more, statuses_of
 from ._routing import Member, Name, Router
 from ._series import IdleSeries
-from ._values import Version
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.02, 2.0
+# This bounds the number of probes in flight, however long an attempt may take.
+PROBE_SECONDS_MAX = 6.0
 READS = ("GET", "HEAD")
-BATCH = "/v1/batch"
-FORGOTTEN = "urn:rondo:problem:outcome-forgotten"
 NOT_READY = "urn:rondo:problem:not-ready"
-FAILED_CONDITIONS = {f"urn:rondo:problem:{name}" for name in ("out-of-bounds", "patch-failed")}
 # From this cluster version on, nodes refuse a repetition that could count twice. Below it, they refuse the header.
 MIN_VERSION, RECEIPTS_VERSION = "Rondo-Min-Version", 8
 # After such a refusal, the client does without receipts for this long.
 WITHOUT_RECEIPTS_SECONDS = 60
 # From this cluster version on, nodes mark the answer to a retry as replayed.
 REPLAYS_VERSION = 10
-NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.LocalProtocolError)
 
 
 class Settings(TypedDict, total=False):
@@ -60,45 +58,7 @@ class Reply:
         return object_in(self.body)
 
 
-def version_of(response: Response) -> Version:
-    etag = response.headers.get("etag", "").removeprefix("W/").strip('"')
-    return Version(etag or None, response.headers.get("rondo-context"))
-
-
-def is_web_page(response: Response) -> bool:
-    """True for a page that is no stored value, such as the login form of a proxy."""
-    return "rondo-context" not in response.headers and response.headers.get("content-type", "").startswith("text/html")
-
-
-def confirmed(node: Address, result: Result) -> Result:
-    """Turns what only routing can cause into a failure that passes, so that an endpoint decides."""
-    if not isinstance(node, Member) or not isinstance(result, Response):
-        return result
-    # A member can learn of a new access token later than an endpoint.
-    if node.is_confirmed_by(result) and result.status != 401:
-        return result
-    kind = httpx.ConnectError if 400 <= result.status < 500 else httpx.RemoteProtocolError
-    return kind(f"{result.status} is not a response from a member")
-
-
-def statuses_of(path: str, result: Result) -> list[int]:
-    """The status of a node's response, or that of each line of a batch."""
-    if not isinstance(result, Response) or is_web_page(result):
-        return []
-    if path != BATCH or result.status >= 300:
-        return [result.status]
-    statuses = (object_in(line).get("status") for line in result.body.splitlines())
-    return [status if isinstance(status, int) else 502 for status in statuses]
-
-
-def may_have_done_more(path: str, loser: Result, winner: Result) -> bool:
-    """Whether the loser of a race may have written something that the winner does not report."""
-    if isinstance(loser, Response) and loser.status < 300:
-        return statuses_of(path, loser) != statuses_of(path, winner)
-    return Failure.of(loser).is_unknown
-
-
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Attempt:
     """A request that may `wait` some seconds for a connection. It is built afterwards, so its node and age are fresh."""
 
@@ -152,13 +112,6 @@ class Nodes:
         """Repeats a request until a node has decided on it. Raises `RondoError` for all but a success."""
         return Attempts(self, is_write=method not in READS, name=name).send(method, path, headers or {})
 
-    def request(self, node: Address, method: str, path: str, headers: Headers, body: bytes, seconds: float) -> Request:
-        headers = {"Authorization": self.credentials.authorization(), **headers}
-        return Request(node, method, path, headers, body, seconds)
-
-    def are_several(self) -> bool:
-        return len(self.endpoints) > 1 or bool(self.router and self.router.table)
-
     def owners(self, name: Name | None) -> list[Member]:
         return self.router.owners(name, self.current) if self.router and name else []
 
@@ -185,37 +138,6 @@ class Nodes:
         return is_refused
 
 
-@dataclass(frozen=True)
-class Failure:
-    """What a failed attempt means for its request."""
-
-    cause: str
-    problem: dict[str, Any]
-    is_unknown: bool
-    is_retryable: bool
-    retry_after: int = 0
-
-    @staticmethod
-    def of(result: Result) -> "Failure":
-        if not isinstance(result, Response):
-            is_valid = not isinstance(result, httpx.LocalProtocolError)
-            return Failure(repr(result), {}, not isinstance(result, NOT_SENT), is_valid)
-        problem = {"context": result.headers.get("rondo-context"), **result.json(), "status": result.status}
-        problem.setdefault("etag", version_of(result).etag)
-        cause = f"{result.status} {problem.get('detail', httpx.codes.get_reason_phrase(result.status))}"
-        is_unknown = problem.get("outcome", "unknown" if result.status >= 500 else None) == "unknown"
-        is_retryable = result.status in RETRYABLE and problem.get("type") != FORGOTTEN
-        # The line of a batch has no headers.
-        asked = result.headers.get("retry-after", "")
-        retry_after = int(asked) if asked.isdecimal() else 1 if result.status == 429 else 0
-        return Failure(cause, problem, is_unknown, is_retryable, retry_after)
-
-    def error(self, url: str, maybe_applied: bool) -> RondoError:
-        is_condition = self.problem.get("status") == 412 or self.problem.get("type") in FAILED_CONDITIONS
-        final = ConditionFailed if is_condition else RondoError
-        return (Unavailable if self.is_retryable else final)(f"{url}: {self.cause}", self.problem, maybe_applied)
-
-
 class Attempts:
     """The attempts of one request. They go to the first owner of its key, the endpoints, and the other owners."""
 
@@ -238,6 +160,8 @@ class Attempts:
         self.needs_certainty = needs_certainty
         # Whether two attempts may run at once. A plan sets it, except for the reads of `HEDGED_READS`.
         self.may_overlap = False
+        # Whether the request must not run twice at once, and so goes only to a node that has responded to a probe.
+        self.is_probed_first = False
         # Whether the last attempt was a race whose loser may have written something.
         self.has_loser_in_doubt = False
         # Whether a write was retried or hedged, so that one attempt may have got the answer of another.
@@ -248,9 +172,11 @@ class Attempts:
         self.node, self.failures, self.maybe_applied = nodes.current, 0, False
         self.owners: list[Member] = []
         self.not_before: dict[Address, float] = {}
+        # The places where an attempt was silent. Other open connections to them may be dead too.
+        self.silent: set[object] = set()
         # For the place of each endpoint, whether its last failure was a bad certificate.
         self.distrusted: dict[object, bool] = {}
-        self.idempotency_key = secrets.token_hex(16) if self.is_write else None
+        self.idempotency_key = os.urandom(16).hex() if self.is_write else None
         self.series = nodes.series.take(None if spans_keys else name) if self.is_write else None
         # When the first attempt began that may have been carried out.
         self.attempted = 0.0
@@ -282,7 +208,7 @@ class Attempts:
             given |= self.marks(marks_among(given), is_repeated=is_repeated)
             # A node that hangs must leave time for another one.
             seconds = min(self.nodes.attempt_timeout, self.seconds_left() / min(2, self.candidates()))
-            return self.nodes.request(node, method, path, given, body, max(seconds, PAUSE_SECONDS_MIN))
+            return self.request(node, method, path, given, body, max(seconds, PAUSE_SECONDS_MIN))
 
         def first() -> Request:
             self.sent_at = time.monotonic()
@@ -292,18 +218,19 @@ class Attempts:
                 self.attempted = self.sent_at
             return request_to(self.node, is_repeated=self.maybe_applied)
 
-        def hedge() -> Request | None:
-            if not (spare := self.admit_hedge(delay)):
-                return None
-            return request_to(spare, is_repeated=self.is_write)
+        def hedge(spare: Address) -> Request:
+            is_repeated = self.maybe_applied if self.is_probed_first else self.is_write
+            return request_to(spare, is_repeated=is_repeated)
 
         race = None
         self.has_loser_in_doubt = False
-        if self.may_hedge(method, path, body):
-            kind = kind_of_request(method, path)
+        if self.may_hedge(method, path, body) or (self.is_probed_first and self.nodes.is_hedging):
+            # The duration of a bulk delete says nothing about that of its probe.
+            kind = None if self.is_probed_first else kind_of_request(method, path)
             delay = self.nodes.hedging.delay(kind)
             grace = self.nodes.attempt_timeout if self.needs_certainty else max(GRACE_SECONDS_MIN, delay)
-            race = Race(delay, grace, hedge, partial(self.judge, path), lambda: self.nodes.avoid(self.node))
+            race = Race(self, path, hedge, delay, grace, self.is_probed_first)
+
         result: Result = yield Attempt(max(0.0, self.seconds_left()), first, self.nodes.leave, race)
         result = confirmed(self.node, result)
         if race:
@@ -311,6 +238,12 @@ class Attempts:
         if isinstance(result, Response) and result.status < 300 and is_web_page(result):
             raise self.not_from_a_node()
         return self.excused(result)
+
+    def request(self, node: Address, method: str, path: str, headers: Headers, body: bytes, seconds: float) -> Request:
+        headers = {"Authorization": self.nodes.credentials.authorization(), **headers}
+        request = Request(node, method, path, headers, body, seconds)
+        request.needs_new_connection = node.place in self.silent
+        return request
 
     def excused(self, result: Result) -> Result:
         """Turns the refusal of a token into a failure that passes, if the token is just being replaced."""
@@ -323,7 +256,7 @@ class Attempts:
 
     def may_hedge(self, method: str, path: str, body: bytes) -> bool:
         is_safe = path.startswith(HEDGED_READS) if method in READS else self.may_overlap
-        return self.nodes.is_hedging and self.nodes.are_several() and is_safe and len(body) <= BODY_BYTES_MAX
+        return self.nodes.is_hedging and is_safe and len(body) <= BODY_BYTES_MAX
 
     def choose_node(self, race: Race | None) -> None:
         """Chooses the node of the first attempt."""
@@ -332,21 +265,53 @@ class Attempts:
         preferred = [*self.owners, nodes.current]
         if race and nodes.router and not self.owners:
             self.owners = nodes.router.spares()
-        healthy = (
-            node for node in [*preferred, *self.owners] if not nodes.hedging.is_avoided(node.place, self.sent_at)
-        )
-        self.node = next(healthy, preferred[0])
 
-    def admit_hedge(self, delay: float) -> Address | None:
-        """The node for a hedge, if one is allowed now."""
+        for node in [*preferred, *self.owners]:
+            if not nodes.hedging.is_avoided(node.place, self.sent_at):
+                self.node = node
+                return
+        self.node = preferred[0]
+
+    def spares(self, race: Race) -> list[Address]:
         hedging = self.nodes.hedging
         now = time.monotonic()
-        # An endpoint can be another name of a member, or a proxy for it. Two members are certainly two nodes.
-        alike = self.owners if isinstance(self.node, Member) else self.nodes.endpoints
-        untried = [node for node in [*alike, *self.nodes.endpoints, *self.owners] if node not in self.not_before]
-        others = [node for node in untried if node.place != self.node.place]
-        spare = min(others, key=lambda node: hedging.standing(node.place).avoided_until, default=None)
-        return spare if spare and hedging.admit(self.node.place, spare.place, delay, self.sent_at, now) else None
+        if not race.is_probed_first and not hedging.admit(self.node.place, race.delay, self.sent_at, now):
+            return []
+
+        members = [member for member in self.owners if self.is_spare(member, now)]
+        healthy = [member for member in members if not hedging.is_avoided(member.place, now)]
+        if healthy and not race.is_probed_first:
+            return [healthy[0]]
+
+        others = [endpoint for endpoint in self.nodes.endpoints if self.is_spare(endpoint, now)]
+        others.sort(key=lambda endpoint: hedging.standing(endpoint.place).avoided_until)
+
+        # Behind a load balancer, a new connection to the same endpoint can reach another node.
+        same = [endpoint for endpoint in self.nodes.endpoints if endpoint.place == self.node.place]
+        return list(dict.fromkeys([*healthy, *others, *same, *members]))
+
+    def is_spare(self, node: Address, now: float) -> bool:
+        """A node that has failed in this call may have asked for a pause."""
+        return node.place != self.node.place and self.not_before.get(node, 0.0) <= now
+
+    def probe(self, node: Address) -> Request:
+        seconds = min(self.nodes.attempt_timeout, PROBE_SECONDS_MAX, self.seconds_left())
+        probe = probe_of(node, max(seconds, PAUSE_SECONDS_MIN))
+        probe.needs_new_connection = node.place == self.node.place or node.place in self.silent
+        return probe
+
+    def is_last_resort(self) -> bool:
+        return all(endpoint is self.node or endpoint in self.not_before for endpoint in self.nodes.endpoints)
+
+    def on_lost(self, winner: Address) -> None:
+        self.nodes.hedging.note_loss(self.node.place, time.monotonic())
+
+        # If the same endpoint has won, only the connection was at fault.
+        if winner.place != self.node.place:
+            self.nodes.avoid(self.node)
+
+    def on_won(self) -> None:
+        self.nodes.hedging.note_win(self.node.place, time.monotonic())
 
     def judge(self, path: str, request: Request, result: Result) -> Verdict:
         return self.verdict(path, confirmed(request.address, result))
@@ -357,20 +322,22 @@ class Attempts:
     def settle(self, race: Race, kind: Hashable, path: str, first: Result) -> Result:
         """Returns the better result of a race, and records its latency."""
         winner = first
-        began, ended = self.sent_at, time.monotonic()
+        request, ended = race.first, time.monotonic()
         if race.hedge:
             spare = race.hedge.address
             loser = confirmed(spare, race.hedge_result)
-            if self.verdict(path, loser) > self.verdict(path, first):
+            if race.is_probed_first or self.verdict(path, loser) > self.verdict(path, first):
                 winner, loser = loser, first
-                began, ended = race.hedged_at, race.hedge_ended_at
+                request, ended = race.hedge, race.hedge_ended_at
                 self.node = spare
-            elif isinstance(loser, NOT_SENT):
+            elif isinstance(loser, NOT_SENT) and not isinstance(loser, Withdrawn):
                 self.nodes.hedging.avoid(spare.place, ended)
             self.has_loser_in_doubt = self.is_write and may_have_done_more(path, loser, winner)
             self.maybe_applied |= self.has_loser_in_doubt
-        if isinstance(winner, Response) and winner.status not in RETRYABLE:
-            self.nodes.hedging.record(kind, self.node.place, began, ended)
+
+        # Handshakes do not count. After a burst of them, a dead connection would go unnoticed for seconds.
+        if kind and request and isinstance(winner, Response) and winner.status not in RETRYABLE:
+            self.nodes.hedging.record(kind, ended - max(request.sent_at, self.sent_at))
         return winner
 
     def candidates(self) -> int:
@@ -382,7 +349,8 @@ class Attempts:
         age = int((now - self.attempted) * 1000) + 1 if is_repeated else None
         # A series lets the nodes forget a write once it is answered. The caller may repeat one with its own key later.
         series = self.series.header() if self.series and KEY not in own else None
-        return {KEY: self.idempotency_key, AGE: age, SERIES: series, **aged(own, now - self.began)}
+        marks = {KEY: self.idempotency_key, AGE: age, SERIES: series}
+        return {**marks, **aged(own, now - self.began)} if own else marks
 
     def finish(self) -> None:
         """Lets the series go on if the request has had one attempt.
@@ -403,9 +371,13 @@ class Attempts:
             raise Unavailable(str(result), None, self.maybe_applied)
         failure, url = Failure.of(result), self.node.url
         self.maybe_applied |= failure.is_unknown and self.is_write
+        if isinstance(result, Response) and FINAL in result.headers:
+            self.maybe_applied = False
         if not failure.is_retryable or self.distrusts_all(result):
             self.finish()
             raise replace(failure, is_retryable=False).error(url, self.maybe_applied)
+        if isinstance(result, httpx.TimeoutException):
+            self.silent.add(self.node.place)
         if "type" in failure.problem:
             self.described = failure, url
         self.postpone(result, failure)

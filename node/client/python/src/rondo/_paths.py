@@ -11,14 +11,20 @@ from ._errors import RondoError
 def query_of(parameters: Mapping[str, object]) -> str:
     """Leaves out what is not set, so that nodes of an earlier release accept the request."""
     given = {name: value for name, value in parameters.items() if value not in (None, "") and value is not False}
+    if not given:
+        return ""
+
     words = (f"{name}={'true' if value is True else escaped(str(value))}" for name, value in given.items())
-    return "?" + "&".join(words) if given else ""
+    return "?" + "&".join(words)
 
 
 def query_of_write(line: Mapping[str, Any], names: Sequence[str]) -> str:
     """The query with these fields of a line, and with its condition on fields."""
-    tests = line.get("if_fields", {})
-    query = query_of({name: line.get(name) for name in names} | {"typed": bool(tests)})
+    parameters = {name: line.get(name) for name in names}
+    if not (tests := line.get("if_fields")):
+        return query_of(parameters)
+
+    query = query_of(parameters | {"typed": True})
     return query + "".join(f"&if_field={escaped(at)}&eq={escaped(json.dumps(value))}" for at, value in tests.items())
 
 

@@ -1,25 +1,22 @@
-"""Lends each transport to one request at a time.
-
-A shared transport would compare all its connections with each other for every request, which takes more CPU time than
-the requests do.
-"""
+"""Lends each connection to one request at a time, and limits the requests in flight."""
 
 import asyncio
 import os
 import threading
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from enum import Enum, auto
 from ssl import SSLContext
 from typing import Generic, TypeVar
 
 import httpx
 
-from ._connections import AsyncConnection, BaseConnection, Connection
+from ._connections import BaseConnection
 from ._credentials import Credentials
 from ._http import Address, Request
 from ._nodes import Attempt
+from ._probes import PendingProbes
 
 
 class Use(Enum):
@@ -43,8 +40,34 @@ def exhausted(use: Use) -> httpx.PoolTimeout:
     return httpx.PoolTimeout(f"all {CONNECTIONS_MAX[use]} connections for {use.name.lower()} are in use")
 
 
+class Turn:
+    """The admission of an attempt. Its probes and its hedge share it, because all turns may wait for one frozen node."""
+
+    def __init__(self, attempt: Attempt, release: Callable[[], None]) -> None:
+        self.attempt = attempt
+        self.release = release
+
+    def __enter__(self) -> Request:
+        try:
+            self.request = self.attempt.request()
+        except BaseException:
+            self.release()
+            raise
+        return self.request
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        self.release()
+        if error is None:
+            return
+
+        # A caller with a short time limit of its own cancels each call before the client finds that a node hangs.
+        self.request.address.avoid()
+        if not isinstance(error, httpx.TransportError):
+            self.attempt.on_cancelled(self.request.address)
+
+
 class BasePool(Generic[C]):
-    """The open connections of one use. It does no I/O."""
+    """The open connections of one use."""
 
     def __init__(self, use: Use, credentials: Credentials, connect: Callable[[Address, SSLContext], C]) -> None:
         self.use, self.credentials, self.connect = use, credentials, connect
@@ -52,19 +75,25 @@ class BasePool(Generic[C]):
         # The one that was used last is at the end.
         self.idle: list[C] = []
         self.lent: set[C] = set()
+        self.probes = PendingProbes()
 
-    def take(self, address: Address) -> C:
+    def take(self, request: Request) -> C:
         """After a change of the CA file, all connections are new, and the earlier ones expire."""
-        tls, now = self.credentials.tls(), time.monotonic()
+        address = request.address
+        tls = self.credentials.tls()
         with self.lock:
-            fitting = (one for one in reversed(self.idle) if one.address is address and one.tls is tls)
-            if (connection := next(fitting, None)) and now < connection.idle_until:
-                self.idle.remove(connection)
-            else:
-                connection = self.connect(address, tls)
+            connection = None if request.needs_new_connection else self.take_idle(address, tls)
+            connection = connection or self.connect(address, tls)
             connection.is_interrupted = self.is_closed
             self.lent.add(connection)
         return connection
+
+    def take_idle(self, address: Address, tls: SSLContext) -> C | None:
+        for place in reversed(range(len(self.idle))):
+            connection = self.idle[place]
+            if connection.address is address and connection.tls is tls:
+                return self.idle.pop(place) if time.monotonic() < connection.idle_until else None
+        return None
 
     def take_back(self, connection: C) -> list[C]:
         """Returns the connections to close."""
@@ -83,101 +112,62 @@ class BasePool(Generic[C]):
             self.idle.append(connection)
         return surplus
 
-    def end(self) -> tuple[list[C], list[C]]:
-        """Returns the idle connections and the lent ones."""
-        with self.lock:
-            idle, self.idle, self.is_closed = self.idle, [], True
-            return idle, list(self.lent)
-
-
-class Pool(BasePool[Connection]):
-    """Connections for threads."""
-
-    def __init__(self, use: Use, credentials: Credentials) -> None:
-        super().__init__(use, credentials, Connection)
-        self.turns = threading.Semaphore(CONNECTIONS_MAX[use])
+    def give_back(self, connection: C) -> None:
+        for surplus in self.take_back(connection):
+            surplus.close()
 
     @contextmanager
-    def turn(self, attempt: Attempt) -> Iterator[Request]:
-        """Admits an attempt. Its hedge shares the turn, because all turns may be waiting for one frozen node."""
-        if not self.turns.acquire(timeout=min(attempt.wait, threading.TIMEOUT_MAX)):
-            raise exhausted(self.use)
-        try:
-            with avoiding(attempt) as request:
-                yield request
-        finally:
-            self.turns.release()
-
-    @contextmanager
-    def lend(self, address: Address) -> Iterator[Connection]:
-        connection = self.take(address)
+    def lend(self, request: Request) -> Iterator[C]:
+        connection = self.take(request)
         try:
             yield connection
         finally:
             self.give_back(connection)
 
-    def give_back(self, connection: Connection) -> None:
-        for surplus in self.take_back(connection):
-            surplus.close()
-
     def close(self) -> None:
-        idle, lent = self.end()
+        with self.lock:
+            self.is_closed = True
+            idle, self.idle = self.idle, []
+            lent = list(self.lent)
+
         for connection in idle:
             connection.close()
         for connection in lent:
             connection.interrupt()
 
 
-class AsyncPool(BasePool[AsyncConnection]):
+class Pool(BasePool[C]):
+    """Connections for threads."""
+
+    def __init__(self, use: Use, credentials: Credentials, connect: Callable[[Address, SSLContext], C]) -> None:
+        super().__init__(use, credentials, connect)
+        self.turns = threading.Semaphore(CONNECTIONS_MAX[use])
+
+    def turn(self, attempt: Attempt) -> Turn:
+        if not self.turns.acquire(timeout=min(attempt.wait, threading.TIMEOUT_MAX)):
+            raise exhausted(self.use)
+        return Turn(attempt, self.turns.release)
+
+
+class AsyncPool(BasePool[C]):
     """Connections for the tasks of one event loop."""
 
-    def __init__(self, use: Use, credentials: Credentials) -> None:
-        super().__init__(use, credentials, AsyncConnection)
+    def __init__(self, use: Use, credentials: Credentials, connect: Callable[[Address, SSLContext], C]) -> None:
+        super().__init__(use, credentials, connect)
         self.turns = asyncio.Semaphore(CONNECTIONS_MAX[use])
 
-    @asynccontextmanager
-    async def turn(self, attempt: Attempt) -> AsyncIterator[Request]:
+    async def turn(self, attempt: Attempt) -> Turn:
+        # A timer is not cheap, and a free turn needs none.
+        if not self.turns.locked():
+            await self.turns.acquire()
+            return Turn(attempt, self.turns.release)
+
         try:
-            # A timer is not cheap, and a free turn needs none.
-            async with asyncio.timeout(attempt.wait if self.turns.locked() else None):
+            async with asyncio.timeout(attempt.wait):
                 await self.turns.acquire()
         except TimeoutError:
             raise exhausted(self.use) from None
-        try:
-            with avoiding(attempt) as request:
-                yield request
-        finally:
-            self.turns.release()
-
-    @asynccontextmanager
-    async def lend(self, address: Address) -> AsyncIterator[AsyncConnection]:
-        connection = self.take(address)
-        try:
-            yield connection
-        finally:
-            await self.give_back(connection)
-
-    async def give_back(self, connection: AsyncConnection) -> None:
-        for surplus in self.take_back(connection):
-            await surplus.close()
-
-    async def close(self) -> None:
-        idle, lent = self.end()
-        for connection in idle + lent:
-            await connection.close()
-
-
-@contextmanager
-def avoiding(attempt: Attempt) -> Iterator[Request]:
-    """A caller with a short time limit of its own cancels each call before the client finds that a node hangs."""
-    request = attempt.request()
-    try:
-        yield request
-    except BaseException as error:
-        request.address.avoid()
-        if not isinstance(error, httpx.TransportError):
-            attempt.on_cancelled(request.address)
-        raise
+        return Turn(attempt, self.turns.release)
 
 
 P = TypeVar("P")

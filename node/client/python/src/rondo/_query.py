@@ -26,7 +26,9 @@ def literal(value: object) -> str:
     if isinstance(value, Decimal):
         return str(value)
     if not isinstance(value, str | int | float | None):
-        raise TypeError(f"a query value must be a string, number, bool or None, or a tuple for several fields, not {value!r}")
+        raise TypeError(
+            f"a query value must be a string, number, bool or None, or a tuple for several fields, not {value!r}"
+        )
     return json.dumps(value, ensure_ascii=False, allow_nan=False)
 
 

@@ -53,6 +53,7 @@ class DeleteManyOptions(RangeOptions, total=False):
 def stream(nodes: Nodes, method: str, path: str, group: Name | None) -> Plan[tuple[list[bytes], Response]]:
     """Repeats a request until its stream is complete. Returns the lines before the last, and that one as a reply."""
     attempts = Attempts(nodes, is_write=method != "GET", name=group, spans_keys=True)
+    attempts.is_probed_first = attempts.is_write
     while True:
         result = yield from attempts.make(method, path, STREAM_HEADERS, b"")
         if isinstance(result, Response) and result.status < 300:

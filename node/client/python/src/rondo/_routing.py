@@ -13,9 +13,10 @@ from typing import Any
 import httpx
 from xxhash import xxh3_64_intdigest
 
-from ._background import background_connection, in_background
+from ._background import expendable, in_background
 from ._credentials import Credentials
 from ._http import Address, Request
+from ._sync_connection import Connection
 
 # A client that makes no more calls than this would spend more on the table than it saves.
 CALLS_BEFORE_ROUTING = 16
@@ -81,8 +82,8 @@ class Member(Address):
         return False
 
     def check(self) -> None:
-        tls = self.credentials.tls()
-        with contextlib.suppress(httpx.TransportError), background_connection(self, tls) as connection:
+        connection = Connection(self, self.credentials.tls())
+        with contextlib.suppress(httpx.TransportError), expendable(connection):
             connection.check()
             self.has_passed = True
 
@@ -126,10 +127,8 @@ class Router:
         for endpoint in dict.fromkeys([first, *self.endpoints]):
             headers = {"Authorization": self.credentials.authorization()}
             request = Request(endpoint, "GET", "/v1/partitions", headers, b"", TABLE_SILENCE_SECONDS)
-            with (
-                contextlib.suppress(httpx.TransportError, LookupError, TypeError),
-                background_connection(endpoint, self.credentials.tls()) as connection,
-            ):
+            connection = Connection(endpoint, self.credentials.tls())
+            with contextlib.suppress(httpx.TransportError, LookupError, TypeError), expendable(connection):
                 response = connection.exchange(request)
                 # The table of a node that is cut off would leave the client no other member to turn to.
                 if response.status == 200 and not (self.table and is_cut_off(response.json())):

@@ -14,8 +14,6 @@ import httpx
 from . import _calls as calls
 from ._batch import Batch, carry_out
 from ._calls import AddOptions, GetOptions, Level, PatchOptions, PutOptions, RequestOptions, WriteOptions
-from ._hedging import Result
-from ._http import Response
 from ._idempotency import IdempotencyOptions
 from ._indexes import Index, IndexOptions, add_index, drop_index, indexes
 from ._locks import Holder, Lock
@@ -32,7 +30,9 @@ from ._ranges import (
     names_in,
     warn_of_skipped,
 )
+from ._results import Result
 from ._routing import Name
+from ._sync_connection import Connection
 from ._transaction import transact, transaction
 from ._values import Entry, Head, Item, Page, Version
 from ._watch import Event, Watch, WatchOptions
@@ -43,7 +43,7 @@ class Client:
 
     def __init__(self, endpoints: str | Sequence[str] | None = None, **settings: Unpack[Settings]) -> None:
         self._nodes = Nodes(endpoints, settings)
-        self._pools = Pools(partial(Pool, credentials=self._nodes.credentials))
+        self._pools = Pools(partial(Pool[Connection], credentials=self._nodes.credentials, connect=Connection))
 
     def __enter__(self) -> Self:
         return self
@@ -178,10 +178,11 @@ class Client:
             result: Result = None
             process, pool = os.getpid(), self._pools.of(Use.WATCHES)
             try:
-                with pool.turn(attempt) as request, pool.lend(request.address) as connection:
-                    if (message := connection.begin(request)).is_success:
-                        watch.begin(request, Response.of(message))
-                        for piece in connection.pieces(message):
+                with pool.turn(attempt) as request, pool.lend(request) as connection:
+                    response, pieces = connection.begin(request)
+                    if 200 <= response.status < 300:
+                        watch.begin(request, response)
+                        for piece in pieces:
                             yield from watch.read(piece)
                             if watch.has_ended:
                                 return
@@ -189,7 +190,7 @@ class Client:
                             if os.getpid() != process:
                                 break
                     else:
-                        result = watch.attempts.excused(connection.finish(message))
+                        result = watch.attempts.excused(connection.finish(response, pieces))
             except httpx.TransportError as error:
                 result = error
             time.sleep(watch.attempts.fail(result))
@@ -236,8 +237,8 @@ class Client:
         try:
             with pool.turn(attempt) as request:
                 if attempt.race:
-                    return ThreadRace(pool, attempt.race).run(request)
-                with pool.lend(request.address) as connection:
+                    return ThreadRace(pool, attempt.race, request).run()
+                with pool.lend(request) as connection:
                     return connection.exchange(request)
         except httpx.TransportError as error:
             return error

@@ -10,7 +10,8 @@ from ._calls import kind_of
 from ._errors import RondoError, Unavailable
 from ._exchange import NO_ETAG, Line
 from ._idempotency import IdempotencyOptions, marks_of
-from ._nodes import Attempts, Failure, Nodes, Plan, backoff, check_names
+from ._nodes import Attempts, Nodes, Plan, backoff, check_names
+from ._results import Failure
 from ._routing import Name
 from ._values import Entry
 

@@ -11,8 +11,9 @@ from typing import TypedDict
 from ._errors import RondoError
 from ._http import Address, Request, Response
 from ._lines import members, values_in
-from ._nodes import Attempt, Attempts, Nodes, check_names, is_web_page
+from ._nodes import Attempt, Attempts, Nodes, check_names
 from ._paths import escaped, escaped_bucket, query_of
+from ._results import is_web_page
 from ._values import Value
 from ._watch_state import WatchState
 
@@ -75,13 +76,13 @@ class Watch:
         self.rest.clear()
         self.attempts.sent_at, self.is_answered = time.monotonic(), False
         headers = {"Last-Event-ID": self.id, "Prefer": "exact", "Accept-Encoding": "identity"}
-        return self.nodes.request(self.attempts.node, "GET", self.path, headers, b"", self.nodes.attempt_timeout)
+        return self.attempts.request(self.attempts.node, "GET", self.path, headers, b"", self.nodes.attempt_timeout)
 
     def begin(self, request: Request, response: Response) -> None:
         """Takes the head of a successful response. Only from now on may the node be silent for long."""
         if is_web_page(response):
             raise self.attempts.not_from_a_node()
-        request.message.extensions["timeout"]["read"] = self.silence
+        request.seconds = self.silence
         self.is_answered = True
 
     def read(self, piece: bytes) -> Iterator[Event]:

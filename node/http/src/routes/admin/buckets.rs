@@ -11,6 +11,7 @@ use rondo_api::buckets::{BucketList, ListedBucket};
 use rondo_api::indexes::DROPPED_HEADER;
 use rondo_coordinator::{Bucket, BucketState, Conversion, FieldError};
 use rondo_gossip::catalogue::EditError;
+use rondo_ring::Compatibility;
 use rondo_server::{BucketError, BucketRequest, BucketUsage, ChangedBucket, SpaceCheck};
 use rondo_simulation::mutant;
 use serde_json::{Map, Value};
@@ -62,7 +63,11 @@ pub(crate) async fn list(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 
     // Each partition is counted on one replica, which misses the keys that it has yet to get.
     let incomplete = counted.is_incomplete || service.overview().was_replica_behind(&view, counted.age).await;
-    Ok(json(&BucketList { buckets, defaults: &*defaults, incomplete }))
+    let compatibility = match service.compatibility() {
+        Some(Compatibility::Release4) => Some("0.4.0".into()),
+        Some(Compatibility::Current) | None => None,
+    };
+    Ok(json(&BucketList { buckets, defaults: &*defaults, compatibility, incomplete }))
 }
 
 /// The properties of a bucket that do not follow the defaults, of those that can.
@@ -155,7 +160,7 @@ pub(crate) fn failed(error: &BucketError) -> Problem {
         BucketError::NoSpace(does_not_fit) => return no_space(does_not_fit).outcome(error.outcome()),
         BucketError::HoldsData { .. } | BucketError::Resized { .. } => Kind::BucketHoldsData,
         BucketError::TooMany(_) | BucketError::TooManyTokens(_) => Kind::TooManyBuckets,
-        BucketError::Upgrading
+        BucketError::Upgrading(_)
         | BucketError::NoGroupsYet
         | BucketError::Converting(_)
         | BucketError::NotConvertible(_) => Kind::ChangeRefused,

@@ -1,4 +1,5 @@
-//! `/v1/admin/defaults` changes the default N, R, W and `strict`. `/v1/admin/spread` chooses N, R and W for the regions.
+//! `/v1/admin/defaults` changes the default N, R, W, `strict` and `compatibility`.
+//! `/v1/admin/spread` chooses N, R and W for the regions.
 //!
 //! The response says what the change does to each bucket. With `?plan=true` nothing changes.
 
@@ -32,9 +33,9 @@ const BEGIN_INTERVAL: Duration = Duration::from_millis(50);
 #[serde(deny_unknown_fields)]
 struct NoFields {}
 
-/// `POST /v1/admin/defaults`: changes those of `n`, `r`, `w` and `strict` that are in the body.
+/// `POST /v1/admin/defaults`: changes those of `n`, `r`, `w`, `strict` and `compatibility` that are in the body.
 pub(crate) async fn set(Call { state, parts, incoming, .. }: Call<'_>) -> HandlerResult {
-    let allowed = r#"{"n":3,"r":"quorum","w":"quorum","strict":true}, or a part of it"#;
+    let allowed = r#"{"n":3,"r":"quorum","w":"quorum","strict":true,"compatibility":"0.5.0"}, or a part of it"#;
     let (command, space) = Command::read_move(state, parts, incoming, allowed).await?;
     let places = state.view()?.topology().places().clone();
     change(state, command, places, space).await
@@ -68,10 +69,10 @@ async fn change(
     }
     let counted = service.usage().of_cluster().await.ok_or_else(|| state.not_ready())?;
     let buckets = counted.buckets.iter().map(|(name, usage)| (name.as_str(), service.bucket(name), usage.bytes));
-    let before = service.buckets().defaults();
+    let before = service.buckets().chosen();
     let mut planned =
         Effects { topology: view.topology(), before: &before, after: &defaults, places: &places }.of(buckets);
-    planned.warnings.extend(absent(&view).filter(|_| defaults.bucket().n != before.n));
+    planned.warnings.extend(absent(&view).filter(|_| defaults.bucket().n != before.bucket().n));
     planned.warnings.extend(
         counted.is_incomplete.then(|| {
             "Some members have not reported their key counts, so this list of buckets may be incomplete.".into()

@@ -9,7 +9,7 @@ use rondo_storage::versions::{ETag, Metadata, Sibling};
 use super::line::ObjectName;
 use super::stream::NDJSON;
 use crate::problem::{Kind, Problem};
-use crate::routes::kv::objects::{CONTEXT, JSON};
+use crate::routes::kv::objects::{CONTEXT, IDEMPOTENCY_FINAL, JSON};
 use crate::routes::kv::reply::{Payload, Reply};
 use crate::routes::kv::siblings::{content_type, push, push_metadata, push_value, rfc3339};
 
@@ -130,6 +130,9 @@ pub(crate) fn failed(name: Option<&ObjectName>, problem: Problem, id: &str) -> (
     }
     if tail.is_empty() {
         push_text(&mut out, "context", problem.header_text(&CONTEXT));
+    }
+    if problem.header_text(&IDEMPOTENCY_FINAL).is_some() {
+        out.extend_from_slice(br#","final":true"#);
     }
     let mut out = problem.take_tail_after(&out);
     out.extend_from_slice(b",\"error\":");

@@ -25,6 +25,7 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
     for event in &mut events {
         hide_range(event, |bucket| client.sees_keys(bucket));
         hide_bucket(event, |bucket| client.sees_bucket(bucket));
+        hide_token(event, |token| client.sees_token(token));
     }
     if !client.sees_backups() {
         events.iter_mut().filter(|event| event.kind == EventKind::Backup).for_each(hide_target);
@@ -35,6 +36,15 @@ pub(crate) async fn read(Call { state, parts, .. }: Call<'_>) -> HandlerResult {
 fn hide_bucket(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
     if let Some(name) = event.bucket_in_detail().filter(|name| !is_shown(&event.detail[name.clone()])) {
         event.detail.replace_range(name, "(hidden)");
+    }
+}
+
+/// `by` ends with `the token NAME` if the request had a token. Histories of all releases have only this text.
+fn hide_token(event: &mut Event, is_shown: impl Fn(&str) -> bool) {
+    if let Some((before, name)) = event.by.rsplit_once("the token ")
+        && !is_shown(name)
+    {
+        event.by = format!("{before}the token (hidden)");
     }
 }
 
@@ -123,6 +133,21 @@ mod tests {
                 hide_bucket(&mut event, |bucket| bucket == "shop");
                 assert_eq!(event.detail, detail.replace("NAME", shown));
             }
+        }
+    }
+
+    #[test]
+    fn only_the_tokens_that_the_client_may_know_are_named() {
+        for (by, shown) in [
+            ("the token own", "the token own"),
+            ("the token other", "the token (hidden)"),
+            ("ada with the token other", "ada with the token (hidden)"),
+            ("the token own with the token other", "the token own with the token (hidden)"),
+            ("127.0.0.1:4000", "127.0.0.1:4000"),
+        ] {
+            let mut event = event(1, by);
+            hide_token(&mut event, |token| token == "own");
+            assert_eq!(event.by, shown);
         }
     }
 

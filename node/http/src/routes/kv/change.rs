@@ -7,6 +7,7 @@ use http::request::Parts;
 use rondo_api::json::{JSON_PATCH_TYPE, Json, MERGE_PATCH_TYPE};
 use rondo_coordinator::{ConsistencyLevel, Failure, Outcome, QuorumKind};
 use rondo_lines::batch::Addition;
+use rondo_ring::Compatibility;
 use rondo_server::aside;
 use rondo_storage::Key;
 use rondo_storage::store::{Condition, TtlError};
@@ -56,10 +57,13 @@ pub(crate) async fn put(call: Call<'_>) -> HandlerResult {
 /// `POST /v1/kv/{bucket}`
 pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     let bucket = &path::bucket(call.rest)?;
-    let chosen = new_key(&call);
+    let derived = derived_key(&call);
+    let is_derived = derived.is_some();
+    let chosen = derived.unwrap_or_else(|| key_by_time(&call));
+
     let key = Key::new(bucket, &chosen).map_err(path::refused)?;
     let mut checked = Checked::of_call(&call, Verb::Put, key, &Query::parse(call.parts.uri.query(), &POST_PARAMS)?)?;
-    if checked.asked.idempotency_key.is_some() {
+    if is_derived {
         create_only(&mut checked);
     }
     let location = header_text(format!("{OBJECTS}{bucket}/{chosen}"));
@@ -72,13 +76,20 @@ pub(crate) async fn post(call: Call<'_>) -> HandlerResult {
     Ok(response)
 }
 
-/// 30 hex digits. All attempts with one `Idempotency-Key` must choose the same, on any node and in any release. Other keys begin
-/// with the time, so that a listing has them in the order of their creation.
-fn new_key(call: &Call<'_>) -> String {
-    match call.rare.get_all("idempotency-key").iter().find(|name| !name.is_empty()) {
-        Some(name) => format!("{:030x}", xxh3_128(name.as_bytes()) >> 8),
-        None => format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number()),
+/// The new key of a POST with an `Idempotency-Key`, as 30 hex digits. All attempts must choose the same, on any node and in any release.
+fn derived_key(call: &Call<'_>) -> Option<String> {
+    // Programs for release 0.4.0 rely on the order of all new keys.
+    if call.state.service().compatibility() == Some(Compatibility::Release4) {
+        return None;
     }
+
+    let name = call.rare.get_all("idempotency-key").iter().find(|name| !name.is_empty())?;
+    Some(format!("{:030x}", xxh3_128(name.as_bytes()) >> 8))
+}
+
+/// 30 hex digits that begin with the time, so that a listing has such keys in the order of their creation.
+fn key_by_time(call: &Call<'_>) -> String {
+    format!("{:014x}{:016x}", call.state.service().wall_us(), call.state.ids().number())
 }
 
 /// Keeps a POST from replacing a value after the key has forgotten the first use of its `Idempotency-Key`. A condition needs a

@@ -3,7 +3,7 @@
 use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING, USER_AGENT};
 use rondo_api::ABSENT_ETAG;
-use rondo_ring::ClusterVersion;
+use rondo_ring::Compatibility;
 
 use crate::problem::{Kind, Problem};
 use crate::routes::kv::objects::quoted;
@@ -21,8 +21,8 @@ pub(crate) enum AbsentETag {
 
 impl AbsentETag {
     pub(crate) fn of(state: &HttpState, headers: &HeaderMap) -> Self {
-        let all_accept_it = state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::ABSENT_ETAGS);
-        if all_accept_it && !is_earlier_library(headers) { Self::Sent } else { Self::Omitted }
+        let is_current = state.service().compatibility() == Some(Compatibility::Current);
+        if is_current && !is_earlier_library(headers) { Self::Sent } else { Self::Omitted }
     }
 
     /// Adds the ETag to the problem of a read, if that has found no value.

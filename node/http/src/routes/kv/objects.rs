@@ -28,6 +28,7 @@ pub(crate) const ACKS: HeaderName = HeaderName::from_static("rondo-acks");
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("rondo-context");
 pub(crate) const DELETED: HeaderName = HeaderName::from_static("rondo-deleted");
 pub(crate) const HINTED: HeaderName = HeaderName::from_static("rondo-hinted");
+pub(crate) const IDEMPOTENCY_FINAL: HeaderName = HeaderName::from_static("idempotency-final");
 pub(crate) const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static("idempotency-replayed");
 pub(crate) const EXPIRES: HeaderName = HeaderName::from_static("rondo-expires");
 pub(crate) const QUORUM: HeaderName = HeaderName::from_static("rondo-quorum");

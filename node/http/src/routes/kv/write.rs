@@ -22,6 +22,7 @@ use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
 use crate::routes::kv::documents::sight_version;
+use crate::routes::kv::final_rejection::{self, ExpectedETags};
 use crate::routes::kv::get::NotRead;
 use crate::routes::kv::majority::Need;
 use crate::routes::kv::objects::{self, ObjectRequest, failed};
@@ -124,8 +125,14 @@ pub(crate) async fn carry_out(
             && state.view()?.cluster_version() >= ClusterVersion::RESTORED_VERSIONS
             && !mutant("restores like any other write");
     }
+
+    let expected = ExpectedETags::of(state, &write);
     attempt(state, write, timing).await?.map_err(|failure| {
+        let is_final = expected.is_some_and(|etags| etags.are_replaced(&failure));
         let problem = failed(state, failure, asked, RequestKind::Write);
+        if is_final {
+            return final_rejection::mark(problem);
+        }
         if is_conditional { Need::Condition.explain(state, asked, problem) } else { problem }
     })
 }

@@ -184,6 +184,9 @@ schemas:
         replayed:
           type: boolean
           description: True if an earlier request with the same `Idempotency-Key` already applied this write. Otherwise absent.
+        final:
+          type: boolean
+          description: True if this rejection holds for all attempts of the write, as with `Idempotency-Final`. Otherwise absent.
         warning: {type: string, description: A likely mistake in this line. It has the form of `Rondo-Warning`.}
         siblings: {type: array, minItems: 2, items: $Sibling}
         conflicts: {type: integer, description: The concurrent values that a document does not show.}

@@ -336,6 +336,10 @@ schemas:
       r: {description: The default R., oneOf: [*count, *r_words]}
       w: {description: The default W., oneOf: [*count, *w_words]}
       strict: {description: Whether buckets refuse likely mistakes. Needs cluster version 10., type: [boolean, 'null']}
+      compatibility:
+        description: The release whose results the cluster gives for missing keys and for POSTs to a bucket. Needs cluster version 11.
+        type: string
+        enum: ['0.4.0', '0.5.0']
     additionalProperties: false
     example: {n: 3, r: quorum, w: quorum}
   SpreadWanted: {type: object, description: It has no fields., additionalProperties: false, example: {}}

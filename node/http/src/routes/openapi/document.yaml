@@ -308,6 +308,10 @@ headers:
     required: true
     schema: {enum: [strict, sloppy]}
     example: strict
+  Final:
+    description: >-
+      The rejection holds for all attempts of this request. None of them was applied, and none will be.
+    schema: {enum: ['true']}
   Hinted:
     description: The number of unreachable replicas for which the write is durably kept as a hint. Absent if there are none.
     schema: {type: integer, minimum: 1, maximum: 9}

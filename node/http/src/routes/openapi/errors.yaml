@@ -74,7 +74,7 @@ errors:
     problems: [condition-failed]
     description: >-
       The condition was not met, and nothing was written. The response has the current `etag` and `context`.
-    headers: {ETag: $ETagSometimes, Rondo-Context: $Context}
+    headers: {ETag: $ETagSometimes, Rondo-Context: $Context, Idempotency-Final: $Final}
     required: [etag, context]
   NoSuchRange:
     problems: [no-such-range]

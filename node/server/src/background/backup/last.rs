@@ -64,8 +64,8 @@ impl Backups {
             self.on_new_backup(&noted);
         }
         let directory = self.parts.directory.clone();
-        let stored = spawn_blocking(move || directory.put_record(FILE, &noted)).await;
-        if let Ok(Err(error)) = stored {
+        let storing = spawn_blocking(move || directory.put_record(FILE, &noted));
+        if let Some(Ok(Err(error))) = self.unless_disk_hangs(storing).await {
             tracing::warn!(%error, "the last backup is recorded in memory only");
         }
     }

@@ -9,6 +9,7 @@ use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_storage::store::{Store, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::source::is_owned;
 use super::{ANSWER_LIMIT, BackupError, Backups, Question, others};
@@ -44,7 +45,7 @@ impl Backups {
                 Some((node, backups.ask::<Option<OwnMark>>(node, &Question::Mark(hold), ANSWER_LIMIT).await??))
             }));
         }
-        let own = self.own_mark(hold).await.map(|mark| (view.this(), mark));
+        let own = timeout(ANSWER_LIMIT, self.own_mark(hold)).await.ok().flatten().map(|mark| (view.this(), mark));
         let answers: BTreeMap<_, _> = asked.join_all().await.into_iter().flatten().chain(own).collect();
         let counts = |node: NodeId| answers.contains_key(&node) && among.as_ref().is_none_or(|it| it.contains(&node.0));
         Ok(Some(Marks {

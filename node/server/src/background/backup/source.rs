@@ -63,12 +63,19 @@ impl Scanned {
 }
 
 impl Backups {
-    /// Returns a page of this node's rows. Before the first one, this node catches up with the other owners.
+    /// Returns a page of this node's rows.
     pub(super) async fn own_page(
         self: &Arc<Self>,
         partition: PartitionId,
         request: PageRequest,
     ) -> Result<Bytes, BackupError> {
+        let view = self.view()?;
+        let page = self.unless_disk_hangs(self.make_page(partition, request)).await;
+        page.unwrap_or_else(|| Err(interrupted(&view, partition, view.this(), "has a disk that hangs")))
+    }
+
+    /// Before the first page of a partition, this node catches up with the other owners.
+    async fn make_page(self: &Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
         let view = self.view()?;
         let Ok(_permit) = self.pages.try_acquire() else {
             return Err(interrupted(&view, partition, view.this(), "is busy with other backups"));

@@ -68,6 +68,10 @@ impl Backups {
         partitions: Vec<PartitionId>,
         without: &[String],
     ) -> Option<Vec<Option<Surveyed>>> {
+        self.unless_disk_hangs(self.make_survey(partitions, without)).await?
+    }
+
+    async fn make_survey(&self, partitions: Vec<PartitionId>, without: &[String]) -> Option<Vec<Option<Surveyed>>> {
         let (view, _permit) = (self.view().ok()?, self.pages.try_acquire().ok()?);
         let converted_us = self.parts.buckets.last_conversion_us()?;
         let whole = self.whole(&partitions, without);

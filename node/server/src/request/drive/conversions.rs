@@ -5,23 +5,24 @@ use std::sync::Arc;
 use rondo_coordinator::get::{Read, ReadRequest};
 use rondo_coordinator::{Failure, Outcome, ReadAnswer};
 use rondo_ring::{ReplicationFactor, View};
-use rondo_storage::store::BucketRule;
 
 use super::Driver;
 use crate::request::register::without_owners;
 
 impl Driver {
-    /// Fails a read that has overlapped a conversion. `before` is the rule of its bucket when it began.
+    /// Fails a read that has overlapped a conversion. `before` is the [`readable_since`] of its bucket when it began.
     ///
     /// No replica begins the next generation until this node has confirmed the step before. So it is enough to look here.
+    ///
+    /// [`readable_since`]: rondo_storage::store::BucketRule::readable_since
     pub(crate) fn check_unconverted(
         &self,
         bucket: &str,
         n: ReplicationFactor,
-        before: &BucketRule,
+        before: Option<u64>,
     ) -> Result<(), Failure> {
         let since = self.local.store().buckets().rule_of(bucket).readable_since();
-        let is_valid = since.is_some() && since == before.readable_since();
+        let is_valid = since.is_some() && since == before;
         if is_valid { Ok(()) } else { Err(without_owners(n, Outcome::NotApplied)) }
     }
 

@@ -12,12 +12,14 @@ use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 use rondo_platform::read_without_waiting;
 use rustix::buffer::spare_capacity;
 
+use super::super::call_timer::PendingCalls;
 use super::super::row::{IoMode, ReadError};
 
 /// Maximum number of pages in a read that does not wait. A worker copies 256 KiB in about 20 µs.
@@ -31,6 +33,8 @@ pub(super) struct TableFile {
     /// `None`: it cannot be determined which pages are in memory, so every read may wait.
     map: Option<MmapRaw>,
     page_bytes: usize,
+    /// The reads of all tables that may wait for the disk.
+    reads: Arc<PendingCalls>,
 }
 
 impl TableFile {
@@ -38,19 +42,19 @@ impl TableFile {
     ///
     /// # Errors
     /// The file cannot be opened.
-    pub(super) fn open(path: &Path) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, reads: Arc<PendingCalls>) -> io::Result<Self> {
         let page_bytes = rustix::param::page_size();
         let own = OpenOptions::new().read(true).custom_flags(FLAGS).open(path);
         match own {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                Ok(Self { file: File::open(path)?, map: None, page_bytes })
+                Ok(Self { file: File::open(path)?, map: None, page_bytes, reads })
             }
             Err(error) => Err(error),
             Ok(file) => {
                 let can_ask = read_without_waiting(&file, &mut [0], 0)
                     .map_or_else(|error| error.kind() == io::ErrorKind::WouldBlock, |()| true);
                 let map = can_ask.then(|| MmapOptions::new().map_raw_read_only(&file).ok()).flatten();
-                Ok(Self { file, map, page_bytes })
+                Ok(Self { file, map, page_bytes, reads })
             }
         }
     }
@@ -61,7 +65,8 @@ impl TableFile {
             return Err(ReadError::NeedsDisk);
         }
         if mode == IoMode::Blocking {
-            return read_exactly(&self.file, offset, len).map(Bytes::from).map_err(|error| refusal(&error));
+            let read = self.reads.track(|| read_exactly(&self.file, offset, len));
+            return read.map(Bytes::from).map_err(|error| refusal(&error));
         }
         let mut bytes = vec![0; len];
         read_without_waiting(&self.file, &mut bytes, offset).map_err(|_| ReadError::NeedsDisk)?;
@@ -127,7 +132,7 @@ pub(in crate::disk) mod tests {
     /// Makes the kernel drop the cached pages of a file.
     pub(in crate::disk) fn forget(path: &Path) {
         // Opened before, because the kernel would load a page that is read to see whether it is gone.
-        let table = TableFile::open(path).unwrap();
+        let table = TableFile::open(path, Arc::default()).unwrap();
         table.file.sync_all().unwrap();
         rustix::fs::fadvise(&table.file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
         assert!(table.map.is_some() && !table.is_in_memory(0, 1), "this file system keeps its pages cached");
@@ -137,7 +142,7 @@ pub(in crate::disk) mod tests {
     fn file(bytes: usize) -> (tempfile::NamedTempFile, TableFile) {
         let named = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(named.path(), vec![7; bytes]).unwrap();
-        let file = TableFile::open(named.path()).unwrap();
+        let file = TableFile::open(named.path(), Arc::default()).unwrap();
         (named, file)
     }
 

@@ -68,8 +68,14 @@ pub(crate) fn from_env(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }
 
-/// Copies a directory with everything in it.
+/// Copies a directory with everything in it. Fails if a store has it open, because its files would change during the copy.
 pub(crate) fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
+    if let Ok(lock) = std::fs::File::open(from.join("LOCK")) {
+        // The child process of another test holds the lock for a moment, between fork and exec.
+        within(10, "the store in the copied directory ends", || lock.try_lock().is_ok());
+        lock.unlock().expect("the lock can be released");
+    }
+
     std::fs::create_dir_all(to).expect("the target directory can be created");
     for entry in std::fs::read_dir(from).expect("the directory can be read") {
         let path = entry.expect("the directory can be read").path();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rondo_api::defaults::{AffectedBucket, Copies, DefaultsChange, RegionCopies};
 use rondo_coordinator::{Bucket, ConsistencyLevel};
-use rondo_ring::{Places, Topology};
+use rondo_ring::{Compatibility, Places, Topology};
 use rondo_server::Defaults;
 
 /// The least number of copies in a region with which a local quorum outlives the failure of a node.
@@ -14,7 +14,7 @@ const LOCAL_COPIES_MIN: u8 = 3;
 pub(super) struct Effects<'a> {
     /// The topology before the change.
     pub(super) topology: &'a Topology,
-    pub(super) before: &'a Bucket,
+    pub(super) before: &'a Defaults,
     pub(super) after: &'a Defaults,
     /// The places after the change.
     pub(super) places: &'a Places,
@@ -24,10 +24,12 @@ impl Effects<'_> {
     /// The plan for these buckets, each with its properties and the size of its values.
     pub(super) fn of<'b>(&self, buckets: impl Iterator<Item = (&'b str, Arc<Bucket>, u64)>) -> DefaultsChange {
         let buckets = Vec::from_iter(buckets.map(|(name, bucket, bytes)| self.of_bucket(name, &bucket, bytes)));
-        let (before, after) = (copies(self.before, self.topology.places()), copies(self.after.bucket(), self.places));
+        let (before, after) =
+            (copies(self.before.bucket(), self.topology.places()), copies(self.after.bucket(), self.places));
         let mut warnings = self.of_clients(&after);
         warnings.extend(self.of_fewer_copies(&before, &after));
         warnings.extend(self.of_strictness());
+        warnings.extend(self.of_compatibility());
         warnings.extend(buckets.iter().filter(|bucket| bucket.after.n == bucket.before.n).filter_map(of_fewer_regions));
         let places = if self.places == self.topology.places() { Vec::new() } else { by_region(self.places) };
         DefaultsChange { changed: false, before, after, places, buckets, warnings }
@@ -97,26 +99,45 @@ impl Effects<'_> {
              than {}.",
             n.get()
         );
-        warn(n > self.before.n, &text);
+        warn(n > self.before.bucket().n, &text);
         let text = format!(
             "A new linearizable bucket gets n={} and needs a majority of those replicas for every request. With two \
              equal regions, it is unavailable while they are cut off from each other. Give it a smaller n to keep \
              it in the first region.",
             n.get()
         );
-        warn(is_spread && n != self.before.n, &text);
+        warn(is_spread && n != self.before.bucket().n, &text);
         let text = format!("The cluster has room for only {} of the {} replicas.", self.owners(after), n.get());
         warn(self.owners(after) < n.get(), &text);
         warnings
     }
 
     fn of_strictness(&self) -> Option<String> {
-        let effect = match (self.before.is_strict(), self.after.bucket().is_strict()) {
+        let effect = match (self.before.bucket().is_strict(), self.after.bucket().is_strict()) {
             (false, true) => "become strict: requests that currently get a Rondo-Warning will get a 400",
             (true, false) => "are no longer strict: requests with likely mistakes are accepted, with a Rondo-Warning",
             _ => return None,
         };
         Some(format!("Buckets that follow the default {effect}."))
+    }
+
+    fn of_compatibility(&self) -> Option<String> {
+        let after = self.after.compatibility(self.topology);
+        if after == self.before.compatibility(self.topology) {
+            return None;
+        }
+
+        let effect = match after {
+            Compatibility::Release4 => {
+                "A missing key will have no ETag. Every POST to a bucket will create a key that sorts by time, even if \
+                 it is a retry with the same Idempotency-Key."
+            }
+            Compatibility::Current => {
+                "A missing key will have the ETag `absent`. A POST to a bucket with an Idempotency-Key will create a \
+                 key that does not sort by time."
+            }
+        };
+        Some(effect.into())
     }
 
     fn of_fewer_copies(&self, before: &Copies, after: &Copies) -> Option<String> {

@@ -7,7 +7,7 @@ use rondo_coordinator::{ReplicaError, ReplyTo};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::batch::OpResult;
+use crate::batch::OpResult;
 
 /// How far one operation has come.
 #[derive(Clone)]

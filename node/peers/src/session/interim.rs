@@ -18,7 +18,7 @@ const PROCESSING: &[u8] = b"HTTP/1.1 102 Processing\r\n\r\n";
 
 /// Asks for the interim responses of one connection. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Interim {
+pub(crate) struct Interim {
     is_wanted: Arc<AtomicBool>,
 }
 
@@ -30,12 +30,12 @@ impl Interim {
     }
 
     /// Returns a stream that carries the interim responses.
-    pub(super) fn on<S>(&self, stream: S) -> InterimStream<S> {
+    pub(crate) fn on<S>(&self, stream: S) -> InterimStream<S> {
         InterimStream { stream, interim: self.clone(), unwritten: &[] }
     }
 }
 
-pub(super) struct InterimStream<S> {
+pub(crate) struct InterimStream<S> {
     stream: S,
     interim: Interim,
     /// The rest of an interim response that has begun. Nothing else may be written before it.

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
-use super::core::Core;
-use super::writer::Command;
+use crate::disk::core::Core;
+use crate::disk::writer::Command;
 
 /// Maximum time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -17,7 +17,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs until the writer ends and drops the other end of `woken`.
-pub(super) fn run(core: &Core, woken: &Receiver<()>, writer: &Sender<Command>) {
+pub(in crate::disk) fn run(core: &Core, woken: &Receiver<()>, writer: &Sender<Command>) {
     let mut syncer =
         LogSyncer { core, behind_since: None, prepares: true, prepare_after: Instant::now(), idle: IdleTimer::new() };
     loop {
