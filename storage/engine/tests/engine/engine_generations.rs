@@ -1,5 +1,5 @@
 //! Checks E1 and E3 while memtables rotate and tables are written and merged: no scan sees half a batch, no reader goes
-//! back in time, and no write waits for more than five seconds. `RONDO_GENERATIONS_SECONDS` sets the time per
+//! back in time, and no write waits for more than five seconds. `RONDO_GENERATIONS_SECONDS` sets the least time per
 //! combination.
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -13,6 +13,7 @@ use rondo_storage_engine::{Batch, DiskEngine, Durability, Engine, EngineOptions,
 /// More keys than a scan takes from a memtable at a time. They are spread over several of its parts.
 const KEYS: u8 = 200;
 const STALL_MAX: Duration = Duration::from_secs(5);
+const WORK_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn memtables_of_256_kib_and_tables_of_128_kib() {
@@ -46,25 +47,36 @@ fn run(memtable_bytes: u64, table_bytes: u64) {
     };
     let engine = DiskEngine::open(dir.path(), &options).unwrap();
     let stop = AtomicBool::new(false);
-    let (scans, reads) = (AtomicU64::new(0), AtomicU64::new(0));
+    let scans = AtomicU64::new(0);
+    let reads = AtomicU64::new(0);
+
+    let is_meaningful = || {
+        let status = engine.status();
+        let has_read = scans.load(Ordering::SeqCst) > 10 && reads.load(Ordering::SeqCst) > 100;
+        let has_merged = status.flushes_total > 3 && status.compactions_total > 0;
+        let needs_merge = memtable_bytes < 1 << 20;
+        has_read && (has_merged || !needs_merge)
+    };
+
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| write_generations(&engine, &stop));
         let filler = scope.spawn(|| fill(&engine, &stop));
         scope.spawn(|| scan_generations(&engine, &stop, &scans));
         scope.spawn(|| read_generations(&engine, &stop, &reads));
         std::thread::park_timeout(Duration::from_secs(from_env("RONDO_GENERATIONS_SECONDS", 2)));
+
+        // A slow machine needs longer for the same work. A panic here would leave the threads running, so it comes later.
+        let deadline = Instant::now() + WORK_TIME_MAX;
+        while !is_meaningful() && Instant::now() < deadline {
+            std::thread::park_timeout(Duration::from_millis(10));
+        }
         stop.store(true, Ordering::SeqCst);
+
         let slowest = writer.join().unwrap().max(filler.join().unwrap());
         assert!(slowest < STALL_MAX, "a write took {slowest:?}");
     });
-    let status = engine.status();
-    assert!(scans.into_inner() > 10 && reads.into_inner() > 100, "too few reads for a meaningful test: {status:?}");
-    if memtable_bytes < 1 << 20 {
-        assert!(
-            status.flushes_total > 3 && status.compactions_total > 0,
-            "too few flushes or no compaction: {status:?}"
-        );
-    }
+
+    assert!(is_meaningful(), "too little work: {scans:?} scans, {reads:?} reads, {:?}", engine.status());
 }
 
 fn row(keyspace: Keyspace, key: u8, generation: u64) -> Write {
