@@ -26,8 +26,8 @@
 //!   this limit, and neither do those before a write without a condition.
 //! - **C10** A hint is kept for every owner that misses a write which is durable here, on this node or on a fallback.
 //!   An owner misses a write if it is down or does not acknowledge it in the write's time.
-//! - **C11** An owner that has no room for a write, or does not know yet that it is to take it, is asked again until the
-//!   client's deadline, if W cannot be met without it.
+//! - **C11** An owner that has no room for a write, or does not know yet that it is to take it, is asked again for as long
+//!   as the client waits.
 //! - **C12** A blind write replaces every write that W owners acknowledged before it, if W is a majority. It never
 //!   replaces a write that was requested after this one was answered.
 //! - **C13** While the nodes agree on which nodes are up, and on who owns a key, one owner judges every condition on the

@@ -1,13 +1,15 @@
 //! Owners that refuse a write for the moment (C11).
 //!
-//! Such an owner has not begun the write. If the quorum needs it, it is asked again until the client's deadline. Otherwise it gets a
-//! hint, as an owner that is down does. Without the retries, a write with W=3 would fail whenever one queue is full for an instant.
+//! Such an owner has not begun the write, and is asked again for as long as the client waits. After that it gets a hint, as an owner
+//! that is down does. Without the retries, a write with W=3 would fail whenever one queue is full for an instant.
+//!
+//! It is asked again even if the other owners could still meet W, because the write may need it later. Another owner may fail or
+//! hang, or the partition may begin to move.
 
 use std::time::Duration;
 
 use super::{Step, Task, Write};
 use crate::message::{Refusal, ReplicaReply};
-use crate::quorum::Decision;
 use crate::{Action, Actions, Now};
 
 /// The pause before an owner is asked again. It doubles with each wake-up, up to [`DOUBLINGS_MAX`] times.
@@ -15,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const DOUBLINGS_MAX: u8 = 4;
 
 impl Write {
-    /// Whether the owner may accept the same write later, and the client waits for an answer that needs it.
+    /// Whether the owner may accept the same write later, and the client still waits.
     pub(super) fn is_worth_asking_again(&self, refused: Step, reply: &ReplicaReply) -> bool {
         let will_pass = match reply {
             ReplicaReply::Refused(refusal) => *refusal == Refusal::Busy,
@@ -25,12 +27,7 @@ impl Write {
         };
         // The next fallback is quicker than a second try.
         let has_alternative = refused.task == Task::Hint || !self.fallbacks.available().is_empty();
-        if !will_pass || has_alternative || self.is_answered {
-            return false;
-        }
-        let mut without = self.plan.quorum.clone();
-        without.fail(refused.node);
-        without.decision() == Decision::Impossible
+        will_pass && !has_alternative && !self.is_answered
     }
 
     /// Schedules another attempt. The owner, which may be this node, still counts as one that has not replied.
@@ -50,6 +47,12 @@ impl Write {
         let (is_paused_here, mut others) = self.take_paused();
         others.retain(|paused| self.plan.takes_writes(paused.node));
         for paused in others {
+            // The client has its answer, so a hint is enough. Another attempt would only add to the owner's load.
+            if self.is_answered {
+                self.on_replica_failed(paused, now, actions);
+                continue;
+            }
+
             let object = self.phase.round_mut().version.object.clone();
             let step = self.steps.follow_up(paused, Task::Merge);
             actions.push(self.merge_action(step, paused.node, &object, self.replica_deadline(now)));

@@ -72,13 +72,44 @@ fn one_that_w_does_not_need_gets_a_hint() {
     let mut writing = Writing::begin(2);
     writing.on_event(Event::Durable(Ok(())));
     let refused = writing.is_busy(0);
-    assert_eq!((sent_to(&refused), hints(&refused)), (Vec::new(), vec![writing.owners[0]]));
-    // Only one other owner is left, so its acknowledgement is needed.
-    let refused = writing.is_busy(1);
-    assert_eq!((write_answer(&refused), hints(&refused)), (None, Vec::new()));
-    let asked = writing.wake(&refused);
-    assert_eq!(sent_to(&asked), [writing.owners[1]]);
     assert_eq!(write_answer(&writing.merged(1)).unwrap().unwrap().acks, 2);
+
+    let woken = writing.wake(&refused);
+    assert_eq!((sent_to(&woken), hints(&woken)), (Vec::new(), vec![writing.owners[0]]));
+
+    writing.on_event(Event::Hinted(Ok(())));
+    assert!(writing.write.is_finished());
+}
+
+#[test]
+fn it_saves_the_write_if_the_other_owner_then_fails_or_hangs() {
+    for failure in [None, Some(Err(ReplicaError::Lost)), Some(Ok(ReplicaReply::Refused(Refusal::LowDisk)))] {
+        let mut writing = Writing::begin(2);
+        writing.on_event(Event::Durable(Ok(())));
+        let refused = writing.is_busy(0);
+
+        if let Some(result) = failure {
+            let failed = writing.on_event(Event::Reply { from: writing.owners[1], result });
+            assert_eq!(write_answer(&failed), None);
+        }
+
+        assert_eq!(sent_to(&writing.wake(&refused)), [writing.owners[0]]);
+        assert_eq!(write_answer(&writing.merged(0)).unwrap().unwrap().acks, 2);
+    }
+}
+
+#[test]
+fn of_two_that_have_no_room_either_is_enough() {
+    for first_with_room in [0, 1] {
+        let mut writing = Writing::begin(2);
+        writing.on_event(Event::Durable(Ok(())));
+        writing.is_busy(0);
+        let refused = writing.is_busy(1);
+        assert_eq!((write_answer(&refused), hints(&refused)), (None, Vec::new()));
+
+        assert_eq!(sent_to(&writing.wake(&refused)), writing.owners);
+        assert_eq!(write_answer(&writing.merged(first_with_room)).unwrap().unwrap().acks, 2);
+    }
 }
 
 #[test]
