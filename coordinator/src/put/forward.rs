@@ -195,6 +195,8 @@ impl Write {
         self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
         self.decide_kind();
         if self.plan.owns() {
+            // This node's store may have refused the write before a move. It is asked again now, so its vote counts.
+            self.plan.quorum.forgive(self.plan.this);
             self.coordinate_unless_stopping(now, actions)
         } else {
             self.coordinate_as_fallback(actions)

@@ -14,6 +14,7 @@ mod moving_partition;
 mod reads;
 mod registers;
 mod repetitions;
+mod resizes;
 mod retry;
 mod settled;
 mod sites;

@@ -3,17 +3,17 @@
 use super::moving_partition::*;
 use super::*;
 use rondo_coordinator::{MovedOwners, ZonedNode};
-use rondo_ring::{Epoch, Replication};
+use rondo_ring::Epoch;
 
-fn merged(write: &mut DrivenWrite, from: NodeId) -> Actions {
+pub(super) fn merged(write: &mut DrivenWrite, from: NodeId) -> Actions {
     write.on_event(reply(from, ReplicaReply::Merged), ms(2))
 }
 
-fn acks(actions: &Actions) -> Option<u8> {
+pub(super) fn acks(actions: &Actions) -> Option<u8> {
     write_answer(actions).map(|answer| answer.unwrap().acks)
 }
 
-fn updates(actions: &Actions) -> usize {
+pub(super) fn updates(actions: &Actions) -> usize {
     actions.iter().filter(|action| matches!(action, Action::UpdateHere { .. })).count()
 }
 
@@ -172,26 +172,6 @@ fn a_receiver_that_is_behind_is_not_waited_for_unless_needed() {
             assert_eq!(hinted_here(&write.on_event(Event::Wake, ms(22))), [moving.receiver]);
         }
     }
-}
-
-/// C11: while the bucket is fenced for a change of N, both other owners refuse. Then the one that refused first is the only new owner.
-#[test]
-fn an_owner_that_has_refused_for_the_moment_may_be_needed_after_a_move() {
-    let moving = Move::new();
-    let [here, other] = moving.stays;
-    let (mut write, _) = moving.write(here, 0, 2);
-    write.on_event(Event::Durable(Ok(())), ms(2));
-    for owner in [other, moving.source] {
-        write.on_event(reply(owner, ReplicaReply::Refused(Refusal::Busy)), ms(2));
-    }
-    write.on_event(Event::Wake, ms(22));
-
-    let mut owners = moving.refusal(1, write.planned());
-    owners.other_set.retain(|owner| owner.node == other);
-    owners.n = Some(Replication { before: n(), after: ReplicationFactor::new(1).unwrap() });
-    let actions = write.on_event(reply(moving.source, ReplicaReply::Moved(owners)), ms(23));
-    assert_eq!(write_answer(&actions), None);
-    assert_eq!(acks(&merged(&mut write, other)), Some(2));
 }
 
 /// The members change again, and the receiver begins its copy anew. What it has acknowledged before may be gone.
