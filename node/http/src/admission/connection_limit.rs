@@ -261,10 +261,11 @@ mod tests {
     fn one_that_has_been_used_since_it_was_found_stays() {
         let limit = ConnectionLimit::new(2);
         let (first, second) = (limit.take(LOCAL).unwrap().0, limit.take(LOCAL).unwrap().0);
-        assert!(limit.state.lock().scan_idle(later(&limit)));
+        let now_us = later(&limit);
+        assert!(limit.state.lock().scan_idle(now_us));
         first.mark_busy();
         second.mark_busy();
         assert!(!limit.state.lock().close_idlest());
-        assert!(!limit.state.lock().scan_idle(later(&limit)), "the last scan was too recent");
+        assert!(!limit.state.lock().scan_idle(now_us + 1), "the last scan was too recent");
     }
 }
