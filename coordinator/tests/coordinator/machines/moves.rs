@@ -161,6 +161,7 @@ fn a_receiver_that_is_behind_is_not_waited_for_unless_needed() {
         let planned = write.planned();
         let actions = write.on_event(moving.refuses(moving.receiver, known, planned), ms(2));
         assert_eq!((write.planned(), write_answer(&actions)), (planned, None));
+        assert_eq!(hinted_here(&actions), []);
         assert_eq!(wakes_at(&actions), Some(ms(22)));
         if is_needed {
             assert_eq!(merged_at(&write.on_event(Event::Wake, ms(22))), [moving.receiver]);
