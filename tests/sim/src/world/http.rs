@@ -66,7 +66,13 @@ impl World {
         self.ask(
             node,
             move |service| exchange(http.get_or_init(|| Http::new(service, shared())).clone(), request),
-            then,
+            move |world, response| {
+                // The date comes from the real clock.
+                let headers = Vec::from_iter(response.headers.iter().filter(|(name, _)| *name != "date"));
+                world.trace.content(world.now, node, (response.status, headers, &response.body));
+
+                then(world, response);
+            },
         );
     }
 }

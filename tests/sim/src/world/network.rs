@@ -123,7 +123,7 @@ impl World {
         let Connection { client, server, session } = connection;
         let Some(session) = session.upgrade() else { return };
         let (from, to) = (client.node, server.node);
-        self.trace.note(self.now, from, body.len() as u64);
+        self.trace.content(self.now, from, &body);
         self.traffic.messages += 1;
         self.traffic.with_operations += u64::from(route.ends_with("ops"));
         self.traffic.bytes += body.len() as u64;
@@ -152,6 +152,7 @@ impl World {
         };
         self.transmit(from, to, extra, move |_| {
             server.call(answering, move |world, (response, respond)| {
+                world.trace.content(world.now, to, &response);
                 let bytes = response.as_ref().map_or(0, |(_, body)| body.len());
                 if world.is_too_large(to, from, bytes) {
                     return;

@@ -1,5 +1,6 @@
 //! The events of a run, in order: as a hash to compare two runs, and as text to read one.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
 use rondo_ring::Random;
@@ -31,8 +32,16 @@ impl Trace {
         }
     }
 
+    /// Adds a message or a response to the hash, so that two runs differ if any of their bytes do.
+    pub(crate) fn content(&mut self, at: At, node: usize, content: impl Hash) {
+        let mut hasher = DefaultHasher::new();
+        content.hash(&mut hasher);
+
+        self.note(at, node, hasher.finish());
+    }
+
     /// Adds an event to the hash only.
-    pub(crate) fn note(&mut self, at: At, node: usize, number: u64) {
+    fn note(&mut self, at: At, node: usize, number: u64) {
         self.events += 1;
         self.hash = [at.as_millis() as u64, node as u64, number].into_iter().fold(self.hash, Random::nth);
     }
