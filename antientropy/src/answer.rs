@@ -191,7 +191,7 @@ fn rows(pair: &Pair<'_>, spans: &[Span], after: Option<Bytes>, pages: usize) -> 
     }
 }
 
-/// The offered rows that contain anything that is missing here. All of them must belong here, unless every owner gets the offer.
+/// The offered rows that contain anything that is missing here. All of them must belong here, unless every replica gets the offer.
 fn lacking(pair: &Pair<'_>, offered: &[ValueRequest]) -> Answer {
     let belongs = |offer: &ValueRequest| pair.takes_row(&offer.row);
     if offered.len() > ROWS_MAX || !(pair.is_peer_forgotten() || offered.iter().all(belongs)) {

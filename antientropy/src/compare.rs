@@ -28,7 +28,7 @@ pub struct Pair<'a> {
 }
 
 /// The topology, and the number that changes with the N of any bucket ([`Pair::replication`]). Nodes with the same
-/// configuration agree on the owners of every key.
+/// configuration agree on the replicas of every key.
 pub type Configuration = (Epoch, u64);
 
 impl std::fmt::Debug for Pair<'_> {
@@ -48,7 +48,7 @@ impl Pair<'_> {
         set
     }
 
-    /// An owner may copy only some buckets. A repair that overtook the copy would make their rows count as changes.
+    /// A replica may copy only some buckets. A repair that overtook the copy would make their rows count as changes.
     fn is_being_copied(&self, partition: PartitionId) -> bool {
         let (placement, pair) = (self.view.placement_of(partition, self.n_max), [self.peer, self.view.this()]);
         let has_receiver = || self.view.topology().handovers(partition).iter().any(|it| pair.contains(&it.receiver));
@@ -61,15 +61,16 @@ impl Pair<'_> {
         [self.peer, self.view.this()].into_iter().all(|node| self.takes_writes(node, partition, self.n_max))
     }
 
-    /// Whether a node is an owner in the table, before or after a move. It may own no keys, because the table is
+    /// Whether a node is a replica in the table, before or after a move. It may own no keys, because the table is
     /// widened before a bucket gets a greater N, and narrowed long after it has given that up.
     pub(crate) fn is_in_table(&self, node: NodeId, partition: PartitionId) -> bool {
         let topology = self.view.topology();
-        let before = if mutant("forgets the owners of a wider table") { topology.n() } else { topology.current().n() };
+        let before =
+            if mutant("forgets the replicas of a wider table") { topology.n() } else { topology.current().n() };
         self.takes_writes(node, partition, before.max(topology.goal().n()).max(topology.n()))
     }
 
-    /// Whether a node is an owner for a bucket with this N. False if there is no such partition.
+    /// Whether a node is a replica for a bucket with this N. False if there is no such partition.
     fn takes_writes(&self, node: NodeId, partition: PartitionId, n: ReplicationFactor) -> bool {
         partition.0 < self.count().get()
             && (self.view.placement_of(partition, n).takes_writes(node) || mutant("copies everything"))
@@ -78,15 +79,15 @@ impl Pair<'_> {
     /// Whether both nodes own the key of this row, by the N of its bucket. False if the row key is not valid.
     pub fn shares_row(&self, row: &[u8]) -> bool {
         let this = self.view.this();
-        self.placement(row).is_some_and(|owners| owners.takes_writes(self.peer) && owners.takes_writes(this))
+        self.placement(row).is_some_and(|replicas| replicas.takes_writes(self.peer) && replicas.takes_writes(this))
             || mutant("copies everything")
     }
 
-    /// Whether the other node copies this row from this one in a move: it becomes an owner, or the number of owners changes.
+    /// Whether the other node copies this row from this one in a move: it becomes a replica, or the number of replicas changes.
     pub(crate) fn hands_over_row(&self, row: &[u8]) -> bool {
-        self.placement(row).is_some_and(|owners| {
-            let is_needed = owners.may_fill_old_owners() || !owners.read_set().contains(&self.peer);
-            is_needed && owners.takes_writes(self.peer) && owners.takes_writes(self.view.this())
+        self.placement(row).is_some_and(|replicas| {
+            let is_needed = replicas.may_fill_old_replicas() || !replicas.read_set().contains(&self.peer);
+            is_needed && replicas.takes_writes(self.peer) && replicas.takes_writes(self.view.this())
         })
     }
 
@@ -108,10 +109,10 @@ impl Pair<'_> {
 
     /// Whether reads of this row ask the other node.
     pub(crate) fn is_owned_by_peer(&self, row: &[u8]) -> bool {
-        self.placement(row).is_some_and(|owners| owners.read_set().contains(&self.peer))
+        self.placement(row).is_some_and(|replicas| replicas.read_set().contains(&self.peer))
     }
 
-    /// Whether the cluster has forgotten the other node (G26). It offers its rows to all owners, also to those after a move.
+    /// Whether the cluster has forgotten the other node (G26). It offers its rows to all replicas, also to those after a move.
     pub(crate) fn is_peer_forgotten(&self) -> bool {
         self.view.topology().is_stranger(self.peer)
     }
@@ -123,7 +124,7 @@ impl Pair<'_> {
             .is_some_and(|it| it.read_set().contains(&this) || self.is_peer_forgotten() && it.takes_writes(this))
     }
 
-    /// The owners of this row, by the N of its bucket. `None` if the row key is not valid.
+    /// The replicas of this row, by the N of its bucket. `None` if the row key is not valid.
     fn placement(&self, row: &[u8]) -> Option<Placement<'_>> {
         let key = Key::from_row(bytes::Bytes::copy_from_slice(row)).ok()?;
         Some(self.view.placement(key.token(), self.view.replication(key.bucket(), (self.n)(key.bucket()))))

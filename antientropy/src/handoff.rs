@@ -51,7 +51,7 @@ pub struct AddressedHint {
     pub object: Bytes,
     /// The digest of the envelope.
     pub digest: u64,
-    /// The node that must acknowledge the hint: its target, or an owner if the target is away for good or for too long.
+    /// The node that must acknowledge the hint: its target, or a replica if the target is away for good or for too long.
     pub to: NodeId,
     /// The round trip to that node, if it is far away. Otherwise zero.
     pub distance: Duration,
@@ -78,7 +78,7 @@ pub enum DeliveryRoute {
     #[default]
     None,
     /// Some of the hints can be sent to other nodes, because the target is away for good or for too long.
-    OtherOwners,
+    OtherReplicas,
     /// The hints can be sent to the target.
     Target,
 }

@@ -97,7 +97,7 @@ impl Listing {
     }
 }
 
-/// Whether the object is dead and every owner has seen it. Then its row goes soon, and may be gone on the other node,
+/// Whether the object is dead and every replica has seen it. Then its row goes soon, and may be gone on the other node,
 /// unless it stays for kept changes.
 fn is_about_to_go(pair: &Pair<'_>, row: &[u8], envelope: &Bytes) -> bool {
     let stable = pair.store.stability().context(pair.view.partition_of(token_of(row)));

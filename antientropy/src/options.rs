@@ -12,9 +12,9 @@ pub struct AntiEntropyOptions {
     /// if one of them was away, and later if the roots alone would take more than 8 KiB a second.
     pub interval_ms: u32,
     /// How long a difference must last before data is sent for it, 10 to 60,000. Should be longer than a write takes
-    /// from the first owner's disk to the last owner's disk.
+    /// from the first replica's disk to the last replica's disk.
     pub confirm_after_ms: u32,
-    /// How often the owners of a partition agree on what all of them have seen, 1,000 to 3,600,000. Rows of deleted and
+    /// How often the replicas of a partition agree on what all of them have seen, 1,000 to 3,600,000. Rows of deleted and
     /// expired objects go one to two intervals later. Should be longer than a request may take.
     pub reap_interval_ms: u32,
     /// The number of days in which everything on the disk is read and checked once, 1 to 365; 0: only on request.

@@ -54,7 +54,7 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks for rows that the asking node copies, because it becomes an owner of them.
+    /// Asks for rows that the asking node copies, because it becomes a replica of them.
     Rows {
         /// The leaves.
         spans: Vec<Span>,
@@ -63,33 +63,33 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks an owner which of these rows contain something that it lacks. The asking node owns them no longer.
+    /// Asks a replica which of these rows contain something that it lacks. The asking node owns them no longer.
     Offer(Vec<ValueRequest>),
-    /// Asks an owner to merge these rows: row key and envelope. The asking node will remove them.
+    /// Asks a replica to merge these rows: row key and envelope. The asking node will remove them.
     Keep(Vec<(Bytes, Bytes)>),
     /// Asks a member how it stands ([`crate::stability`]), and what it knows of these partitions.
     Standing(Vec<PartitionId>),
-    /// Asks an owner to complete a round with another owner of these partitions. The answer is [`Answer::Merged`].
+    /// Asks a replica to complete a round with another replica of these partitions. The answer is [`Answer::Merged`].
     CompleteRound {
-        /// The other owner.
+        /// The other replica.
         peer: NodeId,
         /// The partitions.
         partitions: Vec<PartitionId>,
     },
-    /// Asks an owner for its stable contexts.
+    /// Asks a replica for its stable contexts.
     StableContexts {
         /// The partitions.
         partitions: Vec<PartitionId>,
         /// See [`crate::Pair::replication`]. If the other node has another one, it answers with empty contexts.
         replication: u64,
     },
-    /// Asks an owner to add to its stable contexts. The answer is [`Answer::Merged`].
+    /// Asks a replica to add to its stable contexts. The answer is [`Answer::Merged`].
     JoinStable {
-        /// What every owner of these partitions has seen.
+        /// What every replica of these partitions has seen.
         contexts: Vec<(PartitionId, StableContext)>,
         /// The configuration for which the contexts hold.
         configuration: Configuration,
-        /// The storage instance of the owner when it said what it had seen.
+        /// The storage instance of the replica when it said what it had seen.
         instance: ActorId,
     },
     /// Asks a source which rounds it has promised for the registers in a partition that changes hands.
@@ -108,7 +108,7 @@ pub enum Question {
         /// The topology that the other node must have installed.
         since: Epoch,
     },
-    /// Asks an owner to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter. From
+    /// Asks a replica to [seal](rondo_storage::store::Registers::seal) the registers of each partition up to a counter. From
     /// cluster version 7 on.
     Seal(Vec<(PartitionId, u64)>),
 }

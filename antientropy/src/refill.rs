@@ -3,7 +3,7 @@
 //!
 //! The rounds are those of [`crate::round`] and only move what differs. A round that fails keeps what it has merged,
 //! and the next one continues from there. This state machine decides which round is due and which partitions are done.
-//! Near sources come first, so that far ones have little left to send. While a later region is away, the buckets without owners
+//! Near sources come first, so that far ones have little left to send. While a later region is away, the buckets without replicas
 //! there are trusted ahead of the others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub enum NextStep {
     /// Trust these partitions again, because there was a round with every source. The [`PartitionSyncStatus`] is the
     /// worst that any source reported about its own data.
     Trust(Vec<PartitionId>, PartitionSyncStatus),
-    /// Trust these partitions for the buckets with up to this N, because there was a round with each of their owners.
+    /// Trust these partitions for the buckets with up to this N, because there was a round with each of their replicas.
     /// [`Refill::follow_store`] must follow.
     TrustPartly(Vec<PartitionId>, ReplicationFactor),
     /// Wait until a round ends, or until this time.
@@ -51,7 +51,7 @@ struct UntrustedPartition {
     /// A source has not read all of its own disk yet. It may be another partition that is affected, so the next round
     /// is about this partition alone.
     needs_own_round: bool,
-    /// For the end of each region but the last: its place, and the other owners up to there.
+    /// For the end of each region but the last: its place, and the other replicas up to there.
     regions: Vec<(ReplicationFactor, Vec<NodeId>)>,
     /// The greatest N for which it is trusted already.
     n_trusted: Option<ReplicationFactor>,
@@ -70,10 +70,10 @@ impl UntrustedPartition {
         }
     }
 
-    /// The greatest N whose other owners have all sent their data, and lack nothing themselves.
+    /// The greatest N whose other replicas have all sent their data, and lack nothing themselves.
     fn n_refilled(&self) -> Option<ReplicationFactor> {
-        let has_sent = |owner: &NodeId| self.done.contains_key(owner);
-        let done = self.regions.iter().filter(|(_, owners)| !owners.is_empty() && owners.iter().all(has_sent));
+        let has_sent = |replica: &NodeId| self.done.contains_key(replica);
+        let done = self.regions.iter().filter(|(_, replicas)| !replicas.is_empty() && replicas.iter().all(has_sent));
         done.map(|(n, _)| *n).max().filter(|_| self.sync_status == PartitionSyncStatus::Complete)
     }
 
@@ -110,7 +110,7 @@ pub struct Refill {
 
 impl Refill {
     /// Creates a refill for all partitions that are not trusted now. `n_max` is the largest N of any bucket. A partition
-    /// in which this node owns no keys needs no round. A node that is becoming an owner needs one with each old owner.
+    /// in which this node owns no keys needs no round. A node that is becoming a replica needs one with each old replica.
     /// Members that were declared lost have nothing to give.
     pub fn new(store: &Store, view: &View, n_max: ReplicationFactor) -> Self {
         let mut refill = Self::of([], LEAVES_MAX / store.merkle().leaf_count().unwrap_or(LEAVES_MAX));
@@ -127,7 +127,7 @@ impl Refill {
         self.follow(view, n_max);
     }
 
-    /// Takes the present owners of the partitions. Call it whenever the topology has changed: a partition can change hands
+    /// Takes the present replicas of the partitions. Call it whenever the topology has changed: a partition can change hands
     /// during a refill, and a node that owns it no longer refuses every further round.
     pub fn follow(&mut self, view: &View, n_max: ReplicationFactor) {
         self.distances.clone_from(view.distances());
@@ -137,14 +137,14 @@ impl Refill {
         let is_lost = |node: NodeId| view.topology().member(node).is_none_or(|member| member.role == Role::Lost);
         for entry in &mut self.untrusted {
             let placement = view.placement_of(entry.partition, n_max);
-            let owners: Vec<NodeId> = placement.read_set().iter().copied().filter(|&node| !is_lost(node)).collect();
-            // Without another owner, there is nothing better than what this disk has left.
-            if owners == [view.this()] {
+            let replicas: Vec<NodeId> = placement.read_set().iter().copied().filter(|&node| !is_lost(node)).collect();
+            // Without another replica, there is nothing better than what this disk has left.
+            if replicas == [view.this()] {
                 entry.sync_status = PartitionSyncStatus::Recovered;
             }
             let is_missing = |node: &NodeId| *node != view.this() && !entry.done.contains_key(node);
             let takes_writes = placement.takes_writes(view.this());
-            entry.sources = owners.into_iter().filter(|node| takes_writes && is_missing(node)).collect();
+            entry.sources = replicas.into_iter().filter(|node| takes_writes && is_missing(node)).collect();
             let row = placement.read_set();
             let others =
                 |end: usize| row[..end].iter().copied().filter(|&it| it != view.this() && !is_lost(it)).collect();

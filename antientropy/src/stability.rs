@@ -1,15 +1,15 @@
-//! Finds out which writes every owner of a partition has seen, so that the rows of deleted and expired objects can go
+//! Finds out which writes every replica of a partition has seen, so that the rows of deleted and expired objects can go
 //! ([`StableContext`], S7 of the store). After "causal stability" (Wuu and Bernstein, PODC 1984; DottedDB, SRDS 2017).
 //!
-//! The first owner of a partition leads the attempts for it, together with all others that it leads:
+//! The first replica of a partition leads the attempts for it, together with all others that it leads:
 //! 1. It asks **every member** which storage instances it writes under, for the highest counter it has used, for its
-//!    clock, and in which of the partitions it keeps a hint. Owners add the counters that they have seen. A member
-//!    answers once all writes that it had begun are done. If they have seen deleted registers, the owners then
+//!    clock, and in which of the partitions it keeps a hint. Replicas add the counters that they have seen. A member
+//!    answers once all writes that it had begun are done. If they have seen deleted registers, the replicas then
 //!    [seal](rondo_storage::store::Registers::seal) the highest counter of those.
 //! 2. After [`AntiEntropyOptions::reap_interval_ms`](crate::AntiEntropyOptions), no request from before step 1 is under
 //!    way any more. The leader asks again, and goes on if no member has begun a new instance or keeps a hint.
-//! 3. Every two owners complete a [`Round`](crate::Round) that covers the partition, one in each direction.
-//! 4. The owners add to their stable contexts what was seen **in step 1**: of each instance that still writes, at most the
+//! 3. Every two replicas complete a [`Round`](crate::Round) that covers the partition, one in each direction.
+//! 4. The replicas add to their stable contexts what was seen **in step 1**: of each instance that still writes, at most the
 //!    counter that it had used by then.
 //!
 //! A member that does not answer, a hint, a slow repair, or a partition that moves ends the attempt. Nothing is lost by
@@ -82,11 +82,11 @@ pub enum Delay {
     Configuration,
     /// The member may lack writes, or is still reading its disk.
     Incomplete,
-    /// The member did not complete a round with another owner.
+    /// The member did not complete a round with another replica.
     Round,
     /// The member has started anew, or a write of it has failed.
     Restarted,
-    /// The member did not join what the owners had agreed on.
+    /// The member did not join what the replicas had agreed on.
     NotJoined,
 }
 
@@ -104,7 +104,7 @@ pub enum Step {
 /// The result of an attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StabilityOutcome {
-    /// The partitions whose owners know now what all of them have seen.
+    /// The partitions whose replicas know now what all of them have seen.
     pub settled: usize,
     /// The first members that some partitions have to wait for.
     pub delays: BTreeMap<NodeId, Delay>,
@@ -127,8 +127,8 @@ enum Stage {
 pub struct Stability {
     configuration: Configuration,
     members: Vec<NodeId>,
-    /// The owners of each partition that is still in this attempt.
-    owners: BTreeMap<PartitionId, Vec<NodeId>>,
+    /// The replicas of each partition that is still in this attempt.
+    replicas: BTreeMap<PartitionId, Vec<NodeId>>,
     standings: BTreeMap<NodeId, Standing>,
     stage: Stage,
     /// The members that were asked, in the order of the questions.
@@ -137,24 +137,25 @@ pub struct Stability {
 }
 
 impl Stability {
-    /// Creates an attempt for the partitions of which this node is the first owner. `None` if it leads none that rests.
+    /// Creates an attempt for the partitions of which this node is the first replica. `None` if it leads none that rests.
     /// No partition rests during a resize.
     pub fn new(view: &View, n_max: ReplicationFactor, replication: u64) -> Option<Self> {
         let is_resizing = view.topology().is_resizing();
         let members = view.topology().members().iter().filter(|member| member.role != Role::Lost);
         let members: Vec<NodeId> = members.map(|member| member.id).collect();
-        let owners = (0..view.partitions().get()).map(PartitionId).filter_map(|partition| {
+        let replicas = (0..view.partitions().get()).map(PartitionId).filter_map(|partition| {
             let placement = view.placement_of(partition, n_max);
-            let owners = placement.read_set();
-            let rests =
-                !is_resizing && placement.phase == Phase::Old && owners.iter().all(|owner| members.contains(owner));
-            (rests && owners.first() == Some(&view.this())).then(|| (partition, owners.to_vec()))
+            let replicas = placement.read_set();
+            let rests = !is_resizing
+                && placement.phase == Phase::Old
+                && replicas.iter().all(|replica| members.contains(replica));
+            (rests && replicas.first() == Some(&view.this())).then(|| (partition, replicas.to_vec()))
         });
-        let owners: BTreeMap<_, _> = owners.collect();
-        (!owners.is_empty()).then(|| Self {
+        let replicas: BTreeMap<_, _> = replicas.collect();
+        (!replicas.is_empty()).then(|| Self {
             configuration: (view.topology().epoch(), replication),
             members,
-            owners,
+            replicas,
             standings: BTreeMap::new(),
             stage: Stage::Asking,
             asked: Vec::new(),
@@ -173,7 +174,7 @@ impl Stability {
     }
 
     fn ask_members(&mut self, stage: Stage) -> Step {
-        let partitions: Vec<PartitionId> = self.owners.keys().copied().collect();
+        let partitions: Vec<PartitionId> = self.replicas.keys().copied().collect();
         let question = |&member: &NodeId| (member, Question::Standing(partitions.clone()));
         let questions = self.members.iter().map(question).collect();
         self.ask(stage, questions)
@@ -181,7 +182,7 @@ impl Stability {
 
     /// Asks these questions, unless no partition is left.
     fn ask(&mut self, stage: Stage, questions: Vec<(NodeId, Question)>) -> Step {
-        if self.owners.is_empty() {
+        if self.replicas.is_empty() {
             return self.finish();
         }
         self.stage = stage;
@@ -208,7 +209,7 @@ impl Stability {
     /// Leaves partitions out of this attempt because of a member.
     fn delay(&mut self, member: NodeId, delay: Delay, is_concerned: impl Fn(PartitionId, &[NodeId]) -> bool) {
         self.outcome.delays.entry(member).or_insert(delay);
-        self.owners.retain(|partition, owners| !is_concerned(*partition, owners));
+        self.replicas.retain(|partition, replicas| !is_concerned(*partition, replicas));
     }
 
     /// Checks what a member says of itself. Returns it if the member can take part.
@@ -224,8 +225,9 @@ impl Stability {
             self.delay(member, Delay::Hint, |partition, _| standing.hinted.contains(&partition));
         }
         let seen: BTreeSet<PartitionId> = standing.seen.iter().map(|(partition, _)| *partition).collect();
-        let lacks = |partition: PartitionId, owners: &[NodeId]| owners.contains(&member) && !seen.contains(&partition);
-        if self.owners.iter().any(|(partition, owners)| lacks(*partition, owners)) {
+        let lacks =
+            |partition: PartitionId, replicas: &[NodeId]| replicas.contains(&member) && !seen.contains(&partition);
+        if self.replicas.iter().any(|(partition, replicas)| lacks(*partition, replicas)) {
             self.delay(member, Delay::Incomplete, lacks);
         }
         Some(*standing)
@@ -238,21 +240,21 @@ impl Stability {
             }
         }
         let mut counters: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
-        for (&partition, owners) in &self.owners {
-            let counter = self.context_of(partition, owners).seen.highest(ActorId::REGISTER);
-            for owner in owners.iter().filter(|_| counter > 0) {
-                counters.entry(*owner).or_default().push((partition, counter));
+        for (&partition, replicas) in &self.replicas {
+            let counter = self.context_of(partition, replicas).seen.highest(ActorId::REGISTER);
+            for replica in replicas.iter().filter(|_| counter > 0) {
+                counters.entry(*replica).or_default().push((partition, counter));
             }
         }
-        let questions: Vec<_> = counters.into_iter().map(|(owner, upto)| (owner, Question::Seal(upto))).collect();
+        let questions: Vec<_> = counters.into_iter().map(|(replica, upto)| (replica, Question::Seal(upto))).collect();
         if questions.is_empty() { self.on_sealed(Vec::new()) } else { self.ask(Stage::Sealing, questions) }
     }
 
     fn on_sealed(&mut self, answers: Answers) -> Step {
         for ((member, _), _) in answers.into_iter().filter(|(_, answer)| *answer != Some(Answer::Merged)) {
-            self.delay(member, Delay::NoAnswer, |_, owners| owners.contains(&member));
+            self.delay(member, Delay::NoAnswer, |_, replicas| replicas.contains(&member));
         }
-        if self.owners.is_empty() { self.finish() } else { Step::WaitForInterval }
+        if self.replicas.is_empty() { self.finish() } else { Step::WaitForInterval }
     }
 
     fn on_standings_again(&mut self, answers: Answers) -> Step {
@@ -265,8 +267,8 @@ impl Stability {
             }
         }
         let mut pairs: BTreeMap<(NodeId, NodeId), Vec<PartitionId>> = BTreeMap::new();
-        for (partition, owners) in &self.owners {
-            for (&one, &other) in owners.iter().flat_map(|one| owners.iter().map(move |other| (one, other))) {
+        for (partition, replicas) in &self.replicas {
+            for (&one, &other) in replicas.iter().flat_map(|one| replicas.iter().map(move |other| (one, other))) {
                 if one != other {
                     pairs.entry((one, other)).or_default().push(*partition);
                 }
@@ -287,23 +289,26 @@ impl Stability {
     }
 
     fn join(&mut self) -> Step {
-        let contexts: BTreeMap<PartitionId, StableContext> =
-            self.owners.iter().map(|(&partition, owners)| (partition, self.context_of(partition, owners))).collect();
+        let contexts: BTreeMap<PartitionId, StableContext> = self
+            .replicas
+            .iter()
+            .map(|(&partition, replicas)| (partition, self.context_of(partition, replicas)))
+            .collect();
         let of = |member: NodeId| {
-            let owned = self.owners.iter().filter(|(_, owners)| owners.contains(&member));
+            let owned = self.replicas.iter().filter(|(_, replicas)| replicas.contains(&member));
             owned.map(|(partition, _)| (*partition, contexts[partition].clone())).collect::<Vec<_>>()
         };
         let questions = self.standings.iter().filter_map(|(&member, standing)| {
             let (contexts, configuration) = (of(member), self.configuration);
             let question = Question::JoinStable { contexts, configuration, instance: standing.instances[0] };
-            self.owners.values().any(|owners| owners.contains(&member)).then_some((member, question))
+            self.replicas.values().any(|replicas| replicas.contains(&member)).then_some((member, question))
         });
         let questions = questions.collect();
         self.ask(Stage::Joining, questions)
     }
 
-    /// What every owner of a partition has seen.
-    fn context_of(&self, partition: PartitionId, owners: &[NodeId]) -> StableContext {
+    /// What every replica of a partition has seen.
+    fn context_of(&self, partition: PartitionId, replicas: &[NodeId]) -> StableContext {
         let writing: BTreeMap<ActorId, u64> = self
             .standings
             .values()
@@ -313,7 +318,7 @@ impl Stability {
             expired_us: self.standings.values().map(|member| member.clock_us).min().unwrap_or_default(),
             ..StableContext::default()
         };
-        let seen = owners.iter().filter_map(|owner| self.standings.get(owner)).flat_map(|owner| &owner.seen);
+        let seen = replicas.iter().filter_map(|replica| self.standings.get(replica)).flat_map(|replica| &replica.seen);
         for &(actor, counter) in seen.filter(|(seen_in, _)| *seen_in == partition).flat_map(|(_, seen)| seen) {
             let counter = writing.get(&actor).map_or(counter, |used| counter.min(*used));
             stable.seen.insert_range(0, Dot { actor, counter });
@@ -329,10 +334,10 @@ impl Stability {
         for ((member, _), answer) in answers {
             if answer != Some(Answer::Merged) {
                 // It keeps its dead rows until the next attempt.
-                self.delay(member, Delay::NotJoined, |_, owners| owners.contains(&member));
+                self.delay(member, Delay::NotJoined, |_, replicas| replicas.contains(&member));
             }
         }
-        self.outcome.settled = self.owners.len();
+        self.outcome.settled = self.replicas.len();
         self.finish()
     }
 }
@@ -357,7 +362,7 @@ mod tests {
     fn attempt() -> (Stability, (Epoch, u64), Vec<PartitionId>) {
         let view = view();
         let attempt = Stability::new(&view, view.topology().n(), 7).unwrap();
-        let led = attempt.owners.keys().copied().collect();
+        let led = attempt.replicas.keys().copied().collect();
         (attempt, (view.topology().epoch(), 7), led)
     }
 
@@ -384,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn owners_join_what_was_seen_in_the_first_step() {
+    fn replicas_join_what_was_seen_in_the_first_step() {
         let (mut attempt, of, led) = attempt();
         assert!(matches!(attempt.begin(), Step::Ask(asked) if asked.len() == 3));
         assert_eq!(attempt.on_answers(answers(|_, _| (), of, &led)), Step::WaitForInterval);
@@ -411,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn every_owner_must_seal_the_registers_that_one_has_seen_deleted() {
+    fn every_replica_must_seal_the_registers_that_one_has_seen_deleted() {
         let (mut attempt, of, led) = attempt();
         attempt.begin();
         let deleted = |id, standing: &mut Standing| standing.seen[0].1.push((ActorId::REGISTER, id));

@@ -1,9 +1,9 @@
 //! What a node copies and removes while partitions change hands (`docs/internals/ring.md`).
 //!
-//! - A **receiver** becomes an owner. It copies the partition from its sources, and reports that the copy is complete.
-//! - A node that **leaves** a partition is no owner any more. An owner merges what it lacks of the rows there. Then they
+//! - A **receiver** becomes a replica. It copies the partition from its sources, and reports that the copy is complete.
+//! - A node that **leaves** a partition is no replica any more. A replica merges what it lacks of the rows there. Then they
 //!   are removed.
-//! - A node **sheds** the buckets that it owns no longer, in a partition that it keeps. The remaining owners have copied their rows.
+//! - A node **sheds** the buckets that it owns no longer, in a partition that it keeps. The remaining replicas have copied their rows.
 //!
 //! [`Transfers`] decides what is due. An [`Exchange`] moves the rows of one partition between two nodes.
 //!
@@ -19,7 +19,7 @@
 //!   disk before it was reported as complete.
 //! - A node that starts with an installed topology has removed its leftovers before, so it does not remove anything that
 //!   it has acknowledged since.
-//! - Sources and owners keep no state.
+//! - Sources and replicas keep no state.
 //! - A removal that was interrupted leaves rows. They are found, compared and removed like all others.
 
 mod copying;
@@ -234,8 +234,8 @@ impl Transfers {
     }
 
     fn receives_later(&self, topology: &Topology, partition: PartitionId) -> bool {
-        let owns = |owners: &[NodeId]| owners.contains(&self.this);
-        let is_new = owns(topology.goal().owners(partition)) && !owns(topology.current().owners(partition));
+        let owns = |replicas: &[NodeId]| replicas.contains(&self.this);
+        let is_new = owns(topology.goal().replicas(partition)) && !owns(topology.current().replicas(partition));
         let is_resized = || {
             topology.is_resize_pending(partition)
                 && topology.handovers(partition).iter().any(|h| h.receiver == self.this)
@@ -245,17 +245,17 @@ impl Transfers {
 
     fn find_leftovers(&mut self, store: &Store, view: &View, n_max: ReplicationFactor) {
         let topology = view.topology();
-        // A bucket with more owners than the table has keys on nodes that the table does not name.
-        let names_all_owners = n_max <= topology.n().min(topology.current().n());
+        // A bucket with more replicas than the table has keys on nodes that the table does not name.
+        let names_all_replicas = n_max <= topology.n().min(topology.current().n());
         let mut before = std::mem::take(&mut self.leaving);
-        self.leftovers_are_known = names_all_owners;
-        for partition in partitions(topology).filter(|_| names_all_owners) {
+        self.leftovers_are_known = names_all_replicas;
+        for partition in partitions(topology).filter(|_| names_all_replicas) {
             let placement = topology.placement(partition, topology.n());
             let is_known = self.removing.contains(&partition) || self.preparation.partitions.contains(&partition);
-            let is_owner = placement.takes_writes(self.this);
+            let is_replica = placement.takes_writes(self.this);
             let digest = store.merkle().root(partition);
-            self.leftovers_are_known &= is_owner || digest.is_some();
-            if !is_owner && !is_known && digest.is_some_and(|root| root != 0) {
+            self.leftovers_are_known &= is_replica || digest.is_some();
+            if !is_replica && !is_known && digest.is_some_and(|root| root != 0) {
                 let mut leaving = before.remove(&partition).unwrap_or_else(|| Leftover::new(placement.since));
                 leaving.follow(view, &placement);
                 self.leaving.insert(partition, leaving);
@@ -358,9 +358,9 @@ impl Transfers {
             return None;
         }
         let mut due = self.leaving.iter_mut().filter(|(_, l)| matches!(l.stage, Stage::Due(at) if at <= now));
-        let (partition, leaving, owner) = due.find_map(|(p, l)| l.owner().map(|owner| (*p, l, owner)))?;
+        let (partition, leaving, replica) = due.find_map(|(p, l)| l.replica().map(|replica| (*p, l, replica)))?;
         leaving.stage = Stage::Comparing;
-        Some(Step::Run(Box::new(Exchange::leave(partition, owner, leaving.since))))
+        Some(Step::Run(Box::new(Exchange::leave(partition, replica, leaving.since))))
     }
 
     /// Whether the next topology waits for the removal of this partition's rows. That removal must not be throttled.

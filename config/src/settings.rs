@@ -111,7 +111,7 @@ pub struct Settings {
     pub bootstrap_expect: Option<u8>,
     /// Data centre, named like a zone. Zones lie within it, and `local-quorum` waits for no other one.
     pub region: Option<String>,
-    /// Failure domain, 1 to 64 bytes of `[A-Za-z0-9._-]`. The owners of a key are in different zones if possible.
+    /// Failure domain, 1 to 64 bytes of `[A-Za-z0-9._-]`. The replicas of a key are in different zones if possible.
     pub zone: String,
     /// Share of the keys relative to the other nodes, 1 to 1,000.
     pub weight: u32,

@@ -6,8 +6,8 @@ use rondo_storage::versions::document::DocumentError;
 use rondo_storage::versions::intent::Lock;
 use rondo_storage::versions::{CausalContext, Citations, Dot, ETag, Generation, Object};
 
-use crate::owners::MovedOwners;
 use crate::quorum::Quorum;
+use crate::replicas::MovedReplicas;
 
 /// The result of a write that has W durable acknowledgements.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,9 +26,9 @@ pub struct WriteAnswer {
     pub acks: u8,
     /// N of the bucket.
     pub n: u8,
-    /// Durable hints for owners that missed the write, here or on other nodes.
+    /// Durable hints for replicas that missed the write, here or on other nodes.
     pub hinted: u8,
-    /// True if one of the acknowledgements came from a fallback, or if a sloppy write may have missed what the owners hold.
+    /// True if one of the acknowledgements came from a fallback, or if a sloppy write may have missed what the replicas hold.
     pub sloppy: bool,
     /// Whether the document [has counters](Object::has_counters).
     pub has_counters: bool,
@@ -74,7 +74,7 @@ impl ReadAnswer {
         }
     }
 
-    /// Takes expired values out of the context, unless a majority of the owners has answered. Another owner may have renewed
+    /// Takes expired values out of the context, unless a majority of the replicas has answered. Another replica may have renewed
     /// them, and a write with this context would then replace a value that its client has never seen. The context keeps all
     /// that the request's own, `seen`, has. Afterwards the object is only fit to be shown.
     pub fn withhold_expired(&mut self, now_us: u64, seen: Option<&CausalContext>) {
@@ -89,7 +89,7 @@ impl ReadAnswer {
         }
     }
 
-    /// The answer to a read that began in this generation of its bucket. An owner that is behind may have sent an object
+    /// The answer to a read that began in this generation of its bucket. A replica that is behind may have sent an object
     /// that has ended. A later object shows that the read has followed the rules of another mode, so it fails.
     pub fn in_generation(mut self, generation: Generation) -> Result<Self, Failure> {
         if self.object.generation > generation {
@@ -119,7 +119,7 @@ pub enum Outcome {
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Failure {
-    /// Too many owners failed or are known to be down (503).
+    /// Too many replicas failed or are known to be down (503).
     Unavailable {
         /// Acknowledgements or votes needed.
         required: u8,
@@ -130,7 +130,7 @@ pub enum Failure {
         /// Whether a write may have taken effect. `NotApplied` for a read.
         outcome: Outcome,
     },
-    /// The deadline passed before enough owners answered (504).
+    /// The deadline passed before enough replicas answered (504).
     TimedOut {
         /// Acknowledgements or votes needed.
         required: u8,
@@ -141,7 +141,7 @@ pub enum Failure {
         /// Whether a write may have taken effect. `NotApplied` for a read.
         outcome: Outcome,
     },
-    /// The client's context names a write that no reachable owner has (503).
+    /// The client's context names a write that no reachable replica has (503).
     ContextNotReached,
     /// The write would leave more siblings than the bucket allows (409). Nothing was written.
     TooManySiblings {
@@ -175,7 +175,7 @@ pub enum Failure {
     NotANumber,
     /// The JSON cannot be changed as the request says. Nothing was written.
     Document(DocumentError),
-    /// Too few owners have finished the index that a listing searches (503). The slowest one has built this percentage.
+    /// Too few replicas have finished the index that a listing searches (503). The slowest one has built this percentage.
     IndexBuilding(u8),
     /// Too few replicas remember which keys have moved within the index since the query began (503).
     QueryTooOld,
@@ -186,9 +186,9 @@ pub enum Failure {
     /// The key has siblings of this size, which is more than [the read may hold](crate::get::ReadRequest::siblings_bytes_max).
     /// The caller reserves the memory and reads again, so no client gets this.
     NeedsMemory(usize),
-    /// This node may not coordinate the write, because the key has these owners. Nothing was begun. The answer to a
+    /// This node may not coordinate the write, because the key has these replicas. Nothing was begun. The answer to a
     /// node that forwarded the write, never to a client.
-    Moved(Box<MovedOwners>),
+    Moved(Box<MovedReplicas>),
 }
 
 impl Failure {

@@ -34,10 +34,10 @@ pub use properties::Property;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum QuorumKind {
-    /// Only the key's N owners.
+    /// Only the key's N replicas.
     #[default]
     Strict,
-    /// The owners, and fallbacks in place of owners that cannot be reached.
+    /// The replicas, and fallbacks in place of replicas that cannot be reached.
     Sloppy,
 }
 
@@ -56,10 +56,10 @@ pub enum Mode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Conditions {
-    /// One owner for all clients. It needs a majority of all owners.
+    /// One replica for all clients. It needs a majority of all replicas.
     #[default]
     Global,
-    /// One owner in each site. Clients of different sites can both succeed.
+    /// One replica in each site. Clients of different sites can both succeed.
     Regional,
 }
 
@@ -67,7 +67,7 @@ pub enum Conditions {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Bucket {
-    /// Owners of each key, 1 to 9. In a cluster with fewer nodes every node is an owner.
+    /// Replicas of each key, 1 to 9. In a cluster with fewer nodes every node is a replica.
     pub n: ReplicationFactor,
     /// R of a read that does not set it.
     pub r: ConsistencyLevel,
@@ -126,7 +126,7 @@ pub struct BucketState {
     /// If the bucket began with the default N: the N with which the cluster was founded.
     #[serde(skip)]
     pub first_default: Option<ReplicationFactor>,
-    /// The first N of the bucket, once `n` has changed while it held data. From then on, only a resize changes its owners.
+    /// The first N of the bucket, once `n` has changed while it held data. From then on, only a resize changes its replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resized_from: Option<ReplicationFactor>,
     /// The present generation.
@@ -363,7 +363,7 @@ impl Bucket {
         [self.r, self.w] == [ConsistencyLevel::LocalQuorum; 2]
     }
 
-    /// The owners that must have a state of a key before a follower of the kept changes gets it: a majority, of the follower's
+    /// The replicas that must have a state of a key before a follower of the kept changes gets it: a majority, of the follower's
     /// site if the bucket's requests need no other.
     pub fn follower_quorum(&self) -> ConsistencyLevel {
         match self.r.at_least_quorum(self.n, self.w) {

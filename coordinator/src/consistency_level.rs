@@ -11,21 +11,21 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// The word for [`RequestedLevel::Strong`](crate::RequestedLevel::Strong).
 pub(crate) const STRONG: &str = "strong";
 
-/// The number of owners that must vote (R) or acknowledge (W). Its order is only for sorting.
+/// The number of replicas that must vote (R) or acknowledge (W). Its order is only for sorting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsistencyLevel {
-    /// This number of the N owners, from 1 to N.
+    /// This number of the N replicas, from 1 to N.
     Count(u8),
-    /// One owner.
+    /// One replica.
     One,
     /// A majority of N.
     #[default]
     Quorum,
-    /// All N owners.
+    /// All N replicas.
     All,
-    /// A majority of the owners in the client's [site](crate::sites), or a majority of N if that site has no owners.
+    /// A majority of the replicas in the client's [site](crate::sites), or a majority of N if that site has no replicas.
     LocalQuorum,
-    /// A majority of the owners in every site that has owners. Only for W.
+    /// A majority of the replicas in every site that has replicas. Only for W.
     EachQuorum,
 }
 
@@ -68,12 +68,12 @@ impl ConsistencyLevel {
         if fits { Ok(self) } else { Err(refused()) }
     }
 
-    /// Returns true if both choices need the same number of owners in any layout: `one` equals 1, `all` equals N.
+    /// Returns true if both choices need the same number of replicas in any layout: `one` equals 1, `all` equals N.
     pub fn is_equivalent(self, other: Self, n: ReplicationFactor) -> bool {
         self == other || self.count(n).is_some_and(|count| other.count(n) == Some(count))
     }
 
-    /// Returns true if the choice counts the owners by their sites.
+    /// Returns true if the choice counts the replicas by their sites.
     pub fn is_regional(self) -> bool {
         matches!(self, Self::LocalQuorum | Self::EachQuorum)
     }
@@ -88,8 +88,8 @@ impl ConsistencyLevel {
         }
     }
 
-    /// Returns the choice that means the same for owners with another N, while a bucket is resized to `n`. Two choices with
-    /// R + W > `n` then meet in every set of owners.
+    /// Returns the choice that means the same for replicas with another N, while a bucket is resized to `n`. Two choices with
+    /// R + W > `n` then meet in every set of replicas.
     #[must_use]
     pub fn for_any_n(self, n: ReplicationFactor) -> Self {
         match (self, self.count(n)) {
@@ -99,7 +99,7 @@ impl ConsistencyLevel {
         }
     }
 
-    /// Returns the number of owners, or `None` if it depends on sites.
+    /// Returns the number of replicas, or `None` if it depends on sites.
     pub fn count(self, n: ReplicationFactor) -> Option<u8> {
         match self {
             Self::Count(count) => Some(count),

@@ -6,7 +6,7 @@
 //! A node keeps its turn for as long as a successor would need its vote (C22).
 //!
 //! A leader, and the judge of a condition, must be the same for all nodes. Such a *common* node also keeps its turn for as long as the
-//! [pace](crate::pace) of the other owners explains its delay. If its time to begin was too short, it is asked again.
+//! [pace](crate::pace) of the other replicas explains its delay. If its time to begin was too short, it is asked again.
 //!
 //! The first attempt is *brief*: its node has only the failover delay to begin. So the next node can be asked that early if the first
 //! one has stalled (C20). A node that is merely late refuses the brief attempt, and is asked again with the full time.
@@ -40,7 +40,7 @@ pub(crate) struct Forwarder {
     pub(crate) next_ask_at: Now,
     /// The node that may begin the request until then.
     may_begin: Option<NodeId>,
-    /// When the next node would be asked if the other owners were quick.
+    /// When the next node would be asked if the other replicas were quick.
     due_at: Now,
     /// Whether all nodes must choose the same one.
     pub(crate) seeks_common_node: bool,
@@ -69,7 +69,7 @@ struct Turn {
     node: NodeId,
     began: Now,
     asks: u8,
-    /// How long the turn lasts if the other owners are quick.
+    /// How long the turn lasts if the other replicas are quick.
     patience: Now,
     /// How long it lasts because a successor would be no quicker.
     excused: Now,
@@ -118,7 +118,7 @@ impl Forwarder {
         let delay = timers.failover_delay(view).filter(|_| is_brief);
         self.brief = delay.map(|delay| BriefAttempt { node: to, begin_until: now + delay, check_at: now + delay });
 
-        // Only a common node is compared with the pace of the other owners, which takes a while to measure.
+        // Only a common node is compared with the pace of the other replicas, which takes a while to measure.
         let (compare_at, interval) = match self.seeks_common_node {
             true => (now + patience / 2, timers.comparison_interval()),
             false => (now + patience, timers.retry_pause()),
@@ -213,7 +213,7 @@ impl Forwarder {
         let is_needed = plan.needs(node, self.votes, view);
         match (is_needed, view.is_silent(node)) {
             (true, false) => Awaited::Request.limit(PACE_MAX),
-            // It may have paused. But if only the link from this node is broken, another owner can still get its vote.
+            // It may have paused. But if only the link from this node is broken, another replica can still get its vote.
             (true, true) => CLIENT_PATIENCE_MIN,
             (false, false) if self.seeks_common_node => Awaited::Request.limit(plan.pace_without(node, view, pace_of)),
             (false, _) => Now::ZERO,
@@ -232,7 +232,7 @@ impl Forwarder {
         is_again
     }
 
-    /// Makes a common node that has just replied the next candidate again, if another owner would do no better. Returns whether
+    /// Makes a common node that has just replied the next candidate again, if another replica would do no better. Returns whether
     /// it has.
     pub(crate) fn ask_again(&mut self, from: NodeId, setback: Setback, now: Now) -> bool {
         if self.repeat_brief(from) {

@@ -1,11 +1,11 @@
 //! A read, from the client's request to the last repair.
 //!
-//! The nearest owner returns the value, and as many others as R needs return digests (Dynamo, section 4.5; digests are
+//! The nearest replica returns the value, and as many others as R needs return digests (Dynamo, section 4.5; digests are
 //! from Cassandra). A digest counts as a vote only once the state that it stands for has been merged. Replies that
 //! arrive after the answer are used to repair the replicas.
 //!
-//! An owner is late once it takes longer than the 95th percentile of its own reads, or of those of an owner that could
-//! replace it. Then one more owner is asked, within a budget (C9). An owner that is always slow is asked last.
+//! A replica is late once it takes longer than the 95th percentile of its own reads, or of those of a replica that could
+//! replace it. Then one more replica is asked, within a budget (C9). A replica that is always slow is asked last.
 
 mod before_write;
 mod busy;
@@ -51,7 +51,7 @@ pub struct ReadRequest {
     pub quorum: QuorumKind,
     /// A context that the answer must cover.
     pub at_least: Option<CausalContext>,
-    /// What is left of that context without the writes that every owner has seen. An owner's reply stands for those, also
+    /// What is left of that context without the writes that every replica has seen. A replica's reply stands for those, also
     /// if its row is gone.
     pub unsettled: Option<Box<CausalContext>>,
     /// The size of siblings for which the caller has reserved memory (`memory.rs`). `None`: the read holds whatever it finds.
@@ -66,15 +66,15 @@ pub struct Read {
     request: ReadRequest,
     plan: Plan,
     timers: Timers,
-    /// The owners, nearest first, then the fallbacks that were asked.
+    /// The replicas, nearest first, then the fallbacks that were asked.
     replicas: SmallVec<Replica, 3>,
     /// Fallbacks that may be asked for their hints. Empty in a strict quorum.
     fallbacks: Fallbacks,
     merged: MergedReplies,
-    /// When the read stops waiting for owners that are not believed to be up, if only those could still have what the
+    /// When the read stops waiting for replicas that are not believed to be up, if only those could still have what the
     /// client has seen.
     give_up_at: Option<Now>,
-    /// When the busy owners are asked again, if the read needs them.
+    /// When the busy replicas are asked again, if the read needs them.
     retry_at: Option<Now>,
     /// When a sloppy read next asks other nodes in place of silent ones.
     pass_over_at: Option<Now>,
@@ -124,7 +124,7 @@ impl Read {
         options: &CoordinatorOptions,
         now: Now,
     ) -> Self {
-        let replicas = plan.read_set.iter().map(|owner| Replica::new(owner.node, owner.liveness, None)).collect();
+        let replicas = plan.read_set.iter().map(|replica| Replica::new(replica.node, replica.liveness, None)).collect();
         let timers = Timers::new(options, plan.reach());
         Self {
             plan,
@@ -147,7 +147,7 @@ impl Read {
         }
     }
 
-    /// Lets the first requests of a read ask for objects instead of digests. While a key is being written, its owners mostly
+    /// Lets the first requests of a read ask for objects instead of digests. While a key is being written, its replicas mostly
     /// differ, and a digest would only lead to a second round trip. A read takes an object wherever it has asked for a digest.
     pub fn expect_differences(first_actions: &mut Actions) {
         for action in first_actions {
@@ -157,7 +157,7 @@ impl Read {
         }
     }
 
-    /// Asks the first owners. See [`start`](Self::start) for `read_p95`.
+    /// Asks the first replicas. See [`start`](Self::start) for `read_p95`.
     pub fn begin(&mut self, read_p95: impl Fn(NodeId) -> Option<Duration>, now: Now) -> Actions {
         tracing::trace!(target: "rondo::step", "ask the owners of {:?}", self.request.key);
         self.replicas.iter_mut().for_each(|replica| replica.read_p95 = read_p95(replica.node));
@@ -199,7 +199,7 @@ impl Read {
             Event::NotReadHere => self.on_busy(self.plan.this),
             Event::MergedHere(result) => self.on_done(self.plan.this, result.is_ok()),
             Event::Reply { from, result } => self.on_reply(from, result, now),
-            Event::Moved(owners) => self.on_moved(self.plan.this, &owners, now),
+            Event::Moved(replicas) => self.on_moved(self.plan.this, &replicas, now),
             // These are events of a write.
             Event::CaughtUp(_)
             | Event::Permission(_)
@@ -222,7 +222,7 @@ impl Read {
         match result {
             Ok(ReplicaReply::Value(value)) => self.on_value(from, value),
             Ok(ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_)) => self.on_done(from, true),
-            Ok(ReplicaReply::Moved(owners)) => self.on_moved(from, &owners, now),
+            Ok(ReplicaReply::Moved(replicas)) => self.on_moved(from, &replicas, now),
             Ok(ReplicaReply::Refused(Refusal::Busy)) => self.on_busy(from),
             Ok(
                 ReplicaReply::Refused(_)
@@ -274,7 +274,7 @@ impl Read {
     }
 
     /// Takes the next step. Answers once R votes (C4) cover what the client has seen, fails as soon as that is
-    /// impossible, and otherwise asks more owners.
+    /// impossible, and otherwise asks more replicas.
     fn advance(&mut self, now: Now, mode: FetchMode, actions: &mut Actions) {
         self.check_memory(self.merged.siblings_bytes(), actions);
         if self.lacks_memory {
@@ -315,7 +315,7 @@ impl Read {
     fn count_votes(&mut self) {
         for replica in &self.replicas {
             match replica.holds {
-                Held::Nothing if replica.is_fallback && self.needs_owner() => {}
+                Held::Nothing if replica.is_fallback && self.needs_replica() => {}
                 holds if self.merged.accounts_for(holds) => self.plan.quorum.ack(replica.node),
                 Held::Untrusted(_) | Held::Failed => self.plan.quorum.fail(replica.node),
                 Held::NoReply | Held::Nothing | Held::Digest(_) => {}
@@ -323,7 +323,7 @@ impl Read {
         }
     }
 
-    /// Asks the nearest owners until enough are asked: the first for the object, the others for digests.
+    /// Asks the nearest replicas until enough are asked: the first for the object, the others for digests.
     fn ask_as_needed(&mut self, now: Now, actions: &mut Actions) {
         for index in 0..self.replicas.len() {
             let replica = self.replicas[index];
@@ -333,7 +333,7 @@ impl Read {
         }
     }
 
-    /// Asks for permission to hedge if an owner is late and another one can be asked. The same owner counts as late
+    /// Asks for permission to hedge if a replica is late and another one can be asked. The same replica counts as late
     /// again after the failover delay.
     fn check_late_replicas(&mut self, now: Now, actions: &mut Actions) {
         let next = now + self.timers.late_after(&self.plan.scope.view);
@@ -349,7 +349,7 @@ impl Read {
         }
     }
 
-    /// Returns true if an owner was not asked yet, or if an object that is known by its digest was not fetched yet.
+    /// Returns true if a replica was not asked yet, or if an object that is known by its digest was not fetched yet.
     fn can_hedge(&self) -> bool {
         let unfetched = |r: &Replica| r.pending == Pending::Nothing && self.is_unexplained(r.holds);
         self.replicas.iter().any(|r| self.plan.quorum.could_use(r.node) || unfetched(r))
@@ -359,7 +359,7 @@ impl Read {
         matches!(holds, Held::Digest(_)) && !self.merged.accounts_for(holds)
     }
 
-    /// Asks one more owner, because those that were asked are slow.
+    /// Asks one more replica, because those that were asked are slow.
     fn ask_one_more(&mut self, now: Now, actions: &mut Actions) {
         if let Some(index) = self.replicas.iter().position(|r| self.plan.quorum.could_use(r.node)) {
             let want = if self.merged.is_empty() && !self.is_frugal { Want::Object } else { Want::Digest };
@@ -367,9 +367,9 @@ impl Read {
         }
     }
 
-    /// Asks all remaining owners, because R votes do not cover what the client has seen. In a sloppy quorum it also
-    /// asks the fallbacks, which may keep it for an owner. The read fails once no reply is outstanding, or if only
-    /// owners that are not believed to be up are outstanding and stay silent.
+    /// Asks all remaining replicas, because R votes do not cover what the client has seen. In a sloppy quorum it also
+    /// asks the fallbacks, which may keep it for a replica. The read fails once no reply is outstanding, or if only
+    /// replicas that are not believed to be up are outstanding and stay silent.
     fn ask_all(&mut self, now: Now, actions: &mut Actions) {
         let fallbacks: SmallVec<NodeId, 4> = self.fallbacks.available().iter().rev().copied().collect();
         self.fallbacks.exclude(&fallbacks);
@@ -450,7 +450,7 @@ impl Read {
         });
     }
 
-    /// Returns how long to wait for the replica: its own limit, or a shorter one of an owner that could replace it.
+    /// Returns how long to wait for the replica: its own limit, or a shorter one of a replica that could replace it.
     fn patience_for(&self, index: usize) -> Duration {
         let spare = self.replicas.iter().filter(|r| self.plan.quorum.could_use(r.node));
         let patience = |r: &Replica| self.timers.patience(r.read_p95);
@@ -464,7 +464,7 @@ impl Read {
         ReadAnswer { object: self.merged.take_object(), acks, n, sloppy, is_unanimous, store: self.store_took }
     }
 
-    /// Answers at the deadline. If there are R votes, only silent owners could have what the client has seen.
+    /// Answers at the deadline. If there are R votes, only silent replicas could have what the client has seen.
     fn time_out(&mut self, actions: &mut Actions) {
         if self.plan.quorum.decision() == Decision::Satisfied {
             return self.answer(Err(Failure::ContextNotReached), actions);
@@ -479,7 +479,7 @@ impl Read {
         }
     }
 
-    /// Requests a wake-up for the next time at which an owner is late or is asked again, or the read gives up. An earlier
+    /// Requests a wake-up for the next time at which a replica is late or is asked again, or the read gives up. An earlier
     /// wake-up that was already requested is kept.
     fn schedule_wake(&mut self, actions: &mut Actions) {
         let late = self.replicas.iter().filter(|r| r.is_waiting()).map(|r| r.late_at);

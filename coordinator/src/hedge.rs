@@ -1,7 +1,7 @@
-//! A budget for reads that ask one owner more than they need.
+//! A budget for reads that ask one replica more than they need.
 //!
-//! Such a hedge hides one slow owner at the price of a little work for another (Dean and Barroso, The Tail at Scale,
-//! CACM 2013). If all owners are slow, hedges hide nothing and make the owners slower. The budget limits them.
+//! Such a hedge hides one slow replica at the price of a little work for another (Dean and Barroso, The Tail at Scale,
+//! CACM 2013). If all replicas are slow, hedges hide nothing and make the replicas slower. The budget limits them.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -6,51 +6,51 @@
 //!
 //! These invariants hold. A write asserts those that follow from its own state, and never relies on a peer or a client for that.
 //!
-//! - **C1** A client write has exactly one dot, unless its second round replaces that by a later one. Only an owner coordinates
-//!   it; in a sloppy quorum a fallback does if no owner can be reached. A forwarded write goes to a second owner only if the first
+//! - **C1** A client write has exactly one dot, unless its second round replaces that by a later one. Only a replica coordinates
+//!   it; in a sloppy quorum a fallback does if no replica can be reached. A forwarded write goes to a second replica only if the first
 //!   cannot have begun it, or if both would leave one sibling (`write_id`).
-//! - **C2** A write succeeds only with W durable acknowledgements of distinct owners. In a sloppy quorum they come from
-//!   distinct nodes, each an owner or a fallback for another owner, and the answer says whether a fallback was counted.
+//! - **C2** A write succeeds only with W durable acknowledgements of distinct replicas. In a sloppy quorum they come from
+//!   distinct nodes, each a replica or a fallback for another replica, and the answer says whether a fallback was counted.
 //! - **C3** `not-applied` is reported only if no replica can have taken the write.
-//! - **C4** A read succeeds only with R votes of distinct owners, and returns only what those owners hold. An owner
+//! - **C4** A read succeeds only with R votes of distinct replicas, and returns only what those replicas hold. A replica
 //!   whose copy is unknown, damaged or not trusted does not vote. In a sloppy quorum fallbacks count as in C2, but
-//!   fallbacks that hold nothing of the key are not an answer without an owner's vote.
+//!   fallbacks that hold nothing of the key are not an answer without a replica's vote.
 //! - **C5** Tombstones and expired versions are filtered after the merge, never before.
 //! - **C6** Every request is answered exactly once, by its deadline.
 //! - **C7** A read sends every replica that it found behind what that replica lacks. The answer does not wait for it.
-//! - **C8** A listing is in byte order, without duplicates, and complete. It decides on a key only after R owners of
+//! - **C8** A listing is in byte order, without duplicates, and complete. It decides on a key only after R replicas of
 //!   the key's partition have reported what they hold of it ([`list::List`]). Within a group, a sloppy quorum counts
-//!   fallbacks as in C4. One vote is always an owner's, because a listing says that all other keys have no value.
-//! - **C9** A read asks another owner once a slow one takes longer than the other owners do. At most one read in
-//!   twenty, and a few more, may do so. Reads that avoid an owner that answers no requests at all do not count towards
+//!   fallbacks as in C4. One vote is always a replica's, because a listing says that all other keys have no value.
+//! - **C9** A read asks another replica once a slow one takes longer than the other replicas do. At most one read in
+//!   twenty, and a few more, may do so. Reads that avoid a replica that answers no requests at all do not count towards
 //!   this limit, and neither do those before a write without a condition.
-//! - **C10** A hint is kept for every owner that misses a write which is durable here, on this node or on a fallback.
-//!   An owner misses a write if it is down or does not acknowledge it in the write's time.
-//! - **C11** An owner that has no room for a write, or does not know yet that it is to take it, is asked again for as long
+//! - **C10** A hint is kept for every replica that misses a write which is durable here, on this node or on a fallback.
+//!   A replica misses a write if it is down or does not acknowledge it in the write's time.
+//! - **C11** A replica that has no room for a write, or does not know yet that it is to take it, is asked again for as long
 //!   as the client waits.
-//! - **C12** A blind write replaces every write that W owners acknowledged before it, if W is a majority. It never
+//! - **C12** A blind write replaces every write that W replicas acknowledged before it, if W is a majority. It never
 //!   replaces a write that was requested after this one was answered.
-//! - **C13** While the nodes agree on which nodes are up, and on who owns a key, one owner judges every condition on the
-//!   key, against what a quorum holds. It is not passed over for being as slow as the other owners ([`pace`]).
-//! - **C14** While a partition changes hands, a write needs W acknowledgements of its old and W of its new owners. Only
-//!   owners that reads ask coordinate writes and judge conditions.
-//! - **C15** A partition that changes hands fails no request. A request that was planned for other owners continues with
-//!   the present ones, and keeps the votes of owners that stay. A read keeps none if the N of its bucket changes.
+//! - **C13** While the nodes agree on which nodes are up, and on who owns a key, one replica judges every condition on the
+//!   key, against what a quorum holds. It is not passed over for being as slow as the other replicas ([`pace`]).
+//! - **C14** While a partition changes hands, a write needs W acknowledgements of its old and W of its new replicas. Only
+//!   replicas that reads ask coordinate writes and judge conditions.
+//! - **C15** A partition that changes hands fails no request. A request that was planned for other replicas continues with
+//!   the present ones, and keeps the votes of replicas that stay. A read keeps none if the N of its bucket changes.
 //!   It follows at most four changes of one partition.
-//! - **C16** Blind PUTs at a majority do not conflict while all owners answer. One that succeeds is never hidden by a version
+//! - **C16** Blind PUTs at a majority do not conflict while all replicas answer. One that succeeds is never hidden by a version
 //!   that was acknowledged before it began.
 //! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a write to
-//!   several owners reports success only after an attempt that was marked as a repetition (V12).
+//!   several replicas reports success only after an attempt that was marked as a repetition (V12).
 //! - **C18** A sloppy request passes over several silent nodes within a second, with the default settings, even if they are
 //!   believed to be up. The limit of C9 does not hold it back.
-//! - **C19** `local-quorum` counts in the [site](sites) of the node that the client asked, whichever owner coordinates. For the
+//! - **C19** `local-quorum` counts in the [site](sites) of the node that the client asked, whichever replica coordinates. For the
 //!   clients of one site, it is the majority of C12, C16 and C17. Only a condition makes it wait for another site.
 //! - **C20** A request turns away from a [stalled](rondo_ring::Responsiveness) node after the failover delay, but never while that
 //!   node may still begin it. A node that is only late keeps the request.
 //! - **C21** A node that [cannot write](rondo_ring::View::can_write) leaves its clients' writes, conditions and the lead to the
-//!   other owners, if C22 allows it. The last of the owners that are up never declines.
+//!   other replicas, if C22 allows it. The last of the replicas that are up never declines.
 //! - **C22** No node is passed over whose vote its successor needs. That holds for leaders, judges and the coordinators of forwarded
-//!   writes, and for a node that would step down. A slow node is needed unless prompt owners make a quorum without it. One that cannot
+//!   writes, and for a node that would step down. A slow node is needed unless prompt replicas make a quorum without it. One that cannot
 //!   vote is needed unless prompt or slow ones do, but a request waits only 2 s for a node that answers nothing at all.
 //! - **C30** A drained node acknowledges a write only once another node has it too, unless the key has no other replica.
 //! - **C31** Two replicas that can reach each other never evaluate conditions on one key at the same time, and the later one reads what
@@ -82,12 +82,12 @@ pub mod hedge;
 pub mod list;
 pub mod message;
 pub mod options;
-mod owners;
 pub mod pace;
 mod plan;
 pub mod put;
 pub mod quorum;
 pub mod register;
+mod replicas;
 pub mod sites;
 pub mod staleness;
 mod step;
@@ -108,7 +108,7 @@ pub use get::{Read, ReadRequest};
 pub use hedge::HedgeBudget;
 pub use list::{List, ListAction, ListActions, ListAnswer, ListEvent, ListItem, ListRequest, ListVotes, QueryProgress};
 pub use message::{
-    ForwardedWrite, ListQuery, MovedOwners, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want,
+    ForwardedWrite, ListQuery, MovedReplicas, Refusal, ReplicaError, ReplicaReply, ReplicaRequest, ReplicaValue, Want,
     ZonedNode,
 };
 pub use options::{CoordinatorOptions, OptionError};
@@ -133,7 +133,7 @@ pub type Now = Duration;
 
 /// A task for the driver. It answers each `Send`, `CatchUp`, `RequestPermission`, `UpdateHere`, `HintHere`, `MergeHere`,
 /// `ReadHere` and `MayHedge` with exactly one event of its kind (`UpdateHere` with `Updated`, then with `Durable` if that was `Ok`). If
-/// this node's store refuses an operation because the partition has other owners, the event is [`Event::Moved`] instead.
+/// this node's store refuses an operation because the partition has other replicas, the event is [`Event::Moved`] instead.
 /// Each event goes to the machine together with the [number](Self::step) of its action.
 ///
 /// Every operation on a store, here or on another node, carries the epoch with which it was planned: `planned` of the
@@ -150,12 +150,12 @@ pub enum Action {
         change: Box<Change>,
         /// The N that the write was planned for. If the bucket has got another one, the event is [`Event::OtherN`].
         n: FirstN,
-        /// Owners that are down. A hint for each is kept here, in the same batch. Mostly empty.
+        /// Replicas that are down. A hint for each is kept here, in the same batch. Mostly empty.
         hint_for: SmallVec<NodeId, 1>,
         /// The latest time to begin. After it the write is refused as [`StoreError::GivenUp`].
         begin_until: Now,
     },
-    /// Apply the write to the hints that this node keeps for the key's owners, none of which can be reached, and keep
+    /// Apply the write to the hints that this node keeps for the key's replicas, none of which can be reached, and keep
     /// the result as hints. Answered as `UpdateHere`.
     UpdateHints {
         /// The number to return with the result.
@@ -164,16 +164,16 @@ pub enum Action {
         key: Key,
         /// The client's write.
         change: Box<Change>,
-        /// The owners to keep the result for.
+        /// The replicas to keep the result for.
         hint_for: SmallVec<NodeId, 1>,
         /// See `UpdateHere`.
         begin_until: Now,
     },
-    /// Keep a hint here for an owner that missed the write.
+    /// Keep a hint here for a replica that missed the write.
     HintHere {
         /// The number to return with the result.
         step: StepNumber,
-        /// The owner that missed it.
+        /// The replica that missed it.
         target: NodeId,
         /// The key of the write.
         key: Key,
@@ -219,10 +219,10 @@ pub enum Action {
         /// The time to give up, with `ReplicaError::TimedOut`.
         deadline: Now,
     },
-    /// Ask whether the read may ask one owner more than it needs, because an owner is late. The driver agrees if the
-    /// [`HedgeBudget`] allows it, or if the late owner answers no requests at all: the extra request then replaces one.
+    /// Ask whether the read may ask one replica more than it needs, because a replica is late. The driver agrees if the
+    /// [`HedgeBudget`] allows it, or if the late replica answers no requests at all: the extra request then replaces one.
     MayHedge {
-        /// The owner that is late.
+        /// The replica that is late.
         late: NodeId,
     },
     /// Answer the client's write. Emitted exactly once.
@@ -282,8 +282,8 @@ pub enum Event {
         result: Result<ReplicaReply, ReplicaError>,
     },
     /// This node's store refused `UpdateHere`, `UpdateHints`, `MergeHere`, `ReadHere` or `ReadHintsHere`, because the
-    /// partition has these owners now. Nothing was done.
-    Moved(Box<MovedOwners>),
+    /// partition has these replicas now. Nothing was done.
+    Moved(Box<MovedReplicas>),
     /// `UpdateHere` was refused, because the bucket was empty and has got this N meanwhile. Nothing was done.
     OtherN(FirstN),
     /// The time of `WakeAt` has come.
@@ -313,15 +313,15 @@ pub trait Replicas {
     );
 
     /// Returns the 95th percentile of the node's read latency, or `None` if too few reads are known. Called for every
-    /// owner of every read.
+    /// replica of every read.
     fn read_p95(&self, of: NodeId) -> Option<Duration>;
 
     /// Returns true if the node currently seems to answer none of this node's requests.
     fn is_silent(&self, node: NodeId) -> bool;
 
-    /// Finds out whether the owner `awaited` still answers, and measures the [pace] of this node and of the owners `others`. Only
+    /// Finds out whether the replica `awaited` still answers, and measures the [pace] of this node and of the replicas `others`. Only
     /// nodes that were not measured lately get a probe.
-    fn probe_owners(&self, key: &Key, awaited: NodeId, others: &[NodeId]);
+    fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]);
 
     /// Returns the [pace] of this peer, or of this node if that is slower.
     fn pace_of(&self, peer: NodeId) -> Duration;

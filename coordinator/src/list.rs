@@ -1,30 +1,30 @@
 //! A listing, from the client's request to its page of keys (C8; docs/decisions/0007-listings.md).
 //!
 //! Each node that is asked streams the keys that it holds of some partitions, in order, page by page. Every
-//! partition is requested from as many owners as R needs. The streams are merged, and a key is decided once R owners of
+//! partition is requested from as many replicas as R needs. The streams are merged, and a key is decided once R replicas of
 //! its partition have reported everything up to it. Keys beyond the end of the shortest page that is needed wait for
-//! the next page of that stream. If an owner is slow, another owner of its partitions is asked in addition, for the
+//! the next page of that stream. If a replica is slow, another replica of its partitions is asked in addition, for the
 //! keys that are not decided yet.
 //!
 //! Replicas send a summary of each object, in which lengths replace the values. So replicas that differ can be merged
 //! without another request.
 //!
-//! Pages have no deleted keys, so those cost nothing. If only some owners report a key, the others may have deleted it,
+//! Pages have no deleted keys, so those cost nothing. If only some replicas report a key, the others may have deleted it,
 //! and are asked for what they hold of it.
 //!
 //! A folder is shown if one of its keys is. So a replica sends only the first key of a folder that has a value there. If
 //! that key turns out to be deleted, the replica is asked for the following ones.
 //!
-//! A query of an index is the same listing over positions in that index instead of keys. An owner that reports nothing at a
+//! A query of an index is the same listing over positions in that index instead of keys. A replica that reports nothing at a
 //! position may hold the key with another value, so it is asked in the same way. Writes move keys from one position to another,
 //! so the hits are collected and sorted in a [`Ranking`] (docs/decisions/0091-indexes.md).
 //!
 //! A listing within a group of keys covers only its partition. Its pages can have the values too, so that a dump needs no
-//! further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback are the stream of an owner that
+//! further round trip (docs/decisions/0100-groups.md). In a sloppy quorum, the hints of a fallback are the stream of a replica that
 //! fails or stays silent.
 //!
-//! A replica refuses a page if one of its partitions has other owners than the listing knows. The listing then continues
-//! with the owners of the newest topology, after the last key that is decided (C15).
+//! A replica refuses a page if one of its partitions has other replicas than the listing knows. The listing then continues
+//! with the replicas of the newest topology, after the last key that is decided (C15).
 
 mod asking;
 mod cover;
@@ -56,7 +56,7 @@ use ranking::Ranking;
 pub use request::{ListAnswer, ListItem, ListRequest, ListVotes};
 use stream::ReplicaStream;
 
-/// The pause before a page is requested again, if this node does not know yet that the partitions have other owners.
+/// The pause before a page is requested again, if this node does not know yet that the partitions have other replicas.
 const PAUSE: Now = Now::from_millis(20);
 /// The maximum number of rows read for one answer, including those of deleted keys. After that the answer may be short.
 const KEYS_MAX: usize = 50_000;
@@ -99,7 +99,7 @@ pub enum ListEvent {
         /// The [digest](ListPage::digest) of the page.
         digest: u64,
     },
-    /// `Ask` finished: the node refused the page, because it knows other owners of a partition.
+    /// `Ask` finished: the node refused the page, because it knows other replicas of a partition.
     Moved {
         /// The index of the stream, as given in `Ask`.
         stream: usize,
@@ -135,7 +135,7 @@ pub struct List {
     ranking: Option<Ranking>,
     envelopes_bytes: usize,
     keys: usize,
-    /// The lowest percentage that an owner has built of the index, if one has not finished.
+    /// The lowest percentage that a replica has built of the index, if one has not finished.
     built: Option<u8>,
     /// Whether a replica has lost its vote because it does not remember the beginning of the query.
     is_too_old: bool,
@@ -199,7 +199,7 @@ impl List {
     }
 
     /// Returns the epoch that the driver sends with every request of this listing. It changes when the listing continues
-    /// with other owners.
+    /// with other replicas.
     pub fn planned(&self) -> Epoch {
         self.cover.epoch()
     }
@@ -266,7 +266,7 @@ impl List {
         }
     }
 
-    /// Handles partitions on which the stream's replica does not vote (C4). Other owners must vote on them.
+    /// Handles partitions on which the stream's replica does not vote (C4). Other replicas must vote on them.
     fn drop_partitions(&mut self, index: usize, lost: &rondo_ring::PartitionSet) {
         let (node, groups) = (self.streams[index].node, self.streams[index].groups.clone());
         for group in groups {
@@ -361,14 +361,14 @@ impl List {
         Failure::Unavailable { required: tally.required(), acked, n: tally.n(), outcome: Outcome::NotApplied }
     }
 
-    /// Counts the owners that have reported the group's next key.
+    /// Counts the replicas that have reported the group's next key.
     fn count(&self, group: GroupId) -> (u8, Quorum) {
         let mut tally = self.cover.quorum(group).clone();
         let ahead = |stream: &&ReplicaStream| {
             stream.is_alive() && stream.groups.contains(&group) && *stream.votes_through(&self.decided) > self.decided
         };
         self.streams.iter().filter(ahead).for_each(|stream| tally.ack(stream.node));
-        (tally.acked_by_owners(), tally)
+        (tally.acked_by_replicas(), tally)
     }
 
     /// Answers the client, exactly once (C6).

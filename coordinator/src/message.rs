@@ -18,7 +18,7 @@ use crate::answer::{Failure, WriteAnswer};
 use crate::bucket::QuorumKind;
 use crate::consistency_level::ConsistencyLevel;
 use crate::evaluators::{Evaluator, Ticket};
-pub use crate::owners::{MovedOwners, ZonedNode};
+pub use crate::replicas::{MovedReplicas, ZonedNode};
 use register::{RegisterMessage, RegisterReply};
 
 /// One operation on one replica.
@@ -61,9 +61,9 @@ pub enum ReplicaRequest {
     Forward(Box<ForwardedWrite>),
     /// List keys that the replica holds.
     List(Box<ListQuery>),
-    /// Keep this envelope as a hint for an owner that cannot be reached. Answered with `Merged` once it is durable.
+    /// Keep this envelope as a hint for a replica that cannot be reached. Answered with `Merged` once it is durable.
     Hint {
-        /// The owner that missed the write.
+        /// The replica that missed the write.
         target: NodeId,
         /// The key of the write.
         key: Key,
@@ -125,8 +125,8 @@ impl ListQuery {
     /// The maximum number of keys in [`ListRange::keys`].
     pub const KEYS_MAX: usize = 256;
 
-    /// Returns true if a partition of this query has other owners in the replica's newest view than when the query was
-    /// planned. The replica then refuses the page, and the listing continues with the present owners (C15). Call it after
+    /// Returns true if a partition of this query has other replicas in the replica's newest view than when the query was
+    /// planned. The replica then refuses the page, and the listing continues with the present replicas (C15). Call it after
     /// the page was read.
     pub fn has_moved(&self, view: &View, planned: Epoch) -> bool {
         let n = view.topology().n();
@@ -151,7 +151,7 @@ pub enum Origin {
     },
 }
 
-/// A client's write on its way to the owner that coordinates it. The node that the client asked has already applied the
+/// A client's write on its way to the replica that coordinates it. The node that the client asked has already applied the
 /// bucket's properties and the request's headers.
 #[derive(Clone, Debug)]
 pub struct ForwardedWrite {
@@ -161,18 +161,18 @@ pub struct ForwardedWrite {
     pub change: Change,
     /// The N with which the bucket began. The topology has it once it was resized.
     pub n: ReplicationFactor,
-    /// W as a choice, because the owner resolves it in its own view.
+    /// W as a choice, because the replica resolves it in its own view.
     pub w: ConsistencyLevel,
-    /// The nodes that count towards W. With `Sloppy` a node that is not an owner coordinates the write too: it receives
-    /// the write only if no owner can be reached.
+    /// The nodes that count towards W. With `Sloppy` a node that is not a replica coordinates the write too: it receives
+    /// the write only if no replica can be reached.
     pub quorum: QuorumKind,
     /// The time left until the client's deadline when this was sent, in ms.
     pub remaining_ms: u32,
     /// The time after sending within which the replica must begin, in ms. If it begins later, because it was stopped or
-    /// the request was queued, it refuses with [`Refusal::Expired`]. By then another owner has been asked, and a late
+    /// the request was queued, it refuses with [`Refusal::Expired`]. By then another replica has been asked, and a late
     /// blind write could replace a newer one.
     pub start_within_ms: u32,
-    /// True if no owner that was asked before can have begun the write.
+    /// True if no replica that was asked before can have begun the write.
     pub is_first: bool,
     /// True if the write waits for no other site, and so must not wait behind one that does. It does not travel.
     pub is_local: bool,
@@ -203,8 +203,8 @@ pub enum ReplicaReply {
     Listed(Box<ListPage>),
     /// The replica refused the request.
     Refused(Refusal),
-    /// The replica refused a merge or a read that was planned for other owners. Nothing was done.
-    Moved(Box<MovedOwners>),
+    /// The replica refused a merge or a read that was planned for other replicas. Nothing was done.
+    Moved(Box<MovedReplicas>),
     /// The reply to `Register`, if it is none of the above.
     Register(RegisterReply),
 }
@@ -230,7 +230,7 @@ pub enum Refusal {
     /// The replica has too many requests in flight.
     Busy,
     /// The replica does not own the key in its layout.
-    NotOwner,
+    NotReplica,
     /// The time to begin had passed.
     Expired,
     /// The replica's copy is damaged, so it cannot coordinate.

@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Settings of the coordinator. All times are in milliseconds, and grow by themselves for owners that are far away.
+/// Settings of the coordinator. All times are in milliseconds, and grow by themselves for replicas that are far away.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CoordinatorOptions {
-    /// How long a forwarded write waits for one owner before another is asked too, 10 to 5,000. It should be above the
-    /// latency of a slow but healthy owner. One that answers nothing is passed over after as little as an eighth of it.
+    /// How long a forwarded write waits for one replica before another is asked too, 10 to 5,000. It should be above the
+    /// latency of a slow but healthy replica. One that answers nothing is passed over after as little as an eighth of it.
     pub forward_patience_ms: u32,
-    /// How long a read waits at most before it asks one more owner, 1 to 5,000. It waits less if the owners are known
+    /// How long a read waits at most before it asks one more replica, 1 to 5,000. It waits less if the replicas are known
     /// to answer faster.
     pub hedge_after_ms: u32,
-    /// How long a listing waits for a page from one owner before other owners are asked too, 10 to 5,000. It should be
-    /// above the time for a page from a busy disk. An owner that answers nothing is passed over earlier.
+    /// How long a listing waits for a page from one replica before other replicas are asked too, 10 to 5,000. It should be
+    /// above the time for a page from a busy disk. A replica that answers nothing is passed over earlier.
     pub page_patience_ms: u32,
-    /// How long a read waits for an owner that is believed to be down, 1 to 5,000.
+    /// How long a read waits for a replica that is believed to be down, 1 to 5,000.
     pub down_patience_ms: u32,
     /// How long outstanding replies and repairs may take after the answer, 100 to 60,000.
     pub background_ms: u32,

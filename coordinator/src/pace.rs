@@ -2,7 +2,7 @@
 //!
 //! The *pace* of some nodes is the time in which they answer, or sync their disks, at present. The driver measures it. A time limit
 //! is at least a multiple of the pace of the *other* nodes, so it does not change while they are quick. Without that, slow disks or
-//! a shortage of CPU would make the owners take the lead from each other, and judge conditions side by side.
+//! a shortage of CPU would make the replicas take the lead from each other, and judge conditions side by side.
 
 use std::time::Duration;
 
@@ -42,12 +42,12 @@ impl Awaited {
     }
 }
 
-/// What a request uses to compare a late node with the other owners.
+/// What a request uses to compare a late node with the other replicas.
 #[derive(Clone, Copy)]
 pub struct Measure<'a> {
     /// The newest view of this node.
     pub view: &'a View,
-    /// See [`Replicas::probe_owners`](crate::Replicas::probe_owners).
+    /// See [`Replicas::probe_replicas`](crate::Replicas::probe_replicas).
     pub probe: &'a dyn Fn(&Key, NodeId, &[NodeId]),
     /// See [`Replicas::pace_of`](crate::Replicas::pace_of).
     pub pace_of: &'a dyn Fn(NodeId) -> Duration,

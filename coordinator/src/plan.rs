@@ -1,6 +1,6 @@
-//! The owners of a key in the order in which they are asked, and the quorum over them.
+//! The replicas of a key in the order in which they are asked, and the quorum over them.
 //!
-//! While a partition moves, it has owners that take its writes, but are not asked by reads. They lack older writes, or
+//! While a partition moves, it has replicas that take its writes, but are not asked by reads. They lack older writes, or
 //! give the partition up. So they never coordinate a write or judge a condition.
 
 mod fallbacks;
@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::consistency_level::ConsistencyLevel;
 use crate::fitness::liveness;
-use crate::message::{MovedOwners, ZonedNode};
+use crate::message::{MovedReplicas, ZonedNode};
 use crate::quorum::Quorum;
 use crate::sites::site_of_zone;
 pub(crate) use fallbacks::{FOR_SILENCE_MAX, Fallbacks};
@@ -23,9 +23,9 @@ pub(crate) use leaders::Votes;
 /// The maximum number of moves that a request follows. A partition changes hands in three steps.
 const MOVES_MAX: u8 = 4;
 
-/// An owner of the key, and its liveness when the request began.
+/// A replica of the key, and its liveness when the request began.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Owner {
+pub(crate) struct PlannedReplica {
     pub(crate) node: NodeId,
     pub(crate) liveness: Liveness,
     /// The position in the preference list.
@@ -35,11 +35,11 @@ pub(crate) struct Owner {
 /// The votes that a request needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Purpose {
-    /// R votes of the owners that reads ask.
+    /// R votes of the replicas that reads ask.
     Read(ConsistencyLevel),
-    /// A majority of these owners, and one of those in the client's site. Four of six can miss two of three.
+    /// A majority of these replicas, and one of those in the client's site. Four of six can miss two of three.
     ReadBothMajorities,
-    /// W acknowledgements, while the partition moves of its old and of its new owners.
+    /// W acknowledgements, while the partition moves of its old and of its new replicas.
     Write(ConsistencyLevel),
 }
 
@@ -54,25 +54,25 @@ pub(crate) struct Scope {
     pub(crate) entry: NodeId,
 }
 
-/// The owners of a key, and the quorum over them. Created from one view, so a request never mixes two layouts. It changes
-/// only if a replica reports newer owners ([`follow`](Self::follow)).
+/// The replicas of a key, and the quorum over them. Created from one view, so a request never mixes two layouts. It changes
+/// only if a replica reports newer replicas ([`follow`](Self::follow)).
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) this: NodeId,
-    /// The epoch that last changed who serves the partition. Replicas that know other owners refuse operations with it.
+    /// The epoch that last changed who serves the partition. Replicas that know other replicas refuse operations with it.
     pub(crate) epoch: Epoch,
     /// How far the partition has moved.
     pub(crate) phase: Phase,
-    /// The owners that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
+    /// The replicas that reads ask: this node, then nodes believed to be up, suspect and down. Among equals, nodes of this
     /// node's zone come first, then those of its site. A local quorum puts other sites last. A node that has stalled lately comes
     /// after the others at its distance.
-    pub(crate) read_set: SmallVec<Owner, 3>,
-    /// The owners that only take writes. Mostly none.
-    pub(crate) write_only: SmallVec<Owner, 1>,
+    pub(crate) read_set: SmallVec<PlannedReplica, 3>,
+    /// The replicas that only take writes. Mostly none.
+    pub(crate) write_only: SmallVec<PlannedReplica, 1>,
     pub(crate) quorum: Quorum,
     pub(crate) scope: Scope,
-    /// The owners that a replica has reported. They replace those of the view.
-    reported: Option<Box<MovedOwners>>,
+    /// The replicas that a replica has reported. They replace those of the view.
+    reported: Option<Box<MovedReplicas>>,
     moves: u8,
 }
 
@@ -95,15 +95,15 @@ impl Plan {
         Self::over(scope, (placement.since, placement.phase), sets, |node| view.zone(node))
     }
 
-    fn as_reported(scope: Scope, moved: &MovedOwners) -> Self {
+    fn as_reported(scope: Scope, moved: &MovedReplicas) -> Self {
         let scope = Scope { n: moved.n.unwrap_or(scope.n), ..scope };
         let first = |set: &[ZonedNode], n: ReplicationFactor| -> NodeList {
-            set.iter().take(n.get().into()).map(|owner| owner.node).collect()
+            set.iter().take(n.get().into()).map(|replica| replica.node).collect()
         };
         let (read_n, other_n) = scope.n.in_phase(moved.phase);
         let (read, other) = (first(&moved.read_set, read_n), first(&moved.other_set, other_n));
         let zoned = || moved.read_set.iter().chain(&moved.other_set);
-        let zone = |node| zoned().find(|owner| owner.node == node).map_or("", |owner| &owner.zone);
+        let zone = |node| zoned().find(|replica| replica.node == node).map_or("", |replica| &replica.zone);
         Self {
             reported: Some(Box::new(moved.clone())),
             ..Self::over(scope, (moved.since, moved.phase), (&read, &other), zone)
@@ -134,28 +134,31 @@ impl Plan {
         } else if matches!(scope.purpose, Purpose::ReadBothMajorities) {
             quorum.add_set(read_n, ConsistencyLevel::Quorum, read, site_of, site);
         }
-        let owner =
-            |(place, &node): (usize, &NodeId)| Owner { node, liveness: liveness(view, node), rank: place as u8 };
-        let own_site = if scope.entry == this { site } else { site_of_zone(own_zone) };
-        let order = |owner: &Owner| {
-            let zone = zone_of(owner.node);
-            let is_far = zone != own_zone && site_of_zone(zone) != own_site;
-            let is_lagging = view.responsiveness(owner.node) != Responsiveness::Prompt;
-            let remoteness = (is_far, view.distance(owner.node), is_lagging, zone != own_zone);
-            (is_local && !quorum.counts(owner.node), owner.liveness, view.is_stalled(owner.node), remoteness)
+        let replica = |(place, &node): (usize, &NodeId)| PlannedReplica {
+            node,
+            liveness: liveness(view, node),
+            rank: place as u8,
         };
-        let (mut read_set, mut others) = (SmallVec::<Owner, 3>::new(), SmallVec::<_, 3>::new());
-        for owner in read.iter().enumerate().map(owner) {
-            if owner.node == this { read_set.push(owner) } else { others.push((order(&owner), owner)) }
+        let own_site = if scope.entry == this { site } else { site_of_zone(own_zone) };
+        let order = |replica: &PlannedReplica| {
+            let zone = zone_of(replica.node);
+            let is_far = zone != own_zone && site_of_zone(zone) != own_site;
+            let is_lagging = view.responsiveness(replica.node) != Responsiveness::Prompt;
+            let remoteness = (is_far, view.distance(replica.node), is_lagging, zone != own_zone);
+            (is_local && !quorum.counts(replica.node), replica.liveness, view.is_stalled(replica.node), remoteness)
+        };
+        let (mut read_set, mut others) = (SmallVec::<PlannedReplica, 3>::new(), SmallVec::<_, 3>::new());
+        for replica in read.iter().enumerate().map(replica) {
+            if replica.node == this { read_set.push(replica) } else { others.push((order(&replica), replica)) }
         }
-        // The sort is stable: equal owners stay in the table's order, so nodes of one zone forward to the same owner.
+        // The sort is stable: equal replicas stay in the table's order, so nodes of one zone forward to the same replica.
         others.sort_by_key(|(order, _)| *order);
-        others.into_iter().for_each(|(_, owner)| read_set.push(owner));
-        let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(owner).collect();
+        others.into_iter().for_each(|(_, replica)| read_set.push(replica));
+        let write_only = other.iter().enumerate().filter(|(_, node)| !read.contains(node)).map(replica).collect();
         Self { this, epoch, phase, read_set, write_only, quorum, scope, reported: None, moves: 0 }
     }
 
-    /// Returns a plan for the same owners without any votes.
+    /// Returns a plan for the same replicas without any votes.
     pub(crate) fn anew(&self, purpose: Purpose) -> Self {
         let Scope { view, token, n, entry, .. } = &self.scope;
         let plan = match &self.reported {
@@ -165,22 +168,22 @@ impl Plan {
         Self { moves: self.moves, ..plan }
     }
 
-    /// Returns the owners for another node that has planned with different ones.
-    pub(crate) fn owners(&self) -> MovedOwners {
+    /// Returns the replicas for another node that has planned with different ones.
+    pub(crate) fn replicas(&self) -> MovedReplicas {
         match &self.reported {
-            None => MovedOwners {
+            None => MovedReplicas {
                 n: Some(self.scope.n),
-                ..MovedOwners::new(&self.scope.view, self.scope.token, self.epoch)
+                ..MovedReplicas::new(&self.scope.view, self.scope.token, self.epoch)
             },
-            Some(moved) => MovedOwners::clone(moved),
+            Some(moved) => MovedReplicas::clone(moved),
         }
     }
 
-    /// Handles the refusal of an operation. If it reports newer owners than this plan has, the plan continues with those:
-    /// the votes of owners that stay remain valid.
+    /// Handles the refusal of an operation. If it reports newer replicas than this plan has, the plan continues with those:
+    /// the votes of replicas that stay remain valid.
     ///
-    /// Returns true if the operation can be repeated, because it was planned for older owners than this plan has now.
-    pub(crate) fn follow(&mut self, moved: &MovedOwners) -> bool {
+    /// Returns true if the operation can be repeated, because it was planned for older replicas than this plan has now.
+    pub(crate) fn follow(&mut self, moved: &MovedReplicas) -> bool {
         if moved.since > self.epoch && self.moves < MOVES_MAX {
             let mut plan = Self::as_reported(self.scope.clone(), moved);
             plan.quorum.take_over(&self.quorum);
@@ -193,41 +196,41 @@ impl Plan {
         moved.refused < self.epoch
     }
 
-    /// Returns true if reads ask this node for the key. Only such an owner coordinates writes and judges conditions.
+    /// Returns true if reads ask this node for the key. Only such a replica coordinates writes and judges conditions.
     pub(crate) fn owns(&self) -> bool {
         self.reads_from(self.this)
     }
 
     pub(crate) fn reads_from(&self, node: NodeId) -> bool {
-        self.read_set.iter().any(|owner| owner.node == node)
+        self.read_set.iter().any(|replica| replica.node == node)
     }
 
-    /// Returns the owners that take the write: those that reads ask, then the others.
-    pub(crate) fn write_set(&self) -> impl Iterator<Item = &Owner> {
+    /// Returns the replicas that take the write: those that reads ask, then the others.
+    pub(crate) fn write_set(&self) -> impl Iterator<Item = &PlannedReplica> {
         self.read_set.iter().chain(&self.write_only)
     }
 
     pub(crate) fn takes_writes(&self, node: NodeId) -> bool {
-        self.write_set().any(|owner| owner.node == node)
+        self.write_set().any(|replica| replica.node == node)
     }
 
-    /// Returns the other owners that may coordinate a write, without those that are down.
+    /// Returns the other replicas that may coordinate a write, without those that are down.
     pub(crate) fn reachable_in_read_set(&self) -> NodeList {
-        self.read_set.iter().filter(|owner| self.is_reachable(owner)).map(|owner| owner.node).collect()
+        self.read_set.iter().filter(|replica| self.is_reachable(replica)).map(|replica| replica.node).collect()
     }
 
-    /// Returns the other owners that a write is sent to. An owner that is down gets a hint instead.
+    /// Returns the other replicas that a write is sent to. A replica that is down gets a hint instead.
     pub(crate) fn reachable_in_write_set(&self) -> NodeList {
-        self.write_set().filter(|owner| self.is_reachable(owner)).map(|owner| owner.node).collect()
+        self.write_set().filter(|replica| self.is_reachable(replica)).map(|replica| replica.node).collect()
     }
 
-    /// Returns the owners that take writes, but are down.
+    /// Returns the replicas that take writes, but are down.
     pub(crate) fn down_in_write_set(&self) -> NodeList {
-        self.write_set().filter(|owner| owner.liveness == Liveness::Down).map(|owner| owner.node).collect()
+        self.write_set().filter(|replica| replica.liveness == Liveness::Down).map(|replica| replica.node).collect()
     }
 
-    fn is_reachable(&self, owner: &Owner) -> bool {
-        owner.node != self.this && owner.liveness != Liveness::Down
+    fn is_reachable(&self, replica: &PlannedReplica) -> bool {
+        replica.node != self.this && replica.liveness != Liveness::Down
     }
 }
 
@@ -239,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_asks_the_own_zone_first_unless_that_owner_is_suspect() {
+    fn a_read_asks_the_own_zone_first_unless_that_replica_is_suspect() {
         let member = |id: u128| {
             let (name, zone) = (id.to_string(), (id % 3).to_string());
             TopologyMember { id: NodeId(id), name, zone, weight: 1, role: Role::Normal }

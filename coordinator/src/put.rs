@@ -1,23 +1,23 @@
 //! A write, from the client's request to the last replica's reply.
 //!
-//! The coordinating owner reads, merges and writes in its own store, and sends the result to the other owners while its own fsync
+//! The coordinating replica reads, merges and writes in its own store, and sends the result to the other replicas while its own fsync
 //! runs (Dynamo, section 4.5). It answers at W durable acknowledgements; the other replies arrive later.
 //!
 //! # Kinds
 //!
-//! A write decides once what kind it is (`kind.rs`). A *rival* is a version that another owner holds, and that the coordinator
+//! A write decides once what kind it is (`kind.rs`). A *rival* is a version that another replica holds, and that the coordinator
 //! lacks. A write *may have a twin* if it has an `Idempotency-Key`, or if another node may have begun it.
 //!
 //! | the request | its coordinator | reads a quorum first | its rivals |
 //! |---|---|---|---|
-//! | has a condition | the first owner that is up | always | stay, or merge with an edit |
-//! | edits a document | any owner | unless W is 1 | merge with it |
-//! | has a context, or `blind_put` is `sibling` | any owner | if it may have a twin, unless W is 1 | stay as siblings |
-//! | is blind, or the last writer wins | any owner | if it may have a twin, unless W is 1 | are replaced after that read, or else in a second round |
+//! | has a condition | the first replica that is up | always | stay, or merge with an edit |
+//! | edits a document | any replica | unless W is 1 | merge with it |
+//! | has a context, or `blind_put` is `sibling` | any replica | if it may have a twin, unless W is 1 | stay as siblings |
+//! | is blind, or the last writer wins | any replica | if it may have a twin, unless W is 1 | are replaced after that read, or else in a second round |
 //!
 //! A silent coordinator is replaced by the next one, except for an increment without an `Idempotency-Key`, which would count twice.
-//! In a sloppy quorum a fallback coordinates if no owner can be reached. `locality.rs` has the rules of `local-quorum`.
-//! An owner whose disk is full or slow lets another one coordinate (`own_disk.rs`).
+//! In a sloppy quorum a fallback coordinates if no replica can be reached. `locality.rs` has the rules of `local-quorum`.
+//! A replica whose disk is full or slow lets another one coordinate (`own_disk.rs`).
 //!
 //! # Phases
 //!
@@ -36,8 +36,8 @@
 //! | `FirstRound` | W acknowledgements. Most writes end here. | `round.rs` |
 //! | `SecondRound` | W acknowledgements of a version that replaces its rivals | `second_round.rs` |
 //!
-//! `answer.rs` decides what the client is told. In a round, an owner may have no room (`retries.rs`), miss the write (`hints.rs`),
-//! or be replaced by a fallback (`sloppy.rs`). In every phase the partition may get other owners (`moves.rs`).
+//! `answer.rs` decides what the client is told. In a round, a replica may have no room (`retries.rs`), miss the write (`hints.rs`),
+//! or be replaced by a fallback (`sloppy.rs`). In every phase the partition may get other replicas (`moves.rs`).
 //!
 //! Each action opens a numbered step (`steps.rs`), so a result is never taken for that of another action. The write is finished when
 //! it is answered and no step is open that matters.
@@ -68,7 +68,7 @@ use rondo_storage::store::StoreError;
 use crate::answer::Outcome;
 pub use crate::message::Origin;
 use crate::options::CoordinatorOptions;
-use crate::plan::{Fallbacks, Owner, Plan, Purpose};
+use crate::plan::{Fallbacks, Plan, PlannedReplica, Purpose};
 use crate::quorum::Decision;
 pub use crate::timers::CLIENT_PATIENCE_MIN;
 use crate::timers::Timers;
@@ -93,9 +93,9 @@ pub struct Write {
     instructions: Instructions,
     phase: Phase,
     steps: Steps,
-    /// The owners and their votes.
+    /// The replicas and their votes.
     plan: Plan,
-    /// Fallbacks for owners that miss the write. Empty in a strict quorum.
+    /// Fallbacks for replicas that miss the write. Empty in a strict quorum.
     fallbacks: Fallbacks,
     timers: Timers,
     /// When the write reached this node.
@@ -116,7 +116,7 @@ pub struct Write {
 }
 
 impl Write {
-    /// Starts a write. If too many owners are known to be down for W, it fails at once and nothing is written anywhere.
+    /// Starts a write. If too many replicas are known to be down for W, it fails at once and nothing is written anywhere.
     #[inline]
     pub fn start(request: WriteRequest, view: &Arc<View>, options: &CoordinatorOptions, now: Now) -> (Self, Actions) {
         let (token, n) = (request.key.token(), view.replication(request.key.bucket(), request.n));
@@ -177,13 +177,13 @@ impl Write {
         }
     }
 
-    /// Coordinates the write as an owner. Each owner that is down gets a hint: on a fallback, or else here in the batch of this
+    /// Coordinates the write as a replica. Each replica that is down gets a hint: on a fallback, or else here in the batch of this
     /// node's own write.
     fn coordinate(&mut self, now: Now, actions: &mut Actions) {
         assert!(self.plan.owns(), "C14: only an owner that reads ask coordinates a write");
-        for owner in self.plan.down_in_write_set() {
-            self.plan.quorum.fail(owner);
-            self.fallbacks.assign(owner, &mut self.plan.quorum);
+        for replica in self.plan.down_in_write_set() {
+            self.plan.quorum.fail(replica);
+            self.fallbacks.assign(replica, &mut self.plan.quorum);
         }
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.answer_unavailable(actions);
@@ -192,7 +192,7 @@ impl Write {
         self.settle_mark(now);
         match self.kind.first_read {
             FirstRead::None => self.update(actions),
-            FirstRead::Quorum => self.read_owners(None, now, actions),
+            FirstRead::Quorum => self.read_replicas(None, now, actions),
             FirstRead::ForCondition => {
                 // A permission holds for one ticket, and a write that comes back from forwarding gets a new one.
                 self.other_evaluators = None;
@@ -201,12 +201,13 @@ impl Write {
         }
     }
 
-    /// Asks this node's store to make a version. The batch contains a hint for each owner that is down, unless a fallback keeps it.
+    /// Asks this node's store to make a version. The batch contains a hint for each replica that is down, unless a fallback keeps it.
     fn update(&mut self, actions: &mut Actions) {
         self.phase.enter_before_version(Phase::Updating);
         self.plan.quorum.ask(self.plan.this);
-        let missing = |owner: &&Owner| owner.liveness == Liveness::Down && self.plan.quorum.has_failed(owner.node);
-        let hint_for = self.plan.write_set().filter(missing).map(|owner| owner.node).collect();
+        let missing =
+            |replica: &&PlannedReplica| replica.liveness == Liveness::Down && self.plan.quorum.has_failed(replica.node);
+        let hint_for = self.plan.write_set().filter(missing).map(|replica| replica.node).collect();
         let (key, change) = (self.request.key.clone(), self.change_for_store());
         tracing::trace!(target: "rondo::step", "update {key:?} here");
         let (step, begin_until) = (self.steps.open(self.plan.this, Task::Update), self.begin_until());
@@ -245,7 +246,7 @@ impl Write {
         } else if self.awaits_own_sync() {
             self.check_own_sync(now, actions);
         } else {
-            self.replace_silent_owners(now, actions);
+            self.replace_silent_replicas(now, actions);
             self.retry(now, actions);
         }
     }
@@ -271,15 +272,15 @@ impl Write {
                 self.on_updated(version, now, actions);
             }
             (Task::Update, Event::Updated(Err(StoreError::Behind(missing)))) => {
-                self.read_owners(Some(missing), now, actions);
+                self.read_replicas(Some(missing), now, actions);
             }
             (Task::Update, Event::Updated(Err(refused))) => self.on_store_error(refused, now, actions),
             (Task::Update, Event::OtherN(n)) => self.on_other_n(n, now, actions),
             (Task::Update, Event::Durable(result)) => self.on_committed(result.is_ok(), now, actions),
             (Task::Merge, Event::MergedHere(result)) => self.on_committed(result.is_ok(), now, actions),
             (Task::HintHere, Event::Hinted(result)) => self.on_hinted(result.is_ok(), now, actions),
-            (Task::Update | Task::Merge | Task::MergeRead, Event::Moved(owners)) => {
-                self.on_moved_here(step, &owners, now, actions);
+            (Task::Update | Task::Merge | Task::MergeRead, Event::Moved(replicas)) => {
+                self.on_moved_here(step, &replicas, now, actions);
             }
 
             (task, _) => unreachable!("invariant: the driver answers {task:?} with an event of its kind"),

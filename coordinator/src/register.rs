@@ -5,25 +5,25 @@
 //! store has the acceptor's part (S8). [`Register`] is one request, from the client's question to the answer:
 //!
 //! 1. A read asks a majority for its copies (`agreement.rs`). If all are the same version, that is the answer.
-//! 2. Everything else goes to the leader (`forwarding.rs`). That is the first owner which seems to be up, by convention
-//!    and not by election: any owner may lead, and each takes over by itself when it is asked to.
+//! 2. Everything else goes to the leader (`forwarding.rs`). That is the first replica which seems to be up, by convention
+//!    and not by election: any replica may lead, and each takes over by itself when it is asked to.
 //! 3. The leader decides on its own copy, and answers when a majority has accepted the result (`leading.rs`). If it does
 //!    not lead yet, it first asks a majority to promise it a new round (`election.rs`). With a lease, it answers reads from
 //!    its own copy (`lease.rs`).
 //!
-//! - **L1** An answer depends only on versions that a majority of the owners has on disk. While a partition changes hands,
-//!   that means a majority of its old and one of its new owners.
+//! - **L1** An answer depends only on versions that a majority of the replicas has on disk. While a partition changes hands,
+//!   that means a majority of its old and one of its new replicas.
 //! - **L2** A leader judges its first request on a key only after it has asked a majority that has promised its round.
 //!   Unless all copies are the same, it writes the greatest version again as its own.
 //! - **L3** A request is carried out at most once, although several nodes may be asked to do so.
-//! - **L4** `not-applied` is reported only if no owner can have the write.
-//! - **L5** While a partition is copied, the leader also asks a majority of its new owners. A receiver counts only together
+//! - **L4** `not-applied` is reported only if no replica can have the write.
+//! - **L5** While a partition is copied, the leader also asks a majority of its new replicas. A receiver counts only together
 //!   with its sources. Otherwise copies could give a majority, and so readers, a version that the leader has passed over.
-//! - **L6** An owner gives a rival that has asked for promises the time to finish a request. Otherwise owners that are far
+//! - **L6** A replica gives a rival that has asked for promises the time to finish a request. Otherwise replicas that are far
 //!   apart depose each other for ever, because an election is quicker than a request.
-//! - **L7** An owner follows one leader in each round. Owners with old disks can elect a second one, whose versions may be lower
-//!   than those of the first. An owner that served both would acknowledge such a version, and not keep it.
-//! - **L8** A leader is replaced if it is silent or far slower than the other owners, and not if all are slow ([`pace`](crate::pace)) or
+//! - **L7** A replica follows one leader in each round. Replicas with old disks can elect a second one, whose versions may be lower
+//!   than those of the first. A replica that served both would acknowledge such a version, and not keep it.
+//! - **L8** A leader is replaced if it is silent or far slower than the other replicas, and not if all are slow ([`pace`](crate::pace)) or
 //!   if the majority needs it (C22).
 //! - **L9** Full disks refuse new values, but a write that has begun can be completed, so its key stays readable (`full_disks.rs`).
 
@@ -67,9 +67,9 @@ pub use witnesses::can_have_leader;
 
 /// The pause before a request is planned anew.
 const PAUSE: Now = Now::from_millis(10);
-/// How long a request waits for a topology that other owners have, before it goes to them.
+/// How long a request waits for a topology that other replicas have, before it goes to them.
 const BEHIND_AFTER: Now = Now::from_millis(100);
-/// How often a request begins again although no owner could carry it out.
+/// How often a request begins again although no replica could carry it out.
 const RETRIES_MAX: u32 = 6;
 
 /// A client's request on a register.
@@ -201,9 +201,9 @@ pub struct Register {
     number: StepNumber,
     /// A counter that the key had reached before an attempt. `None` if there was none.
     attempted_after: Option<u64>,
-    /// Whether any owner may have taken the write.
+    /// Whether any replica may have taken the write.
     outcome: Outcome,
-    /// The highest round that an owner has promised to another leader.
+    /// The highest round that a replica has promised to another leader.
     outvoted_by: Round,
     /// The highest round in which this node has tried the request.
     tried_in: Round,
@@ -213,14 +213,14 @@ pub struct Register {
     has_taken_over: bool,
     /// Whether this node's store cannot lead at the moment.
     cannot_lead: bool,
-    /// Whether an owner has refused because the partition has other owners by now.
+    /// Whether a replica has refused because the partition has other replicas by now.
     has_moved: bool,
     /// When that first happened with the present plan.
     moved_at: Option<Now>,
     /// Whether this node has written a version for the request.
     has_proposed: bool,
-    /// The owners that have refused the present version for lack of disk space.
-    full_owners: NodeList,
+    /// The replicas that have refused the present version for lack of disk space.
+    full_replicas: NodeList,
     /// How often the request has begun again.
     retries: u32,
     /// The nodes that were asked to lead. One of them may still begin when the request has gone on to other steps.
@@ -234,7 +234,7 @@ enum Step {
     Agreeing(Agreement),
     Forwarding(Forwarding),
     Leading(Leading),
-    /// The partition has other owners by now, which this node may not know yet, or another leader.
+    /// The partition has other replicas by now, which this node may not know yet, or another leader.
     Pausing,
     Answered,
 }
@@ -269,7 +269,7 @@ impl Register {
             has_moved: false,
             moved_at: None,
             has_proposed: false,
-            full_owners: NodeList::new(),
+            full_replicas: NodeList::new(),
             retries: 0,
             leaders: Forwarder::default(),
         };
@@ -343,16 +343,16 @@ impl Register {
                 self.answer(Err(failure), actions);
             }
             Origin::Peer { .. } if steps_down => self.answer(Err(Failure::Busy), actions),
-            Origin::Peer { .. } => self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions),
+            Origin::Peer { .. } => self.answer(Err(Failure::Moved(Box::new(self.plan.replicas()))), actions),
         }
     }
 
-    /// Whether this node is slow to install a topology that other owners have. They refuse it as their leader until then.
+    /// Whether this node is slow to install a topology that other replicas have. They refuse it as their leader until then.
     fn is_behind(&self, now: Now) -> bool {
         self.moved_at.is_some_and(|at| now >= at + BEHIND_AFTER)
     }
 
-    /// Plans the request anew after a pause: the partition has other owners than planned, or another leader.
+    /// Plans the request anew after a pause: the partition has other replicas than planned, or another leader.
     fn pause(&mut self, now: Now, further: u32, actions: &mut RegisterActions) {
         self.enter(Step::Pausing);
         if std::mem::take(&mut self.has_moved) {
@@ -367,12 +367,12 @@ impl Register {
     fn may_retry(&self) -> bool {
         matches!(self.request.origin, Origin::Client { .. })
             && self.retries < RETRIES_MAX
-            && self.empty_quorum().is_met_by(|owner| self.can_vote(owner))
+            && self.empty_quorum().is_met_by(|replica| self.can_vote(replica))
     }
 
-    /// Whether an owner seems able to vote, however slowly.
-    fn can_vote(&self, owner: NodeId) -> bool {
-        Fitness::of(owner, &self.plan.scope.view).can_vote()
+    /// Whether a replica seems able to vote, however slowly.
+    fn can_vote(&self, replica: NodeId) -> bool {
+        Fitness::of(replica, &self.plan.scope.view).can_vote()
     }
 
     /// Begins again, each time after a longer pause.
@@ -399,7 +399,7 @@ impl Register {
         self.answer(Err(Failure::TimedOut { required, acked, n, outcome: self.outcome() }), actions);
     }
 
-    /// Answers that too few owners can be reached, unless others own the key by now.
+    /// Answers that too few replicas can be reached, unless others own the key by now.
     fn fail(&mut self, now: Now, actions: &mut RegisterActions) {
         if self.has_moved {
             return self.pause(now, 0, actions);
@@ -408,7 +408,7 @@ impl Register {
         self.answer(Err(Failure::Unavailable { required, acked, n, outcome: self.outcome() }), actions);
     }
 
-    /// Whether any owner may have taken the write (L4). One that was asked and has not replied may do so later.
+    /// Whether any replica may have taken the write (L4). One that was asked and has not replied may do so later.
     fn outcome(&self) -> Outcome {
         let has_written = self.has_proposed && self.request.operation.writes();
         assert!(!has_written || self.outcome == Outcome::Unknown, "invariant: a proposed write may be applied (L4)");
@@ -446,14 +446,14 @@ impl Register {
     }
 }
 
-/// A majority of the owners, and while the partition moves, of its old and of its new ones.
+/// A majority of the replicas, and while the partition moves, of its old and of its new ones.
 fn plan(request: &RegisterRequest, view: &Arc<View>) -> Plan {
     Plan::new(view, request.key.token(), request.n, Purpose::Write(ConsistencyLevel::Quorum))
 }
 
-/// Whether no owner that has yet to vote seems to be up in the newest view. One that is only slow is worth waiting for: each
+/// Whether no replica that has yet to vote seems to be up in the newest view. One that is only slow is worth waiting for: each
 /// new round outvotes the requests of a rival.
 fn awaits_only_suspects(plan: &Plan, votes: &Quorum, view: &View) -> bool {
     let is_suspect = |node| view.liveness(node) != Liveness::Up || plan.passes_over(node, Votes::Majority, view);
-    plan.write_set().all(|owner| !votes.is_asked(owner.node) || is_suspect(owner.node))
+    plan.write_set().all(|replica| !votes.is_asked(replica.node) || is_suspect(replica.node))
 }

@@ -18,7 +18,7 @@ pub(crate) const STEPS_MAX: u32 = 6;
 #[derive(Clone, Debug)]
 pub(crate) struct Timers {
     pub(crate) options: CoordinatorOptions,
-    /// The round trip to the farthest owner that the request needs. Zero within a data centre.
+    /// The round trip to the farthest replica that the request needs. Zero within a data centre.
     reach: Duration,
 }
 
@@ -38,7 +38,7 @@ impl Timers {
         (set + STEPS_MAX * self.reach).min(CLIENT_PATIENCE_MIN.max(set))
     }
 
-    /// Returns how often a request compares a late leader or judge with the other owners.
+    /// Returns how often a request compares a late leader or judge with the other replicas.
     pub(crate) fn comparison_interval(&self) -> Duration {
         ms(self.options.forward_patience_ms) / 8
     }
@@ -48,13 +48,13 @@ impl Timers {
         ms(self.options.forward_patience_ms) / 8 + self.reach
     }
 
-    /// Returns the pause before owners are asked again that have refused because they were too slow.
+    /// Returns the pause before replicas are asked again that have refused because they were too slow.
     pub(crate) fn retry_pause(&self) -> Duration {
         ms(self.options.forward_patience_ms) / 4
     }
 
-    /// Returns how long to wait for an owner with this p95. The minimum is a time slice of a busy machine. If a thread
-    /// had to wait for the CPU, here or on the owner, the reply is late by that much although the owner is not slow.
+    /// Returns how long to wait for a replica with this p95. The minimum is a time slice of a busy machine. If a thread
+    /// had to wait for the CPU, here or on the replica, the reply is late by that much although the replica is not slow.
     pub(crate) fn patience(&self, read_p95: Option<Duration>) -> Duration {
         const FLOOR: Duration = Duration::from_millis(3);
         read_p95.map_or(self.hedge_after(), |p95| p95.max(FLOOR).min(self.hedge_after()))
@@ -70,7 +70,7 @@ impl Timers {
         view.failover_delay().filter(|delay| self.reach.is_zero() && *delay < self.forward_patience())
     }
 
-    /// Returns how long one step of an owner may take before the request looks for a way around it.
+    /// Returns how long one step of a replica may take before the request looks for a way around it.
     pub(crate) fn late_after(&self, view: &View) -> Duration {
         self.failover_delay(view).unwrap_or(Duration::MAX).min(self.hedge_after())
     }
@@ -93,8 +93,8 @@ fn ms(ms: u32) -> Duration {
 }
 
 impl Plan {
-    /// The shortest distance within which owners that are up can meet the quorum. So a request that stays in its region
-    /// passes over a hung owner as quickly as in a cluster without regions.
+    /// The shortest distance within which replicas that are up can meet the quorum. So a request that stays in its region
+    /// passes over a hung replica as quickly as in a cluster without regions.
     pub(crate) fn reach(&self) -> Duration {
         let (view, farthest) = (&self.scope.view, self.farthest());
         if farthest.is_zero() {
@@ -102,16 +102,16 @@ impl Plan {
         }
         let suffices = |reach: &Duration| {
             let mut votes = self.quorum.clone();
-            let up = self.write_set().filter(|owner| owner.liveness == Liveness::Up);
-            up.filter(|owner| view.distance(owner.node) <= *reach).for_each(|owner| votes.ack(owner.node));
+            let up = self.write_set().filter(|replica| replica.liveness == Liveness::Up);
+            up.filter(|replica| view.distance(replica.node) <= *reach).for_each(|replica| votes.ack(replica.node));
             votes.decision() == Decision::Satisfied
         };
-        self.write_set().map(|owner| view.distance(owner.node)).filter(suffices).min().unwrap_or(farthest)
+        self.write_set().map(|replica| view.distance(replica.node)).filter(suffices).min().unwrap_or(farthest)
     }
 
-    /// The distance of the farthest owner.
+    /// The distance of the farthest replica.
     pub(crate) fn farthest(&self) -> Duration {
-        self.write_set().map(|owner| self.scope.view.distance(owner.node)).max().unwrap_or_default()
+        self.write_set().map(|replica| self.scope.view.distance(replica.node)).max().unwrap_or_default()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Whether reads show a write that only some of its owners have.
+//! Whether reads show a write that only some of its replicas have.
 
 use rondo_ring::{Liveness, NodeId, ReplicationFactor, View};
 use rondo_storage::Key;
@@ -14,15 +14,15 @@ use crate::sites::site;
 pub enum Visibility {
     /// A read can miss it.
     Partial,
-    /// A read can miss it, but only owners that are not up lack it.
+    /// A read can miss it, but only replicas that are not up lack it.
     AmongThoseUp,
-    /// The owners that lack it cannot answer a read by themselves.
+    /// The replicas that lack it cannot answer a read by themselves.
     Everywhere,
 }
 
 impl Visibility {
     /// The visibility of a write that the `holders` have. While the partition moves, it is the lower one of its old and its
-    /// new owners, because reads change from these to those. If the bucket keeps its changes, a write that one lost disk could
+    /// new replicas, because reads change from these to those. If the bucket keeps its changes, a write that one lost disk could
     /// take back stays partial.
     pub fn of(view: &View, bucket: &Bucket, key: &Key, holders: &[NodeId]) -> Self {
         let placement = view.placement(key.token(), view.replication(key.bucket(), bucket.first_n()));
@@ -36,32 +36,32 @@ impl Visibility {
             let (topology, level) = (view.topology(), (LevelUse::Read, bucket.follower_quorum()));
             Quorum::of(topology, &placement, level, site(topology, view.this()))
         };
-        if bucket.keep_changes.is_some() && !settled().is_met_by(|owner| holders.contains(&owner)) {
+        if bucket.keep_changes.is_some() && !settled().is_met_by(|replica| holders.contains(&replica)) {
             return Self::Partial;
         }
-        let among = |n, owners| Self::among(view, (n, r), owners, holders);
+        let among = |n, replicas| Self::among(view, (n, r), replicas, holders);
         among(read_n, placement.read_set()).min(among(other_n, placement.other_set().unwrap_or_default()))
     }
 
     fn among(
         view: &View,
         (n, r): (ReplicationFactor, ConsistencyLevel),
-        owners: &[NodeId],
+        replicas: &[NodeId],
         holders: &[NodeId],
     ) -> Self {
         let site_of = |node| site(view.topology(), node);
-        let votes_at = |reader| Quorum::new(n, r, owners, site_of, site_of(reader));
+        let votes_at = |reader| Quorum::new(n, r, replicas, site_of, site_of(reader));
         let own = view.region(view.this()).map(|_| votes_at(view.this()));
-        let lacks = |owner| !holders.contains(&owner) && own.as_ref().is_none_or(|votes| votes.counts(owner));
-        let lacking = || owners.iter().copied().filter(|&owner| lacks(owner));
+        let lacks = |replica| !holders.contains(&replica) && own.as_ref().is_none_or(|votes| votes.counts(replica));
+        let lacking = || replicas.iter().copied().filter(|&replica| lacks(replica));
         let can_miss = match &own {
             Some(votes) => votes.is_met_by(lacks),
-            // If these are a majority of N, they are also one in some zone. So zones without owners need no check.
+            // If these are a majority of N, they are also one in some zone. So zones without replicas need no check.
             None => lacking().any(|reader| votes_at(reader).is_met_by(lacks)),
         };
         if !can_miss {
             Self::Everywhere
-        } else if lacking().all(|owner| view.liveness(owner) != Liveness::Up) {
+        } else if lacking().all(|replica| view.liveness(replica) != Liveness::Up) {
             Self::AmongThoseUp
         } else {
             Self::Partial
@@ -76,7 +76,7 @@ mod tests {
     use rondo_ring::{Layout, Member, PartitionCount, Topology};
 
     #[test]
-    fn a_write_is_visible_once_the_other_owners_are_no_read_quorum() {
+    fn a_write_is_visible_once_the_other_replicas_are_no_read_quorum() {
         let members =
             (1..).zip(["a", "a", "b"]).map(|(id, zone)| Member { id: NodeId(id), zone: zone.into(), weight: 1 });
         let layout = Layout::found(members.collect(), PartitionCount::new(8).unwrap(), Bucket::default().n).unwrap();

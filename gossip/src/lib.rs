@@ -61,7 +61,7 @@
 //!   branch, and with the generations and revocations of both (`node/server/src/catalogue/amendments.rs`).
 //!   No generation stands for two modes.
 //! - **G26** The topology can branch in the same way, and the higher epoch wins. A member that has joined only in the other
-//!   branch hands its rows to all their owners before it begins anew (`node/server/src/membership/leave.rs`). The old disks are refilled only
+//!   branch hands its rows to all their replicas before it begins anew (`node/server/src/membership/leave.rs`). The old disks are refilled only
 //!   after the next decision, which leaves one topology.
 //! - **G27** A node that joins serves only once it has the catalogue of a member, however long that takes. Until then it tells its
 //!   empty one to no other node.

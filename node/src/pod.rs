@@ -125,7 +125,7 @@ impl Follower {
         let counts =
             |member: &&TopologyMember| member.role != Role::Lost && view.region(member.id) == view.region(view.this());
         let members = view.topology().members().iter().filter(counts).map(member).collect();
-        Some(Scaling { set, members, owners: view.topology().members_needed(view.this()) })
+        Some(Scaling { set, members, members_needed: view.topology().members_needed(view.this()) })
     }
 
     /// Checks whether the other members have room for the data of the pods from this ordinal on.

@@ -1,4 +1,4 @@
-//! Measures the lookup of a key's owners: the token, the partition and the slice of the preference list. The lookup
+//! Measures the lookup of a key's replicas: the token, the partition and the slice of the preference list. The lookup
 //! returns borrowed slices and does not allocate.
 //!
 //! `cargo run --release -p rondo-ring --example lookup_cost`
@@ -24,8 +24,8 @@ fn main() -> Result<(), LayoutError> {
         // An odd multiple of the counter gives tokens in every partition, without the cost of hashing.
         let token = |i: u64| Token(i.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let hash = nanoseconds(key);
-        let owners = nanoseconds(|i| view.owners(token(i), n));
-        println!("{nodes:>8} {partitions:>8} {hash:>16.1} {owners:>16.1}");
+        let replicas = nanoseconds(|i| view.replicas(token(i), n));
+        println!("{nodes:>8} {partitions:>8} {hash:>16.1} {replicas:>16.1}");
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use crate::balance::balance;
 use crate::layout::Member;
 use crate::order;
 use crate::share::{ROUNDING_TOLERANCE, Share, ZoneRules, shares};
-use crate::table::{Owners, Table};
+use crate::table::{Replicas, Table};
 
 /// A cluster is small up to this many members per replica. There, every node may share partitions with every other.
 const SMALL_CLUSTER: usize = 4;
@@ -18,21 +18,21 @@ const DEALS: usize = 2;
 /// Number of deals in a small cluster, where the number of members limits the neighbours anyway.
 const DEALS_SMALL: usize = 8;
 
-/// The table of a founding layout. `members` are sorted by id. Each partition gets min(`n`, members) owners.
-pub(crate) fn found(members: &[Member], partitions: usize, n: usize) -> Vec<Owners> {
+/// The table of a founding layout. `members` are sorted by id. Each partition gets min(`n`, members) replicas.
+pub(crate) fn found(members: &[Member], partitions: usize, n: usize) -> Vec<Replicas> {
     let rules = ZoneRules::new(members, n.min(members.len()));
     let shares = shares(members, &rules, partitions);
     let rows = deal(members, &rules, &shares, partitions);
     finish(Table::new(&rules, shares, rows))
 }
 
-/// The table after a change of members. `previous` holds the owners of each partition as indexes into the new
+/// The table after a change of members. `previous` holds the replicas of each partition as indexes into the new
 /// `members`, and `None` for a node that left.
-pub(crate) fn succeed(members: &[Member], previous: &[Vec<Option<u16>>], n: usize) -> Vec<Owners> {
+pub(crate) fn succeed(members: &[Member], previous: &[Vec<Option<u16>>], n: usize) -> Vec<Replicas> {
     let mut rules = ZoneRules::new(members, n.min(members.len()));
     let shares = shares(members, &rules, previous.len());
     rules.tighten(&shares, previous.len());
-    let survivors: Vec<Owners> = previous.iter().map(|row| row.iter().flatten().copied().collect()).collect();
+    let survivors: Vec<Replicas> = previous.iter().map(|row| row.iter().flatten().copied().collect()).collect();
     let mut table = Table::new(&rules, shares, survivors);
     table.drop_disallowed();
     table.refill(previous);
@@ -43,8 +43,8 @@ pub(crate) fn succeed(members: &[Member], previous: &[Vec<Option<u16>>], n: usiz
     finish(table)
 }
 
-/// Balances a table whose rows are complete and allowed, and orders the owners in each row.
-fn finish(mut table: Table) -> Vec<Owners> {
+/// Balances a table whose rows are complete and allowed, and orders the replicas in each row.
+fn finish(mut table: Table) -> Vec<Replicas> {
     balance(&mut table);
     let (rules, mut rows) = table.into_rows();
     order::spread(rules, &mut rows);
@@ -58,7 +58,7 @@ fn finish(mut table: Table) -> Vec<Owners> {
 /// so each node has few neighbours.
 ///
 /// The partitions are split into several such deals, each with another order of the members.
-fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usize) -> Vec<Owners> {
+fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usize) -> Vec<Replicas> {
     let small = members.len() <= SMALL_CLUSTER * rules.width();
     // Both numbers are powers of two, so all deals have the same size.
     let deals = if small { DEALS_SMALL } else { DEALS }.min(partitions);
@@ -74,7 +74,7 @@ fn deal(members: &[Member], rules: &ZoneRules, shares: &[Share], partitions: usi
             (zone, rules.zone_of(node), xxh3_64_with_seed(&member.id.0.to_be_bytes(), turn as u64), node)
         });
         for column in 0..length {
-            let mut row: Owners = (0..rules.width()).map(|level| dealt[level * length + column]).collect();
+            let mut row: Replicas = (0..rules.width()).map(|level| dealt[level * length + column]).collect();
             // A run lies in one row of the line. Without this rotation its node would always have the same place.
             row.rotate_left(column % rules.width());
             rows.push(row);

@@ -6,7 +6,7 @@ use crate::share::Share;
 
 /// Units that nodes hold and hand to each other, one unit of one partition at a time.
 ///
-/// The permitted exchanges must form a flow network (the choice of a partition's owners is a matroid base). Then the
+/// The permitted exchanges must form a flow network (the choice of a partition's replicas is a matroid base). Then the
 /// exchanges of a shortest path found by [`balance`] can be carried out one after the other.
 pub(crate) trait UnitExchange {
     /// The share that each node should hold.

@@ -3,7 +3,7 @@
 use crate::assign;
 use crate::layout::Member;
 use crate::regions::{Places, region_of};
-use crate::table::Owners;
+use crate::table::Replicas;
 
 /// The places of one region in all rows. A cluster without regions has one block.
 struct Block<'a> {
@@ -16,7 +16,7 @@ struct Block<'a> {
 }
 
 /// The rows of a founding layout. `members` are sorted by id.
-pub(crate) fn found(members: &[Member], places: &Places, partitions: usize, n: usize) -> Vec<Owners> {
+pub(crate) fn found(members: &[Member], places: &Places, partitions: usize, n: usize) -> Vec<Replicas> {
     joined(&blocks(members, places, n), partitions, |block| assign::found(&block.members, partitions, block.places))
 }
 
@@ -25,9 +25,9 @@ pub(crate) fn succeed(
     members: &[Member],
     places: &Places,
     before: &[Member],
-    previous: &[Owners],
+    previous: &[Replicas],
     n: usize,
-) -> Vec<Owners> {
+) -> Vec<Replicas> {
     joined(&blocks(members, places, n), previous.len(), |block| {
         assign::succeed(&block.members, &block.part_of(previous, before), block.places)
     })
@@ -47,28 +47,28 @@ fn blocks<'a>(members: &[Member], places: &'a Places, n: usize) -> Vec<Block<'a>
     regions.chain(places.is_empty().then_some((None, n))).filter_map(block).collect()
 }
 
-fn joined(blocks: &[Block<'_>], partitions: usize, assign: impl Fn(&Block<'_>) -> Vec<Owners>) -> Vec<Owners> {
+fn joined(blocks: &[Block<'_>], partitions: usize, assign: impl Fn(&Block<'_>) -> Vec<Replicas>) -> Vec<Replicas> {
     assert!(!blocks.is_empty(), "invariant: a region with places has a member");
-    let mut rows = vec![Owners::new(); partitions];
+    let mut rows = vec![Replicas::new(); partitions];
     for block in blocks {
         for (row, part) in rows.iter_mut().zip(assign(block)) {
-            row.extend(part.into_iter().map(|owner| block.indexes[usize::from(owner)]));
+            row.extend(part.into_iter().map(|replica| block.indexes[usize::from(replica)]));
         }
     }
     rows
 }
 
 impl Block<'_> {
-    /// The owners that this region had in each row, as indexes into its present members. `None` for one that has left.
+    /// The replicas that this region had in each row, as indexes into its present members. `None` for one that has left.
     ///
-    /// With fewer places the first owners stay, because buckets with a smaller N have their data there.
-    fn part_of(&self, rows: &[Owners], before: &[Member]) -> Vec<Vec<Option<u16>>> {
+    /// With fewer places the first replicas stay, because buckets with a smaller N have their data there.
+    fn part_of(&self, rows: &[Replicas], before: &[Member]) -> Vec<Vec<Option<u16>>> {
         let rename = |old: &Member| {
             let index = self.members.binary_search_by_key(&old.id, |m| m.id).ok().map(|index| index as u16);
             (index.is_some() || region_of(&old.zone) == self.region).then_some(index)
         };
         let renamed = Vec::from_iter(before.iter().map(rename));
-        let part = |row: &Owners| row.iter().filter_map(|&old| renamed[usize::from(old)]).take(self.places).collect();
+        let part = |row: &Replicas| row.iter().filter_map(|&old| renamed[usize::from(old)]).take(self.places).collect();
         rows.iter().map(part).collect()
     }
 }

@@ -61,7 +61,7 @@ impl ClusterVersion {
     pub const EXACT_BATCHES: Self = Self(9);
     /// Release 0.4.0: a store notes on disk up to when it has removed receipts with their rows.
     pub const REMOVED_RECEIPTS: Self = Self(9);
-    /// Release 0.4.0: owners confirm a version of a register without getting it again, and show how quick their disks are. A
+    /// Release 0.4.0: replicas confirm a version of a register without getting it again, and show how quick their disks are. A
     /// forwarded request on a register says when it began.
     pub const CONFIRMATIONS: Self = Self(9);
     /// Release 0.5.0: a leader can ask replicas with full disks to store a version in their reserve.
@@ -92,7 +92,7 @@ impl ClusterVersion {
     pub const BACKUP_CONSISTENCY: Self = Self(10);
     /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
     pub const RICH_UPDATES: Self = Self(9);
-    /// Release 0.4.0: a key can have nine owners, and the regions nine places.
+    /// Release 0.4.0: a key can have nine replicas, and the regions nine places.
     pub const NINE_COPIES: Self = Self(9);
     /// Release 0.4.0: the catalogue has the default N, R and W, and a resize can change that N.
     pub const CHANGING_DEFAULTS: Self = Self(9);
@@ -143,8 +143,8 @@ impl ClusterVersion {
         *self == Self::FIRST
     }
 
-    /// The most owners that a key can have.
-    pub fn owners_max(self) -> u8 {
+    /// The most replicas that a key can have.
+    pub fn replicas_max(self) -> u8 {
         if self >= Self::NINE_COPIES { ReplicationFactor::MAX } else { ReplicationFactor::EARLIER_MAX }
     }
 

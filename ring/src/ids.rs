@@ -144,7 +144,7 @@ impl From<PartitionCount> for u16 {
     }
 }
 
-/// N, the number of owners of a key: 1 to 9.
+/// N, the number of replicas of a key: 1 to 9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Hash)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct ReplicationFactor(u8);

@@ -1,4 +1,4 @@
-//! Groups: keys that share a partition, so that a listing among them asks only its owners
+//! Groups: keys that share a partition, so that a listing among them asks only its replicas
 //! (docs/decisions/0100-groups.md).
 
 use crate::ids::{PartitionCount, PartitionId, Token};

@@ -1,4 +1,4 @@
-//! The layout: a table of the ordered owners of each partition.
+//! The layout: a table of the ordered replicas of each partition.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::blocks;
 use crate::ids::{Epoch, NodeId, PartitionCount, PartitionId, ReplicationFactor, Token};
 use crate::preference::Preferences;
 use crate::regions::Places;
-use crate::table::Owners;
+use crate::table::Replicas;
 use crate::view::NodeList;
 
 /// A node as the layout sees it.
@@ -14,7 +14,7 @@ use crate::view::NodeList;
 pub struct Member {
     /// The node's id.
     pub id: NodeId,
-    /// Failure domain with its [region](crate::regions), 1 to 255 bytes. Owners are in distinct zones if there are at least N zones.
+    /// Failure domain with its [region](crate::regions), 1 to 255 bytes. Replicas are in distinct zones if there are at least N zones.
     pub zone: String,
     /// Relative share of the data, 1 to 1,000.
     pub weight: u32,
@@ -42,9 +42,9 @@ impl Member {
 pub struct Move {
     /// The partition.
     pub partition: PartitionId,
-    /// The node that stops being an owner. `None` if the number of owners grows.
+    /// The node that stops being a replica. `None` if the number of replicas grows.
     pub leaves: Option<NodeId>,
-    /// The node that becomes an owner and needs a copy of the data. `None` if the number of owners shrinks.
+    /// The node that becomes a replica and needs a copy of the data. `None` if the number of replicas shrinks.
     pub joins: Option<NodeId>,
 }
 
@@ -87,36 +87,36 @@ pub enum LayoutError {
     Epoch(u64),
     /// A stored table has another size than Q · min(N, members).
     #[error("the table has {found} owners instead of {expected}")]
-    OwnerCount {
+    ReplicaCount {
         /// The correct number of entries, Q · min(N, members).
         expected: usize,
         /// The number of entries in the table.
         found: usize,
     },
-    /// A stored table names an owner that is not a member.
+    /// A stored table names a replica that is not a member.
     #[error("partition {partition} names member index {index}, but there are only {members} members")]
-    OwnerIndex {
-        /// The partition with this owner.
+    ReplicaIndex {
+        /// The partition with this replica.
         partition: u16,
         /// The refused index.
         index: u16,
         /// The number of members.
         members: usize,
     },
-    /// A stored table names an owner twice for one partition.
+    /// A stored table names a replica twice for one partition.
     #[error("partition {partition} names node {node} twice")]
-    RepeatedOwner {
-        /// The partition with the repeated owner.
+    RepeatedReplica {
+        /// The partition with the repeated replica.
         partition: u16,
-        /// The repeated owner.
+        /// The repeated replica.
         node: NodeId,
     },
 }
 
-/// The ordered owners of every partition, with an epoch. One deterministic function computes the table (invariants R1
+/// The ordered replicas of every partition, with an epoch. One deterministic function computes the table (invariants R1
 /// to R7 of the crate). A layout is immutable: a change of members creates a [successor](Layout::successor).
 ///
-/// The serialised form holds the members, and the owners as indexes into them. It is checked when it is read.
+/// The serialised form holds the members, and the replicas as indexes into them. It is checked when it is read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "StoredLayout", into = "StoredLayout")]
 pub struct Layout {
@@ -125,18 +125,18 @@ pub struct Layout {
     n: ReplicationFactor,
     /// Sorted by id.
     members: Vec<Member>,
-    /// The owners of each partition, as indexes into `members`.
-    rows: Vec<Owners>,
+    /// The replicas of each partition, as indexes into `members`.
+    rows: Vec<Replicas>,
     /// The same as ids, one row after the other, and where each row begins.
-    owners: Vec<NodeId>,
+    replicas: Vec<NodeId>,
     starts: Vec<usize>,
     preferences: Preferences,
     /// The number of partitions that each member owns.
     owned: Vec<usize>,
 }
 
-/// Fills the places of a stored row that has fewer owners than the table is wide.
-const NO_OWNER: u16 = u16::MAX;
+/// Fills the places of a stored row that has fewer replicas than the table is wide.
+const NO_REPLICA: u16 = u16::MAX;
 
 /// The serialised form of a layout, for files and messages.
 #[derive(Serialize, Deserialize)]
@@ -147,16 +147,17 @@ struct StoredLayout {
     n: ReplicationFactor,
     members: Vec<Member>,
     /// min(N, members) places for each partition, one partition after the other.
-    owners: Vec<u16>,
+    #[serde(rename = "owners")]
+    replicas: Vec<u16>,
 }
 
 impl From<Layout> for StoredLayout {
     fn from(layout: Layout) -> Self {
         let width = layout.width();
-        let places = |row: Owners| row.into_iter().chain(std::iter::repeat(NO_OWNER)).take(width);
-        let owners = layout.rows.into_iter().flat_map(places).collect();
+        let places = |row: Replicas| row.into_iter().chain(std::iter::repeat(NO_REPLICA)).take(width);
+        let replicas = layout.rows.into_iter().flat_map(places).collect();
         let Layout { epoch, partitions, n, members, .. } = layout;
-        Self { epoch, partitions, n, members, owners }
+        Self { epoch, partitions, n, members, replicas }
     }
 }
 
@@ -164,17 +165,18 @@ impl TryFrom<StoredLayout> for Layout {
     type Error = LayoutError;
 
     fn try_from(stored: StoredLayout) -> Result<Self, LayoutError> {
-        let StoredLayout { epoch, partitions, n, members, owners } = stored;
+        let StoredLayout { epoch, partitions, n, members, replicas } = stored;
         check_members(&members)?;
         if epoch.0 == 0 {
             return Err(LayoutError::Epoch(epoch.0));
         }
         let width = members.len().min(n.get().into());
         let expected = width * usize::from(partitions.get());
-        if owners.len() != expected {
-            return Err(LayoutError::OwnerCount { expected, found: owners.len() });
+        if replicas.len() != expected {
+            return Err(LayoutError::ReplicaCount { expected, found: replicas.len() });
         }
-        let rows: Vec<Owners> = owners.chunks_exact(width).map(|places| Owners::from(without_gaps(places))).collect();
+        let rows: Vec<Replicas> =
+            replicas.chunks_exact(width).map(|places| Replicas::from(without_gaps(places))).collect();
         for (partition, row) in (0..).zip(&rows) {
             check_row(&members, partition, row)?;
         }
@@ -182,9 +184,9 @@ impl TryFrom<StoredLayout> for Layout {
     }
 }
 
-/// Removes the unused places at the end. The first place stays, so that a row without an owner is refused.
+/// Removes the unused places at the end. The first place stays, so that a row without a replica is refused.
 fn without_gaps(places: &[u16]) -> &[u16] {
-    let last = places.iter().rposition(|&index| index != NO_OWNER).unwrap_or(0);
+    let last = places.iter().rposition(|&index| index != NO_REPLICA).unwrap_or(0);
     &places[..=last]
 }
 
@@ -205,10 +207,10 @@ pub(crate) fn check_members(members: &[Member]) -> Result<(), LayoutError> {
 fn check_row(members: &[Member], partition: u16, row: &[u16]) -> Result<(), LayoutError> {
     for (place, &index) in row.iter().enumerate() {
         let Some(member) = members.get(usize::from(index)) else {
-            return Err(LayoutError::OwnerIndex { partition, index, members: members.len() });
+            return Err(LayoutError::ReplicaIndex { partition, index, members: members.len() });
         };
         if row[..place].contains(&index) {
-            return Err(LayoutError::RepeatedOwner { partition, node: member.id });
+            return Err(LayoutError::RepeatedReplica { partition, node: member.id });
         }
     }
     Ok(())
@@ -239,13 +241,13 @@ impl Layout {
         Self::assemble(epoch, self.partitions, n, members, rows)
     }
 
-    /// Mixes two tables: a partition has the owners of `other` if `of_other` returns true, else those of this layout.
-    /// Its epoch is above both. `members` are valid, sorted by id, and include all these owners.
+    /// Mixes two tables: a partition has the replicas of `other` if `of_other` returns true, else those of this layout.
+    /// Its epoch is above both. `members` are valid, sorted by id, and include all these replicas.
     ///
-    /// Rows can have different lengths, because a cluster with fewer than N members gets more owners as it grows.
+    /// Rows can have different lengths, because a cluster with fewer than N members gets more replicas as it grows.
     pub(crate) fn mixed(&self, other: &Self, members: Vec<Member>, of_other: impl Fn(PartitionId) -> bool) -> Self {
-        let index = |owner: &NodeId| index_of(&members, *owner).expect("invariant: owners are members");
-        let row = |partition| if of_other(partition) { other.owners(partition) } else { self.owners(partition) };
+        let index = |replica: &NodeId| index_of(&members, *replica).expect("invariant: owners are members");
+        let row = |partition| if of_other(partition) { other.replicas(partition) } else { self.replicas(partition) };
         let rows = self.partitions.all().map(|partition| row(partition).iter().map(index).collect()).collect();
         let epoch = self.epoch.max(other.epoch).next_layout();
         Self::assemble(epoch, self.partitions, self.n.max(other.n), members, rows)
@@ -261,17 +263,17 @@ impl Layout {
         partitions: PartitionCount,
         n: ReplicationFactor,
         members: Vec<Member>,
-        rows: Vec<Owners>,
+        rows: Vec<Replicas>,
     ) -> Self {
         let preferences = Preferences::new(&members, rows.len());
-        let owners = rows.iter().flatten().map(|&owner| members[usize::from(owner)].id).collect();
+        let replicas = rows.iter().flatten().map(|&replica| members[usize::from(replica)].id).collect();
         let starts = rows.iter().scan(0, |next, row| Some(std::mem::replace(next, *next + row.len()))).collect();
         let mut owned = vec![0; members.len()];
-        rows.iter().flatten().for_each(|&owner| owned[usize::from(owner)] += 1);
-        Self { epoch, partitions, n, members, rows, owners, starts, preferences, owned }
+        rows.iter().flatten().for_each(|&replica| owned[usize::from(replica)] += 1);
+        Self { epoch, partitions, n, members, rows, replicas, starts, preferences, owned }
     }
 
-    /// The number of owners in a full row.
+    /// The number of replicas in a full row.
     fn width(&self) -> usize {
         self.members.len().min(self.n.get().into())
     }
@@ -301,19 +303,19 @@ impl Layout {
         self.partitions.partition_of(token)
     }
 
-    /// All nodes that may hold the partition, best first, at most 12: its owners in the order of the table, then
+    /// All nodes that may hold the partition, best first, at most 12: its replicas in the order of the table, then
     /// fallbacks. The order of the fallbacks is deterministic and prefers zones that are not yet in the list. The
-    /// owners for a bucket with N = n are the first n nodes. The list is empty for a partition beyond Q.
+    /// replicas for a bucket with N = n are the first n nodes. The list is empty for a partition beyond Q.
     pub fn preference_list(&self, partition: PartitionId) -> &[NodeId] {
         let partition = usize::from(partition.0);
         self.rows.get(partition).map_or(&[], |row| self.preferences.list(&self.members, partition, row))
     }
 
-    /// The owners of a partition in the table, the primary first. There are min(N, members) of them, or fewer in a
+    /// The replicas of a partition in the table, the primary first. There are min(N, members) of them, or fewer in a
     /// table that mixes two layouts while a small cluster grows, or if the regions have fewer places.
-    pub fn owners(&self, partition: PartitionId) -> &[NodeId] {
+    pub fn replicas(&self, partition: PartitionId) -> &[NodeId] {
         let partition = usize::from(partition.0);
-        self.rows.get(partition).map_or(&[], |row| &self.owners[self.starts[partition]..][..row.len()])
+        self.rows.get(partition).map_or(&[], |row| &self.replicas[self.starts[partition]..][..row.len()])
     }
 
     /// The replicas that move between this layout and `next`, in order of the partitions, for a bucket with the table's
@@ -322,13 +324,13 @@ impl Layout {
         self.moves_of_bucket(next, self.n)
     }
 
-    /// Like [`moves`](Self::moves), for a bucket with another N: its owners are the first n of the preference list.
+    /// Like [`moves`](Self::moves), for a bucket with another N: its replicas are the first n of the preference list.
     pub fn moves_of_bucket<'a>(&'a self, next: &'a Layout, n: ReplicationFactor) -> impl Iterator<Item = Move> + 'a {
         debug_assert_eq!(self.partitions, next.partitions, "Q is fixed when the cluster is created");
         self.partitions.all().flat_map(move |partition| {
             let [before, after] = [self, next].map(|layout| {
-                let is_in_table = usize::from(n.get()) <= layout.owners(partition).len();
-                first(if is_in_table { layout.owners(partition) } else { layout.preference_list(partition) }, n)
+                let is_in_table = usize::from(n.get()) <= layout.replicas(partition).len();
+                first(if is_in_table { layout.replicas(partition) } else { layout.preference_list(partition) }, n)
             });
             let only = |these: &[NodeId], those: &[NodeId]| -> NodeList {
                 these.iter().copied().filter(|node| !those.contains(node)).collect()

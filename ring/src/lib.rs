@@ -1,6 +1,6 @@
 //! Placement: which nodes own a key. Pure functions without I/O, clock or randomness.
 //!
-//! The token space is cut into Q equal partitions. An explicit, epoch-numbered [`Layout`] names the ordered owners of
+//! The token space is cut into Q equal partitions. An explicit, epoch-numbered [`Layout`] names the ordered replicas of
 //! each partition (Dynamo, SOSP 2007, section 6.2, strategy 3). A [`View`] adds the liveness of each member; it is all
 //! that the coordinator sees of the membership. `docs/internals/ring.md` explains the assignment function.
 //!
@@ -13,16 +13,16 @@
 //! # Invariants
 //! They hold for every layout, founding or successor, and for every N from 1 to 9:
 //!
-//! - **R1** Each partition has min(N, members) owners, all distinct nodes.
-//! - **R2** Owners are in distinct zones if there are at least N zones (or as many zones as owners, while there are
-//!   fewer members than N). With fewer zones, owners are spread as evenly as the zone sizes allow: let k be the
+//! - **R1** Each partition has min(N, members) replicas, all distinct nodes.
+//! - **R2** Replicas are in distinct zones if there are at least N zones (or as many zones as replicas, while there are
+//!   fewer members than N). With fewer zones, replicas are spread as evenly as the zone sizes allow: let k be the
 //!   greatest number with Σ min(size, k) ≤ min(N, members). Then a zone has min(size, k) or min(size, k + 1) of each
-//!   partition's owners.
+//!   partition's replicas.
 //! - **R3** Each node owns its share, rounded up or down to a whole number. Shares are proportional to weight, except
 //!   that no node owns a partition twice and no zone leaves its bounds of R2. What such a limit cuts off is spread over
 //!   the other nodes by weight.
-//! - **R4** Each node is the first owner in 1/width of its partitions, rounded up or down, where width is min(N,
-//!   members). The first k owners of a partition are in as many zones as possible, for every k, because a bucket with a
+//! - **R4** Each node is the first replica in 1/width of its partitions, rounded up or down, where width is min(N,
+//!   members). The first k replicas of a partition are in as many zones as possible, for every k, because a bucket with a
 //!   smaller N uses only those.
 //! - **R5** A change of members moves few replicas. If nothing changes, nothing moves. If all nodes have equal weight
 //!   and are in one zone, or each in its own, a join or leave moves only the share of that node. Otherwise the number
@@ -32,7 +32,7 @@
 //! - **R7** Few pairs of nodes share a partition. In a founding layout with N = 3 and more than 4 N equal nodes, a node
 //!   shares partitions with at most 12 others, its neighbours. Where R3 and R5 leave a choice, a successor adds as few
 //!   neighbours as possible.
-//! - **R8** A preference list has min(members, 12) distinct nodes: the owners, then fallbacks. Each fallback is in a
+//! - **R8** A preference list has min(members, 12) distinct nodes: the replicas, then fallbacks. Each fallback is in a
 //!   zone that is least represented in the list so far.
 //! - **R9** With regions, a row has the first N [`Places`] for which there are members. R1 to R7 hold within each region, and
 //!   a change in one region moves nothing in another while all places are filled. Fallbacks come in turn from the regions of the row.
@@ -44,29 +44,29 @@
 //!   replaced by the same decision. One that is only down stays. Of two regions, the first has all voters if it has three
 //!   members. Of more regions, none has a majority. While data moves between regions, the voters stay in theirs.
 //! - **T2** With R + W > N, a read finds every acknowledged write, in buckets of every N, also while partitions move
-//!   and nodes use topologies of different ages. The owners that a read asks are always a set that writes need, both
+//!   and nodes use topologies of different ages. The replicas that a read asks are always a set that writes need, both
 //!   in its own topology and in the ones before and after. Replicas refuse operations that were planned with a topology
 //!   too old or too new for them.
-//! - **T3** Owners change only through the phases `Filling` and `Filled`. If the ordered owners of a partition are the
+//! - **T3** Replicas change only through the phases `Filling` and `Filled`. If the ordered replicas of a partition are the
 //!   same in both layouts, its phase and its fence do not change. Only a recovery and a resize raise all fences.
 //! - **T4** `Filling` ends when every receiver is complete, and `Filled` when every source has installed it. A move
 //!   waits for no other node.
 //! - **T5** At most 128 partitions with the same receiver are in `Filling`. A node copies only buckets in which it was no
-//!   owner, and those whose number of owners changes.
+//!   replica, and those whose number of replicas changes.
 //! - **T6** Moves end if the nodes that they need are up. Then there is one layout, with R1 to R8, and every member is
 //!   normal.
 //! - **T7** The next topology depends only on the present one and the facts.
 //! - **T8** A change that leaves fewer than N members with data is refused. Only a dead member may go while a resize lowers N.
-//!   Only a recovery gives up a majority of the owners of a partition.
-//! - **T9** A resize changes the N of a bucket through the same phases. Whenever the number of owners changes, every
-//!   receiver copies from every old owner. The next resize begins after the former owners have removed their rows. A resize
+//!   Only a recovery gives up a majority of the replicas of a partition.
+//! - **T9** A resize changes the N of a bucket through the same phases. Whenever the number of replicas changes, every
+//!   receiver copies from every old replica. The next resize begins after the former replicas have removed their rows. A resize
 //!   can be taken back until a partition is `Filled`. That of the default N moves every bucket that began with the default, known
 //!   or not, unless the topology names it.
 //! - **T10** All members have a region, or none. A region with places has a normal member. T2 also holds for majorities within a
 //!   region, whatever happens to the places.
-//! - **T11** The replacement of a lost member waits for a later region only in the buckets that have owners there. Its reads of
+//! - **T11** The replacement of a lost member waits for a later region only in the buckets that have replicas there. Its reads of
 //!   those do not count until then.
-//! - **T12** From cluster version 9 on, the decision that gives up a majority of a partition's owners also records that loss,
+//! - **T12** From cluster version 9 on, the decision that gives up a majority of a partition's replicas also records that loss,
 //!   for each N. So no node can use their successors without knowing of it.
 //!
 //! # Code map

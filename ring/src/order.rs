@@ -1,14 +1,14 @@
-//! The order of the owners in each row. The first owner coordinates forwarded writes, and a bucket with a smaller N
-//! uses only the first owners of the row.
+//! The order of the replicas in each row. The first replica coordinates forwarded writes, and a bucket with a smaller N
+//! uses only the first replicas of the row.
 
 use crate::balance::{UnitExchange, balance};
 use crate::share::{Share, ZoneRules};
-use crate::table::Owners;
+use crate::table::Replicas;
 
-/// Orders the owners so that each node has each place (first, second, …) in an equal part of its partitions, and so
-/// that the first owners of a row are in as many zones as possible. The set of owners of a row stays the same, and
+/// Orders the replicas so that each node has each place (first, second, …) in an equal part of its partitions, and so
+/// that the first replicas of a row are in as many zones as possible. The set of replicas of a row stays the same, and
 /// their order changes only where it must.
-pub(crate) fn spread(rules: &ZoneRules, rows: &mut [Owners]) {
+pub(crate) fn spread(rules: &ZoneRules, rows: &mut [Replicas]) {
     for place in 0..rules.width().saturating_sub(1) {
         let mut level = Level::new(rules, rows, place);
         balance(&mut level);
@@ -18,7 +18,7 @@ pub(crate) fn spread(rules: &ZoneRules, rows: &mut [Owners]) {
 /// One place of the order while it is balanced. The places before it are final.
 struct Level<'a> {
     rules: &'a ZoneRules,
-    rows: &'a mut [Owners],
+    rows: &'a mut [Replicas],
     place: usize,
     shares: Vec<Share>,
     /// Per node, the partitions in which it has this place.
@@ -26,7 +26,7 @@ struct Level<'a> {
 }
 
 impl<'a> Level<'a> {
-    fn new(rules: &'a ZoneRules, rows: &'a mut [Owners], place: usize) -> Self {
+    fn new(rules: &'a ZoneRules, rows: &'a mut [Replicas], place: usize) -> Self {
         let mut left = vec![0_usize; rules.members()];
         let mut held = vec![Vec::new(); rules.members()];
         for (partition, row) in rows.iter_mut().enumerate() {
@@ -50,7 +50,7 @@ impl<'a> Level<'a> {
     }
 }
 
-/// Whether the owner at `at` may take `place`: no other remaining owner has a zone that is rarer before it.
+/// Whether the replica at `at` may take `place`: no other remaining replica has a zone that is rarer before it.
 fn eligible(rules: &ZoneRules, row: &[u16], place: usize, at: usize) -> bool {
     let (settled, left) = row.split_at(place);
     let seen = |node: u16| settled.iter().filter(|&&other| rules.zone_of(other) == rules.zone_of(node)).count();

@@ -1,4 +1,4 @@
-//! Preference lists: the owners of each partition, then its fallbacks.
+//! Preference lists: the replicas of each partition, then its fallbacks.
 
 use std::cmp::Reverse;
 use std::sync::OnceLock;
@@ -9,9 +9,9 @@ use crate::Random;
 use crate::ids::NodeId;
 use crate::layout::Member;
 use crate::regions::region_of;
-use crate::table::Owners;
+use crate::table::Replicas;
 
-/// The maximum length of a preference list: up to nine owners, then fallbacks.
+/// The maximum length of a preference list: up to nine replicas, then fallbacks.
 const PREFERENCE_LIST_MAX: usize = 12;
 
 /// The preference lists of a table.
@@ -38,11 +38,11 @@ impl Preferences {
         Self { zones: zone_indexes(members), lists: vec![OnceLock::new(); partitions] }
     }
 
-    /// The list of the partition with these owners. It has up to 12 members of the owners' regions, which take turns.
+    /// The list of the partition with these replicas. It has up to 12 members of the replicas' regions, which take turns.
     ///
     /// Each fallback is in one of the zones that are least represented in the list so far. Among these nodes, rendezvous
     /// hashing (Thaler and Ravishankar, 1998) of node and partition decides, so a change of members moves few fallbacks.
-    pub(crate) fn list(&self, members: &[Member], partition: usize, row: &Owners) -> &[NodeId] {
+    pub(crate) fn list(&self, members: &[Member], partition: usize, row: &Replicas) -> &[NodeId] {
         self.lists[partition].get_or_init(|| {
             let (zones, mut list) = (&self.zones, row.clone());
             let mut seen = vec![0_u8; zones.len()];
@@ -50,7 +50,7 @@ impl Preferences {
             let key = |node: u16| xxh3_64_with_seed(&members[usize::from(node)].id.0.to_be_bytes(), 0);
             // The first place of a region stands for it.
             let region = |node: u16| region_of(&members[usize::from(node)].zone);
-            let first_place = |node: u16| row.iter().position(|&owner| region(owner) == region(node));
+            let first_place = |node: u16| row.iter().position(|&replica| region(replica) == region(node));
             let mut turns = vec![0_u8; row.len()];
             let mut rest: Vec<(u64, u16, usize)> = (0..members.len() as u16)
                 .filter(|node| !row.contains(node))

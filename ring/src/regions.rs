@@ -1,4 +1,4 @@
-//! Regions: data centres that have fixed places in every partition's list of owners (docs/decisions/0090-regions.md).
+//! Regions: data centres that have fixed places in every partition's list of replicas (docs/decisions/0090-regions.md).
 //!
 //! A zone lies within a region, and its full name says so: `eu/a`. Members, layouts and messages carry that name, so they
 //! have the same form with and without regions.
@@ -17,7 +17,7 @@ use crate::layout::Member;
 const SEPARATOR: char = '/';
 /// The maximum length of a region's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
-/// The least number of owners, voters or regions of which a majority outlives one failure.
+/// The least number of replicas, voters or regions of which a majority outlives one failure.
 pub(crate) const FAULT_TOLERANT: usize = 3;
 
 /// The region in the full name of a zone. `None` in a cluster without regions.
@@ -35,7 +35,7 @@ pub fn full_zone(region: Option<&str>, zone: &str) -> String {
     region.map_or_else(|| zone.into(), |region| format!("{region}{SEPARATOR}{zone}"))
 }
 
-/// How many owners of each partition the regions have, in the order of the owners. A bucket has the first N places.
+/// How many replicas of each partition the regions have, in the order of the replicas. A bucket has the first N places.
 /// Empty in a cluster without regions. As text: `eu=3 us=3`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(String, u8)>")]
@@ -50,7 +50,7 @@ pub enum PlacesError {
     /// A region is named twice.
     #[error("the region {0} is named twice")]
     Repeated(String),
-    /// There are more places than a key can have owners.
+    /// There are more places than a key can have replicas.
     #[error("{0} replica slots: a key can have at most 9 replicas")]
     TooMany(usize),
 }

@@ -10,11 +10,11 @@ pub(crate) const ROUNDING_TOLERANCE: f64 = 1e-7;
 /// Steps of each bisection. A double has fewer bits, so more steps would not change the result.
 const BISECTION_STEPS: usize = 80;
 
-/// The allowed sets of owners: `width` distinct nodes, spread over the zones as evenly as the zone sizes allow
+/// The allowed sets of replicas: `width` distinct nodes, spread over the zones as evenly as the zone sizes allow
 /// (invariants R1 and R2).
 ///
 /// Let k be the level with Σ min(size, k) ≤ width < Σ min(size, k + 1). Then every zone holds at least min(size, k) and
-/// at most min(size, k + 1) of a partition's owners. With `width` or more zones, this means at most one in each.
+/// at most min(size, k + 1) of a partition's replicas. With `width` or more zones, this means at most one in each.
 pub(crate) struct ZoneRules {
     width: usize,
     zone_of: Vec<usize>,
@@ -23,7 +23,7 @@ pub(crate) struct ZoneRules {
 }
 
 impl ZoneRules {
-    /// The rules for these members. Each partition gets `width` owners, at most as many as there are members.
+    /// The rules for these members. Each partition gets `width` replicas, at most as many as there are members.
     pub(crate) fn new(members: &[Member], width: usize) -> Self {
         let zone_of = zone_indexes(members);
         let zones = zone_of.iter().max().map_or(0, |highest| highest + 1);
@@ -36,13 +36,13 @@ impl ZoneRules {
         Self { width, zone_of, least: capped(level), most: capped(level + 1) }
     }
 
-    /// Fixes the number of owners per partition for each zone whose shares leave no choice. If the members of a zone
-    /// own as much as its bounds allow, or as little, then every partition has that number of owners in the zone.
+    /// Fixes the number of replicas per partition for each zone whose shares leave no choice. If the members of a zone
+    /// own as much as its bounds allow, or as little, then every partition has that number of replicas in the zone.
     pub(crate) fn tighten(&mut self, shares: &[Share], partitions: usize) {
         let mut totals = vec![0.0; self.zones()];
         shares.iter().zip(&self.zone_of).for_each(|(share, &zone)| totals[zone] += share.exact);
         for (zone, total) in totals.into_iter().enumerate() {
-            let full = |owners: usize| (total - (owners * partitions) as f64).abs() < ROUNDING_TOLERANCE;
+            let full = |replicas: usize| (total - (replicas * partitions) as f64).abs() < ROUNDING_TOLERANCE;
             if full(self.least[zone]) {
                 self.most[zone] = self.least[zone];
             } else if full(self.most[zone]) {
@@ -51,7 +51,7 @@ impl ZoneRules {
         }
     }
 
-    /// The number of owners per partition: min(N, members).
+    /// The number of replicas per partition: min(N, members).
     pub(crate) fn width(&self) -> usize {
         self.width
     }
@@ -71,37 +71,39 @@ impl ZoneRules {
         self.zone_of[usize::from(member)]
     }
 
-    /// Whether a complete, allowed set of owners stays allowed when `joiner` replaces `leaver`.
-    pub(crate) fn allow_exchange(&self, owners: &[u16], leaver: u16, joiner: u16) -> bool {
-        if owners.contains(&joiner) {
+    /// Whether a complete, allowed set of replicas stays allowed when `joiner` replaces `leaver`.
+    pub(crate) fn allow_exchange(&self, replicas: &[u16], leaver: u16, joiner: u16) -> bool {
+        if replicas.contains(&joiner) {
             return false;
         }
         let (from, to) = (self.zone_of(leaver), self.zone_of(joiner));
-        from == to || (self.held(owners, from) > self.least[from] && self.held(owners, to) < self.most[to])
+        from == to || (self.held(replicas, from) > self.least[from] && self.held(replicas, to) < self.most[to])
     }
 
-    /// Whether an allowed, incomplete set of owners can take `joiner` and still be completed.
-    pub(crate) fn allow_addition(&self, owners: &[u16], joiner: u16) -> bool {
+    /// Whether an allowed, incomplete set of replicas can take `joiner` and still be completed.
+    pub(crate) fn allow_addition(&self, replicas: &[u16], joiner: u16) -> bool {
         let to = self.zone_of(joiner);
-        let held = self.held(owners, to);
-        if owners.contains(&joiner) || held >= self.most[to] {
+        let held = self.held(replicas, to);
+        if replicas.contains(&joiner) || held >= self.most[to] {
             return false;
         }
         // A zone below its minimum has a place reserved. Any other zone must leave the reserved places free.
-        held < self.least[to] || self.reserved(owners) + owners.len() < self.width
+        held < self.least[to] || self.reserved(replicas) + replicas.len() < self.width
     }
 
-    fn held(&self, owners: &[u16], zone: usize) -> usize {
-        owners.iter().filter(|&&owner| self.zone_of(owner) == zone).count()
+    fn held(&self, replicas: &[u16], zone: usize) -> usize {
+        replicas.iter().filter(|&&replica| self.zone_of(replica) == zone).count()
     }
 
     /// The number of free places that are reserved for zones below their minimum.
-    fn reserved(&self, owners: &[u16]) -> usize {
+    fn reserved(&self, replicas: &[u16]) -> usize {
         let all: usize = self.least.iter().sum();
-        let taken: usize = owners
+        let taken: usize = replicas
             .iter()
             .enumerate()
-            .filter(|&(i, &owner)| self.held(&owners[..i], self.zone_of(owner)) < self.least[self.zone_of(owner)])
+            .filter(|&(i, &replica)| {
+                self.held(&replicas[..i], self.zone_of(replica)) < self.least[self.zone_of(replica)]
+            })
             .count();
         all - taken
     }

@@ -1,4 +1,4 @@
-//! The table of owners while it is balanced: which nodes hold a partition, which nodes share partitions, and how many
+//! The table of replicas while it is balanced: which nodes hold a partition, which nodes share partitions, and how many
 //! copies an exchange costs.
 
 use smallvec::SmallVec;
@@ -6,16 +6,16 @@ use smallvec::SmallVec;
 use crate::balance::UnitExchange;
 use crate::share::{Share, ZoneRules};
 
-/// The owners of one partition, as indexes into the members.
-pub(crate) type Owners = SmallVec<u16, 7>;
+/// The replicas of one partition, as indexes into the members.
+pub(crate) type Replicas = SmallVec<u16, 7>;
 
 /// The rows of the table, with the counts that balancing needs.
 pub(crate) struct Table<'a> {
     rules: &'a ZoneRules,
     shares: Vec<Share>,
-    rows: Vec<Owners>,
-    /// The rows at the beginning. Their owners already hold the data and need no copy.
-    origin: Vec<Owners>,
+    rows: Vec<Replicas>,
+    /// The rows at the beginning. Their replicas already hold the data and need no copy.
+    origin: Vec<Replicas>,
     /// Whether exchanges may increase the number of copies.
     copies_permitted: bool,
     /// The partitions that each node owns.
@@ -26,10 +26,10 @@ pub(crate) struct Table<'a> {
 
 impl<'a> Table<'a> {
     /// Creates a table that begins with these rows.
-    pub(crate) fn new(rules: &'a ZoneRules, shares: Vec<Share>, rows: Vec<Owners>) -> Self {
+    pub(crate) fn new(rules: &'a ZoneRules, shares: Vec<Share>, rows: Vec<Replicas>) -> Self {
         let nodes = shares.len();
         let (held, meetings) = (vec![Vec::new(); nodes], vec![0; nodes * nodes]);
-        let empty = vec![Owners::new(); rows.len()];
+        let empty = vec![Replicas::new(); rows.len()];
         let mut table = Self { rules, shares, rows: empty, origin: rows, copies_permitted: true, held, meetings };
         for partition in 0..table.rows.len() {
             for place in 0..table.origin[partition].len() {
@@ -45,26 +45,26 @@ impl<'a> Table<'a> {
     }
 
     /// Returns the rules and the finished rows.
-    pub(crate) fn into_rows(self) -> (&'a ZoneRules, Vec<Owners>) {
+    pub(crate) fn into_rows(self) -> (&'a ZoneRules, Vec<Replicas>) {
         (self.rules, self.rows)
     }
 
-    /// Removes owners that the rules no longer allow together, the nodes with the greatest surplus first. This is only
+    /// Removes replicas that the rules no longer allow together, the nodes with the greatest surplus first. This is only
     /// necessary when the bounds of the zones have changed.
     pub(crate) fn drop_disallowed(&mut self) {
         for partition in 0..self.rows.len() {
             let mut candidates = self.rows[partition].clone();
             candidates.sort_by(|&a, &b| self.surplus(a).total_cmp(&self.surplus(b)));
-            let mut kept = Owners::new();
+            let mut kept = Replicas::new();
             for node in candidates {
                 if self.rules.allow_addition(&kept, node) { kept.push(node) } else { self.remove(partition, node) }
             }
         }
     }
 
-    /// Fills the free places of all rows. `previous` holds the places of the owners that stayed.
+    /// Fills the free places of all rows. `previous` holds the places of the replicas that stayed.
     pub(crate) fn refill(&mut self, previous: &[Vec<Option<u16>>]) {
-        // Neighbouring partitions tend to have the same owners, and so the same candidates for a free place. In a
+        // Neighbouring partitions tend to have the same replicas, and so the same candidates for a free place. In a
         // scattered order, one group does not use up the nodes that another group needs. The number of partitions is a
         // power of two, so an odd stride visits each of them once.
         let stride = (self.rows.len() * 5 / 8) | 1;
@@ -100,19 +100,19 @@ impl<'a> Table<'a> {
         self.load(node) as f64 - self.shares[usize::from(node)].exact
     }
 
-    fn add(&mut self, partition: usize, owner: u16) {
-        self.count_meetings(partition, owner, |count| *count += 1);
-        self.rows[partition].push(owner);
-        self.held[usize::from(owner)].push(partition as u16);
+    fn add(&mut self, partition: usize, replica: u16) {
+        self.count_meetings(partition, replica, |count| *count += 1);
+        self.rows[partition].push(replica);
+        self.held[usize::from(replica)].push(partition as u16);
     }
 
-    fn remove(&mut self, partition: usize, owner: u16) {
-        self.rows[partition].retain(|node| *node != owner);
-        self.count_meetings(partition, owner, |count| *count -= 1);
-        self.held[usize::from(owner)].retain(|&held| usize::from(held) != partition);
+    fn remove(&mut self, partition: usize, replica: u16) {
+        self.rows[partition].retain(|node| *node != replica);
+        self.count_meetings(partition, replica, |count| *count -= 1);
+        self.held[usize::from(replica)].retain(|&held| usize::from(held) != partition);
     }
 
-    /// Changes the counts of partitions shared by `node` and the partition's owners. `node` must not be one of them.
+    /// Changes the counts of partitions shared by `node` and the partition's replicas. `node` must not be one of them.
     fn count_meetings(&mut self, partition: usize, node: u16, change: fn(&mut u16)) {
         let (nodes, node) = (self.shares.len(), usize::from(node));
         for other in self.rows[partition].iter().map(|&other| usize::from(other)) {
@@ -132,7 +132,7 @@ impl<'a> Table<'a> {
         i8::from(!origin.contains(&to)) - i8::from(!origin.contains(&from))
     }
 
-    /// The number of the partition's owners, without `but`, that do not share a partition with `node` yet.
+    /// The number of the partition's replicas, without `but`, that do not share a partition with `node` yet.
     fn new_neighbours(&self, partition: usize, but: Option<u16>, node: u16) -> usize {
         let meets = &self.meetings[usize::from(node) * self.shares.len()..][..self.shares.len()];
         let others = self.rows[partition].iter().filter(|&&other| Some(other) != but);
@@ -140,9 +140,9 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Puts the owners that stayed back into their previous places, and the new owners into the gaps. If the number of
-/// owners has changed, only the order of the owners that stayed is kept.
-fn restore_places(row: &mut Owners, previous: &[Option<u16>]) {
+/// Puts the replicas that stayed back into their previous places, and the new replicas into the gaps. If the number of
+/// replicas has changed, only the order of the replicas that stayed is kept.
+fn restore_places(row: &mut Replicas, previous: &[Option<u16>]) {
     if row.len() != previous.len() {
         row.sort_by_key(|node| previous.iter().position(|place| *place == Some(*node)).unwrap_or(previous.len()));
         return;
@@ -177,7 +177,7 @@ impl UnitExchange for Table<'_> {
 
     fn hand_over(&mut self, partition: u16, from: u16, to: u16) {
         let index = usize::from(partition);
-        let place = self.rows[index].iter().position(|&owner| owner == from);
+        let place = self.rows[index].iter().position(|&replica| replica == from);
         self.remove(index, from);
         self.add(index, to);
         if let Some(place) = place {

@@ -84,20 +84,20 @@ impl TopologyMember {
     }
 }
 
-/// How far a partition has moved from the owners in the current layout (O) to those in the next one (O′).
+/// How far a partition has moved from the replicas in the current layout (O) to those in the next one (O′).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     /// O serves the partition.
     Old,
     /// Writes go to O and O′, reads to O. The receivers copy the data.
     Filling,
-    /// Writes go to O and O′, reads to O′. The sources learn that they are no owners any more.
+    /// Writes go to O and O′, reads to O′. The sources learn that they are no replicas any more.
     Filled,
     /// O′ serves the partition.
     New,
 }
 
-/// One decision of a cluster about itself: its members, and the owners of each partition. The voters of a topology
+/// One decision of a cluster about itself: its members, and the replicas of each partition. The voters of a topology
 /// decide on the next one, which [`advance`](Self::advance) computes. `docs/internals/ring.md` explains how partitions move.
 ///
 /// A topology is immutable. Its serialised form is checked when it is read.
@@ -233,7 +233,7 @@ impl Topology {
         &self.members
     }
 
-    /// The place of a node among the owners that reads of each partition ask. `None` if it is no owner.
+    /// The place of a node among the replicas that reads of each partition ask. `None` if it is no replica.
     pub fn places_of(&self, node: NodeId) -> impl Iterator<Item = (PartitionId, Option<u8>)> + '_ {
         self.partitions().map(move |partition| (partition, self.place_of(partition, node)))
     }
@@ -280,18 +280,18 @@ impl Topology {
         }
     }
 
-    /// The owners before and after the move, in the order of the tables. Both are equal if the partition stays.
-    fn owners(&self, partition: PartitionId) -> (&[NodeId], &[NodeId]) {
-        (self.current.owners(partition), self.goal().owners(partition))
+    /// The replicas before and after the move, in the order of the tables. Both are equal if the partition stays.
+    fn replicas(&self, partition: PartitionId) -> (&[NodeId], &[NodeId]) {
+        (self.current.replicas(partition), self.goal().replicas(partition))
     }
 
     fn has_role(&self, id: NodeId, role: Role) -> bool {
         self.member(id).is_some_and(|m| m.role == role)
     }
 
-    /// The owners that a read of the partition asks, and the others that a write needs as well.
+    /// The replicas that a read of the partition asks, and the others that a write needs as well.
     fn rule(&self, partition: PartitionId) -> (&[NodeId], &[NodeId]) {
-        let (old, new) = self.owners(partition);
+        let (old, new) = self.replicas(partition);
         match self.phase(partition) {
             Phase::Old => (old, &[]),
             Phase::Filling => (old, new),
@@ -300,8 +300,8 @@ impl Topology {
         }
     }
 
-    /// The owners that requests use at present: O, O′ or both.
-    fn owners_in_force(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
+    /// The replicas that requests use at present: O, O′ or both.
+    fn replicas_in_force(&self, partition: PartitionId) -> impl Iterator<Item = NodeId> + '_ {
         let (read, other) = self.rule(partition);
         read.iter().chain(other).copied()
     }

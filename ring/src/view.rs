@@ -200,26 +200,26 @@ impl View {
         self.topology.placement(partition, n)
     }
 
-    /// The owners of a token for a bucket with this N, in the order of the table: those that reads ask. There are fewer
+    /// The replicas of a token for a bucket with this N, in the order of the table: those that reads ask. There are fewer
     /// than N while the cluster has fewer members than N.
-    pub fn owners(&self, token: Token, n: impl Into<Replication>) -> &[NodeId] {
+    pub fn replicas(&self, token: Token, n: impl Into<Replication>) -> &[NodeId] {
         self.placement(token, n).read_set()
     }
 
-    /// The owners of a token that take late writes, such as hints. While an owner hands its data over, its receiver may
-    /// have copied the place of the key already. Then only the owners that stay do. There may be none for a while.
-    pub fn lasting_owners(&self, token: Token, n: impl Into<Replication>) -> NodeList {
+    /// The replicas of a token that take late writes, such as hints. While a replica hands its data over, its receiver may
+    /// have copied the place of the key already. Then only the replicas that stay do. There may be none for a while.
+    pub fn lasting_replicas(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
         let coming = placement.other_set().filter(|_| placement.phase == Phase::Filling);
-        let stays = |owner: &NodeId| coming.is_none_or(|coming| coming.contains(owner));
+        let stays = |replica: &NodeId| coming.is_none_or(|coming| coming.contains(replica));
         placement.read_set().iter().copied().filter(stays).collect()
     }
 
     /// The fallbacks of a token for a bucket with this N, best first. None of them takes the bucket's writes. They are in
-    /// regions in which it has owners.
+    /// regions in which it has replicas.
     pub fn fallbacks(&self, token: Token, n: impl Into<Replication>) -> NodeList {
         let placement = self.placement(token, n);
-        let is_near = |node| placement.read_set().iter().any(|owner| self.region(*owner) == self.region(node));
+        let is_near = |node| placement.read_set().iter().any(|replica| self.region(*replica) == self.region(node));
         placement
             .preference_list()
             .iter()
@@ -228,13 +228,13 @@ impl View {
             .collect()
     }
 
-    /// Whether this node may be an owner of a key, before or after a move. It does not rely on the properties of the bucket,
+    /// Whether this node may be a replica of a key, before or after a move. It does not rely on the properties of the bucket,
     /// which the node may not know yet.
     pub fn may_hold(&self, bucket: &str, token: Token) -> bool {
         self.placement(token, self.replication(bucket, self.topology.n())).takes_writes(self.this)
     }
 
-    /// The nodes that may hold keys of a partition, in buckets with an N of up to `n_max`: owners before and after a move.
+    /// The nodes that may hold keys of a partition, in buckets with an N of up to `n_max`: replicas before and after a move.
     pub fn holders(&self, partition: PartitionId, n_max: impl Into<Replication>) -> NodeList {
         let placement = self.placement_of(partition, n_max);
         let mut holders = NodeList::from(placement.read_set());

@@ -211,7 +211,7 @@ pub struct Store {
 
 impl Store {
     /// Opens the disk engine in the directory. An engine that is damaged as a whole is moved aside, not deleted, and
-    /// the other owners refill this node. An I/O error or an invalid setting changes nothing. The store serves nothing
+    /// the other replicas refill this node. An I/O error or an invalid setting changes nothing. The store serves nothing
     /// until [`begin`](Self::begin). An engine of an earlier format is [migrated](DataDirectory::migrate) first.
     pub fn open(
         directory: Arc<DataDirectory>,

@@ -102,7 +102,7 @@ fn a_far_source_is_asked_about_a_partition_after_the_near_ones() {
 }
 
 #[test]
-fn buckets_without_owners_in_an_absent_region_are_trusted_first() {
+fn buckets_without_replicas_in_an_absent_region_are_trusted_first() {
     let [three, six] = [3, 6].map(|n| ReplicationFactor::new(n).unwrap());
     let member = |id| Member { id: NodeId(id), zone: if id <= 3 { "eu/a" } else { "us/a" }.into(), weight: 1 };
     let layout = Layout::found((1..=6).map(member).collect(), PartitionCount::new(2).unwrap(), six).unwrap();
@@ -136,7 +136,7 @@ impl rondo_storage::store::WallClock for FixedClock {
 
 /// An engine that was moved aside may have the missing data. No other node has it.
 #[test]
-fn a_lone_owner_has_nothing_better_than_its_own_disk() {
+fn a_lone_replica_has_nothing_better_than_its_own_disk() {
     let (partitions, one) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(1).unwrap());
     let layout = Layout::found(vec![Member { id: A, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
     let view = View::of_layout(A, Arc::new(layout), |_| Liveness::Up);
@@ -171,7 +171,7 @@ fn a_source_that_gives_a_partition_up_is_not_waited_for() {
 }
 
 #[test]
-fn a_partition_without_other_owners_needs_no_refill() {
+fn a_partition_without_other_replicas_needs_no_refill() {
     let mut lonely = Refill::of([(PartitionId(3), vec![])], 4);
     assert_eq!(lonely.next(MS), NextStep::Trust(of(3..4), PartitionSyncStatus::Complete));
     assert_eq!((lonely.next(MS), Refill::of([], 4).next(MS)), (NextStep::Finished, NextStep::Finished));

@@ -94,9 +94,9 @@ impl Exchange {
         Self::new(partition, source, since, Purpose::Copy(Copying::new(partition, since, is_last)))
     }
 
-    /// Sends an owner what that one lacks.
-    pub(super) fn leave(partition: PartitionId, owner: NodeId, since: Epoch) -> Self {
-        Self::new(partition, owner, since, Purpose::Leave(Leaving::new(partition, since)))
+    /// Sends a replica what that one lacks.
+    pub(super) fn leave(partition: PartitionId, replica: NodeId, since: Epoch) -> Self {
+        Self::new(partition, replica, since, Purpose::Leave(Leaving::new(partition, since)))
     }
 
     fn new(partition: PartitionId, peer: NodeId, since: Epoch, purpose: Purpose) -> Self {

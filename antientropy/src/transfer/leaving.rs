@@ -1,4 +1,4 @@
-//! The side of a node that is no owner any more: an owner merges what it lacks of the rows here.
+//! The side of a node that is no replica any more: a replica merges what it lacks of the rows here.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -12,15 +12,15 @@ use crate::question::{Answer, Question, ValueRequest};
 
 #[derive(Debug)]
 enum Stage {
-    /// The owner is asked for its leaves.
+    /// The replica is asked for its leaves.
     Comparing,
-    /// The owner is asked what it lacks of these rows.
+    /// The replica is asked what it lacks of these rows.
     Offering(Vec<(Bytes, Bytes)>),
-    /// The owner merges what it lacked.
+    /// The replica merges what it lacked.
     Sending,
 }
 
-/// Compares the rows here with those of an owner, in one direction. A failure ends it. The next comparison finds what is
+/// Compares the rows here with those of a replica, in one direction. A failure ends it. The next comparison finds what is
 /// left.
 #[derive(Debug)]
 pub(super) struct Leaving {
@@ -67,7 +67,7 @@ impl Leaving {
         while let Some(left) = self.left.as_mut().filter(|left| !left.is_over()) {
             let (spans, after) = left.next_page();
             let page = pass::read(pair.store, &spans, after, 1, |row| is_row_of(pair, self.partition, row));
-            // A damaged row is of no use to the owner, and nothing repairs it here.
+            // A damaged row is of no use to the replica, and nothing repairs it here.
             let (page, _damaged) = page.ok().filter(|(page, _)| left.advance(page)).ok_or(Obstacle::Disk)?;
             if !page.rows.is_empty() {
                 let offer: Option<Vec<_>> = page.rows.iter().map(summarized).collect();

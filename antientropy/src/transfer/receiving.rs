@@ -74,7 +74,7 @@ impl Receiving {
         self.sources.get(self.done).copied()
     }
 
-    /// Whether an earlier copy is still this one. If its source is lost before it is complete, the other owners are the
+    /// Whether an earlier copy is still this one. If its source is lost before it is complete, the other replicas are the
     /// sources, and it begins again.
     pub(super) fn continues(&self, earlier: &Self) -> bool {
         let has_same_sources =

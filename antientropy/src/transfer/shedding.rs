@@ -1,4 +1,4 @@
-//! A node sheds the buckets that it owns no longer, in partitions of which it remains an owner: after it has got a later place
+//! A node sheds the buckets that it owns no longer, in partitions of which it remains a replica: after it has got a later place
 //! in the order, and after a resize. It also sheds rows that arrive late, or that it has copied for a move that was given up.
 //!
 //! After a restart it repeats this until the voters have ended the resize. It has forgotten its earlier places, and the rows
@@ -21,7 +21,7 @@ const ARRIVED_STAY: Duration = Duration::from_secs(10);
 pub(super) struct Shedding {
     /// The resize whose partitions have all moved.
     resize: Option<Epoch>,
-    /// The last place of this node among the owners of each partition.
+    /// The last place of this node among the replicas of each partition.
     places: BTreeMap<PartitionId, Option<u8>>,
     /// The partitions in which rows of other buckets have arrived: in the present period, and in the one before.
     arrived: [BTreeSet<PartitionId>; 2],

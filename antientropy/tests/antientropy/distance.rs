@@ -38,9 +38,9 @@ fn a_near_source_comes_before_a_far_one() {
 fn a_far_source_sends_its_leaves_only_if_it_differs() {
     let mut cluster = filled(8, 400);
     cluster.far = (0..4).collect();
-    let rare = (1_000..).map(key).find(|key| cluster.owners(key.row()).contains(&LOST)).unwrap();
-    let before = cluster.owners(rare.row());
-    let last_source = before.iter().copied().filter(|owner| *owner != LOST).max().unwrap();
+    let rare = (1_000..).map(key).find(|key| cluster.replicas(key.row()).contains(&LOST)).unwrap();
+    let before = cluster.replicas(rare.row());
+    let last_source = before.iter().copied().filter(|replica| *replica != LOST).max().unwrap();
     cluster.world.put(&[last_source, LOST], &rare, Some(b"two copies"));
     let differing = cluster.topology.current().partition_of(rare.token());
     lose(&mut cluster);

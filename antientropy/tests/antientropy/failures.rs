@@ -19,7 +19,7 @@ use crate::world::{Node, World, key};
 
 const PROMISE: versions::Round = versions::Round(5);
 
-/// Lets a node know that every owner has seen the writes that it has in a partition.
+/// Lets a node know that every replica has seen the writes that it has in a partition.
 fn settle(node: &Node, partition: PartitionId) {
     let (stability, mut stable) = (node.store.stability(), StableContext::default());
     for (actor, counter) in stability.counters_seen(partition).unwrap() {
@@ -170,7 +170,7 @@ fn digests_that_are_missing_do_not_count_as_equal() {
 }
 
 #[test]
-fn a_row_that_one_owner_cannot_decode_is_not_taken_for_deleted() {
+fn a_row_that_one_replica_cannot_decode_is_not_taken_for_deleted() {
     let (mut world, key, partition) = differing(Some("garbage".into()));
     let good = world.nodes[0].store.row(key.row());
     let outcome = world.run(complete_round(&world, partition), 0, 1, &mut |_, _| true);

@@ -12,7 +12,7 @@ use crate::transfer::{NEW, all_well, copies};
 const FORGOTTEN: usize = 5;
 
 #[test]
-fn each_row_reaches_all_its_owners_also_those_whose_copy_is_complete() {
+fn each_row_reaches_all_its_replicas_also_those_whose_copy_is_complete() {
     let mut cluster = Cluster::new(4, 6, 8);
     Arc::make_mut(&mut cluster.topology).set_cluster_version(ClusterVersion::FORMER_MEMBERS);
     let keys_of = |(bucket, n)| (0..50).map(move |number| (Key::new(bucket, &number.to_string()).unwrap(), n));
@@ -24,9 +24,9 @@ fn each_row_reaches_all_its_owners_also_those_whose_copy_is_complete() {
     (0..6).for_each(|at| cluster.work(at, &mut all_well));
     for (key, n) in &keys {
         let partition = cluster.topology.current().partition_of(key.token());
-        let owners = cluster.topology.placement(partition, ReplicationFactor::new(*n).unwrap());
+        let replicas = cluster.topology.placement(partition, ReplicationFactor::new(*n).unwrap());
         for (at, node) in cluster.world.nodes.iter().enumerate() {
-            assert_eq!(node.store.row(key.row()).unwrap().is_some(), owners.takes_writes(id(at)), "{key:?} at {at}");
+            assert_eq!(node.store.row(key.row()).unwrap().is_some(), replicas.takes_writes(id(at)), "{key:?} at {at}");
         }
     }
 }

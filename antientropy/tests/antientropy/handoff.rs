@@ -106,9 +106,9 @@ fn a_failed_pass_is_begun_again_after_a_pause_and_at_once_when_the_target_is_bac
 #[test]
 fn a_target_that_comes_back_ends_the_rest_of_what_went_to_others() {
     let mut handoff = Handoff::default();
-    assert_eq!(handoff.begin_due(&[(A, DeliveryRoute::OtherOwners)], ms(0)).len(), 1);
+    assert_eq!(handoff.begin_due(&[(A, DeliveryRoute::OtherReplicas)], ms(0)).len(), 1);
     assert!(handoff.on_page(A, page_of([]), ms(1)).is_empty());
-    assert!(handoff.begin_due(&[(A, DeliveryRoute::OtherOwners)], ms(5_000)).is_empty(), "no hint could be sent");
+    assert!(handoff.begin_due(&[(A, DeliveryRoute::OtherReplicas)], ms(5_000)).is_empty(), "no hint could be sent");
     assert_eq!(handoff.begin_due(&[(A, UP)], ms(5_001)).len(), 1);
 }
 

@@ -1,4 +1,4 @@
-//! Tests of A1: a node whose disk may lack writes is refilled by the other owners.
+//! Tests of A1: a node whose disk may lack writes is refilled by the other replicas.
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
@@ -11,15 +11,15 @@ use rondo_storage::Key;
 use rondo_storage::engine::MemoryEngine;
 use rondo_storage::store::Stored;
 
-/// The owners of a key, by the N of its bucket.
-fn owners(world: &World, key: &Key) -> Vec<usize> {
-    let owners = world.nodes[0].view.owners(key.token(), n_of(key.bucket()));
-    owners.iter().map(|node| node.0 as usize - 1).collect()
+/// The replicas of a key, by the N of its bucket.
+fn replicas(world: &World, key: &Key) -> Vec<usize> {
+    let replicas = world.nodes[0].view.replicas(key.token(), n_of(key.bucket()));
+    replicas.iter().map(|node| node.0 as usize - 1).collect()
 }
 
-/// Writes to all owners of a key.
+/// Writes to all replicas of a key.
 fn put(world: &World, key: &Key, value: &[u8]) {
-    world.put(&owners(world, key), key, Some(value));
+    world.put(&replicas(world, key), key, Some(value));
 }
 
 /// Whether a node has all that it owns, and how many values were sent.
@@ -30,7 +30,7 @@ fn refilled(world: &World, at: usize) -> (bool, u64) {
 /// All rows that a node owns.
 fn owned(world: &World, at: usize) -> Vec<(Bytes, Bytes)> {
     let mut all = world.rows_of_all_writes();
-    all.retain(|(row, _)| owners(world, &Key::from_row(row.clone()).unwrap()).contains(&at));
+    all.retain(|(row, _)| replicas(world, &Key::from_row(row.clone()).unwrap()).contains(&at));
     all
 }
 
@@ -50,7 +50,7 @@ fn a_node_gets_what_it_owns_and_nothing_else() {
         world.refill(at, |_, _| true);
         assert!(world.nodes[at].store.recovery().untrusted().is_empty());
         let (mut has, should) = (world.rows(at), owned(&world, at));
-        // Keys with a single owner are lost with it.
+        // Keys with a single replica are lost with it.
         has.retain(|(row, _)| Key::from_row(row.clone()).unwrap().bucket() != "n1");
         let is_elsewhere = |(row, _): &&(Bytes, Bytes)| Key::from_row(row.clone()).unwrap().bucket() != "n1";
         assert!(has.iter().eq(should.iter().filter(is_elsewhere)), "node {at}: {} keys", has.len());
@@ -90,7 +90,7 @@ fn failures_cost_no_value_twice() {
 fn writes_go_on_meanwhile() {
     let mut world = World::new(3, 16);
     (0..2_000).for_each(|number| put(&world, &key(number), b"old"));
-    // These writes are acknowledged by the node that will lose them, and by one other owner.
+    // These writes are acknowledged by the node that will lose them, and by one other replica.
     (0..100).for_each(|number| world.put(&[2, (number % 2) as usize], &key(number), Some(b"new")));
     let lost = owned(&world, 2);
     world.restore(2, empty());

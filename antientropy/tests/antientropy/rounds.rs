@@ -140,8 +140,8 @@ fn keys_of_a_smaller_n_stay_where_they_belong_and_cost_nothing() {
     let mut world = World::new(3, 4);
     let few = |number: u64| Key::new("n1", &number.to_string()).unwrap();
     for number in 0..50 {
-        let owner = world.nodes[0].view.owners(few(number).token(), crate::world::n_of("n1"))[0];
-        world.put(&[owner.0 as usize - 1], &few(number), Some(b"one copy"));
+        let replica = world.nodes[0].view.replicas(few(number).token(), crate::world::n_of("n1"))[0];
+        world.put(&[replica.0 as usize - 1], &few(number), Some(b"one copy"));
     }
     let outcome = world.round(0, 1, PairState::default());
     assert!(outcome.succeeded && outcome.pair_state.in_sync, "{outcome:?}");
@@ -203,7 +203,7 @@ fn nonsense_is_refused() {
     assert_eq!(taken, Reply::Merge(vec![(other, Bytes::new())]), "a row without a valid key is left out");
 }
 
-/// Three nodes, with writes that reach only some owners, restarts, and messages lost at any point. After that, rounds
+/// Three nodes, with writes that reach only some replicas, restarts, and messages lost at any point. After that, rounds
 /// alone make all nodes equal. They hold what a node would hold that had received every write.
 #[test]
 #[ignore = "takes long: make test-all"]
@@ -214,11 +214,11 @@ fn long_whatever_happens_all_hold_the_same_in_the_end() {
         let keys = 1 + random.below(300);
         for step in 0..400 {
             let first = random.below(3) as usize;
-            let mut owners = vec![first];
-            owners.extend(ALL.into_iter().filter(|&at| at != first && random.below(3) > 0));
+            let mut replicas = vec![first];
+            replicas.extend(ALL.into_iter().filter(|&at| at != first && random.below(3) > 0));
             let value = format!("{seed}-{step}");
             let value = if random.below(5) == 0 { None } else { Some(value.as_bytes()) };
-            world.put(&owners, &key(random.below(keys)), value);
+            world.put(&replicas, &key(random.below(keys)), value);
             match random.below(60) {
                 0 => {
                     let at = random.below(3) as usize;

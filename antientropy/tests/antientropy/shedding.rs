@@ -1,4 +1,4 @@
-//! An owner removes the rows of buckets whose N is too small to reach it.
+//! A replica removes the rows of buckets whose N is too small to reach it.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::moves::{Cluster, id, member};
 
 /// Rows from an earlier time have missed deletes.
 #[test]
-fn an_owner_sheds_a_bucket_before_it_receives_it() {
+fn a_replica_sheds_a_bucket_before_it_receives_it() {
     let [one, three] = [1, 3].map(|n| ReplicationFactor::new(n).unwrap());
     let founded = Topology::found((0..3).map(member).collect(), PartitionCount::new(8).unwrap(), three).unwrap();
     let factors = [("b".into(), Replication { before: one, after: three })].into();
@@ -30,7 +30,7 @@ fn an_owner_sheds_a_bucket_before_it_receives_it() {
 }
 
 #[test]
-fn after_a_start_an_owner_sheds_narrow_buckets_once_and_reports_no_move() {
+fn after_a_start_a_replica_sheds_narrow_buckets_once_and_reports_no_move() {
     let [one, three] = [1, 3].map(|n| ReplicationFactor::new(n).unwrap());
     let cluster = Cluster::new(4, 4, 8);
     let (topology, store) = (cluster.topology.clone(), &cluster.world.nodes[0].store);

@@ -78,7 +78,7 @@ fn check_each_node_has_what_it_owns(cluster: &Cluster) {
 }
 
 #[test]
-fn each_row_travels_once_and_ends_at_its_owners() {
+fn each_row_travels_once_and_ends_at_its_replicas() {
     let mut cluster = filled(16, 3_000);
     let before = cluster.row_keys();
     assert!(cluster.decide(&[Change::Join(member(NEW))]));
@@ -95,7 +95,7 @@ fn each_row_travels_once_and_ends_at_its_owners() {
     assert!(cluster.world.rows(NEW).is_empty());
 }
 
-/// In the first n owners of a small bucket, nodes change places that own the partition all the time.
+/// In the first n replicas of a small bucket, nodes change places that own the partition all the time.
 #[test]
 fn buckets_with_a_smaller_n_have_sources_of_their_own() {
     let mut cluster = Cluster::new(4, 5, 16);
@@ -116,11 +116,11 @@ fn buckets_with_a_smaller_n_have_sources_of_their_own() {
     assert_eq!(cluster.world.values, gained, "a row goes only to a new owner of its bucket");
 }
 
-/// The table is widened before a bucket gets a greater N. Until then, the new owners own no keys.
+/// The table is widened before a bucket gets a greater N. Until then, the new replicas own no keys.
 #[test]
 fn a_wider_table_moves_no_rows() {
     let mut cluster = filled(8, 400);
-    cluster.decide(&[Change::Owners(ReplicationFactor::new(4).unwrap())]);
+    cluster.decide(&[Change::Replicas(ReplicationFactor::new(4).unwrap())]);
     assert!(cluster.topology.next().is_some());
     cluster.settle(all_well);
     assert_eq!((cluster.topology.current().n().get(), cluster.world.values), (4, 0));
@@ -155,7 +155,7 @@ fn writes_go_on_meanwhile() {
         cluster.settle(&mut write);
         assert!(acknowledged.len() > 20);
         for key in acknowledged {
-            let holders = cluster.owners(key.row()).into_iter().filter(|at| holds(&cluster, *at, &key)).count();
+            let holders = cluster.replicas(key.row()).into_iter().filter(|at| holds(&cluster, *at, &key)).count();
             assert!(holders >= 2, "seed {seed}: {holders} of 3 owners have {key:?}, and a read asks two");
         }
         cluster.agree();
@@ -221,7 +221,7 @@ fn strangers_get_nothing() {
     assert!(is_refused(Question::Leaves { partition: PartitionId(8), since }), "there is no such partition");
     let span = Span { partition: PartitionId(0), first: 0, last: 9 };
     assert!(is_refused(Question::Rows { spans: vec![span], after: None, since }), "the other node is no receiver");
-    let foreign = (0..).map(key).find(|key| !cluster.owners(key.row()).contains(&0)).unwrap();
+    let foreign = (0..).map(key).find(|key| !cluster.replicas(key.row()).contains(&0)).unwrap();
     assert!(is_refused(Question::Keep(vec![(foreign.row().clone(), Bytes::new())])), "the row does not belong here");
 }
 

@@ -1,4 +1,4 @@
-//! The same trials with the real state machines: one write and one read of its key over three owners, under virtual
+//! The same trials with the real state machines: one write and one read of its key over three replicas, under virtual
 //! time. Each message and each commit takes the time that was drawn for it.
 
 use std::collections::BTreeMap;
@@ -23,14 +23,14 @@ use super::distributions::N;
 /// Longer than any delay that is drawn.
 const DEADLINE: Now = Duration::from_secs(100_000);
 
-/// Whether a late read may ask one more owner.
+/// Whether a late read may ask one more replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hedging {
     Never,
     Always,
 }
 
-/// The three owners of a key, with each owner's view of the cluster.
+/// The three replicas of a key, with each replica's view of the cluster.
 pub(crate) struct Cluster {
     key: Key,
     n: ReplicationFactor,
@@ -61,13 +61,13 @@ impl Cluster {
         let layout = Arc::new(Layout::found(members, partitions, n).expect("valid members"));
         let key = Key::new("fruit", "apple").expect("a valid key");
         let view = |node| Arc::new(View::of_layout(node, layout.clone(), |_| Liveness::Up));
-        let views = view(NodeId(1)).owners(key.token(), n).iter().copied().map(view).collect();
+        let views = view(NodeId(1)).replicas(key.token(), n).iter().copied().map(view).collect();
         Self { key, n, views, options: CoordinatorOptions::default() }
     }
 
     /// Returns true if the read sees the write.
     pub(crate) fn sees(&self, trial: Trial<'_>) -> bool {
-        // The reader asks the other owners in the order of the layout, which is also the order of the delays.
+        // The reader asks the other replicas in the order of the layout, which is also the order of the delays.
         let request = WriteRequest {
             key: self.key.clone(),
             change: change(),

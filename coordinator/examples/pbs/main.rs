@@ -94,7 +94,7 @@ fn print_closed_form() {
     }
 }
 
-/// Prints the results of the state machines. They ask R owners, their own first. The paper's model asks all owners and
+/// Prints the results of the state machines. They ask R replicas, their own first. The paper's model asks all replicas and
 /// uses the first R answers.
 fn print_machines() {
     println!(

@@ -1,10 +1,10 @@
-//! The read that is the first step of a write. It repairs no owner, because the write takes the merged object to all of them.
+//! The read that is the first step of a write. It repairs no replica, because the write takes the merged object to all of them.
 //!
-//! Any quorum tells the write what it needs, so most such reads ask only the fastest owners. But no slow owner may delay a write.
+//! Any quorum tells the write what it needs, so most such reads ask only the fastest replicas. But no slow replica may delay a write.
 //! So once one is late, all others are asked, and the budget of C9 does not hold that back.
 //!
 //! A batch has hundreds of extra lines in progress, which must not each hold a large old value. Their reads are *frugal*: they take
-//! only digests from other owners, and fail as busy if this node's object is large or is not the one that those stand for.
+//! only digests from other replicas, and fail as busy if this node's object is large or is not the one that those stand for.
 
 use rondo_simulation::reached;
 use rondo_storage::Key;
@@ -16,7 +16,7 @@ use crate::answer::Failure;
 /// The size of the largest object that a frugal read holds.
 const FRUGAL_BYTES_MAX: usize = 16 << 10;
 
-/// Which owners the read before a write asks at once.
+/// Which replicas the read before a write asks at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Asks {
     /// As many as the quorum needs, and those whose speed is not known yet.
@@ -60,7 +60,7 @@ impl Read {
         &self.request.key
     }
 
-    /// Sorts the owners by their speed. Of equally fast ones, a node prefers the next after its own id, whatever the key is. So
+    /// Sorts the replicas by their speed. Of equally fast ones, a node prefers the next after its own id, whatever the key is. So
     /// its reads share batches, and each node gets those of another one.
     pub(super) fn put_fastest_first(&mut self) {
         let (this, timers) = (self.plan.this, &self.timers);
@@ -68,7 +68,7 @@ impl Read {
         self.replicas.sort_by_key(|replica| (replica.node != this, order(replica)));
     }
 
-    /// Whether the owner is asked even if the quorum can do without it. One that was never asked would never turn out to be fast.
+    /// Whether the replica is asked even if the quorum can do without it. One that was never asked would never turn out to be fast.
     pub(super) fn is_spare(&self, replica: &Replica) -> bool {
         let is_wanted = match self.before_write {
             None => false,
@@ -78,7 +78,7 @@ impl Read {
         is_wanted && self.plan.quorum.could_use(replica.node)
     }
 
-    /// Turns to all owners, because one is late.
+    /// Turns to all replicas, because one is late.
     pub(super) fn widen(&mut self) {
         if self.replicas.iter().any(|replica| self.plan.quorum.could_use(replica.node)) {
             reached("hedges before a write");

@@ -1,6 +1,6 @@
-//! Reads that need an owner whose disk was too slow.
+//! Reads that need a replica whose disk was too slow.
 //!
-//! Such an owner refuses early, so that another one can be asked. If the others are not enough, the read asks it again
+//! Such a replica refuses early, so that another one can be asked. If the others are not enough, the read asks it again
 //! after a pause, until the deadline. By then the data is often in its page cache.
 
 use rondo_ring::NodeId;
@@ -18,7 +18,7 @@ impl Read {
         self.on_done(from, false);
     }
 
-    /// Returns true if a read that would fail waits instead, because the busy owners can still save it.
+    /// Returns true if a read that would fail waits instead, because the busy replicas can still save it.
     pub(super) fn waits_for_busy(&mut self, now: Now) -> bool {
         let mut hoped = self.plan.quorum.clone();
         let busy = self.replicas.iter().filter(|r| r.is_busy).inspect(|r| hoped.forgive(r.node)).count();
@@ -28,7 +28,7 @@ impl Read {
         waits
     }
 
-    /// Once the pause is over, treats the busy owners as if they were never asked.
+    /// Once the pause is over, treats the busy replicas as if they were never asked.
     pub(super) fn forgive_busy(&mut self, now: Now) {
         if self.retry_at.take_if(|at| now >= *at).is_none() {
             return;

@@ -9,7 +9,7 @@ use crate::Actions;
 use crate::answer::Failure;
 
 impl Read {
-    /// Tells the read what other requests have found. A read that waits for busy owners then need not fetch the siblings itself,
+    /// Tells the read what other requests have found. A read that waits for busy replicas then need not fetch the siblings itself,
     /// only to drop them.
     pub fn notice_siblings(&mut self, bytes: Option<usize>) -> Actions {
         let mut actions = Actions::new();

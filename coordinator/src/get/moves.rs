@@ -1,8 +1,8 @@
 //! Reads whose partition changes hands meanwhile.
 //!
-//! A replica that has given up the partition refuses the read, and names the present owners. The read goes on with those
-//! (C15). What was merged stays merged, and votes of owners that stay remain valid. But no vote outlasts a resize: the
-//! owners that stay copy from the others then, and what they said before may lack a write.
+//! A replica that has given up the partition refuses the read, and names the present replicas. The read goes on with those
+//! (C15). What was merged stays merged, and votes of replicas that stay remain valid. But no vote outlasts a resize: the
+//! replicas that stay copy from the others then, and what they said before may lack a write.
 
 use rondo_ring::view::NodeList;
 use rondo_ring::{Epoch, NodeId};
@@ -10,27 +10,27 @@ use rondo_ring::{Epoch, NodeId};
 use super::repair::Held;
 use super::{Pending, Read, Replica};
 use crate::Now;
-use crate::message::MovedOwners;
+use crate::message::MovedReplicas;
 
 impl Read {
     /// Returns the epoch that the driver sends with every operation of this read. It changes when the read continues with
-    /// other owners.
+    /// other replicas.
     pub fn planned(&self) -> Epoch {
         self.plan.epoch
     }
 
-    /// Handles a replica's refusal. After the answer it is one repair less: the partition's new owners copy the data.
-    pub(super) fn on_moved(&mut self, from: NodeId, owners: &MovedOwners, now: Now) {
+    /// Handles a replica's refusal. After the answer it is one repair less: the partition's new replicas copy the data.
+    pub(super) fn on_moved(&mut self, from: NodeId, replicas: &MovedReplicas, now: Now) {
         let n_before = self.plan.quorum.n();
-        if self.answered || now >= self.request.deadline || !self.plan.follow(owners) {
+        if self.answered || now >= self.request.deadline || !self.plan.follow(replicas) {
             return self.on_done(from, false);
         }
         let plan = &self.plan;
-        self.fallbacks.exclude(&plan.read_set.iter().map(|owner| owner.node).collect::<NodeList>());
+        self.fallbacks.exclude(&plan.read_set.iter().map(|planned| planned.node).collect::<NodeList>());
         self.replicas.retain(|replica| replica.is_fallback || plan.reads_from(replica.node));
-        for owner in &plan.read_set {
-            if !self.replicas.iter().any(|replica| replica.node == owner.node) {
-                self.replicas.push(Replica::new(owner.node, owner.liveness, None));
+        for planned in &plan.read_set {
+            if !self.replicas.iter().any(|replica| replica.node == planned.node) {
+                self.replicas.push(Replica::new(planned.node, planned.liveness, None));
             }
         }
         self.ask_again(from);
@@ -39,7 +39,7 @@ impl Read {
         }
     }
 
-    /// Asks all owners anew. One whose reply is outstanding is asked when that has come.
+    /// Asks all replicas anew. One whose reply is outstanding is asked when that has come.
     fn forget_votes(&mut self) {
         for index in 0..self.replicas.len() {
             match &mut self.replicas[index] {

@@ -1,4 +1,4 @@
-//! What a read knows of one owner or fallback.
+//! What a read knows of one replica or fallback.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use rondo_ring::{Liveness, NodeId};
 use super::repair::Held;
 use crate::Now;
 
-/// An owner that may be asked, or a fallback that was asked.
+/// A replica that may be asked, or a fallback that was asked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Replica {
     pub(super) node: NodeId,
@@ -18,7 +18,7 @@ pub(super) struct Replica {
     pub(super) pending: Pending,
     /// True if the outstanding reply was requested before a resize, and does not count.
     pub(super) is_outdated: bool,
-    /// True for an owner that has refused, and may be able to answer later.
+    /// True for a replica that has refused, and may be able to answer later.
     pub(super) is_busy: bool,
     /// The 95th percentile of its read latency, if known.
     pub(super) read_p95: Option<Duration>,
@@ -39,7 +39,7 @@ pub(super) enum Pending {
 }
 
 impl Replica {
-    /// Creates the state of an owner that was not asked yet.
+    /// Creates the state of a replica that was not asked yet.
     pub(super) fn new(node: NodeId, liveness: Liveness, read_p95: Option<Duration>) -> Self {
         let (holds, pending) = (Held::NoReply, Pending::Unasked);
         let (is_fallback, is_outdated, is_busy) = (false, false, false);

@@ -1,6 +1,6 @@
-//! A read that answers only once R owners have what it returns (the write-back of Attiya, Bar-Noy and Dolev, 1995).
+//! A read that answers only once R replicas have what it returns (the write-back of Attiya, Bar-Noy and Dolev, 1995).
 //!
-//! An ordinary read can return a write that a single owner has, and repairs the others afterwards. If that owner loses its disk
+//! An ordinary read can return a write that a single replica has, and repairs the others afterwards. If that replica loses its disk
 //! first, the write is gone. A client that follows the changes of a bucket would keep it for good.
 
 use rondo_ring::{Epoch, NodeId};
@@ -57,7 +57,7 @@ impl SettledRead {
         actions
     }
 
-    /// Also asks the other owners that count. So one that answers but cannot write, such as a full disk, stops no client.
+    /// Also asks the other replicas that count. So one that answers but cannot write, such as a full disk, stops no client.
     fn withhold(&mut self, answer: ReadAnswer, now: Now, actions: &mut Actions) {
         let read = &mut self.read;
         for index in 0..read.replicas.len() {

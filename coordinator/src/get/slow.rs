@@ -1,4 +1,4 @@
-//! Order of the owners by latency: much slower ones are asked last.
+//! Order of the replicas by latency: much slower ones are asked last.
 
 use rondo_ring::NodeId;
 
@@ -6,7 +6,7 @@ use super::Replica;
 use crate::Now;
 use crate::timers::Timers;
 
-/// Returns true for one read in 31. Such a read does not ask slow owners last, so that their recovery is noticed. The
+/// Returns true for one read in 31. Such a read does not ask slow replicas last, so that their recovery is noticed. The
 /// budget allows more hedges than that, so the read costs its client no more than a hedge. The clock selects these
 /// reads.
 pub(super) fn is_probe_read(now: Now) -> bool {
@@ -14,7 +14,7 @@ pub(super) fn is_probe_read(now: Now) -> bool {
     now.as_micros().is_multiple_of(ONE_IN)
 }
 
-/// Moves much slower owners behind the others with the same liveness.
+/// Moves much slower replicas behind the others with the same liveness.
 pub(super) fn move_last(this: NodeId, replicas: &mut [Replica], timers: &Timers) {
     const SLOW_FACTOR: u32 = 4;
     let known = |r: &Replica| r.read_p95.filter(|_| r.node != this).map(|p95| timers.patience(Some(p95)));

@@ -38,7 +38,7 @@ impl List {
         has_stalled
     }
 
-    /// Asks another owner for each one that is late.
+    /// Asks another replica for each one that is late.
     pub(super) fn hedge(&mut self, now: Now) {
         self.wait_for_no_page();
         for index in 0..self.streams.len() {

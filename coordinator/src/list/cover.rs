@@ -1,4 +1,4 @@
-//! The owners that a listing asks. Every partition belongs to one group, and a group's owners vote on all of its keys.
+//! The replicas that a listing asks. Every partition belongs to one group, and a group's replicas vote on all of its keys.
 //!
 //! These groups of partitions have nothing to do with the [groups of keys](rondo_ring::KeyGroup).
 
@@ -20,13 +20,13 @@ pub(super) type GroupId = usize;
 /// The nodes to ask, each with the groups whose keys it is asked for.
 pub(super) type NodeGroups = BTreeMap<NodeId, Vec<GroupId>>;
 
-/// Partitions with the same owners and the same state in this listing.
+/// Partitions with the same replicas and the same state in this listing.
 #[derive(Clone, Debug)]
 struct Group {
     partitions: PartitionSet,
-    /// The owners, nearest first.
-    owners: SmallVec<NodeId, 7>,
-    /// The owners that were asked or failed. Votes are counted in a copy, because they change from key to key.
+    /// The replicas, nearest first.
+    replicas: SmallVec<NodeId, 7>,
+    /// The replicas that were asked or failed. Votes are counted in a copy, because they change from key to key.
     quorum: Quorum,
     /// The nodes that do not vote.
     failed: SmallVec<NodeId, 2>,
@@ -39,17 +39,18 @@ impl Group {
         self.failed.push(node);
     }
 
-    /// Whether an owner can still vote (C8).
-    fn has_owner(&self) -> bool {
-        self.owners.iter().any(|owner| self.quorum.counts(*owner) && !self.failed.contains(owner))
+    /// Whether a replica can still vote (C8).
+    fn has_replica(&self) -> bool {
+        self.replicas.iter().any(|replica| self.quorum.counts(*replica) && !self.failed.contains(replica))
     }
 
-    /// A fallback for an owner that has failed, if the quorum cannot be met without one.
+    /// A fallback for a replica that has failed, if the quorum cannot be met without one.
     fn next_fallback(&mut self) -> Option<NodeId> {
-        let Self { owners, quorum, .. } = &*self;
-        let is_needed = !self.partitions.is_empty() && quorum.decision() == Decision::Impossible && self.has_owner();
-        let owner = *owners.iter().find(|&&owner| is_needed && quorum.has_failed(owner) && quorum.counts(owner))?;
-        self.fallbacks.assign(owner, &mut self.quorum)
+        let Self { replicas, quorum, .. } = &*self;
+        let is_needed = !self.partitions.is_empty() && quorum.decision() == Decision::Impossible && self.has_replica();
+        let replica =
+            *replicas.iter().find(|&&replica| is_needed && quorum.has_failed(replica) && quorum.counts(replica))?;
+        self.fallbacks.assign(replica, &mut self.quorum)
     }
 }
 
@@ -57,9 +58,9 @@ impl Group {
 #[derive(Debug)]
 pub(super) struct Cover {
     of: PartitionCount,
-    /// The epoch of the topology that names the owners.
+    /// The epoch of the topology that names the replicas.
     epoch: Epoch,
-    /// A majority of the owners of a key. While the bucket gets another N, that of the higher one.
+    /// A majority of the replicas of a key. While the bucket gets another N, that of the higher one.
     majority: usize,
     /// Sorted by id.
     down: Vec<NodeId>,
@@ -71,15 +72,15 @@ impl Cover {
     pub(super) fn new(view: &Arc<View>, request: &ListRequest) -> Self {
         let (of, n, r) = (view.partitions(), view.replication(&request.bucket, request.n), request.r);
         let kind = if request.group().is_some() { request.quorum } else { QuorumKind::Strict };
-        let mut by_owners: BTreeMap<&[NodeId], GroupId> = BTreeMap::new();
+        let mut by_replicas: BTreeMap<&[NodeId], GroupId> = BTreeMap::new();
         let mut groups: Vec<Group> = Vec::new();
         for partition in PartitionSet::of_group(of, request.group()).iter() {
             let token = of.tokens(partition).0;
-            let group = *by_owners.entry(view.owners(token, n)).or_insert_with(|| {
+            let group = *by_replicas.entry(view.replicas(token, n)).or_insert_with(|| {
                 let Plan { read_set, quorum, .. } = Plan::new(view, token, n, Purpose::Read(r));
-                let owners = read_set.into_iter().map(|owner| owner.node).collect();
+                let replicas = read_set.into_iter().map(|replica| replica.node).collect();
                 let (failed, fallbacks) = (SmallVec::new(), Fallbacks::new(view, token, n, kind));
-                groups.push(Group { partitions: PartitionSet::empty(of), owners, quorum, failed, fallbacks });
+                groups.push(Group { partitions: PartitionSet::empty(of), replicas, quorum, failed, fallbacks });
                 groups.len() - 1
             });
             groups[group].partitions.insert(partition);
@@ -91,7 +92,7 @@ impl Cover {
         Self { of, epoch: topology.epoch(), majority, down, groups }
     }
 
-    /// Returns the epoch of the topology that names the owners.
+    /// Returns the epoch of the topology that names the replicas.
     pub(super) fn epoch(&self) -> Epoch {
         self.epoch
     }
@@ -100,7 +101,7 @@ impl Cover {
         self.majority
     }
 
-    /// How many owners must hold the same row, so that a read of its key could return it.
+    /// How many replicas must hold the same row, so that a read of its key could return it.
     pub(super) fn votes_for(&self, row: &Object) -> usize {
         let required = self.groups.iter().map(|group| usize::from(group.quorum.required())).max().unwrap_or(1);
         if row.register().is_some() { required.max(self.majority) } else { required }
@@ -129,11 +130,11 @@ impl Cover {
         all
     }
 
-    /// Selects the nearest owners of every group until enough are asked, and records them as asked.
+    /// Selects the nearest replicas of every group until enough are asked, and records them as asked.
     pub(super) fn ask_as_needed(&mut self) -> NodeGroups {
         let mut asked = NodeGroups::new();
         for (id, group) in self.groups.iter_mut().enumerate() {
-            for &node in &group.owners {
+            for &node in &group.replicas {
                 if group.quorum.wants(node) {
                     group.quorum.ask(node);
                     asked.entry(node).or_default().push(id);
@@ -143,12 +144,12 @@ impl Cover {
         asked
     }
 
-    /// Selects one more owner for each of these groups, because an owner that was asked is slow.
+    /// Selects one more replica for each of these groups, because a replica that was asked is slow.
     pub(super) fn ask_one_more(&mut self, groups: &[GroupId]) -> NodeGroups {
         let mut asked = NodeGroups::new();
         for &id in groups {
-            let Group { owners, quorum, .. } = &mut self.groups[id];
-            if let Some(&node) = owners.iter().find(|&&node| quorum.could_use(node)) {
+            let Group { replicas, quorum, .. } = &mut self.groups[id];
+            if let Some(&node) = replicas.iter().find(|&&node| quorum.could_use(node)) {
                 quorum.ask(node);
                 asked.entry(node).or_default().push(id);
             }
@@ -156,7 +157,7 @@ impl Cover {
         asked
     }
 
-    /// Selects fallbacks in place of failed owners, until each quorum can be met again.
+    /// Selects fallbacks in place of failed replicas, until each quorum can be met again.
     pub(super) fn replace_failed(&mut self) -> NodeGroups {
         let mut asked = NodeGroups::new();
         for (id, group) in self.groups.iter_mut().enumerate() {
@@ -167,7 +168,7 @@ impl Cover {
         asked
     }
 
-    /// Selects one more owner, because all that a listing waits for are late. If none is left, selects a fallback for each owner
+    /// Selects one more replica, because all that a listing waits for are late. If none is left, selects a fallback for each replica
     /// that has no vote of its own or of a fallback (C18).
     pub(super) fn replace_silent(&mut self, votes: impl Fn(NodeId, GroupId) -> bool) -> NodeGroups {
         let ids = Vec::from_iter((0..self.len()).filter(|&id| !self.groups[id].partitions.is_empty()));
@@ -176,9 +177,10 @@ impl Cover {
             return asked;
         }
         for id in ids {
-            let Group { owners, quorum, fallbacks, .. } = &mut self.groups[id];
-            let is_replaced = |owner| fallbacks.asked().iter().any(|&(node, of)| of == owner && votes(node, id));
-            let silent = owners.iter().copied().filter(|&owner| !votes(owner, id) && !is_replaced(owner)).collect();
+            let Group { replicas, quorum, fallbacks, .. } = &mut self.groups[id];
+            let is_replaced = |replica| fallbacks.asked().iter().any(|&(node, of)| of == replica && votes(node, id));
+            let silent =
+                replicas.iter().copied().filter(|&replica| !votes(replica, id) && !is_replaced(replica)).collect();
             for (fallback, _) in fallbacks.pass_over(silent, quorum) {
                 asked.entry(fallback).or_default().push(id);
             }
@@ -188,7 +190,7 @@ impl Cover {
 
     /// Whether the node was asked for its hints.
     pub(super) fn is_fallback(&self, node: NodeId) -> bool {
-        self.groups.iter().any(|group| group.fallbacks.replaced_owner(node).is_some())
+        self.groups.iter().any(|group| group.fallbacks.replaced_replica(node).is_some())
     }
 
     /// Records that the node does not vote on these groups.
@@ -213,7 +215,7 @@ impl Cover {
 
     /// Returns a group whose quorum can no longer be met.
     pub(super) fn lost(&self) -> Option<GroupId> {
-        let impossible = |group: &Group| group.quorum.decision() == Decision::Impossible || !group.has_owner();
+        let impossible = |group: &Group| group.quorum.decision() == Decision::Impossible || !group.has_replica();
         self.groups.iter().position(|group| !group.partitions.is_empty() && impossible(group))
     }
 

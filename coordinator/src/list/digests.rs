@@ -1,6 +1,6 @@
 //! Only one replica of a group provides a page with the values. The others send a digest of theirs, as in a read.
 //!
-//! An equal digest stands for the same page. Otherwise its owner is asked for the page itself, and for all later ones.
+//! An equal digest stands for the same page. Otherwise its replica is asked for the page itself, and for all later ones.
 
 use rondo_storage::store::ListPage;
 
@@ -89,7 +89,7 @@ impl List {
         }
     }
 
-    /// Lets the other owners send their own pages, if the one that was asked for has not come.
+    /// Lets the other replicas send their own pages, if the one that was asked for has not come.
     pub(super) fn wait_for_no_page(&mut self) {
         if let Some(Comparison { waiting, .. }) = self.comparison.take_if(|it| it.page.is_none()) {
             waiting.into_iter().for_each(|(stream, _)| self.ask_again(stream));

@@ -31,7 +31,7 @@ pub struct ListRequest {
     pub limit: usize,
     /// The N with which the bucket began. The topology has it once it was resized.
     pub n: FirstN,
-    /// R: the owners of each partition that must report.
+    /// R: the replicas of each partition that must report.
     pub r: ConsistencyLevel,
     /// The nodes that count towards R. Fallbacks do so only within a [group](Self::group).
     pub quorum: QuorumKind,
@@ -52,15 +52,15 @@ pub struct ListAnswer {
     pub folders: Vec<String>,
     /// The key after which to continue, or `None` if there are no more.
     pub next: Option<String>,
-    /// Whether an owner has reported a value. Another owner may have had its tombstone.
+    /// Whether a replica has reported a value. Another replica may have had its tombstone.
     pub has_met_values: bool,
-    /// A key of which an owner has reported an intent. Its transaction may yet give it a value.
+    /// A key of which a replica has reported an intent. Its transaction may yet give it a value.
     pub locked: Option<String>,
-    /// In a search: whether an owner has reported that some key exceeds a limit of the index.
+    /// In a search: whether a replica has reported that some key exceeds a limit of the index.
     pub has_skipped: bool,
     /// In a query: the hits that were judged already, but belong to later answers.
     pub waiting: Vec<ListItem>,
-    /// In a listing of a group [with values](Selection::with_values): the envelopes on which the owners agree, by key. A read
+    /// In a listing of a group [with values](Selection::with_values): the envelopes on which the replicas agree, by key. A read
     /// would have returned the same. The caller reads the other keys.
     pub envelopes: BTreeMap<String, Bytes>,
     /// In a listing of a group: the votes on its keys.

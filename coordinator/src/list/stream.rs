@@ -32,7 +32,7 @@ pub(super) struct Row {
 pub(super) struct PendingPage {
     /// The position after which the page begins.
     pub(super) after: Position,
-    /// When other owners are asked as well, or `None` if they were.
+    /// When other replicas are asked as well, or `None` if they were.
     pub(super) late_at: Option<Now>,
     /// The keys that were asked for by name. Empty for an ordinary page.
     pub(super) keys: Vec<String>,

@@ -153,9 +153,9 @@ impl ReplicaReply {
             }
             Self::Refused(refusal) => out.extend_from_slice(&[9, refusal_code(*refusal)]),
             Self::Listed(page) => list::put_page(out, page),
-            Self::Moved(owners) => {
+            Self::Moved(replicas) => {
                 out.push(12);
-                moved::put_owners(out, owners);
+                moved::put_replicas(out, replicas);
             }
             Self::Register(reply) => {
                 out.push(13);
@@ -179,7 +179,7 @@ impl ReplicaReply {
                 let kept = Concurrent { dots: take_context(input)?, values: take_u32(input)?, document: None };
                 return Ok(Self::MergedConcurrent(Box::new(kept)));
             }
-            12 => return Ok(Self::Moved(Box::new(moved::take_owners(input)?))),
+            12 => return Ok(Self::Moved(Box::new(moved::take_replicas(input)?))),
             13 => return Ok(Self::Register(register::take_reply(input)?)),
             15 => {
                 let document = Some(take_bytes(input, "object", OBJECT_BYTES_MAX)?);
@@ -456,13 +456,13 @@ fn take_metadata(input: &mut Bytes) -> Result<Metadata, WireError> {
 
 /// All refusals, in the order of their codes.
 const REFUSALS: [Refusal; 6] =
-    [Refusal::LowDisk, Refusal::Busy, Refusal::NotOwner, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
+    [Refusal::LowDisk, Refusal::Busy, Refusal::NotReplica, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
 
 fn refusal_code(refusal: Refusal) -> u8 {
     match refusal {
         Refusal::LowDisk => 0,
         Refusal::Busy => 1,
-        Refusal::NotOwner => 2,
+        Refusal::NotReplica => 2,
         Refusal::Expired => 3,
         Refusal::Damaged => 4,
         Refusal::Storage => 5,

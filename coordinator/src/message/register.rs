@@ -10,7 +10,7 @@ use rondo_storage::versions::{Dot, Round};
 
 use crate::answer::{Failure, ReadAnswer, WriteAnswer};
 
-/// One operation on a register at another owner.
+/// One operation on a register at another replica.
 #[derive(Clone, Debug)]
 pub enum RegisterMessage {
     /// Promise this round. Answered with `Promised` or `Outvoted`.
@@ -19,7 +19,7 @@ pub enum RegisterMessage {
         group: Group,
         /// The round to promise.
         round: Round,
-        /// True if the sender was refilled, and needs the promises of all owners.
+        /// True if the sender was refilled, and needs the promises of all replicas.
         after_refill: bool,
     },
     /// Grant the leader of this round a lease. Answered with `Promised` or `Outvoted`.
@@ -154,7 +154,7 @@ impl RegisterMessage {
         }
     }
 
-    /// Who asks for the promise that the message needs, if this owner has not made it.
+    /// Who asks for the promise that the message needs, if this replica has not made it.
     pub fn candidacy(&self) -> Candidacy {
         match self {
             Self::Promise { after_refill: true, .. } => Candidacy::Refilled,

@@ -1,10 +1,10 @@
 //! The fallbacks of one request, a write or a read.
 //!
 //! All nodes ask them in the order of the preference list: nodes of other zones first. Suspect nodes are asked last.
-//! Each fallback replaces one owner of a request. An owner, the coordinating node included, is never a fallback,
+//! Each fallback replaces one replica of a request. A replica, the coordinating node included, is never a fallback,
 //! because a node counts once.
 //!
-//! An owner gets a fallback of its own region while there is one. An owner whose vote does not count gets none, or a region that
+//! A replica gets a fallback of its own region while there is one. A replica whose vote does not count gets none, or a region that
 //! is cut off would use up those of the other.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub(crate) const FOR_SILENCE_MAX: usize = 8;
 pub(crate) struct Fallbacks {
     /// Fallbacks that were not asked yet, the best last.
     available: Vec<NodeId>,
-    /// Fallbacks that were asked, each with the owner that it replaces.
+    /// Fallbacks that were asked, each with the replica that it replaces.
     asked: Vec<(NodeId, NodeId)>,
     /// Tells the regions. `None` in a strict quorum.
     topology: Option<Arc<Topology>>,
@@ -52,36 +52,36 @@ impl Fallbacks {
         self.available.retain(|node| !nodes.contains(node));
     }
 
-    /// Assigns the next fallback to an owner. Returns `None` if none is left, or if it would not count.
-    pub(crate) fn assign(&mut self, owner: NodeId, quorum: &mut Quorum) -> Option<NodeId> {
-        let topology = self.topology.as_ref().filter(|_| quorum.counts(owner))?;
-        let near = self.available.iter().rposition(|&node| topology.region(node) == topology.region(owner));
+    /// Assigns the next fallback to a replica. Returns `None` if none is left, or if it would not count.
+    pub(crate) fn assign(&mut self, replica: NodeId, quorum: &mut Quorum) -> Option<NodeId> {
+        let topology = self.topology.as_ref().filter(|_| quorum.counts(replica))?;
+        let near = self.available.iter().rposition(|&node| topology.region(node) == topology.region(replica));
         let fallback = self.available.remove(near.or(self.available.len().checked_sub(1))?);
-        self.assign_to(fallback, owner, quorum);
+        self.assign_to(fallback, replica, quorum);
         Some(fallback)
     }
 
-    /// Assigns one more fallback to each of these silent owners, first to those with the fewest. Returns the new fallbacks,
-    /// each with its owner.
-    pub(crate) fn pass_over(&mut self, mut owners: NodeList, quorum: &mut Quorum) -> Vec<(NodeId, NodeId)> {
-        owners.retain(|owner| quorum.counts(*owner));
-        owners.sort_by_key(|owner| self.asked.iter().filter(|(_, replaced)| replaced == owner).count());
-        owners.truncate(FOR_SILENCE_MAX.saturating_sub(self.asked.len()));
-        owners.into_iter().map_while(|owner| Some((self.assign(owner, quorum)?, owner))).collect()
+    /// Assigns one more fallback to each of these silent replicas, first to those with the fewest. Returns the new fallbacks,
+    /// each with its replica.
+    pub(crate) fn pass_over(&mut self, mut replicas: NodeList, quorum: &mut Quorum) -> Vec<(NodeId, NodeId)> {
+        replicas.retain(|replica| quorum.counts(*replica));
+        replicas.sort_by_key(|replica| self.asked.iter().filter(|(_, replaced)| replaced == replica).count());
+        replicas.truncate(FOR_SILENCE_MAX.saturating_sub(self.asked.len()));
+        replicas.into_iter().map_while(|replica| Some((self.assign(replica, quorum)?, replica))).collect()
     }
 
-    /// Assigns this fallback to an owner.
-    pub(crate) fn assign_to(&mut self, fallback: NodeId, owner: NodeId, quorum: &mut Quorum) {
-        self.asked.push((fallback, owner));
-        quorum.add_fallback(owner, fallback);
+    /// Assigns this fallback to a replica.
+    pub(crate) fn assign_to(&mut self, fallback: NodeId, replica: NodeId, quorum: &mut Quorum) {
+        self.asked.push((fallback, replica));
+        quorum.add_fallback(replica, fallback);
     }
 
-    /// Returns the owner that the fallback replaces.
-    pub(crate) fn replaced_owner(&self, node: NodeId) -> Option<NodeId> {
-        self.asked.iter().find(|(fallback, _)| *fallback == node).map(|&(_, owner)| owner)
+    /// Returns the replica that the fallback replaces.
+    pub(crate) fn replaced_replica(&self, node: NodeId) -> Option<NodeId> {
+        self.asked.iter().find(|(fallback, _)| *fallback == node).map(|&(_, replica)| replica)
     }
 
-    /// Returns the fallbacks that were asked, each with the owner that it replaces.
+    /// Returns the fallbacks that were asked, each with the replica that it replaces.
     pub(crate) fn asked(&self) -> &[(NodeId, NodeId)] {
         &self.asked
     }
@@ -136,46 +136,46 @@ mod tests {
         assert!(Fallbacks::new(&up, token, n(), QuorumKind::Strict).available().is_empty());
     }
 
-    /// A fallback counts once, and its owner adds no second vote when it comes back.
+    /// A fallback counts once, and its replica adds no second vote when it comes back.
     #[test]
-    fn a_stand_in_counts_for_one_owner() {
+    fn a_stand_in_counts_for_one_replica() {
         let view = view(|_| Liveness::Up);
         let mut plan = Plan::new(&view, Token(0), n(), Purpose::Write(ConsistencyLevel::Count(2)));
-        let owners: Vec<NodeId> = plan.read_set.iter().map(|owner| owner.node).collect();
+        let replicas: Vec<NodeId> = plan.read_set.iter().map(|replica| replica.node).collect();
         let mut fallbacks = Fallbacks::new(&view, Token(0), n(), QuorumKind::Sloppy);
         let quorum = &mut plan.quorum;
-        quorum.fail(owners[0]);
-        quorum.fail(owners[1]);
+        quorum.fail(replicas[0]);
+        quorum.fail(replicas[1]);
         assert_eq!(quorum.decision(), Decision::Impossible);
-        let by = fallbacks.assign(owners[0], quorum).unwrap();
-        assert_eq!((quorum.decision(), fallbacks.replaced_owner(by)), (Decision::Undecided, Some(owners[0])));
+        let by = fallbacks.assign(replicas[0], quorum).unwrap();
+        assert_eq!((quorum.decision(), fallbacks.replaced_replica(by)), (Decision::Undecided, Some(replicas[0])));
         quorum.ack(by);
         quorum.ack(by);
-        quorum.ack(owners[0]);
+        quorum.ack(replicas[0]);
         assert_eq!((quorum.acked(), quorum.decision(), quorum.counts_fallbacks()), (1, Decision::Undecided, true));
-        quorum.ack(owners[2]);
+        quorum.ack(replicas[2]);
         assert_eq!((quorum.acked(), quorum.decision()), (2, Decision::Satisfied));
     }
 
     /// The first vote of the two counts. If one of them fails, the other can still vote.
     #[test]
-    fn an_owner_and_its_stand_in_are_one_vote() {
+    fn a_replica_and_its_stand_in_are_one_vote() {
         let view = view(|_| Liveness::Up);
         let fresh = || Plan::new(&view, Token(0), n(), Purpose::Write(ConsistencyLevel::All));
-        let (owner, by) = (fresh().read_set[1].node, NodeId(99));
+        let (replica, by) = (fresh().read_set[1].node, NodeId(99));
         let mut plan = fresh();
-        plan.quorum.add_fallback(owner, by);
+        plan.quorum.add_fallback(replica, by);
         plan.quorum.fail(by);
-        assert!(plan.quorum.is_open(owner) && plan.quorum.decision() == Decision::Undecided);
-        plan.quorum.ack(owner);
+        assert!(plan.quorum.is_open(replica) && plan.quorum.decision() == Decision::Undecided);
+        plan.quorum.ack(replica);
         assert_eq!((plan.quorum.acked(), plan.quorum.counts_fallbacks()), (1, false));
         let mut plan = fresh();
-        plan.quorum.add_fallback(owner, by);
-        plan.quorum.fail(owner);
+        plan.quorum.add_fallback(replica, by);
+        plan.quorum.fail(replica);
         assert_eq!(plan.quorum.decision(), Decision::Undecided);
         plan.quorum.fail(by);
-        assert!(plan.quorum.decision() == Decision::Impossible && plan.quorum.has_failed(owner));
-        plan.quorum.add_fallback(owner, NodeId(98));
+        assert!(plan.quorum.decision() == Decision::Impossible && plan.quorum.has_failed(replica));
+        plan.quorum.add_fallback(replica, NodeId(98));
         plan.quorum.ack(NodeId(98));
         assert_eq!((plan.quorum.acked(), plan.quorum.decision()), (1, Decision::Undecided));
     }

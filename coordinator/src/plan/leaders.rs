@@ -1,12 +1,12 @@
-//! Which owners are passed over, and so which one leads a register, judges a condition or coordinates a write (C13, C21, C22).
+//! Which replicas are passed over, and so which one leads a register, judges a condition or coordinates a write (C13, C21, C22).
 //!
-//! [`Plan::needs`] is the only rule for that. It prevents this race among three owners:
+//! [`Plan::needs`] is the only rule for that. It prevents this race among three replicas:
 //!
 //! 1. C is dead. A leads, and its disk is slow.
 //! 2. B finds A late, and takes over. It needs the promise of A, so it is no quicker than A.
 //! 3. A gets its next request and takes the lead back. That outvotes the write of B, which begins again.
 //!
-//! All nodes should choose the same owner. Every peer notices for itself that an owner has stalled. But only the owner knows that
+//! All nodes should choose the same replica. Every peer notices for itself that a replica has stalled. But only the replica knows that
 //! its disk is full or slow, so it declines, and its peers arrive at the same successor as its own clients.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use rondo_ring::{Liveness, NodeId, View};
 use rondo_simulation::mutant;
 use smallvec::SmallVec;
 
-use super::{Owner, Plan, Purpose};
+use super::{Plan, PlannedReplica, Purpose};
 use crate::consistency_level::ConsistencyLevel;
 use crate::fitness::Fitness;
 use crate::quorum::Quorum;
@@ -42,7 +42,7 @@ impl Plan {
         }
         let quorum = self.quorum_of(votes);
 
-        // A successor gains nothing by waiting for one slow owner instead of another.
+        // A successor gains nothing by waiting for one slow replica instead of another.
         let fitness = Fitness::of(node, view);
         if quorum.is_met_by(|other| other != node && Fitness::of(other, view).can_replace(fitness)) {
             return false;
@@ -57,7 +57,7 @@ impl Plan {
         Fitness::of(node, view) != Fitness::Prompt && !self.needs(node, votes, view)
     }
 
-    /// The owners that may lead or judge, in the order in which they are asked.
+    /// The replicas that may lead or judge, in the order in which they are asked.
     pub(crate) fn leaders(&self) -> NodeList {
         let view = &self.scope.view;
         let is_avoided = |node| match node == self.this {
@@ -67,13 +67,15 @@ impl Plan {
         let avoided = NodeList::from_iter(self.read_set.iter().map(|it| it.node).filter(|node| is_avoided(*node)));
         assert!(self.can_spare(&avoided), "C22: the owners that are not passed over have a majority, if any have");
 
-        let mut owners = self.read_set.clone();
-        owners.retain(|owner| owner.liveness != Liveness::Down);
-        owners.sort_by_key(|owner| (avoided.contains(&owner.node).then(|| Fitness::of(owner.node, view)), owner.rank));
-        owners.iter().map(|owner| owner.node).collect()
+        let mut replicas = self.read_set.clone();
+        replicas.retain(|replica| replica.liveness != Liveness::Down);
+        replicas.sort_by_key(|replica| {
+            (avoided.contains(&replica.node).then(|| Fitness::of(replica.node, view)), replica.rank)
+        });
+        replicas.iter().map(|replica| replica.node).collect()
     }
 
-    /// The same after an owner has declined to lead. It cannot write, so it does not stand in for a slow owner.
+    /// The same after a replica has declined to lead. It cannot write, so it does not stand in for a slow replica.
     ///
     /// 1. The disk of A hangs, and that of B is slow. B does not step down, because a majority needs its vote.
     /// 2. C has not noticed yet that A stores nothing, so it would pass over B.
@@ -85,7 +87,8 @@ impl Plan {
 
         let is_prompt = |node| node != declined && Fitness::of(node, view) == Fitness::Prompt;
         if !majority.is_met_by(is_prompt) {
-            let rank = |node: NodeId| self.read_set.iter().find(|owner| owner.node == node).map(|owner| owner.rank);
+            let rank =
+                |node: NodeId| self.read_set.iter().find(|replica| replica.node == node).map(|replica| replica.rank);
 
             // A node that declines the requests of its peers must not lead its own, or it would outvote their leader.
             let declines = |node: NodeId| node == self.this && self.steps_down(view);
@@ -105,7 +108,7 @@ impl Plan {
         majority.is_met_by(|node| can_vote(node) && !nodes.contains(&node)) || !majority.is_met_by(can_vote)
     }
 
-    /// Whether this node leaves the lead and conditions to a later owner.
+    /// Whether this node leaves the lead and conditions to a later replica.
     pub(crate) fn steps_down(&self, view: &View) -> bool {
         if !self.passes_over(self.this, Votes::Majority, view) || mutant("leads with a sick disk") {
             return false;
@@ -116,21 +119,23 @@ impl Plan {
             return false;
         }
 
-        // If all owners declined, no request could succeed.
-        let Some(own) = self.read_set.iter().find(|owner| owner.node == self.this) else { return false };
+        // If all replicas declined, no request could succeed.
+        let Some(own) = self.read_set.iter().find(|replica| replica.node == self.this) else { return false };
         let fitness = Fitness::of(self.this, view);
-        let is_successor = |owner: &Owner| owner.rank > own.rank && self.quorum.counts(owner.node);
-        self.read_set.iter().any(|owner| is_successor(owner) && Fitness::of(owner.node, view).can_replace(fitness))
+        let is_successor = |replica: &PlannedReplica| replica.rank > own.rank && self.quorum.counts(replica.node);
+        self.read_set
+            .iter()
+            .any(|replica| is_successor(replica) && Fitness::of(replica.node, view).can_replace(fitness))
     }
 
-    /// Whether the other owners can meet the quorum of the request without this node, however slowly.
+    /// Whether the other replicas can meet the quorum of the request without this node, however slowly.
     pub(crate) fn others_suffice(&self, view: &View) -> bool {
         self.quorum_of(Votes::Requested).is_met_by(|node| node != self.this && Fitness::of(node, view).can_vote())
     }
 
     /// The pace of the slowest vote that a successor of this node would wait for. Zero if it could get no majority.
     pub(crate) fn pace_without(&self, node: NodeId, view: &View, pace_of: impl Fn(NodeId) -> Duration) -> Duration {
-        let others = self.write_set().map(|owner| owner.node).filter(|other| *other != node);
+        let others = self.write_set().map(|replica| replica.node).filter(|other| *other != node);
         let voters = others.filter(|other| Fitness::of(*other, view).can_vote());
         let mut paces: SmallVec<_, 7> = voters.map(|voter| (pace_of(voter), voter)).collect();
         paces.sort_unstable();
@@ -139,7 +144,7 @@ impl Plan {
         let mut quickest = NodeList::new();
         for (pace, voter) in paces {
             quickest.push(voter);
-            if majority.is_met_by(|owner| quickest.contains(&owner)) {
+            if majority.is_met_by(|replica| quickest.contains(&replica)) {
                 return pace;
             }
         }

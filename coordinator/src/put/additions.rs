@@ -1,4 +1,4 @@
-//! What this node adds to the client's request. The request itself stays as it came: a store or another owner gets a copy, which is
+//! What this node adds to the client's request. The request itself stays as it came: a store or another replica gets a copy, which is
 //! put together here.
 
 use std::num::NonZeroU32;
@@ -12,7 +12,7 @@ use crate::Now;
 use crate::plan::Plan;
 use crate::sites::site;
 
-/// How the owners recognise other attempts of the same request. It travels with a forwarded write.
+/// How the replicas recognise other attempts of the same request. It travels with a forwarded write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Identity {
     /// The client's `Idempotency-Key`, or the random id that a write gets when it is forwarded. Otherwise 0.
@@ -29,8 +29,8 @@ impl Identity {
 
     /// Takes a write that needs no majority out of its client's series.
     ///
-    /// Request 2 of a series lets an owner forget the receipt of request 1 (V13). But a node may have forwarded request 1 to two
-    /// owners without its client's knowledge, and a weak request 2 may never meet the second attempt. That one would then surface as
+    /// Request 2 of a series lets a replica forget the receipt of request 1 (V13). But a node may have forwarded request 1 to two
+    /// replicas without its client's knowledge, and a weak request 2 may never meet the second attempt. That one would then surface as
     /// a write of its own. So weak writes form a series of their own, and forwarded ones have none.
     pub(super) fn leave_series(&mut self, origin: Origin) {
         self.series = match origin {

@@ -22,7 +22,7 @@ impl Write {
 
         // The disk of a drained node may be replaced at any moment, so its own copy is not enough (C30).
         if self.is_drained {
-            let own_vote = self.fallbacks.replaced_owner(self.plan.this).unwrap_or(self.plan.this);
+            let own_vote = self.fallbacks.replaced_replica(self.plan.this).unwrap_or(self.plan.this);
             self.plan.quorum.require_other_than(own_vote);
         }
 
@@ -60,7 +60,7 @@ impl Write {
     }
 
     /// Whether an earlier attempt that the store has found counts as one of the client. A node that has forwarded the write knows
-    /// which other owners it has asked, and takes the mark back if need be.
+    /// which other replicas it has asked, and takes the mark back if need be.
     fn may_mark_replay(&self) -> bool {
         let has_idempotency_key = Metadata::is_chosen_by_client(self.identity.write_id);
         let is_only_attempt = self.elsewhere == Outcome::NotApplied;
@@ -75,7 +75,7 @@ impl Write {
         told.or_else(|| self.request.change.edit.as_ref()?.sum_in(&written))
     }
 
-    /// Answers that too few owners have taken the write.
+    /// Answers that too few replicas have taken the write.
     pub(super) fn answer_unavailable(&mut self, actions: &mut Actions) {
         self.answer(Err(self.plan.quorum.unavailable(self.outcome())), actions);
     }
@@ -85,7 +85,7 @@ impl Write {
         if self.is_answered {
             return;
         }
-        // A success may be held back while a second owner can still begin. No owner begins after the deadline.
+        // A success may be held back while a second replica can still begin. No replica begins after the deadline.
         let written =
             if let Phase::Forwarding(forwarding) = &mut self.phase { forwarding.take_written() } else { None };
         self.answer(written.ok_or_else(|| self.plan.quorum.timed_out(self.outcome())), actions);
@@ -105,8 +105,8 @@ impl Write {
         match &self.phase {
             Phase::Unwritten | Phase::Reading => self.elsewhere,
             Phase::Forwarding(forwarding) => forwarding.outcome(),
-            // That holds even if the commit fails here and every owner refuses. The next write of the key may have built on the
-            // queued version, and taken it to the other owners.
+            // That holds even if the commit fails here and every replica refuses. The next write of the key may have built on the
+            // queued version, and taken it to the other replicas.
             Phase::Updating | Phase::FirstRound(_) | Phase::SecondRound(_) => Outcome::Unknown,
         }
     }
@@ -133,10 +133,10 @@ impl Write {
                 self.answer_unavailable(actions);
             }
             (Refused::Finally(failure), _) => self.answer(Err(failure), actions),
-            // The sender of a forwarded write asks the next owner. A time-out tells it that it may also ask again.
+            // The sender of a forwarded write asks the next replica. A time-out tells it that it may also ask again.
             (Refused::OnlyHere, Origin::Peer { .. }) => self.answer_unavailable(actions),
             (Refused::ForTheMoment, Origin::Peer { .. }) => self.time_out(actions),
-            // A fallback coordinates only after all owners were asked.
+            // A fallback coordinates only after all replicas were asked.
             (Refused::OnlyHere, Origin::Client { .. }) if self.is_fallback() => self.answer_unavailable(actions),
             (Refused::ForTheMoment, Origin::Client { .. }) if self.is_fallback() => {
                 self.forward(NodeList::new(), Stall::Seen, now, actions);
@@ -155,7 +155,7 @@ impl Write {
 enum Refused {
     /// The client gets this failure.
     Finally(Failure),
-    /// The copy is damaged, this node is not trusted to judge a condition, or the disk has failed. Another owner may do better.
+    /// The copy is damaged, this node is not trusted to judge a condition, or the disk has failed. Another replica may do better.
     OnlyHere,
     /// The disk was slow, the bucket is fenced, or this node has yet to learn its new generation.
     ForTheMoment,
@@ -174,7 +174,7 @@ impl Refused {
             StoreError::OutcomeForgotten => Failure::OutcomeForgotten,
             StoreError::Overtaken => Failure::Overtaken,
             StoreError::Document(error) => Failure::Document(error),
-            // These two concern the node that the client has asked, so the client should know if no other owner steps in.
+            // These two concern the node that the client has asked, so the client should know if no other replica steps in.
             StoreError::LowDisk | StoreError::HintsFull | StoreError::Engine(EngineError::DiskFull) => Failure::LowDisk,
             StoreError::Engine(EngineError::Busy) => Failure::Busy,
             StoreError::GivenUp | StoreError::OtherGeneration => return Self::ForTheMoment,

@@ -1,27 +1,27 @@
-//! Forwarding: a node that may not coordinate a write hands it to an owner, and to another owner only if that is safe.
+//! Forwarding: a node that may not coordinate a write hands it to a replica, and to another replica only if that is safe.
 //!
-//! An owner that could not be reached, or that refused, has not begun the write, so the next one is asked at once (C1).
-//! A silent owner may have begun it. If the client had to wait for it, one hung node would stall its clients. So after
-//! a short time another owner is asked to carry out the same request under the same `write_id`. That attempt is marked
+//! A replica that could not be reached, or that refused, has not begun the write, so the next one is asked at once (C1).
+//! A silent replica may have begun it. If the client had to wait for it, one hung node would stall its clients. So after
+//! a short time another replica is asked to carry out the same request under the same `write_id`. That attempt is marked
 //! as a repetition, and if both are carried out, they count as one write (V10 to V12).
 //!
-//! An owner must not begin the write after the client has its answer, because it would replace what the client has
-//! written since. So an owner begins within a short time or refuses, and the client is answered only once no other
-//! owner can still begin.
+//! A replica must not begin the write after the client has its answer, because it would replace what the client has
+//! written since. So a replica begins within a short time or refuses, and the client is answered only once no other
+//! replica can still begin.
 //!
 //! If no node has begun the write, and a disk was too slow or the bucket was fenced, the write begins again after a pause,
 //! for as long as its client certainly waits.
 //!
-//! In a sloppy quorum the fallbacks are asked after the owners, in the order of the preference list. This node may be
+//! In a sloppy quorum the fallbacks are asked after the replicas, in the order of the preference list. This node may be
 //! one of them (`sloppy.rs`). Nodes that seem to be cut off are left out (`forward/probes.rs`).
 //!
-//! Every node sends a conditional write to the same owner: the first in the preference list that is up. That owner
-//! judges the writes of all clients one after the other (`reading.rs`). If the nodes disagree on that owner,
-//! the owners that they choose wait for each other (`evaluation.rs`). While
+//! Every node sends a conditional write to the same replica: the first in the preference list that is up. That replica
+//! judges the writes of all clients one after the other (`reading.rs`). If the nodes disagree on that replica,
+//! the replicas that they choose wait for each other (`evaluation.rs`). While
 //! a restore runs, the other writes of its bucket take the same way ([`Locality::is_serial`](super::Locality::is_serial)).
 //!
-//! A node that is no owner any more refuses, and names the present owners. They are asked instead. A node that does not
-//! know yet that it has become an owner is asked again after a while.
+//! A node that is no replica any more refuses, and names the present replicas. They are asked instead. A node that does not
+//! know yet that it has become a replica is asked again after a while.
 
 mod attempts;
 mod candidates;
@@ -34,7 +34,7 @@ use rondo_ring::{ClusterVersion, NodeId, View};
 use super::{Origin, Phase, Task, Write, WriteRequest};
 use crate::answer::{Failure, Outcome};
 use crate::forwarder::Limits;
-use crate::message::{ForwardedWrite, MovedOwners, ReplicaError, ReplicaReply, ReplicaRequest};
+use crate::message::{ForwardedWrite, MovedReplicas, ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::pace::Measure;
 use crate::{Action, Actions, Now};
 use attempts::{Context, Next};
@@ -50,11 +50,11 @@ pub(super) struct EarlierAttempts {
 
 impl Write {
     /// Forwards the write to one of the candidates, or fails if there are none. A write from another node is refused with the
-    /// present owners: its sender decides who else gets it (C1).
+    /// present replicas: its sender decides who else gets it (C1).
     pub(super) fn forward(&mut self, candidates: NodeList, stall: Stall, now: Now, actions: &mut Actions) {
         assert!(self.outcome() == Outcome::NotApplied, "C1: only a write that no node has begun is handed on");
         let Origin::Client { write_id } = self.request.origin else {
-            return self.answer(Err(Failure::Moved(Box::new(self.plan.owners()))), actions);
+            return self.answer(Err(Failure::Moved(Box::new(self.plan.replicas()))), actions);
         };
         self.identity.write_id = write_id.get();
         self.pause_doublings = None;
@@ -66,7 +66,7 @@ impl Write {
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
 
-    /// Compares a coordinator that is late with the other owners. The driver calls this before each wake-up, and before
+    /// Compares a coordinator that is late with the other replicas. The driver calls this before each wake-up, and before
     /// each [setback](ReplicaReply::is_setback).
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if let (Phase::Forwarding(forwarding), false) = (&mut self.phase, self.is_answered) {
@@ -110,18 +110,18 @@ impl Write {
             }
             return;
         }
-        if let Ok(ReplicaReply::Forwarded(Err(Failure::Moved(owners)))) = &result {
-            self.find_coordinators(owners);
+        if let Ok(ReplicaReply::Forwarded(Err(Failure::Moved(replicas)))) = &result {
+            self.find_coordinators(replicas);
         }
         self.advance_forwarding(now, actions, |forwarding, context| forwarding.on_reply(from, result, context));
     }
 
-    /// Replaces the candidates if the partition has other owners by now.
-    fn find_coordinators(&mut self, owners: &MovedOwners) {
+    /// Replaces the candidates if the partition has other replicas by now.
+    fn find_coordinators(&mut self, replicas: &MovedReplicas) {
         let epoch = self.plan.epoch;
-        self.plan.follow(owners);
+        self.plan.follow(replicas);
         if self.plan.epoch > epoch {
-            self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<NodeList>());
+            self.fallbacks.exclude(&self.plan.write_set().map(|replica| replica.node).collect::<NodeList>());
             let candidates = self.coordinators();
             if let Phase::Forwarding(forwarding) = &mut self.phase {
                 forwarding.replace_candidates(candidates);
@@ -217,7 +217,7 @@ impl Write {
         }
     }
 
-    /// Whether the owners understand the mark of a repetition.
+    /// Whether the replicas understand the mark of a repetition.
     fn marks_repetitions(&self) -> bool {
         self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
     }

@@ -1,7 +1,7 @@
-//! Owners that miss a write get a hint (C10; Dynamo, SOSP 2007, section 4.6).
+//! Replicas that miss a write get a hint (C10; Dynamo, SOSP 2007, section 4.6).
 //!
-//! In a strict quorum hints are kept on this node and do not count as acknowledgements. If an owner is known to be
-//! down, its hint is in the batch of this node's own write. If an owner does not acknowledge, its hint is kept once the
+//! In a strict quorum hints are kept on this node and do not count as acknowledgements. If a replica is known to be
+//! down, its hint is in the batch of this node's own write. If a replica does not acknowledge, its hint is kept once the
 //! own write is durable. So there is never a hint of a write that is stored nowhere (C3).
 //!
 //! In a sloppy quorum a fallback keeps the hint (`sloppy.rs`). If no fallback is left, or the client has its answer, the hint is kept
@@ -11,20 +11,20 @@ use rondo_ring::{Liveness, NodeId};
 
 use super::phase::Here;
 use super::{Task, Write};
-use crate::plan::{Owner, Plan};
+use crate::plan::{Plan, PlannedReplica};
 use crate::{Action, Actions, Now};
 
 impl Write {
-    /// Handles an owner that will not take the write, or whose fallback will not.
-    pub(super) fn on_missed(&mut self, owner: NodeId, now: Now, actions: &mut Actions) {
-        if !self.plan.quorum.has_failed(owner) {
-            // The owner has acknowledged or may still do so, or another fallback was asked for it.
+    /// Handles a replica that will not take the write, or whose fallback will not.
+    pub(super) fn on_missed(&mut self, replica: NodeId, now: Now, actions: &mut Actions) {
+        if !self.plan.quorum.has_failed(replica) {
+            // The replica has acknowledged or may still do so, or another fallback was asked for it.
             return;
         }
-        if !self.is_answered && self.send_to_fallback(owner, now, actions) {
+        if !self.is_answered && self.send_to_fallback(replica, now, actions) {
             return;
         }
-        self.phase.round_mut().missed_owners.push(owner);
+        self.phase.round_mut().missed_replicas.push(replica);
         self.store_hints(actions);
     }
 
@@ -33,7 +33,7 @@ impl Write {
         if !self.phase.owes_hints() {
             return;
         }
-        let targets = std::mem::take(&mut self.phase.round_mut().missed_owners);
+        let targets = std::mem::take(&mut self.phase.round_mut().missed_replicas);
         let object = self.phase.durable_object().expect("C3: only a write that is durable here owes hints");
         for target in targets {
             let (key, durability) = (self.request.key.clone(), self.request.change.durability);
@@ -48,16 +48,16 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Prepares new hints when the second round begins. Owner C holds a rival, and is down. Its hint of the first round does not cover
+    /// Prepares new hints when the second round begins. Replica C holds a rival, and is down. Its hint of the first round does not cover
     /// the rival, so that would still be there when C is back.
     pub(super) fn renew_hints(&mut self) {
         let (Plan { this, quorum, .. }, round) = (&self.plan, self.phase.round_mut());
-        let has_missed = |owner: &&Owner| owner.node != *this && quorum.has_failed(owner.node);
-        // A new version has the hints for owners that are down in its own batch.
+        let has_missed = |replica: &&PlannedReplica| replica.node != *this && quorum.has_failed(replica.node);
+        // A new version has the hints for replicas that are down in its own batch.
         let is_rewritten = round.here == Here::Rewriting;
-        let is_in_batch = |owner: &Owner| is_rewritten && owner.liveness == Liveness::Down;
-        let missed = self.plan.write_set().filter(has_missed).filter(|owner| !is_in_batch(owner));
-        round.missed_owners = missed.map(|owner| owner.node).collect();
+        let is_in_batch = |replica: &PlannedReplica| is_rewritten && replica.liveness == Liveness::Down;
+        let missed = self.plan.write_set().filter(has_missed).filter(|replica| !is_in_batch(replica));
+        round.missed_replicas = missed.map(|replica| replica.node).collect();
         (round.hinted, round.version.hinted) = (0, 0);
     }
 }

@@ -1,7 +1,7 @@
 //! What kind of write this is. The table at the top of `put.rs` lists the kinds.
 //!
-//! The kind follows from the request and the owners. So it is decided when the write starts, and again only if the write comes back
-//! from forwarding, or if its owners change.
+//! The kind follows from the request and the replicas. So it is decided when the write starts, and again only if the write comes back
+//! from forwarding, or if its replicas change.
 
 use rondo_ring::ClusterVersion;
 use rondo_simulation::mutant;
@@ -21,19 +21,19 @@ use crate::sites::shares_its_mark;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Kind {
     pub(super) reach: Reach,
-    /// Whether W is a strict majority, of all owners or of those in the client's site. Only then does the write meet every write
+    /// Whether W is a strict majority, of all replicas or of those in the client's site. Only then does the write meet every write
     /// that was acknowledged before it.
     pub(super) needs_majority: bool,
     pub(super) first_read: FirstRead,
     pub(super) rivals: Rivals,
     pub(super) mark: Mark,
-    /// Whether two owners may both carry out the write.
+    /// Whether two replicas may both carry out the write.
     pub(super) is_repeatable: bool,
-    /// Whether a forwarded write may still begin after its sender has turned to another owner.
+    /// Whether a forwarded write may still begin after its sender has turned to another replica.
     pub(super) may_begin_late: bool,
 }
 
-/// How many of the owners W is.
+/// How many of the replicas W is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reach {
     /// Half of them at most.
@@ -55,7 +55,7 @@ pub(super) enum FirstRead {
     ForCondition,
 }
 
-/// What becomes of the *rivals* of the write: versions that another owner holds, and that the coordinator lacks.
+/// What becomes of the *rivals* of the write: versions that another replica holds, and that the coordinator lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rivals {
     /// They stay beside the write, and its answer counts them.
@@ -64,7 +64,7 @@ pub(super) enum Rivals {
     Merged,
     /// The first read finds all that were acknowledged before the write began, and the write replaces those.
     ReplacedAfterRead,
-    /// The owners report them with their acknowledgements, and a second round replaces them.
+    /// The replicas report them with their acknowledgements, and a second round replaces them.
     ReplacedInSecondRound,
 }
 
@@ -83,7 +83,7 @@ impl Kind {
         let (change, version) = (&request.change, plan.scope.view.cluster_version());
         let reach = Reach::of(request.w, plan);
         let needs_majority = request.quorum == QuorumKind::Strict && reach != Reach::Minority;
-        // A client that asks for W=1 wants to wait for no other owner.
+        // A client that asks for W=1 wants to wait for no other replica.
         let reads_first =
             wants_read(request, identity) && plan.quorum.required() > 1 && !mutant("repeats without reading");
         let first_read = match (&change.condition, reads_first) {
@@ -159,16 +159,16 @@ impl Mark {
     }
 }
 
-/// Whether the result of the write depends on what other owners hold.
+/// Whether the result of the write depends on what other replicas hold.
 fn wants_read(request: &WriteRequest, identity: &Identity) -> bool {
     // An edit writes what it finds: the fields to replace, the lifetime, a sum.
     may_have_twin(request.origin, identity) || request.change.edit.is_some() && !mutant("edits without reading")
 }
 
-/// Whether another owner may have carried out the same request (C17).
+/// Whether another replica may have carried out the same request (C17).
 ///
-/// Owner A writes x for a client, and the answer is lost. A second client reads x and replaces it with y. Then the request reaches
-/// owner B, which has missed both. Unless B reads the receipt of x from a quorum, it writes x again, and y is gone.
+/// Replica A writes x for a client, and the answer is lost. A second client reads x and replaces it with y. Then the request reaches
+/// replica B, which has missed both. Unless B reads the receipt of x from a quorum, it writes x again, and y is gone.
 fn may_have_twin(origin: Origin, identity: &Identity) -> bool {
     match origin {
         // The request has no name, so it was neither repeated nor forwarded.
@@ -176,7 +176,7 @@ fn may_have_twin(origin: Origin, identity: &Identity) -> bool {
         // A client may send an `Idempotency-Key` again without saying so.
         _ if Metadata::is_chosen_by_client(identity.write_id) => true,
         _ if identity.is_repeated => true,
-        // The sender has asked another owner before. Below cluster version 8, only this says so.
+        // The sender has asked another replica before. Below cluster version 8, only this says so.
         Origin::Peer { exclusive_until: Now::ZERO, .. } => true,
         // This is the first attempt, and its time limit ensures that no other one comes before it. That saves a round trip.
         Origin::Peer { .. } | Origin::Client { .. } => false,
@@ -185,11 +185,11 @@ fn may_have_twin(origin: Origin, identity: &Identity) -> bool {
 
 /// Whether this attempt does nothing if it finds the receipt of another one. It then needs no time limit.
 ///
-/// With the limit, a read that takes longer than the forwarding node waits would fail the write on one owner after the other.
+/// With the limit, a read that takes longer than the forwarding node waits would fail the write on one replica after the other.
 fn is_stopped_by_receipt(change: &Change) -> bool {
     match change.request_id() {
         None => false,
-        // A client renews a lock, gets its answer from a second owner, and shortens the lifetime. If the first owner began only
+        // A client renews a lock, gets its answer from a second replica, and shortens the lifetime. If the first replica began only
         // now, it would renew again in spite of the receipt, and undo that.
         Some(_) if change.may_renew_again() => false,
         Some(id) => Metadata::is_chosen_by_client(id) || change.edit.is_some(),

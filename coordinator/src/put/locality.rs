@@ -1,6 +1,6 @@
 //! Writes with `local-quorum` or `each-quorum` (C19, docs/decisions/0083-local-quorums.md).
 //!
-//! Any two majorities of one site share an owner, so its clients get all that majorities give. But another site goes on at the same
+//! Any two majorities of one site share a replica, so its clients get all that majorities give. But another site goes on at the same
 //! time. So a local write hides only overwrites of its own site, and its store does not take what it has read for a quorum.
 
 use rondo_ring::{NodeId, View};
@@ -43,7 +43,7 @@ impl WriteRequest {
 }
 
 impl Write {
-    /// Whether the store has asked for a majority of all owners, because a key of a local write is full. A version that has expired
+    /// Whether the store has asked for a majority of all replicas, because a key of a local write is full. A version that has expired
     /// in this site may have been renewed in another one, so only such a majority can make room. The write can do without it.
     pub(super) fn asks_for_room(&self) -> bool {
         let is_plain_value = self.request.change.edit.is_none() && !self.kind.is_conditional();
@@ -61,7 +61,7 @@ impl Write {
         }
     }
 
-    /// Whether that read is no majority of all owners. The store must not take it for one.
+    /// Whether that read is no majority of all replicas. The store must not take it for one.
     pub(super) fn reads_only_its_site(&self) -> bool {
         self.kind.reach == Reach::Site && matches!(self.votes_to_read(), Purpose::Read(ConsistencyLevel::LocalQuorum))
     }

@@ -1,11 +1,11 @@
 //! Writes whose partition changes hands meanwhile.
 //!
-//! A replica refuses an operation that was planned for other owners than its partition has now, and names the present
-//! ones. The write then goes on with those (C15). Acknowledgements of owners that stay remain valid. All other
-//! owners are asked, or asked again. This costs one round trip.
+//! A replica refuses an operation that was planned for other replicas than its partition has now, and names the present
+//! ones. The write then goes on with those (C15). Acknowledgements of replicas that stay remain valid. All other
+//! replicas are asked, or asked again. This costs one round trip.
 //!
-//! If this node's own store refuses the write, it has not begun, so it begins anew: here, or at one of the present owners.
-//! Once the write is stored here, this node coordinates it to the end, even if it is no owner any more. Another
+//! If this node's own store refuses the write, it has not begun, so it begins anew: here, or at one of the present replicas.
+//! Once the write is stored here, this node coordinates it to the end, even if it is no replica any more. Another
 //! coordinator would give the write a second dot (C1).
 
 use rondo_ring::view::NodeList;
@@ -15,23 +15,23 @@ use rondo_storage::store::StoreError;
 use super::phase::{Here, Round};
 use super::{Phase, Step, Task, Write};
 use crate::answer::Outcome;
-use crate::message::MovedOwners;
-use crate::plan::{Fallbacks, Owner, Plan, Purpose};
+use crate::message::MovedReplicas;
+use crate::plan::{Fallbacks, Plan, PlannedReplica, Purpose};
 use crate::{Actions, Now};
 
 impl Write {
     /// Returns the epoch that the driver sends with every operation of this write. It changes when the write continues
-    /// with other owners.
+    /// with other replicas.
     pub fn planned(&self) -> Epoch {
         self.plan.epoch
     }
 
     /// Handles the refusal of this node's own store.
-    pub(super) fn on_moved_here(&mut self, step: Step, owners: &MovedOwners, now: Now, actions: &mut Actions) {
-        if self.follow(owners, now, actions) {
+    pub(super) fn on_moved_here(&mut self, step: Step, replicas: &MovedReplicas, now: Now, actions: &mut Actions) {
+        if self.follow(replicas, now, actions) {
             self.repeat_here(now, actions);
-        } else if owners.since <= self.plan.epoch && !self.is_answered {
-            // Another owner has told this node that it is one, and its own store is the last to learn that.
+        } else if replicas.since <= self.plan.epoch && !self.is_answered {
+            // Another replica has told this node that it is one, and its own store is the last to learn that.
             self.schedule_retry(step, now, actions);
         } else if step.task == Task::Merge {
             self.on_committed(false, now, actions);
@@ -40,7 +40,7 @@ impl Write {
         }
     }
 
-    /// Begins anew for the N that the bucket has got. The owners for the old N may not be those that reads ask, so a read could miss
+    /// Begins anew for the N that the bucket has got. The replicas for the old N may not be those that reads ask, so a read could miss
     /// the acknowledged write.
     pub(super) fn on_other_n(&mut self, n: FirstN, now: Now, actions: &mut Actions) {
         if self.is_answered || self.phase.round().is_some() {
@@ -65,14 +65,14 @@ impl Write {
         }
     }
 
-    /// Follows the refusal of another owner. Returns false if that owner cannot be asked again at once.
-    pub(super) fn follow_refusal(&mut self, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
-        !self.phase.is_lost_here() && self.follow(owners, now, actions)
+    /// Follows the refusal of another replica. Returns false if that replica cannot be asked again at once.
+    pub(super) fn follow_refusal(&mut self, replicas: &MovedReplicas, now: Now, actions: &mut Actions) -> bool {
+        !self.phase.is_lost_here() && self.follow(replicas, now, actions)
     }
 
-    /// Sends the write to the owners that the plan has now, after another owner has refused this step.
-    pub(super) fn ask_present_owners(&mut self, refused: Step, now: Now, actions: &mut Actions) {
-        // If the step is outdated, the owner was already sent what it needs.
+    /// Sends the write to the replicas that the plan has now, after another replica has refused this step.
+    pub(super) fn ask_present_replicas(&mut self, refused: Step, now: Now, actions: &mut Actions) {
+        // If the step is outdated, the replica was already sent what it needs.
         if !refused.is_outdated {
             self.plan.quorum.reopen(refused.node);
         }
@@ -80,33 +80,33 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Continues with the present owners. Returns false if the refused operation cannot be repeated. After the deadline
-    /// the remaining owners get hints, which find the partition's owners by themselves.
-    fn follow(&mut self, owners: &MovedOwners, now: Now, actions: &mut Actions) -> bool {
+    /// Continues with the present replicas. Returns false if the refused operation cannot be repeated. After the deadline
+    /// the remaining replicas get hints, which find the partition's replicas by themselves.
+    fn follow(&mut self, replicas: &MovedReplicas, now: Now, actions: &mut Actions) -> bool {
         if now >= self.request.deadline {
             return false;
         }
         let before = self.plan.clone();
-        let can_repeat = self.plan.follow(owners);
+        let can_repeat = self.plan.follow(replicas);
         if self.plan.epoch > before.epoch {
             self.decide_kind();
-            self.forget_votes(&before, owners.phase);
-            self.on_new_owners(&before, now, actions);
+            self.forget_votes(&before, replicas.phase);
+            self.on_new_replicas(&before, now, actions);
         }
         can_repeat
     }
 
-    /// Forgets the votes of owners that may have removed the write since, and outdates their open steps.
+    /// Forgets the votes of replicas that may have removed the write since, and outdates their open steps.
     ///
     /// Receiver D acknowledges the write. Then the members change again, and D drops its copy and begins anew. If its vote still
-    /// counted, the client would be told of W copies, of which one is gone. And any number of moves may have passed: an owner that was
+    /// counted, the client would be told of W copies, of which one is gone. And any number of moves may have passed: a replica that was
     /// coming or going may have gone, and returned without the write.
     fn forget_votes(&mut self, before: &Plan, phase: MovePhase) {
         let receives = |node| phase == MovePhase::Filling && !self.plan.reads_from(node);
-        let has_fallback = |node| self.fallbacks.asked().iter().any(|(_, owner)| *owner == node);
+        let has_fallback = |node| self.fallbacks.asked().iter().any(|(_, replica)| *replica == node);
         let was_moving = |node| !before.quorum.is_in_all_sets(node) && !has_fallback(node);
-        let owners = self.plan.write_set().map(|owner| owner.node);
-        for node in owners.filter(|&node| receives(node) || was_moving(node)).collect::<NodeList>() {
+        let replicas = self.plan.write_set().map(|replica| replica.node);
+        for node in replicas.filter(|&node| receives(node) || was_moving(node)).collect::<NodeList>() {
             if node != self.plan.this {
                 self.steps.outdate(|step| step.node == node && matches!(step.task, Task::Merge | Task::AskAgain));
             }
@@ -114,32 +114,32 @@ impl Write {
         }
     }
 
-    /// Prepares the write for the owners that the plan did not have `before`. Those that are down have missed it.
-    fn on_new_owners(&mut self, before: &Plan, now: Now, actions: &mut Actions) {
-        let is_new = |owner: &&Owner| !before.takes_writes(owner.node);
-        let new: NodeList = self.plan.write_set().filter(is_new).map(|owner| owner.node).collect();
+    /// Prepares the write for the replicas that the plan did not have `before`. Those that are down have missed it.
+    fn on_new_replicas(&mut self, before: &Plan, now: Now, actions: &mut Actions) {
+        let is_new = |replica: &&PlannedReplica| !before.takes_writes(replica.node);
+        let new: NodeList = self.plan.write_set().filter(is_new).map(|replica| replica.node).collect();
         self.fallbacks.exclude(&new);
         if self.phase.round().is_none() {
             return;
         }
-        self.phase.round_mut().missed_owners.retain(|owner| self.plan.takes_writes(*owner));
-        for owner in self.plan.down_in_write_set() {
-            self.plan.quorum.fail(owner);
+        self.phase.round_mut().missed_replicas.retain(|replica| self.plan.takes_writes(*replica));
+        for replica in self.plan.down_in_write_set() {
+            self.plan.quorum.fail(replica);
         }
-        for owner in new {
-            self.on_missed(owner, now, actions);
+        for replica in new {
+            self.on_missed(replica, now, actions);
         }
     }
 
-    /// Sends the write to the owners that were not asked yet, or must be asked again. One of them can be this node, if it
+    /// Sends the write to the replicas that were not asked yet, or must be asked again. One of them can be this node, if it
     /// has given the partition up and receives it again. A write that is being replaced by a new version is not sent: all
-    /// owners get the new one.
+    /// replicas get the new one.
     fn send_to_open(&mut self, now: Now, actions: &mut Actions) {
         let Some(round) = self.phase.round().filter(|round| round.here != Here::Rewriting) else { return };
         let object = round.version.object.clone();
-        let mut owners = self.plan.reachable_in_write_set();
-        owners.retain(|owner| self.plan.quorum.is_open(*owner));
-        self.send_to(&owners, &object, now, actions);
+        let mut replicas = self.plan.reachable_in_write_set();
+        replicas.retain(|replica| self.plan.quorum.is_open(*replica));
+        self.send_to(&replicas, &object, now, actions);
         if self.plan.quorum.is_open(self.plan.this) {
             self.merge_here(object, actions);
         }
@@ -149,7 +149,7 @@ impl Write {
     pub(super) fn renew_fallbacks(&mut self) {
         let scope = &self.plan.scope;
         self.fallbacks = Fallbacks::new(&scope.view, self.request.key.token(), scope.n, self.request.quorum);
-        self.fallbacks.exclude(&self.plan.write_set().map(|owner| owner.node).collect::<NodeList>());
+        self.fallbacks.exclude(&self.plan.write_set().map(|replica| replica.node).collect::<NodeList>());
     }
 
     /// Begins the write again. This node has not stored it, but a node that was asked before this one may have.

@@ -1,6 +1,6 @@
 //! A write whose coordinator cannot write, because its disk is full or slow (C21).
 //!
-//! The write goes to the other owners. This node comes last, so it still serves or refuses the write if none of them does better.
+//! The write goes to the other replicas. This node comes last, so it still serves or refuses the write if none of them does better.
 //! A node that is about to stop hands its conditional writes over in the same way (C31).
 
 use rondo_ring::View;
@@ -16,12 +16,12 @@ pub(super) enum OwnDisk {
     Usable,
     /// It has stalled since the write began.
     Stalled,
-    /// The write was offered to the other owners. That happens only once.
+    /// The write was offered to the other replicas. That happens only once.
     Avoided,
 }
 
 impl Write {
-    /// Whether an owner hands the write over instead of coordinating it.
+    /// Whether a replica hands the write over instead of coordinating it.
     pub(super) fn avoids_own_disk(&self, view: &View) -> bool {
         if view.can_write() || self.own_disk == OwnDisk::Avoided {
             return false;
@@ -32,7 +32,7 @@ impl Write {
         self.plan.passes_over(self.plan.this, self.votes_of_coordinator(), view) && self.may_hand_over()
     }
 
-    /// Whether another owner could complete the write of this node's client.
+    /// Whether another replica could complete the write of this node's client.
     pub(super) fn may_hand_over(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
         if !is_from_client || !self.plan.owns() || self.own_disk == OwnDisk::Avoided {
@@ -41,7 +41,7 @@ impl Write {
         !self.fallbacks.available().is_empty() || self.plan.others_suffice(&self.plan.scope.view)
     }
 
-    /// Leaves the write to the other owners. The sender of a forwarded write asks them itself.
+    /// Leaves the write to the other replicas. The sender of a forwarded write asks them itself.
     pub(super) fn hand_over(&mut self, now: Now, actions: &mut Actions) {
         reached("writes handed over");
         self.own_disk = OwnDisk::Avoided;

@@ -21,22 +21,22 @@ pub(super) enum Phase {
     Reading,
     /// This node's store was asked to make the version.
     Updating,
-    /// The version goes to the owners.
+    /// The version goes to the replicas.
     FirstRound(FirstRound),
     /// It goes to them once more, and now replaces its rivals. There is no third round.
     SecondRound(Box<SecondRound>),
 }
 
-/// A version on its way to the owners. The plan has their votes.
+/// A version on its way to the replicas. The plan has their votes.
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) version: Updated,
     pub(super) here: Here,
-    /// Owners that get a hint here as soon as the write is durable here.
-    pub(super) missed_owners: SmallVec<NodeId, 1>,
+    /// Replicas that get a hint here as soon as the write is durable here.
+    pub(super) missed_replicas: SmallVec<NodeId, 1>,
     /// Hints kept so far, except those in the batch of this node's own write.
     pub(super) hinted: u8,
-    /// The most values that an owner keeps beside the write, and that this node lacks.
+    /// The most values that a replica keeps beside the write, and that this node lacks.
     pub(super) unseen_siblings: u32,
 }
 
@@ -55,7 +55,7 @@ pub(super) enum Here {
 #[derive(Debug)]
 pub(super) struct FirstRound {
     pub(super) round: Round,
-    /// The versions that owners have reported so far, and that a second round would replace. Mostly none.
+    /// The versions that replicas have reported so far, and that a second round would replace. Mostly none.
     pub(super) rivals: CausalContext,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct SecondRound {
 impl Round {
     /// Begins with a version that this node's store has queued.
     pub(super) fn new(version: Updated) -> Self {
-        Self { version, here: Here::Committing, missed_owners: SmallVec::new(), hinted: 0, unseen_siblings: 0 }
+        Self { version, here: Here::Committing, missed_replicas: SmallVec::new(), hinted: 0, unseen_siblings: 0 }
     }
 
     /// Returns the number of durable hints. Those in the batch of this node's own write count once it is durable.
@@ -128,13 +128,13 @@ impl Phase {
         }
     }
 
-    /// Whether the write has a version that has failed here in every round. It is then sent to no further owner.
+    /// Whether the write has a version that has failed here in every round. It is then sent to no further replica.
     pub(super) fn is_lost_here(&self) -> bool {
         self.round().is_some_and(|round| round.here == Here::Failed) && self.durable_object().is_none()
     }
 
     /// Whether hints can be kept now that were not kept yet.
     pub(super) fn owes_hints(&self) -> bool {
-        self.round().is_some_and(|round| !round.missed_owners.is_empty()) && self.durable_object().is_some()
+        self.round().is_some_and(|round| !round.missed_replicas.is_empty()) && self.durable_object().is_some()
     }
 }

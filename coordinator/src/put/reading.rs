@@ -1,4 +1,4 @@
-//! The read before a write. The coordinator may have missed a write that other owners have acknowledged.
+//! The read before a write. The coordinator may have missed a write that other replicas have acknowledged.
 //!
 //! - **A condition** is judged against what a quorum holds (C13). The store merges that first, so that a later request sees
 //!   whatever a refusal has reported.
@@ -36,14 +36,14 @@ impl Write {
         self.begin_read(Box::new(read), actions);
     }
 
-    /// Reads the owners. `missing`: what the client has seen, if this node's store has asked for the read.
-    pub(super) fn read_owners(&mut self, missing: Option<CausalContext>, now: Now, actions: &mut Actions) {
+    /// Reads the replicas. `missing`: what the client has seen, if this node's store has asked for the read.
+    pub(super) fn read_replicas(&mut self, missing: Option<CausalContext>, now: Now, actions: &mut Actions) {
         reached(if missing.is_some() { "documents read before a write" } else { "reads before a write" });
-        // The store may ask once. Otherwise a context that no owner has would make it ask for ever.
+        // The store may ask once. Otherwise a context that no replica has would make it ask for ever.
         self.instructions.findings.is_final = missing.is_some();
         let deadline = self.request.deadline;
         let until = if self.needs_read() { deadline } else { deadline.min(now + self.brief_patience(now)) };
-        let (asks, is_frugal) = (self.owners_to_ask(), missing.is_none() && self.may_be_turned_away());
+        let (asks, is_frugal) = (self.replicas_to_ask(), missing.is_none() && self.may_be_turned_away());
         self.begin_read(
             Box::new(self.quorum_read(missing, until, now).before_write(asks).frugal_if(is_frugal)),
             actions,
@@ -55,10 +55,10 @@ impl Write {
         self.request.change.attempt.is_extra && self.outcome() == Outcome::NotApplied
     }
 
-    fn owners_to_ask(&self) -> Asks {
+    fn replicas_to_ask(&self) -> Asks {
         // The write would go on without the receipts that a hedge had no time left to bring.
         let waits_briefly = !self.needs_read();
-        // Mostly an owner is silent, or has what the others lack.
+        // Mostly a replica is silent, or has what the others lack.
         let follows_setback = self.identity.is_repeated || self.instructions.findings.is_final;
         if waits_briefly || follows_setback { Asks::All } else { Asks::Fastest }
     }
@@ -116,7 +116,7 @@ impl Write {
                 self.fail_here(actions);
                 self.answer(Err(Failure::Busy), actions);
             }
-            // No owner within reach has all that the client has seen. The store decides whether the write can do without.
+            // No replica within reach has all that the client has seen. The store decides whether the write can do without.
             (Err(Failure::ContextNotReached), false) => self.update(actions),
             (Err(_), false) if !self.needs_read() => self.update(actions),
             (Err(_), _) => {

@@ -1,4 +1,4 @@
-//! A round: the version goes to the owners, and their acknowledgements are counted.
+//! A round: the version goes to the replicas, and their acknowledgements are counted.
 
 use bytes::Bytes;
 use rondo_ring::{ClusterVersion, NodeId};
@@ -12,7 +12,7 @@ use crate::message::{ReplicaError, ReplicaReply, ReplicaRequest};
 use crate::{Action, Actions, Now, StepNumber};
 
 impl Write {
-    /// Sends the version that this node's store has queued to the other owners.
+    /// Sends the version that this node's store has queued to the other replicas.
     pub(super) fn on_updated(&mut self, version: Updated, now: Now, actions: &mut Actions) {
         let object = version.object.clone();
         match &mut self.phase {
@@ -33,7 +33,7 @@ impl Write {
         }
     }
 
-    /// Sends the object to all reachable owners at once, not only to W of them. A suspect owner gets it too: if it is only slow, it
+    /// Sends the object to all reachable replicas at once, not only to W of them. A suspect replica gets it too: if it is only slow, it
     /// needs no repair later.
     pub(super) fn send_to_others(&mut self, object: &Bytes, now: Now, actions: &mut Actions) {
         if !self.is_fallback() {
@@ -41,9 +41,9 @@ impl Write {
         }
     }
 
-    pub(super) fn send_to(&mut self, owners: &[NodeId], object: &Bytes, now: Now, actions: &mut Actions) {
+    pub(super) fn send_to(&mut self, replicas: &[NodeId], object: &Bytes, now: Now, actions: &mut Actions) {
         let deadline = self.replica_deadline(now);
-        for &to in owners {
+        for &to in replicas {
             self.plan.quorum.ask(to);
             let step = self.steps.open(to, Task::Merge);
             actions.push(self.merge_action(step, to, object, deadline));
@@ -90,7 +90,7 @@ impl Write {
         self.store_hints(actions);
     }
 
-    /// Handles the reply of an owner or of a fallback, or the error that replaces it.
+    /// Handles the reply of a replica or of a fallback, or the error that replaces it.
     pub(super) fn on_reply(
         &mut self,
         step: Step,
@@ -102,8 +102,8 @@ impl Write {
             Ok(reply @ (ReplicaReply::Merged | ReplicaReply::MergedConcurrent(_))) => {
                 self.on_acknowledged(step, reply, now, actions);
             }
-            Ok(ReplicaReply::Moved(owners)) if self.follow_refusal(owners, now, actions) => {
-                self.ask_present_owners(step, now, actions);
+            Ok(ReplicaReply::Moved(replicas)) if self.follow_refusal(replicas, now, actions) => {
+                self.ask_present_replicas(step, now, actions);
             }
             Ok(refusal) if self.is_worth_asking_again(step, refusal) => self.schedule_retry(step, now, actions),
             Ok(_) | Err(_) => {
@@ -117,7 +117,7 @@ impl Write {
         if step.task == Task::Hint {
             self.phase.round_mut().hinted += 1;
         }
-        // Owner B acknowledges the first round after the second one has begun. If that counted, the client would be told that the
+        // Replica B acknowledges the first round after the second one has begun. If that counted, the client would be told that the
         // rivals are gone, while only this node has replaced them. A read of B and C would then bring them back (C12).
         if step.is_outdated {
             return;
@@ -129,10 +129,10 @@ impl Write {
         self.decide(now, actions);
     }
 
-    /// Handles an owner or a fallback that will not take the write. The failure of an outdated step counts too: that node would
+    /// Handles a replica or a fallback that will not take the write. The failure of an outdated step counts too: that node would
     /// hardly take the next request, and its hint should not wait for it.
     pub(super) fn on_replica_failed(&mut self, step: Step, now: Now, actions: &mut Actions) {
-        let replaced = self.fallbacks.replaced_owner(step.node).filter(|_| step.task == Task::Hint);
+        let replaced = self.fallbacks.replaced_replica(step.node).filter(|_| step.task == Task::Hint);
         self.plan.quorum.fail(step.node);
         self.on_missed(replaced.unwrap_or(step.node), now, actions);
     }

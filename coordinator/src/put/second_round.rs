@@ -1,8 +1,8 @@
-//! The second round, in which a blind write replaces its rivals: versions that other owners hold, and that its coordinator lacked.
+//! The second round, in which a blind write replaces its rivals: versions that other replicas hold, and that its coordinator lacked.
 //!
 //! A client writes x through node A, and then y through node B, before B has got x. Without a second round, x and y would be
-//! siblings, although the client has written one after the other. So each owner returns with its acknowledgement the versions that
-//! it kept beside the new one. Every write that was acknowledged before is among them, because two quorums share an owner. The write
+//! siblings, although the client has written one after the other. So each replica returns with its acknowledgement the versions that
+//! it kept beside the new one. Every write that was acknowledged before is among them, because two quorums share a replica. The write
 //! covers these versions, and the client is answered after that (C12).
 //!
 //! Two concurrent PUTs must not erase each other. The later one covers the earlier one as it is. The earlier one is written again
@@ -20,9 +20,9 @@ use super::{Phase, Write};
 use crate::{Actions, Event, Now};
 
 impl Write {
-    /// Records the versions that an owner has kept beside the write. The write covers them, or its answer counts them.
+    /// Records the versions that a replica has kept beside the write. The write covers them, or its answer counts them.
     pub(super) fn note_rivals(&mut self, rivals: &Concurrent) {
-        // What an owner reports after the answer may be the client's next write. And a fallback knows nothing of what owners hold.
+        // What a replica reports after the answer may be the client's next write. And a fallback knows nothing of what replicas hold.
         if self.is_answered || self.is_fallback() {
             return;
         }
@@ -43,7 +43,7 @@ impl Write {
         }
     }
 
-    /// Whether owners have reported versions that the write should replace, and has not replaced.
+    /// Whether replicas have reported versions that the write should replace, and has not replaced.
     pub(super) fn has_rivals_left(&self) -> bool {
         matches!(&self.phase, Phase::FirstRound(first) if !first.rivals.is_empty())
     }
@@ -52,7 +52,7 @@ impl Write {
     pub(super) fn settle_rivals(&mut self, now: Now, actions: &mut Actions) {
         let is_delete = self.request.change.value.is_none();
         if !self.fallbacks.asked().is_empty() {
-            // A fallback does not report what its owner holds, and sloppy quorums need not share a node. The answer says so.
+            // A fallback does not report what its replica holds, and sloppy quorums need not share a node. The answer says so.
             self.succeed(actions);
         } else if now < self.exclusive_until {
             self.begin_second_round(now, actions);
@@ -76,7 +76,7 @@ impl Write {
             unreachable!("invariant: only a first round has rivals left")
         };
         let is_first_durable = round.here == Here::Durable;
-        // PUTs x and y race, and y has the later dot, so it covers x. If x covered y under its old dot, an owner that merges both
+        // PUTs x and y race, and y has the later dot, so it covers x. If x covered y under its old dot, a replica that merges both
         // would be left with no value. So x takes a later dot, and no object with its old one ever covers y.
         let rewrite = if self.request.change.value.is_some() && rivals.is_above(round.version.dot) {
             let mut context = round.version.context.clone();

@@ -15,7 +15,7 @@ pub(super) enum Task {
     Forward,
     /// Another node shows that it can be reached.
     Probe,
-    /// This node reads the owners.
+    /// This node reads the replicas.
     Read,
     /// This node's store merges what that read has found, before it judges a condition.
     MergeRead,
@@ -25,11 +25,11 @@ pub(super) enum Task {
     AskEvaluator,
     /// This node's store makes a version, and then makes it durable. The only task with two results.
     Update,
-    /// An owner merges the version. That can be this node.
+    /// A replica merges the version. That can be this node.
     Merge,
-    /// A fallback keeps the version for an owner.
+    /// A fallback keeps the version for a replica.
     Hint,
-    /// This node keeps the version for an owner.
+    /// This node keeps the version for a replica.
     HintHere,
     /// The node has refused for the moment, and is asked again at the next wake-up. No action has this number.
     AskAgain,
@@ -49,7 +49,7 @@ pub(super) struct Step {
 /// The open steps of a write.
 #[derive(Debug, Default)]
 pub(super) struct Steps {
-    /// There is room for one step on each owner, with the greatest N.
+    /// There is room for one step on each replica, with the greatest N.
     open: SmallVec<Step, 7>,
     last: StepNumber,
 }

@@ -1,4 +1,4 @@
-//! Tallies at each level, also while owners change.
+//! Tallies at each level, also while replicas change.
 
 use super::*;
 
@@ -19,8 +19,8 @@ fn zone_of(node: NodeId) -> &'static str {
     }
 }
 
-fn quorum(n_: u8, level: ConsistencyLevel, owners: u128) -> Quorum {
-    Quorum::new(n(n_), level, &nodes(owners), zone_of, "a")
+fn quorum(n_: u8, level: ConsistencyLevel, replicas: u128) -> Quorum {
+    Quorum::new(n(n_), level, &nodes(replicas), zone_of, "a")
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn required_for_every_n_and_word() {
     }
 }
 
-/// C2, C4: an owner counts once, even if it replies again. Other nodes never count.
+/// C2, C4: a replica counts once, even if it replies again. Other nodes never count.
 #[test]
 fn a_node_counts_once() {
     let mut tally = quorum(3, ConsistencyLevel::Count(2), 3);
@@ -88,9 +88,9 @@ fn a_local_quorum_counts_only_its_zone() {
 }
 
 #[test]
-fn a_zone_without_owners_takes_a_majority_of_all() {
-    let owners = nodes(3);
-    let tally = Quorum::new(n(3), ConsistencyLevel::LocalQuorum, &owners, zone_of, "z");
+fn a_zone_without_replicas_takes_a_majority_of_all() {
+    let replicas = nodes(3);
+    let tally = Quorum::new(n(3), ConsistencyLevel::LocalQuorum, &replicas, zone_of, "z");
     assert_eq!(tally.required(), 2);
 }
 
@@ -107,9 +107,9 @@ fn each_quorum_takes_a_majority_in_every_zone() {
     assert_eq!(tally.decision(), Decision::Satisfied);
 }
 
-/// A write while node 3 hands the partition to node 6: two owners that stay satisfy both sets.
+/// A write while node 3 hands the partition to node 6: two replicas that stay satisfy both sets.
 #[test]
-fn an_owner_that_stays_counts_in_both_sets() {
+fn a_replica_that_stays_counts_in_both_sets() {
     let joint = |level| {
         let mut tally = quorum(3, level, 3);
         tally.add_set(n(3), level, &[NodeId(1), NodeId(2), NodeId(6)], zone_of, "a");
@@ -134,7 +134,7 @@ fn an_owner_that_stays_counts_in_both_sets() {
 }
 
 #[test]
-fn no_more_owners_are_wanted_than_needed() {
+fn no_more_replicas_are_wanted_than_needed() {
     let mut tally = quorum(3, ConsistencyLevel::Count(2), 3);
     tally.ask(NodeId(1));
     assert!(tally.wants(NodeId(2)));
@@ -143,12 +143,12 @@ fn no_more_owners_are_wanted_than_needed() {
     tally.fail(NodeId(2));
     assert!(tally.wants(NodeId(3)) && !tally.wants(NodeId(2)));
 }
-/// The partition moves on from nodes 1, 2, 3 to 1, 2, 6. A vote counts as long as its owner does.
+/// The partition moves on from nodes 1, 2, 3 to 1, 2, 6. A vote counts as long as its replica does.
 #[test]
 fn votes_outlive_the_set_that_they_were_cast_in() {
-    let of = |owners: &[u128]| {
-        let owners: Vec<NodeId> = owners.iter().copied().map(NodeId).collect();
-        Quorum::new(n(3), ConsistencyLevel::All, &owners, zone_of, "a")
+    let of = |replicas: &[u128]| {
+        let replicas: Vec<NodeId> = replicas.iter().copied().map(NodeId).collect();
+        Quorum::new(n(3), ConsistencyLevel::All, &replicas, zone_of, "a")
     };
     let mut before = of(&[1, 2, 3]);
     before.ask(NodeId(1));
@@ -160,9 +160,9 @@ fn votes_outlive_the_set_that_they_were_cast_in() {
     assert_eq!((after.acked(), after.is_open(NodeId(2))), (0, true));
 }
 
-/// Node 6 keeps a hint for node 3, and becomes an owner itself.
+/// Node 6 keeps a hint for node 3, and becomes a replica itself.
 #[test]
-fn a_fallback_that_becomes_an_owner_counts_once() {
+fn a_fallback_that_becomes_a_replica_counts_once() {
     let mut before = quorum(3, ConsistencyLevel::Count(2), 3);
     before.fail(NodeId(3));
     before.add_fallback(NodeId(3), NodeId(6));

@@ -1,7 +1,7 @@
-//! A read without the leader: a majority of the owners that hold the same version.
+//! A read without the leader: a majority of the replicas that hold the same version.
 //!
 //! What a majority has on disk cannot be replaced by an older version any more, so it is a valid answer, although some
-//! owner may have a newer one already. If the copies differ, the leader decides.
+//! replica may have a newer one already. If the copies differ, the leader decides.
 
 use bytes::Bytes;
 use rondo_ring::NodeId;
@@ -14,20 +14,20 @@ use crate::answer::ReadAnswer;
 use crate::message::{ReplicaReply, ReplicaRequest, ReplicaValue, Want};
 use crate::quorum::{Decision, Quorum};
 
-/// What one owner holds: the digest of its version, or `None` if it has nothing.
+/// What one replica holds: the digest of its version, or `None` if it has nothing.
 type Copy = Option<u64>;
 
-/// The owners that were asked, and what they hold.
+/// The replicas that were asked, and what they hold.
 #[derive(Debug)]
 pub(super) struct Agreement {
     /// The votes needed. None are cast.
     needed: Quorum,
-    /// Which owners were asked, have answered or have failed.
+    /// Which replicas were asked, have answered or have failed.
     asked: Quorum,
     copies: SmallVec<(NodeId, Copy), 7>,
     /// The versions that were received, each with its digest.
     objects: SmallVec<(u64, Bytes), 1>,
-    /// The owner that was asked for the object behind its digest.
+    /// The replica that was asked for the object behind its digest.
     fetching: Option<NodeId>,
 }
 
@@ -49,7 +49,7 @@ impl Agreement {
         votes.find(|(_, votes)| votes.decision() == Decision::Satisfied)
     }
 
-    /// The votes for the copy that most owners have.
+    /// The votes for the copy that most replicas have.
     pub(super) fn best(&self) -> Quorum {
         let votes = self.copies.iter().map(|(_, copy)| self.votes(*copy));
         votes.max_by_key(Quorum::acked).unwrap_or_else(|| self.needed.clone())
@@ -59,7 +59,7 @@ impl Agreement {
         self.objects.iter().find(|(known, _)| *known == digest).map(|(_, object)| object.clone())
     }
 
-    /// Records what an owner holds. `None`: it has no vote at the moment.
+    /// Records what a replica holds. `None`: it has no vote at the moment.
     fn add(&mut self, node: NodeId, value: Option<ReplicaValue>) {
         self.fetching = self.fetching.filter(|fetching| *fetching != node);
         self.copies.retain(|(known, _)| *known != node);
@@ -90,10 +90,10 @@ impl Register {
         actions.push(RegisterAction::WakeAt(late_at.min(self.request.deadline)));
     }
 
-    /// Asks the owners that are chosen, nearest first. The first of all is asked for the object, the others for digests.
+    /// Asks the replicas that are chosen, nearest first. The first of all is asked for the object, the others for digests.
     fn ask_for_copies(&mut self, is_chosen: impl Fn(&Quorum, NodeId) -> bool, actions: &mut RegisterActions) {
         let Step::Agreeing(agreement) = &mut self.step else { return };
-        for node in self.plan.write_set().map(|owner| owner.node) {
+        for node in self.plan.write_set().map(|replica| replica.node) {
             if !is_chosen(&agreement.asked, node) {
                 continue;
             }
@@ -122,7 +122,7 @@ impl Register {
         self.check_agreement(now, actions);
     }
 
-    /// An owner is late. The others are asked as well. If enough have answered by then, the leader is.
+    /// A replica is late. The others are asked as well. If enough have answered by then, the leader is.
     fn on_late_copies(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Agreeing(agreement) = &self.step else { return };
         match agreement.asked.decision() {
@@ -151,7 +151,8 @@ impl Register {
 
     fn on_different_copies(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Agreeing(agreement) = &self.step else { return };
-        let any = |is: fn(&Quorum, NodeId) -> bool| self.plan.write_set().any(|owner| is(&agreement.asked, owner.node));
+        let any =
+            |is: fn(&Quorum, NodeId) -> bool| self.plan.write_set().any(|replica| is(&agreement.asked, replica.node));
         let (is_more_to_ask, is_waiting) = (any(Quorum::is_open), any(Quorum::is_asked));
         match agreement.asked.decision() {
             Decision::Undecided => self.ask_for_copies(Quorum::wants, actions),
@@ -159,14 +160,14 @@ impl Register {
                 self.ask_for_copies(Quorum::is_open, actions);
                 self.wake_for_late(now, actions);
             }
-            // Even without a majority: the others may have left, and the last owner knows who has the key now.
+            // Even without a majority: the others may have left, and the last replica knows who has the key now.
             _ if is_waiting => {}
             Decision::Impossible => self.fail(now, actions),
             Decision::Satisfied => self.forward(now, actions),
         }
     }
 
-    /// Fetches the object behind a digest from an owner that has it.
+    /// Fetches the object behind a digest from a replica that has it.
     fn fetch(&mut self, digest: u64, now: Now, actions: &mut RegisterActions) {
         let Step::Agreeing(agreement) = &mut self.step else { return };
         if agreement.fetching.is_some() {
@@ -180,7 +181,7 @@ impl Register {
         actions.push(RegisterAction::Send { step: self.number, to, request, deadline: self.request.deadline });
     }
 
-    /// Sends the version of the majority to the owners that hold another one. A later one stays.
+    /// Sends the version of the majority to the replicas that hold another one. A later one stays.
     fn teach(&self, digest: u64, envelope: &Bytes, actions: &mut RegisterActions) {
         let Step::Agreeing(agreement) = &self.step else { return };
         for (node, _) in agreement.copies.iter().filter(|(_, copy)| *copy != Some(digest)) {

@@ -1,7 +1,7 @@
-//! A node becomes the leader of a group of keys: a majority of their owners promises it a new round.
+//! A node becomes the leader of a group of keys: a majority of their replicas promises it a new round.
 //!
-//! While the partition changes hands, that means a majority of the old and one of the new owners. The promises belong to
-//! these owners. When the next step of the move begins, the leader needs new ones.
+//! While the partition changes hands, that means a majority of the old and one of the new replicas. The promises belong to
+//! these replicas. When the next step of the move begins, the leader needs new ones.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ use crate::timers::STEPS_MAX;
 
 /// How often a node asks for a higher round, if other nodes ask at the same time.
 const ROUNDS_MAX: u8 = 5;
-/// The same in a slow election of an owner that is not the first choice. Its first round may only find out which one is the highest.
-const LATER_OWNER_ROUNDS_MAX: u8 = 2;
+/// The same in a slow election of a replica that is not the first choice. Its first round may only find out which one is the highest.
+const LATER_REPLICA_ROUNDS_MAX: u8 = 2;
 /// The round trips that a new leader needs for its first request: the promises, a consultation and the write.
 const LEADER_STEPS: u32 = 3;
 
@@ -77,18 +77,18 @@ pub struct Election {
     group: Group,
     plan: Plan,
     round: Round,
-    /// The highest round that an owner has promised to another node.
+    /// The highest round that a replica has promised to another node.
     outvoted_by: Round,
     rounds: u8,
     rounds_max: u8,
-    /// Whether an owner has refused because the partition has other owners by now.
+    /// Whether a replica has refused because the partition has other replicas by now.
     has_moved: bool,
 }
 
 impl Election {
     /// The time that an election may take.
     pub const PATIENCE: Now = Now::from_secs(1);
-    /// How long a suspect owner is awaited if another one would promise a higher round.
+    /// How long a suspect replica is awaited if another one would promise a higher round.
     pub const LATE_AFTER: Now = Now::from_millis(50);
 
     /// [`PATIENCE`](Self::PATIENCE) or what the nodes need at this pace, and the time that the ballots travel.
@@ -96,7 +96,7 @@ impl Election {
         Self::PATIENCE.max(Awaited::Election.limit(pace)) + STEPS_MAX * self.plan.farthest()
     }
 
-    /// How long this node asks for no round after another one has asked it for a promise (L6). Each owner waits a round trip
+    /// How long this node asks for no round after another one has asked it for a promise (L6). Each replica waits a round trip
     /// longer than the one before it, so that they do not all begin again at the same moment.
     pub fn restraint(&self) -> Now {
         let place = self.plan.leaders().iter().take_while(|node| **node != self.plan.this).count();
@@ -108,9 +108,9 @@ impl Election {
         Self::among(ConsistencyLevel::Quorum, group, above, view)
     }
 
-    /// Begins an election in which all owners must promise. A node that was refilled needs it before its votes count again:
+    /// Begins an election in which all replicas must promise. A node that was refilled needs it before its votes count again:
     /// it may have forgotten a promise, and at least one of the others has made the same. Lost members are left out. They
-    /// stay owners until the partition has moved, and that move may wait for this node.
+    /// stay replicas until the partition has moved, and that move may wait for this node.
     pub fn after_refill(group: Group, above: Round, view: &Arc<View>) -> (Self, ElectionActions) {
         Self::among(ConsistencyLevel::All, group, above, view)
     }
@@ -125,12 +125,12 @@ impl Election {
         (election, actions)
     }
 
-    /// Whether this node was refilled, and needs the promises of all owners.
+    /// Whether this node was refilled, and needs the promises of all replicas.
     pub fn is_after_refill(&self) -> bool {
         matches!(self.plan.scope.purpose, Purpose::Write(ConsistencyLevel::All))
     }
 
-    /// The epoch of the owners that are asked.
+    /// The epoch of the replicas that are asked.
     pub fn planned(&self) -> Epoch {
         self.plan.epoch
     }
@@ -149,7 +149,7 @@ impl Election {
             let members = self.plan.scope.view.topology().members().iter();
             members.filter(|member| member.role == Role::Lost).for_each(|lost| self.plan.quorum.ack(lost.id));
         }
-        self.plan.down_in_write_set().into_iter().for_each(|owner| self.plan.quorum.fail(owner));
+        self.plan.down_in_write_set().into_iter().for_each(|replica| self.plan.quorum.fail(replica));
         if self.plan.quorum.decision() == Decision::Impossible {
             return self.fail(actions);
         }
@@ -223,7 +223,7 @@ impl Election {
         actions
     }
 
-    /// If two owners have slow elections at the same time, each round of one outvotes that of the other. So the later owner gives up.
+    /// If two replicas have slow elections at the same time, each round of one outvotes that of the other. So the later replica gives up.
     fn rounds_max_in(&self, view: &Arc<View>) -> u8 {
         let (token, _) = view.partitions().tokens(self.group.partition);
         let leaders = Plan::new(view, token, self.group.n, self.plan.scope.purpose).leaders();
@@ -232,7 +232,7 @@ impl Election {
         if is_first || self.is_after_refill() || mutant("takes over again and again") {
             ROUNDS_MAX
         } else {
-            LATER_OWNER_ROUNDS_MAX
+            LATER_REPLICA_ROUNDS_MAX
         }
     }
 
@@ -244,7 +244,7 @@ impl Election {
 
     fn fail(&self, actions: &mut ElectionActions) {
         let failure = match self.has_moved || !self.plan.takes_writes(self.plan.this) {
-            true => Failure::Moved(Box::new(self.plan.owners())),
+            true => Failure::Moved(Box::new(self.plan.replicas())),
             false => self.plan.quorum.unavailable(Outcome::NotApplied),
         };
         actions.push(ElectionAction::Finish(Err(failure)));

@@ -1,10 +1,10 @@
 //! A request on its way to the leader.
 //!
-//! The first owner that seems to be up is asked. If it cannot be reached, refuses, stays silent or is far slower than the other
-//! owners, the next one is asked, and takes over. Every request has an id, which its key remembers for a while. So an owner recognises what another one
+//! The first replica that seems to be up is asked. If it cannot be reached, refuses, stays silent or is far slower than the other
+//! replicas, the next one is asked, and takes over. Every request has an id, which its key remembers for a while. So a replica recognises what another one
 //! has carried out already (L3).
 //!
-//! A node may be slow to install a topology. Its requests then go to the owners that know it.
+//! A node may be slow to install a topology. Its requests then go to the replicas that know it.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -26,9 +26,9 @@ use crate::pace::Measure;
 /// What the nodes that were asked to lead have reported.
 #[derive(Debug, Default)]
 pub(super) struct Forwarding {
-    /// The last failure that an owner has reported.
+    /// The last failure that a replica has reported.
     failure: Option<Failure>,
-    /// Whether an owner that was asked may have become the leader since: it has only declined, or the order has changed.
+    /// Whether a replica that was asked may have become the leader since: it has only declined, or the order has changed.
     may_have_missed_leader: bool,
     /// The newest epoch with which a node has answered that it does not own the key.
     moved_in: Option<Epoch>,
@@ -40,8 +40,8 @@ impl Register {
         let mut candidates = self.plan.leaders();
         candidates.retain(|node| *node != self.plan.this || !self.cannot_lead);
         if self.is_behind(now) {
-            let others = self.plan.write_only.iter().filter(|owner| owner.liveness == Liveness::Up);
-            candidates.extend(others.map(|owner| owner.node).filter(|node| *node != self.plan.this));
+            let others = self.plan.write_only.iter().filter(|replica| replica.liveness == Liveness::Up);
+            candidates.extend(others.map(|replica| replica.node).filter(|node| *node != self.plan.this));
             candidates.sort_by_key(|node| *node == self.plan.this);
         }
         self.leaders.seeks_common_node = true;
@@ -50,7 +50,7 @@ impl Register {
         self.ask_next(now, actions);
     }
 
-    /// Compares a leader that is late with the other owners. The driver calls this before each wake-up, and before
+    /// Compares a leader that is late with the other replicas. The driver calls this before each wake-up, and before
     /// each [setback](ReplicaReply::is_setback).
     pub fn compare(&mut self, measure: Measure<'_>, now: Now) {
         if matches!(self.step, Step::Forwarding(_)) {
@@ -58,23 +58,23 @@ impl Register {
         }
     }
 
-    /// Whether the last owner has failed for lack of votes, and the plan has no better one.
+    /// Whether the last replica has failed for lack of votes, and the plan has no better one.
     fn is_exhausted(&self) -> bool {
         let Step::Forwarding(forwarding) = &self.step else { return false };
         if !matches!(forwarding.failure, Some(Failure::Unavailable { .. })) {
             return false;
         }
 
-        // That leader would keep outvoting the present owner. But an owner that is still at work is heard first.
+        // That leader would keep outvoting the present replica. But a replica that is still at work is heard first.
         if forwarding.may_have_missed_leader && !self.leaders.may_begin() {
             return true;
         }
 
-        let mut up = self.plan.read_set.iter().map(|owner| owner.node).filter(|owner| self.can_vote(*owner));
-        !up.any(|owner| self.leaders.candidates.contains(&owner) || self.leaders.waiting.contains(&owner))
+        let mut up = self.plan.read_set.iter().map(|replica| replica.node).filter(|replica| self.can_vote(*replica));
+        !up.any(|replica| self.leaders.candidates.contains(&replica) || self.leaders.waiting.contains(&replica))
     }
 
-    /// Takes the newest order of the owners, so that the request turns to the same leader as newer requests do.
+    /// Takes the newest order of the replicas, so that the request turns to the same leader as newer requests do.
     fn follow_health(&mut self, view: &Arc<View>) {
         if Arc::ptr_eq(view, &self.plan.scope.view) || mutant("keeps an outdated order of leaders") {
             return;
@@ -90,7 +90,7 @@ impl Register {
             forwarding.may_have_missed_leader = true;
         }
 
-        // Another topology needs a new beginning, which comes when the present owner refuses or fails. That owner may still have
+        // Another topology needs a new beginning, which comes when the present replica refuses or fails. That replica may still have
         // the key after a new one has come first. If it were asked again, the two would keep outvoting each other.
         if newest.epoch == self.plan.epoch {
             self.plan = newest;
@@ -113,14 +113,14 @@ impl Register {
             }
             return self.retry(now, actions);
         }
-        // What the next owner answers is final. So no other one may begin the write after that.
+        // What the next replica answers is final. So no other one may begin the write after that.
         self.leaders.advance(now);
         if self.leaders.may_begin() && self.request.operation.writes() {
             return self.wake_for_next(actions);
         }
         let Some(to) = self.leaders.candidates.pop() else { return self.on_no_candidate(now, actions) };
         if to == self.plan.this {
-            // An owner that was asked before may carry out the request at the same time.
+            // A replica that was asked before may carry out the request at the same time.
             return self.lead(actions);
         }
         let Limits { remaining_ms, start_within_ms } =
@@ -143,7 +143,7 @@ impl Register {
         actions.push(RegisterAction::WakeAt(at.min(self.request.deadline)));
     }
 
-    /// Waits for the owners that were asked, or fails.
+    /// Waits for the replicas that were asked, or fails.
     fn on_no_candidate(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Forwarding(forwarding) = &mut self.step else { return };
         if !self.leaders.waiting.is_empty() {
@@ -190,7 +190,7 @@ impl Register {
                 }
                 self.on_failure(from, failure, now, actions);
             }
-            // The first request after a delay on the link looks late too. The owner is there, so it is worth another one.
+            // The first request after a delay on the link looks late too. The replica is there, so it is worth another one.
             Ok(ReplicaReply::Refused(Refusal::Expired)) => {
                 self.leaders.ask_again(from, Setback::Expired, now);
                 let (required, acked, n) = self.votes();
@@ -205,7 +205,7 @@ impl Register {
         }
     }
 
-    /// Handles the failure that an owner reports. A refusal is final only if no other owner was asked later: that one may
+    /// Handles the failure that a replica reports. A refusal is final only if no other replica was asked later: that one may
     /// have carried out the request. The last one knew that others had been asked, and has made sure that what they may have
     /// begun never counts.
     fn on_failure(&mut self, from: NodeId, failure: Failure, now: Now, actions: &mut RegisterActions) {
@@ -228,13 +228,14 @@ impl Register {
                 forwarding.failure = Some(failure);
                 self.note_attempt(self.request.reached);
             }
-            Failure::Moved(owners) => {
-                if owners.since > forwarding.moved_in.unwrap_or(self.plan.epoch).max(self.plan.epoch) {
-                    let present = owners.read_set.iter().take(self.request.n.get().into()).map(|owner| owner.node);
+            Failure::Moved(replicas) => {
+                if replicas.since > forwarding.moved_in.unwrap_or(self.plan.epoch).max(self.plan.epoch) {
+                    let present =
+                        replicas.read_set.iter().take(self.request.n.get().into()).map(|replica| replica.node);
                     let is_new = |node: &NodeId| *node != self.plan.this && !self.plan.reads_from(*node);
                     self.leaders.candidates.splice(..0, present.filter(is_new).rev());
                 }
-                forwarding.moved_in = forwarding.moved_in.max(Some(owners.since));
+                forwarding.moved_in = forwarding.moved_in.max(Some(replicas.since));
             }
             Failure::Busy => {
                 forwarding.failure = Some(failure);
@@ -246,7 +247,7 @@ impl Register {
         self.ask_next(now, actions);
     }
 
-    /// Notes that an owner may have carried out the request, under a counter above this one.
+    /// Notes that a replica may have carried out the request, under a counter above this one.
     pub(super) fn note_attempt(&mut self, after: u64) {
         if self.request.operation.writes() {
             self.attempted_after = Some(self.attempted_after.map_or(after, |before| before.min(after)));

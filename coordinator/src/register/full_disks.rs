@@ -1,7 +1,7 @@
-//! Registers whose owners have full disks (L9).
+//! Registers whose replicas have full disks (L9).
 //!
-//! Disks can fill in the middle of a write or a transaction. The owners then differ, or the key keeps an intent. A read must
-//! complete that first, which takes a write on a majority. Only for this may the owners use their reserve, and only if those with
+//! Disks can fill in the middle of a write or a transaction. The replicas then differ, or the key keeps an intent. A read must
+//! complete that first, which takes a write on a majority. Only for this may the replicas use their reserve, and only if those with
 //! room are too few or late. Otherwise a single full node would use up its reserve while the others go on.
 
 use rondo_ring::ClusterVersion;
@@ -15,7 +15,7 @@ use crate::message::Origin;
 use crate::quorum::Decision;
 
 impl Register {
-    /// Whether the request ends because this node's disk is full. A client's request first goes to owners that could do without it.
+    /// Whether the request ends because this node's disk is full. A client's request first goes to replicas that could do without it.
     pub(super) fn reports_full_disk(&self) -> bool {
         match self.request.origin {
             _ if self.outcome == Outcome::Unknown => false,
@@ -33,25 +33,25 @@ impl Register {
         is_understood && only_completes && !mutant("spares the reserve")
     }
 
-    /// Whether the owners with full disks could complete the majority, and no rival has outvoted this leader.
+    /// Whether the replicas with full disks could complete the majority, and no rival has outvoted this leader.
     pub(super) fn lacks_only_space(&self) -> bool {
         let Step::Leading(Leading::Accepting { proposed, quorum, .. }) = &self.step else { return false };
         let mut votes = quorum.clone();
-        self.full_owners.iter().for_each(|owner| votes.forgive(*owner));
+        self.full_replicas.iter().for_each(|replica| votes.forgive(*replica));
         votes.decision() != Decision::Impossible && self.outvoted_by <= proposed.round
     }
 
-    /// The owners with room are late, and their disks may hang. So a read does not wait until they have failed.
+    /// The replicas with room are late, and their disks may hang. So a read does not wait until they have failed.
     pub(super) fn on_late_votes(&mut self, now: Now, actions: &mut RegisterActions) {
         actions.push(RegisterAction::WakeAt(self.request.deadline));
 
         if self.lacks_only_space() {
-            self.on_full_owners(now, actions);
+            self.on_full_replicas(now, actions);
         }
     }
 
-    /// Asks the full owners to use their reserve, or fails. A new round would give them no room.
-    pub(super) fn on_full_owners(&mut self, now: Now, actions: &mut RegisterActions) {
+    /// Asks the full replicas to use their reserve, or fails. A new round would give them no room.
+    pub(super) fn on_full_replicas(&mut self, now: Now, actions: &mut RegisterActions) {
         let Step::Leading(Leading::Accepting { proposed, quorum, may_use_reserve, .. }) = &mut self.step else {
             return;
         };
@@ -65,11 +65,11 @@ impl Register {
             round: proposed.round,
             object: proposed.object.clone().unwrap_or_default(),
         };
-        let owners = std::mem::take(&mut self.full_owners);
-        for &owner in &owners {
-            quorum.forgive(owner);
-            quorum.ask(owner);
+        let replicas = std::mem::take(&mut self.full_replicas);
+        for &replica in &replicas {
+            quorum.forgive(replica);
+            quorum.ask(replica);
         }
-        owners.into_iter().for_each(|owner| self.send(owner, message.clone(), actions));
+        replicas.into_iter().for_each(|replica| self.send(replica, message.clone(), actions));
     }
 }

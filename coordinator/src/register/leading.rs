@@ -41,14 +41,14 @@ pub(super) enum Leading {
     Accepting {
         proposed: Box<Proposed>,
         quorum: Quorum,
-        /// The owners that were only asked to confirm that they have it.
+        /// The replicas that were only asked to confirm that they have it.
         confirming: NodeList,
-        /// Whether owners with full disks can still be asked to use their reserve (L9).
+        /// Whether replicas with full disks can still be asked to use their reserve (L9).
         may_use_reserve: bool,
     },
 }
 
-/// What the owners hold of a key that the leader touches for the first time in its round.
+/// What the replicas hold of a key that the leader touches for the first time in its round.
 #[derive(Debug)]
 pub(super) struct Consultation {
     witnesses: Box<Witnesses>,
@@ -59,7 +59,7 @@ pub(super) struct Consultation {
     greatest: Option<Object>,
     /// Whether all have the same as the leader.
     agree: bool,
-    /// Whether it was time enough for every owner to answer.
+    /// Whether it was time enough for every replica to answer.
     is_late: bool,
 }
 
@@ -106,7 +106,7 @@ impl Register {
             (Leading::Proposing { .. }, RegisterEvent::Proposed(Err(refused))) => {
                 self.on_refused(refused, now, actions);
             }
-            // An election waits for this node's own promise. If its disk hangs, another owner must lead (C21).
+            // An election waits for this node's own promise. If its disk hangs, another replica must lead (C21).
             (Leading::Electing, RegisterEvent::Wake) if self.plan.steps_down(view) => self.pause(now, 0, actions),
             (Leading::Electing, RegisterEvent::Wake) => self.watch_own_disk(now, actions),
             (Leading::Electing, RegisterEvent::Elected(Ok(()))) => {
@@ -127,7 +127,9 @@ impl Register {
                 self.on_consulted(now, actions);
             }
             (Leading::Consulting(_), RegisterEvent::Reply { from, result }) => self.on_copy(from, result, now, actions),
-            (Leading::Accepting { may_use_reserve: true, .. }, RegisterEvent::Wake) if !self.full_owners.is_empty() => {
+            (Leading::Accepting { may_use_reserve: true, .. }, RegisterEvent::Wake)
+                if !self.full_replicas.is_empty() =>
+            {
                 self.on_late_votes(now, actions);
             }
             (Leading::Accepting { quorum, .. }, RegisterEvent::Durable(is_durable)) => {
@@ -143,7 +145,7 @@ impl Register {
                 Leading::Accepting { proposed, confirming, .. },
                 RegisterEvent::Reply { from, result: Ok(ReplicaReply::Value(ReplicaValue::Missing)) },
             ) if confirming.contains(&from) => {
-                confirming.retain(|owner| *owner != from);
+                confirming.retain(|replica| *replica != from);
                 let (object, round) = (proposed.object.clone().unwrap_or_default(), proposed.round);
                 self.send(from, self.accept(&object, round), actions);
             }
@@ -153,7 +155,7 @@ impl Register {
                     _ => quorum.fail(from),
                 }
                 if matches!(result, Ok(ReplicaReply::Refused(Refusal::LowDisk))) {
-                    self.full_owners.push(from);
+                    self.full_replicas.push(from);
                     if *may_use_reserve {
                         self.wake_for_late(now, actions);
                     }
@@ -168,8 +170,8 @@ impl Register {
         }
     }
 
-    /// The votes that the leader waits for, if an owner has refused that would vote in a later round or topology, and the
-    /// request may begin again. The other owners may still make a majority, or be cut off from this node.
+    /// The votes that the leader waits for, if a replica has refused that would vote in a later round or topology, and the
+    /// request may begin again. The other replicas may still make a majority, or be cut off from this node.
     fn overtaken_votes(&self, now: Now) -> Option<&Quorum> {
         let (round, votes) = match &self.step {
             Step::Leading(Leading::Consulting(consultation)) => (consultation.round, &consultation.quorum),
@@ -177,7 +179,7 @@ impl Register {
             _ => return None,
         };
         let is_overtaken =
-            (self.outvoted_by > round || self.has_moved) && !mutant("awaits silent owners when outvoted");
+            (self.outvoted_by > round || self.has_moved) && !mutant("awaits silent replicas when outvoted");
         // The sender of a brief attempt waits for longer than its time to begin, and asks again.
         let waits_on = self.timers.failover_delay(&self.plan.scope.view).map(|_| self.timers.forward_patience());
         (is_overtaken && now < self.begin_until().saturating_add(waits_on.unwrap_or_default())).then_some(votes)
@@ -186,7 +188,7 @@ impl Register {
     /// The latest time at which this node may decide on the request.
     fn begin_until(&self) -> Now {
         match self.request.origin {
-            // By then another owner has been asked. Its answer must not be contradicted.
+            // By then another replica has been asked. Its answer must not be contradicted.
             Origin::Peer { begin_until, .. } if self.request.operation.writes() => begin_until,
             Origin::Client { .. } | Origin::Peer { .. } => Now::MAX,
         }
@@ -210,7 +212,7 @@ impl Register {
             }
             StoreError::LowDisk if self.reports_full_disk() => self.answer(Err(Failure::LowDisk), actions),
             _ => match self.request.origin {
-                // Another owner can lead.
+                // Another replica can lead.
                 Origin::Client { .. } if !self.cannot_lead => {
                     self.cannot_lead = true;
                     self.forward(now, actions);
@@ -225,7 +227,7 @@ impl Register {
         self.request.operation.change().is_some_and(|change| change.attempt.asked_us != 0)
     }
 
-    /// Asks the owners what they have of the key.
+    /// Asks the replicas what they have of the key.
     fn consult(&mut self, round: Round, digest: Option<u64>, now: Now, actions: &mut RegisterActions) {
         self.tried_in = self.tried_in.max(round);
         let witnesses = Box::new(Witnesses::of(&self.plan));
@@ -238,7 +240,7 @@ impl Register {
             let (key, n) = (self.request.key.clone(), self.request.n);
             self.send(to, RegisterMessage::Consult { key, n, round, digest }, actions);
         }
-        plan.down_in_write_set().into_iter().for_each(|owner| quorum.fail(owner));
+        plan.down_in_write_set().into_iter().for_each(|replica| quorum.fail(replica));
         let consultation =
             Consultation { witnesses, quorum, round, digest, greatest: None, agree: true, is_late: false };
         self.step = Step::Leading(Leading::Consulting(consultation));
@@ -252,10 +254,10 @@ impl Register {
         matches!(self.request.operation, Operation::Settle)
     }
 
-    /// Whether an owner has not told yet what it has.
+    /// Whether a replica has not told yet what it has.
     fn awaits_copies(&self) -> bool {
         let Step::Leading(Leading::Consulting(Consultation { quorum, .. })) = &self.step else { return false };
-        self.plan.read_set.iter().any(|owner| quorum.is_asked(owner.node))
+        self.plan.read_set.iter().any(|replica| quorum.is_asked(replica.node))
     }
 
     fn on_copy(
@@ -294,7 +296,7 @@ impl Register {
         let Step::Leading(Leading::Consulting(consultation)) = &self.step else { return };
         match consultation.witnesses.decision(&consultation.quorum) {
             Decision::Undecided => {}
-            // Every owner is to have the same in the end.
+            // Every replica is to have the same in the end.
             Decision::Satisfied if self.settles() && !consultation.is_late && self.awaits_copies() => {}
             Decision::Satisfied => {
                 let consulted = Consulted {
@@ -317,11 +319,11 @@ impl Register {
         }
     }
 
-    /// The store has decided. Unless a majority has the version already, it is sent to all owners.
+    /// The store has decided. Unless a majority has the version already, it is sent to all replicas.
     fn on_proposed(&mut self, proposed: Proposed, now: Now, actions: &mut RegisterActions) {
         let Step::Leading(Leading::Proposing { durable }) = &self.step else { return };
         let durable = *durable;
-        self.full_owners.clear();
+        self.full_replicas.clear();
         self.tried_in = self.tried_in.max(proposed.round);
         if proposed.is_decided {
             let acks = self.plan.quorum.required();
@@ -346,7 +348,7 @@ impl Register {
             quorum.ask(to);
             self.send(to, confirm.clone().unwrap_or_else(|| self.accept(&object, proposed.round)), actions);
         }
-        self.plan.down_in_write_set().into_iter().for_each(|owner| quorum.fail(owner));
+        self.plan.down_in_write_set().into_iter().for_each(|replica| quorum.fail(replica));
         match durable {
             Some(true) => quorum.ack(self.plan.this),
             Some(false) => quorum.fail(self.plan.this),
@@ -364,7 +366,7 @@ impl Register {
     }
 
     /// The message for a request that has changed nothing, such as a refused write. Its answer needs a majority all the same (L1),
-    /// but the value need not travel again. Settling is for owners that lack it.
+    /// but the value need not travel again. Settling is for replicas that lack it.
     fn confirm(&self, proposed: &Proposed) -> Option<RegisterMessage> {
         let is_understood = self.plan.scope.view.cluster_version() >= ClusterVersion::CONFIRMATIONS;
         let dot = proposed.kept.filter(|_| is_understood && !self.settles())?;
@@ -384,8 +386,8 @@ impl Register {
                 let (proposed, acks) = (proposed.clone(), quorum.acked());
                 self.conclude(&proposed, acks, now, actions);
             }
-            Decision::Impossible if self.lacks_only_space() => self.on_full_owners(now, actions),
-            // Too many owners have refused or failed. If another node has taken over, this one may do so again.
+            Decision::Impossible if self.lacks_only_space() => self.on_full_replicas(now, actions),
+            // Too many replicas have refused or failed. If another node has taken over, this one may do so again.
             Decision::Impossible => {
                 self.outvoted_by = self.outvoted_by.max(proposed.round);
                 self.elect(now, actions);
@@ -393,7 +395,7 @@ impl Register {
         }
     }
 
-    /// Takes over. If another node leads, the first owner does so at once, and the others only after a while: by then the
+    /// Takes over. If another node leads, the first replica does so at once, and the others only after a while: by then the
     /// request may find the leader.
     fn elect(&mut self, now: Now, actions: &mut RegisterActions) {
         let place = self.plan.leaders().iter().position(|node| *node == self.plan.this).unwrap_or_default();
@@ -403,8 +405,8 @@ impl Register {
             return self.pause(now, place as u32, actions);
         }
 
-        // A later owner takes over only once for a forwarded request. Otherwise one old request would depose the first owner again and
-        // again. Its sender can now try that owner anew.
+        // A later replica takes over only once for a forwarded request. Otherwise one old request would depose the first replica again and
+        // again. Its sender can now try that replica anew.
         let is_forwarded = matches!(self.request.origin, Origin::Peer { .. });
         if is_forwarded && place > 0 && self.has_taken_over && !mutant("takes over again and again") {
             return self.fail(now, actions);
@@ -421,7 +423,7 @@ impl Register {
         }
     }
 
-    /// Notes the round that an owner has promised to another leader.
+    /// Notes the round that a replica has promised to another leader.
     fn note_round(&mut self, result: &Result<ReplicaReply, ReplicaError>) {
         if let Ok(ReplicaReply::Register(RegisterReply::Outvoted(by))) = result {
             self.outvoted_by = self.outvoted_by.max(*by);

@@ -1,4 +1,4 @@
-//! The leader asks the other owners for a lease, so that it can answer reads by itself (S9).
+//! The leader asks the other replicas for a lease, so that it can answer reads by itself (S9).
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub fn is_first(group: Group, view: &Arc<View>) -> bool {
 pub struct LeaseVotes(Plan);
 
 impl LeaseVotes {
-    /// Begins to ask. Also returns the messages to send. `None` while the partition moves: its next owners need not know who
+    /// Begins to ask. Also returns the messages to send. `None` while the partition moves: its next replicas need not know who
     /// has a lease.
     pub fn begin(group: Group, round: Round, view: &Arc<View>) -> Option<(Self, Vec<(NodeId, ReplicaRequest)>)> {
         let (token, _) = view.partitions().tokens(group.partition);
@@ -35,20 +35,20 @@ impl LeaseVotes {
         }
         plan.quorum.ack(plan.this);
         let request = || ReplicaRequest::Register(Box::new(RegisterMessage::Lease { group, round }));
-        let messages = plan.reachable_in_write_set().into_iter().map(|owner| {
-            plan.quorum.ask(owner);
-            (owner, request())
+        let messages = plan.reachable_in_write_set().into_iter().map(|replica| {
+            plan.quorum.ask(replica);
+            (replica, request())
         });
         let messages = messages.collect();
         Some((Self(plan), messages))
     }
 
-    /// The epoch of the owners that are asked.
+    /// The epoch of the replicas that are asked.
     pub fn planned(&self) -> Epoch {
         self.0.epoch
     }
 
-    /// Counts the reply of an owner.
+    /// Counts the reply of a replica.
     pub fn on_reply(&mut self, from: NodeId, result: &Result<ReplicaReply, ReplicaError>) {
         match result {
             Ok(ReplicaReply::Register(RegisterReply::Promised)) => self.0.quorum.ack(from),

@@ -1,4 +1,4 @@
-//! The owners whose copies of a key a new leader must see (L2, L5).
+//! The replicas whose copies of a key a new leader must see (L2, L5).
 
 use rondo_ring::topology::{Handover, Placement};
 use rondo_ring::{NodeId, PartitionId, Phase, Replication, View};
@@ -7,7 +7,7 @@ use crate::consistency_level::{ConsistencyLevel, LevelUse};
 use crate::plan::{Plan, Purpose, Scope};
 use crate::quorum::{Decision, Quorum};
 
-/// The owners to ask, and who of them copies from whom.
+/// The replicas to ask, and who of them copies from whom.
 #[derive(Debug)]
 pub(super) struct Witnesses {
     /// Has no votes.
@@ -27,24 +27,24 @@ impl Witnesses {
     /// Whether these answers show every version that a majority has, or may get by copies.
     pub(super) fn decision(&self, answers: &Quorum) -> Decision {
         let mut votes = self.plan.quorum.clone();
-        for owner in self.plan.write_set() {
-            let origins = origins(&self.handovers, owner.node);
+        for replica in self.plan.write_set() {
+            let origins = origins(&self.handovers, replica.node);
             if origins.iter().any(|&node| answers.has_failed(node)) {
-                votes.fail(owner.node);
+                votes.fail(replica.node);
             } else if !origins.iter().any(|&node| answers.is_asked(node)) {
-                votes.ack(owner.node);
+                votes.ack(replica.node);
             }
         }
         votes.decision()
     }
 }
 
-/// Whether the owners that `vote` suffice to elect a leader, and to let it serve any key of the partition.
+/// Whether the replicas that `vote` suffice to elect a leader, and to let it serve any key of the partition.
 pub fn can_have_leader(view: &View, partition: PartitionId, n: Replication, vote: impl Fn(NodeId) -> bool) -> bool {
     let placement = view.placement_of(partition, n);
     let handovers = handovers(view, partition, &placement);
     Quorum::of(view.topology(), &placement, (LevelUse::Write, ConsistencyLevel::Quorum), "")
-        .is_met_by(|owner| origins(&handovers, owner).into_iter().all(&vote))
+        .is_met_by(|replica| origins(&handovers, replica).into_iter().all(&vote))
 }
 
 /// The copies that are under way.
@@ -54,14 +54,15 @@ fn handovers(view: &View, partition: PartitionId, placement: &Placement<'_>) -> 
     }
     // A source for buckets with another N sends the rows of this one too.
     let mut handovers = view.topology().handovers(partition);
-    handovers.retain(|handover| placement.may_fill_old_owners() || !placement.read_set().contains(&handover.receiver));
+    handovers
+        .retain(|handover| placement.may_fill_old_replicas() || !placement.read_set().contains(&handover.receiver));
     handovers.iter_mut().for_each(|handover| handover.sources.retain(|source| placement.takes_writes(*source)));
     handovers
 }
 
-/// An owner, its sources, and theirs.
-fn origins(handovers: &[Handover], owner: NodeId) -> Vec<NodeId> {
-    let mut origins = vec![owner];
+/// A replica, its sources, and theirs.
+fn origins(handovers: &[Handover], replica: NodeId) -> Vec<NodeId> {
+    let mut origins = vec![replica];
     loop {
         let copies = handovers.iter().filter(|handover| origins.contains(&handover.receiver));
         match copies.flat_map(|handover| &handover.sources).find(|source| !origins.contains(source)) {

@@ -71,7 +71,7 @@ pub struct TransactionFailure {
 /// The cause of a [`TransactionFailure`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Cause {
-    /// The line was refused, or the owners of its key have failed.
+    /// The line was refused, or the replicas of its key have failed.
     Key(Failure),
     /// There are no lines.
     NoLines,

@@ -69,18 +69,18 @@ struct World {
 }
 
 impl World {
-    /// Writes each key a few times. Each write reaches two or three of its three owners.
+    /// Writes each key a few times. Each write reaches two or three of its three replicas.
     fn random(dice: &mut Random, view: &View, keys: usize) -> Self {
         let mut world = Self::default();
         let n = ReplicationFactor::new(3).unwrap();
         let mut dot = 1;
         for number in 0..keys {
             let key = format!("{}{}", ["a", "b", "ba", "bé", "c"][dice.index(5)], number * 7 % 101);
-            let owners = view.owners(Token::of(BUCKET.as_bytes(), key.as_bytes()), n).to_vec();
+            let replicas = view.replicas(Token::of(BUCKET.as_bytes(), key.as_bytes()), n).to_vec();
             for _ in 0..=dice.index(3) {
                 let missing = dice.index(5);
                 let base =
-                    world.replicas.entry(owners[dice.index(3)]).or_default().get(&key).cloned().unwrap_or_default();
+                    world.replicas.entry(replicas[dice.index(3)]).or_default().get(&key).cloned().unwrap_or_default();
                 let mut object = base;
                 let seen = if dice.index(3) == 0 { CausalContext::default() } else { object.context.clone() };
                 let value = (dice.index(4) > 0).then(|| dice.index(50));
@@ -88,9 +88,15 @@ impl World {
                 write(&mut object, &seen, dot, value, expires_us);
                 dot += 1;
                 world.merged.entry(key.clone()).or_default().merge(object.clone());
-                for (index, owner) in owners.iter().enumerate() {
+                for (index, replica) in replicas.iter().enumerate() {
                     if index != missing {
-                        world.replicas.entry(*owner).or_default().entry(key.clone()).or_default().merge(object.clone());
+                        world
+                            .replicas
+                            .entry(*replica)
+                            .or_default()
+                            .entry(key.clone())
+                            .or_default()
+                            .merge(object.clone());
                     }
                 }
             }
@@ -301,13 +307,13 @@ fn one_node_is_never_missed() {
                 held.retain(|key, _| !lost.contains(&(victim, partition(key))));
             }
         }
-        // Each write reached at least two owners, so at least one of the two remaining owners holds it.
+        // Each write reached at least two replicas, so at least one of the two remaining replicas holds it.
         let expected = world.expected("");
         assert_eq!(walk(&world, &view, &mut dice, "", ConsistencyLevel::Quorum), expected, "seed {seed}, {victim}");
     }
 }
 
-/// C15: many partitions have other owners than the listing knows at first. It is complete all the same, and soon.
+/// C15: many partitions have other replicas than the listing knows at first. It is complete all the same, and soon.
 #[test]
 fn a_listing_follows_its_partitions() {
     let member = |id| {
@@ -338,9 +344,9 @@ fn a_listing_follows_its_partitions() {
     }
 }
 
-/// A hung owner delays an answer once by `page_patience_ms`, not until the deadline.
+/// A hung replica delays an answer once by `page_patience_ms`, not until the deadline.
 #[test]
-fn a_hung_owner_is_no_visible_stall() {
+fn a_hung_replica_is_no_visible_stall() {
     let mut dice = Random::new(7);
     let view = view(3, 1, None);
     let mut world = World::random(&mut dice, &view, 200);
@@ -350,7 +356,7 @@ fn a_hung_owner_is_no_visible_stall() {
     assert!(took <= Duration::from_millis(CoordinatorOptions::default().page_patience_ms.into()), "{took:?}");
 }
 
-/// Deleted keys cost no request. Those that one owner has not deleted yet cost one more, however many they are.
+/// Deleted keys cost no request. Those that one replica has not deleted yet cost one more, however many they are.
 #[test]
 fn deleted_keys_cost_nothing() {
     let view = view(3, 1, None);
@@ -390,7 +396,7 @@ fn deleted_keys_cost_nothing() {
 
 /// C4: with fewer than R votes the listing fails at once.
 #[test]
-fn two_owners_that_do_not_vote_make_it_fail() {
+fn two_replicas_that_do_not_vote_make_it_fail() {
     let mut dice = Random::new(3);
     let view = view(3, 1, None);
     let mut world = World::random(&mut dice, &view, 50);

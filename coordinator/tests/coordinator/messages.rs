@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use rondo_coordinator::evaluators::{Evaluator, Ticket};
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
-    ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
+    ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedReplicas, Outcome, QuorumKind, ReadAnswer, Refusal,
     ReplicaReply, ReplicaRequest, ReplicaValue, Want, WireError, WriteAnswer, ZonedNode,
 };
 use rondo_ring::{Epoch, NodeId, PartitionCount, PartitionId, PartitionSet, Phase, Replication, ReplicationFactor};
@@ -278,22 +278,22 @@ fn request() -> impl Strategy<Value = ReplicaRequest> {
     ]
 }
 
-fn owners(min: usize) -> impl Strategy<Value = Vec<ZonedNode>> {
-    let owner = ("\\PC{1,9}", any::<u64>()).prop_map(|(zone, low)| ZonedNode { node: NodeId(low.into()), zone });
-    vec(owner, min..=7).prop_map(|mut owners| {
+fn replicas(min: usize) -> impl Strategy<Value = Vec<ZonedNode>> {
+    let replica = ("\\PC{1,9}", any::<u64>()).prop_map(|(zone, low)| ZonedNode { node: NodeId(low.into()), zone });
+    vec(replica, min..=7).prop_map(|mut replicas| {
         // The position makes the nodes different.
-        owners.iter_mut().zip(1..).for_each(|(owner, place)| owner.node.0 |= place << 64);
-        owners
+        replicas.iter_mut().zip(1..).for_each(|(replica, place)| replica.node.0 |= place << 64);
+        replicas
     })
 }
 
-fn moved() -> impl Strategy<Value = Box<MovedOwners>> {
+fn moved() -> impl Strategy<Value = Box<MovedReplicas>> {
     let phase = proptest::sample::select(vec![Phase::Old, Phase::Filling, Phase::Filled, Phase::New]);
     let factor = || (1..=9_u8).prop_map(|n| ReplicationFactor::new(n).unwrap());
     let n = proptest::option::of((factor(), factor()).prop_map(|(before, after)| Replication { before, after }));
-    (any::<(u64, u64)>(), phase, owners(1), owners(0), n).prop_map(
+    (any::<(u64, u64)>(), phase, replicas(1), replicas(0), n).prop_map(
         |((refused, since), phase, read_set, other_set, n)| {
-            Box::new(MovedOwners { refused: Epoch(refused), since: Epoch(since), phase, read_set, other_set, n })
+            Box::new(MovedReplicas { refused: Epoch(refused), since: Epoch(since), phase, read_set, other_set, n })
         },
     )
 }
@@ -355,7 +355,7 @@ fn reply() -> impl Strategy<Value = ReplicaReply> {
         proptest::option::of(bytes(300)).prop_map(ReplicaValue::Unknown),
     ];
     let refusals =
-        [Refusal::LowDisk, Refusal::Busy, Refusal::NotOwner, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
+        [Refusal::LowDisk, Refusal::Busy, Refusal::NotReplica, Refusal::Expired, Refusal::Damaged, Refusal::Storage];
     prop_oneof![
         Just(ReplicaReply::Merged),
         (context(), any::<u32>()).prop_map(|(dots, values)| ReplicaReply::MergedConcurrent(Box::new(Concurrent {
@@ -444,25 +444,25 @@ fn another_format_a_long_length_and_a_wrong_token_are_named() {
     assert!(matches!(read(&out), WireError::Key(_)));
 }
 
-/// The owners in a refusal are the nodes that get a write next, so they must make sense.
+/// The replicas in a refusal are the nodes that get a write next, so they must make sense.
 #[test]
-fn impossible_owners_are_refused() {
-    let owners = |count: u128| -> Vec<ZonedNode> {
+fn impossible_replicas_are_refused() {
+    let replicas = |count: u128| -> Vec<ZonedNode> {
         (1..=count).map(|node| ZonedNode { node: NodeId(node), zone: "z".into() }).collect()
     };
     let read = |read_set, other_set| {
         let (refused, since, phase) = (Epoch(1), Epoch(2), Phase::Filling);
         let mut out = Vec::new();
-        ReplicaReply::Moved(Box::new(MovedOwners { refused, since, phase, read_set, other_set, n: None }))
+        ReplicaReply::Moved(Box::new(MovedReplicas { refused, since, phase, read_set, other_set, n: None }))
             .encode_into(&mut out);
         ReplicaReply::decode(&mut out.into()).map(drop)
     };
-    assert_eq!(read(owners(7), owners(7)), Ok(()));
-    assert_eq!(read(owners(10), owners(0)), Err(WireError::TooLong { what: "set of owners", len: 10, max: 9 }));
-    assert_eq!(read(owners(0), owners(1)), Err(WireError::Value("set of owners")));
-    assert_eq!(read([owners(1), owners(1)].concat(), owners(0)), Err(WireError::Value("set of owners")));
+    assert_eq!(read(replicas(7), replicas(7)), Ok(()));
+    assert_eq!(read(replicas(10), replicas(0)), Err(WireError::TooLong { what: "set of owners", len: 10, max: 9 }));
+    assert_eq!(read(replicas(0), replicas(1)), Err(WireError::Value("set of owners")));
+    assert_eq!(read([replicas(1), replicas(1)].concat(), replicas(0)), Err(WireError::Value("set of owners")));
     let zone = ZonedNode { node: NodeId(1), zone: "z".repeat(256) };
-    assert_eq!(read(vec![zone], owners(0)), Err(WireError::TooLong { what: "zone", len: 256, max: 255 }));
+    assert_eq!(read(vec![zone], replicas(0)), Err(WireError::TooLong { what: "zone", len: 256, max: 255 }));
 }
 
 /// Receiving a large object copies nothing.

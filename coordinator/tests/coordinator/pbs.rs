@@ -71,8 +71,8 @@ fn the_machines_agree_with_the_model_in_every_trial() {
     assert!(stale > 300 && fresh > stale, "{stale} trials could be stale, {fresh} in all");
 }
 
-/// The model leaves out hedges, which only make reads fresher. Here the owner that is asked is slow and lacks the
-/// write, and the hedge asks the owner that has it.
+/// The model leaves out hedges, which only make reads fresher. Here the replica that is asked is slow and lacks the
+/// write, and the hedge asks the replica that has it.
 #[test]
 fn a_hedge_can_find_what_the_model_misses() {
     let late = Delays { write_ms: 1_000.0, ack_ms: 1.0, read_ms: 1.0, answer_ms: 1.0 };

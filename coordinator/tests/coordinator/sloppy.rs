@@ -64,8 +64,8 @@ impl World {
         view_of(node, self.layout.clone(), state)
     }
 
-    fn owners(&self) -> Vec<NodeId> {
-        self.view(NodeId(1)).owners(key().token(), n()).to_vec()
+    fn replicas(&self) -> Vec<NodeId> {
+        self.view(NodeId(1)).replicas(key().token(), n()).to_vec()
     }
 
     fn fallbacks(&self) -> Vec<NodeId> {

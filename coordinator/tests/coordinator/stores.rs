@@ -313,7 +313,7 @@ fn a_node_that_was_away_is_repaired_by_a_read() {
 }
 
 #[test]
-fn a_lonely_owner_says_unknown_because_it_has_the_write() {
+fn a_lonely_replica_says_unknown_because_it_has_the_write() {
     let mut cluster = Cluster::new();
     cluster.away = Some(NodeId(2));
     cluster.put(1, Some("red"), None).unwrap();
@@ -354,7 +354,7 @@ fn an_expiry_is_the_same_on_every_replica_and_takes_part_in_the_merge() {
     assert!(held(1) == held(2) && held(2) == held(3), "byte-equal replicas");
 }
 
-/// The value has expired by the clock of the owner that judges. It is created again, and every node has one version.
+/// The value has expired by the clock of the replica that judges. It is created again, and every node has one version.
 #[test]
 fn what_has_expired_may_be_created_again() {
     let cluster = Cluster::new();
@@ -400,7 +400,7 @@ fn of_two_last_writers_every_node_shows_the_same() {
 }
 
 /// One client writes through one node after another. The coordinator of the second write has missed the first one, and
-/// learns of it from another owner's acknowledgement.
+/// learns of it from another replica's acknowledgement.
 #[test]
 fn a_blind_write_replaces_what_its_coordinator_has_missed() {
     for (value, expected) in [(Some("green"), vec!["green"]), (None, vec![])] {
@@ -421,7 +421,7 @@ fn a_blind_write_replaces_what_its_coordinator_has_missed() {
     }
 }
 
-/// C12: one client sends blind writes through any node, and each misses an owner. Every quorum holds only the last one.
+/// C12: one client sends blind writes through any node, and each misses a replica. Every quorum holds only the last one.
 #[test]
 fn a_blind_write_replaces_every_write_that_was_acknowledged_before() {
     for version in ClusterVersion::LOWEST.0..=ClusterVersion::HIGHEST.0 {
@@ -437,8 +437,8 @@ fn write_blindly_in_every_way(mut cluster: Cluster) {
         let value = is_put.then(|| turn.to_string());
         cluster.away = Some(NodeId(away));
         cluster.put(node, value.as_deref(), None).unwrap();
-        // A read would repair the owner that has missed the write.
-        let held = |owner| match cluster.store(NodeId(owner)).stored(&key()) {
+        // A read would repair the replica that has missed the write.
+        let held = |replica| match cluster.store(NodeId(replica)).stored(&key()) {
             Stored::Found(envelope) => Object::decode(&envelope).unwrap(),
             _ => Object::default(),
         };

@@ -74,8 +74,8 @@ impl Founding {
         if !topology.places().is_empty() && self.version < ClusterVersion::REGIONS {
             return Err(TopologyError::Version);
         }
-        if topology.n().get() > self.version.owners_max() {
-            return Err(TopologyError::Owners);
+        if topology.n().get() > self.version.replicas_max() {
+            return Err(TopologyError::Replicas);
         }
         topology.set_cluster_version(self.version);
         Ok(topology)

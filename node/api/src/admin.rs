@@ -126,7 +126,7 @@ pub struct LostPartitions {
     pub total: u16,
     /// Partitions whose data is lost, at least in the bucket with the smallest N.
     pub without_survivor: usize,
-    /// Partitions that have lost a majority of their owners, or enough for a bucket's W. Writes that only those acknowledged are lost.
+    /// Partitions that have lost a majority of their replicas, or enough for a bucket's W. Writes that only those acknowledged are lost.
     pub without_quorum: usize,
 }
 

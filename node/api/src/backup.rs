@@ -28,7 +28,7 @@ pub type RowId = (u64, u64);
 /// `POST /v1/admin/backup/{partition}`: asks for the next rows of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PageRequest {
-    /// The owner that has sent the previous page. `None`: an owner that first fetches what the others have.
+    /// The replica that has sent the previous page. `None`: a replica that first fetches what the others have.
     pub source: Option<u128>,
     /// The page begins behind this row key. Empty: at the beginning of the partition.
     pub after: Bytes,
@@ -64,7 +64,7 @@ impl PageRequest {
     }
 }
 
-/// `POST /v1/admin/backup/survey`: asks owners to catch up.
+/// `POST /v1/admin/backup/survey`: asks replicas to catch up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SurveyRequest {
     /// The partitions.
@@ -100,7 +100,7 @@ pub struct Gaps {
     pub absent_regions: Vec<String>,
     /// The regions whose latest writes may be missing.
     pub latest_writes_of: Vec<String>,
-    /// The buckets that are missing, because all their owners are in absent regions.
+    /// The buckets that are missing, because all their replicas are in absent regions.
     pub buckets: Vec<String>,
     /// Whether further buckets may be missing, whose names only the absent regions know.
     pub unknown_buckets: bool,
@@ -135,7 +135,7 @@ impl Gaps {
 /// Rows of a partition, in the order of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// The owner that has sent the page.
+    /// The replica that has sent the page.
     pub source: u128,
     /// All rows from the beginning of the page to its end.
     pub rows: Vec<PageRow>,
@@ -177,10 +177,10 @@ impl Page {
 /// The first cluster version that has surveys.
 pub const SURVEYS_SINCE: u8 = 8;
 
-/// `POST /v1/admin/backup/survey` takes a range of partitions. For each, it returns this, or `None` if no owner has caught up.
+/// `POST /v1/admin/backup/survey` takes a range of partitions. For each, it returns this, or `None` if no replica has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Surveyed {
-    /// An owner that has every write which a majority had acknowledged before the request.
+    /// A replica that has every write which a majority had acknowledged before the request.
     pub source: u128,
     /// The Merkle root of its rows, which is 0 only without rows. `None` while its tree is built.
     pub digest: Option<u64>,

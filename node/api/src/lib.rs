@@ -94,7 +94,7 @@ pub struct Cluster {
     #[serde(default)]
     #[schemars(with = "Upgrade")]
     pub upgrade: Option<Upgrade>,
-    /// How many partitions have all their owners.
+    /// How many partitions have all their replicas.
     pub partitions: Partitions,
     /// The regions in the order of their places. Absent in a cluster without regions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -176,17 +176,17 @@ pub struct NewAccessToken {
     pub properties: AccessToken,
 }
 
-/// The number of partitions by how many of their owners are available. The three parts add up to the total.
+/// The number of partitions by how many of their replicas are available. The three parts add up to the total.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Partitions {
     /// All partitions.
     pub total: u32,
-    /// Partitions with all their owners.
+    /// Partitions with all their replicas.
     pub all_owners: u32,
-    /// Partitions with a majority of their owners, but not all.
+    /// Partitions with a majority of their replicas, but not all.
     pub quorum: u32,
-    /// Partitions without a majority of their owners.
+    /// Partitions without a majority of their replicas.
     pub below_quorum: u32,
 }
 
@@ -199,7 +199,7 @@ pub struct Drained {
     pub drained: bool,
     /// Names of the other members that take clients.
     pub others_ready: Vec<String>,
-    /// How many owners the partitions would have if this member and other drained ones were stopped now, in the
+    /// How many replicas the partitions would have if this member and other drained ones were stopped now, in the
     /// bucket that would suffer most.
     pub if_stopped: Partitions,
     /// Why the member must not be stopped yet. Absent if nothing is worth waiting for.
@@ -289,14 +289,14 @@ pub struct KeyPlacement {
     /// N of the key's bucket.
     #[schemars(range(min = 1, max = 9))]
     pub n: u8,
-    /// The key's owners, in order.
+    /// The key's replicas, in order.
     #[schemars(length(min = 1, max = 9))]
     pub owners: Vec<Node>,
-    /// The nodes behind the owners, best first.
+    /// The nodes behind the replicas, best first.
     pub fallbacks: Vec<Node>,
 }
 
-/// An owner or a fallback.
+/// A replica or a fallback.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "PlaceNode")]
 pub struct Node {
@@ -329,7 +329,7 @@ pub struct Readiness {
     /// Number of members.
     pub members: usize,
     /// What is wrong with this node's disk or data; `null` when nothing is. The node is ready anyway, since other
-    /// owners answer for what it cannot read.
+    /// replicas answer for what it cannot read.
     pub disk_trouble: Option<String>,
     /// Host names of other nodes that do not resolve, with the reason. A node that can be reached anyway is left out.
     pub unresolved_names: BTreeMap<String, String>,

@@ -111,7 +111,7 @@ pub async fn copy<S: Source>(source: &S, verifier: &mut Verifier, options: CopyO
     let (shared, seen) = (Mutex::new(shared.collect::<BTreeMap<_, _>>()), Seen::default());
     let is_continued = writer.missing().len() < usize::from(writer.partitions());
     let copying = async {
-        // This follows the snapshot, so that the owners catch up with all that it has.
+        // This follows the snapshot, so that the replicas catch up with all that it has.
         let mut survey = Survey::take(source, &options, &gaps).await?;
         snapshot.iter().for_each(|snapshot| survey.limit_to(snapshot, &gaps));
         let copy = Copy {

@@ -18,7 +18,7 @@ pub trait Source {
 
     /// Returns an encoded [`Page`]. `reader` numbers the partitions that are read at the same time.
     ///
-    /// After a failure, it asks again without the request's `source`. Another owner then continues behind the last page.
+    /// After a failure, it asks again without the request's `source`. Another replica then continues behind the last page.
     fn page(
         &self,
         reader: usize,
@@ -26,7 +26,7 @@ pub trait Source {
         request: PageRequest,
     ) -> impl Future<Output = Result<Bytes, Self::Error>>;
 
-    /// Lets an owner of each of these partitions catch up, and returns the result for each.
+    /// Lets a replica of each of these partitions catch up, and returns the result for each.
     fn survey(&self, request: SurveyRequest) -> impl Future<Output = Result<Vec<Option<Surveyed>>, Self::Error>>;
 
     /// Returns the bucket properties and the tokens.

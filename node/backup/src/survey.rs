@@ -14,7 +14,7 @@ const SMALL_PARTITIONS_MAX: u64 = 4;
 const SMALL_BYTES: u64 = 256 << 10;
 /// Beyond that, it has one for so many bytes.
 const LARGE_BYTES: u64 = 16 << 20;
-/// One request covers so many partitions of a backup. With more data, its owners might not catch up in time.
+/// One request covers so many partitions of a backup. With more data, its replicas might not catch up in time.
 const SURVEYED_MAX: u16 = 32;
 
 /// About the size of the rows that hold these values.
@@ -36,7 +36,7 @@ impl CopyOptions {
     }
 }
 
-/// The result for each of the cluster's partitions. Without one, an owner catches up before the first page.
+/// The result for each of the cluster's partitions. Without one, a replica catches up before the first page.
 pub(crate) struct Survey(Vec<Option<Surveyed>>);
 
 impl Survey {
@@ -53,8 +53,8 @@ impl Survey {
         if all.len() == usize::from(count) { Ok(Self(all)) } else { Err(Error::UnknownPage.into()) }
     }
 
-    /// Forgets the results that do not hold for a snapshot. An owner without it may have reaped one of its keys since. And
-    /// without some regions, an owner may have caught up with too few others.
+    /// Forgets the results that do not hold for a snapshot. A replica without it may have reaped one of its keys since. And
+    /// without some regions, a replica may have caught up with too few others.
     pub(crate) fn limit_to(&mut self, snapshot: &Snapshot, gaps: &Gaps) {
         for surveyed in &mut self.0 {
             surveyed.take_if(|it| !snapshot.holders.contains(&it.source) || !gaps.absent_regions.is_empty());
@@ -72,7 +72,7 @@ impl Survey {
         ((u128::from(token) * self.0.len() as u128) >> u64::BITS) as u16
     }
 
-    /// The owner that has caught up in one of the cluster's partitions.
+    /// The replica that has caught up in one of the cluster's partitions.
     pub(crate) fn source(&self, partition: u16) -> Option<u128> {
         Some(self.0[usize::from(partition)]?.source)
     }

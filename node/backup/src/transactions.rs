@@ -7,7 +7,7 @@
 //! |---|---|
 //! | before its first answer | The member is quiet, so the primary was released. A majority had each new version before the copy. |
 //! | between its answers | Unknown, and the mark has changed. |
-//! | after its last answer | Nothing, unless it has copied the primary from an owner that was faster. That row shows the commit. |
+//! | after its last answer | Nothing, unless it has copied the primary from a replica that was faster. That row shows the commit. |
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::Source;
 
-/// The marks must stand still for this time before the copy begins. The last owner gets its writes after the others.
+/// The marks must stand still for this time before the copy begins. The last replica gets its writes after the others.
 const SETTLING_PAUSE: Duration = Duration::from_millis(200);
 /// How long a backup without a snapshot waits for transactions to end.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ fn stand_still(before: &Marks, after: &Marks) -> bool {
         let is_same = |(member, mark): (&u128, &Option<u64>)| earlier(member).is_none_or(|earlier| earlier == *mark);
         return after.meets_majorities && after.of_members.iter().all(is_same);
     }
-    // The owners in between are not known, so every member must answer. A new one must have no mark.
+    // The replicas in between are not known, so every member must answer. A new one must have no mark.
     let has_lost_none = before.of_members.keys().all(|member| after.of_members.contains_key(member));
     let is_same = after.of_members.iter().all(|(member, mark)| earlier(member).flatten() == *mark);
     before.is_complete && after.is_complete && has_lost_none && is_same

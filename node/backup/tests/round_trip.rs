@@ -218,7 +218,7 @@ async fn a_partition_that_was_damaged_during_an_interruption_is_copied_again() {
     assert_eq!(resume(folder.path(), 1, 2).await.missing(), [0, 1]);
 }
 
-/// A partition of two pages, whose owner fails after the first one. A bucket gets properties meanwhile.
+/// A partition of two pages, whose replica fails after the first one. A bucket gets properties meanwhile.
 #[derive(Default)]
 struct Failing {
     failures: Cell<u8>,
@@ -253,7 +253,7 @@ impl Source for Failing {
 }
 
 #[tokio::test]
-async fn a_copy_continues_behind_the_last_page_with_another_owner() {
+async fn a_copy_continues_behind_the_last_page_with_another_replica() {
     let (folder, options) = (tempfile::tempdir().unwrap(), CopyOptions { partitions: 1, ..CopyOptions::default() });
     let manifest = copy(&Failing::default(), &mut Verifier::new(target(folder.path()), drop), options).await.unwrap();
     assert_eq!(Vec::from_iter(manifest.buckets.keys()), ["b0", "b1"]);

@@ -121,7 +121,7 @@ struct Candidate {
 
 enum Way {
     Endpoint(usize),
-    Owner(Arc<Member>),
+    Replica(Arc<Member>),
 }
 
 /// One attempt at one node.
@@ -153,13 +153,14 @@ impl Candidate {
 }
 
 impl Attempts {
-    /// Begins the attempts of a request. They go to the first owner of its key, the endpoints, and the other owners.
+    /// Begins the attempts of a request. They go to the first replica of its key, the endpoints, and the other replicas.
     pub fn new(client: &Client, request: &Request) -> Self {
         let router = client.shared.router.as_ref();
-        let owners = router.zip(request.token).map(|(router, token)| router.owners(client, token)).unwrap_or_default();
-        let needs_spares = owners.is_empty() && client.patience.hedged_kind(request).is_some();
+        let replicas =
+            router.zip(request.token).map(|(router, token)| router.replicas(client, token)).unwrap_or_default();
+        let needs_spares = replicas.is_empty() && client.patience.hedged_kind(request).is_some();
         let spares = router.filter(|_| needs_spares).map(Router::spares).unwrap_or_default();
-        let mut attempts = Self::with(client, owners, spares);
+        let mut attempts = Self::with(client, replicas, spares);
         let hedging = client.shared.hedging.lock();
         let is_healthy = |&node: &usize| !hedging.is_avoided(attempts.endpoint(node), attempts.began);
         attempts.current = (0..attempts.nodes.len()).find(is_healthy).unwrap_or(0);
@@ -176,14 +177,14 @@ impl Attempts {
         attempts
     }
 
-    fn with(client: &Client, owners: Vec<Arc<Member>>, spares: Vec<Arc<Member>>) -> Self {
-        let mut owners = owners.into_iter().map(Way::Owner);
-        let ways = owners.next().into_iter().chain(client.ranking().into_iter().map(Way::Endpoint)).chain(owners);
+    fn with(client: &Client, replicas: Vec<Arc<Member>>, spares: Vec<Arc<Member>>) -> Self {
+        let mut replicas = replicas.into_iter().map(Way::Replica);
+        let ways = replicas.next().into_iter().chain(client.ranking().into_iter().map(Way::Endpoint)).chain(replicas);
         Self {
             client: client.clone(),
             patience: client.patience,
             policy: Policy::Repeat,
-            nodes: ways.chain(spares.into_iter().map(Way::Owner)).map(Candidate::untried).collect(),
+            nodes: ways.chain(spares.into_iter().map(Way::Replica)).map(Candidate::untried).collect(),
             current: 0,
             began: Instant::now(),
             counted_from: Duration::ZERO,
@@ -389,7 +390,7 @@ impl Attempts {
                 let transport = sending.connection.as_ref().unwrap_or(&self.client.shared.transport);
                 transport.exchange(endpoint, request, &headers, silence, &sending.progress).await?
             }
-            Way::Owner(member) => member.exchange(request, headers, silence, &sending.progress).await?,
+            Way::Replica(member) => member.exchange(request, headers, silence, &sending.progress).await?,
         };
         for warning in answer.headers.get_all("rondo-warning").iter().filter_map(|value| value.to_str().ok()) {
             (self.client.shared.on_warning)(warning);
@@ -406,7 +407,7 @@ impl Attempts {
         self.current = in_turn.min_by_key(|&node| self.nodes[node].ready_at).unwrap_or(0);
     }
 
-    /// Puts the present node behind the others, in this request and in later ones. An owner can be an endpoint too.
+    /// Puts the present node behind the others, in this request and in later ones. A replica can be an endpoint too.
     fn postpone(&mut self, error: &Error) {
         // Behind a load balancer, other pooled connections may lead to the same node.
         if error.0.reach == Reach::Silent {
@@ -429,8 +430,8 @@ impl Attempts {
             self.nodes[node].ready_at = Some(ready_at);
             match &self.nodes[node].way {
                 Way::Endpoint(index) if !is_busy => self.client.shared.failed.lock()[*index] = Some(Instant::now()),
-                Way::Owner(member) if error.name().is_none_or(|name| name == "not-ready") => member.avoid(),
-                Way::Endpoint(_) | Way::Owner(_) => {}
+                Way::Replica(member) if error.name().is_none_or(|name| name == "not-ready") => member.avoid(),
+                Way::Endpoint(_) | Way::Replica(_) => {}
             }
         }
     }
@@ -457,7 +458,7 @@ impl Attempts {
     fn endpoint(&self, node: usize) -> &Endpoint {
         match &self.nodes[node].way {
             Way::Endpoint(index) => &self.client.shared.endpoints[*index],
-            Way::Owner(member) => member.endpoint(),
+            Way::Replica(member) => member.endpoint(),
         }
     }
 }

@@ -33,7 +33,7 @@ enum Tokens {
     File(TokenFile),
 }
 
-/// A client for one cluster. Its clones are cheap, and share the connections and the table of owners.
+/// A client for one cluster. Its clones are cheap, and share the connections and the table of replicas.
 #[derive(Clone)]
 pub struct Client {
     pub(crate) shared: Arc<Shared>,
@@ -281,13 +281,13 @@ impl Builder {
         Self { authorities: Some(authorities), ..self }
     }
 
-    /// Sends requests straight to the owners of a key, even if that bypasses a proxy or a load balancer among the endpoints. By
+    /// Sends requests straight to the replicas of a key, even if that bypasses a proxy or a load balancer among the endpoints. By
     /// default, the client routes only if all endpoints are members.
     pub fn with_routing(self) -> Self {
         Self { routing: Routing::Always, ..self }
     }
 
-    /// Sends requests only to the endpoints, and never straight to the owners of a key.
+    /// Sends requests only to the endpoints, and never straight to the replicas of a key.
     pub fn without_routing(self) -> Self {
         Self { routing: Routing::Never, ..self }
     }

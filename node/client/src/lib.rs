@@ -7,7 +7,7 @@
 //! - **K2** An addition, an update or a transaction is repeated only where it cannot be made twice.
 //! - **K3** An address that the client has learnt from the cluster gets a connection for requests, and with it the access
 //!   token, only after it has confirmed that it belongs to this cluster. Each request names the cluster again.
-//! - **K4** No call waits for the table of owners, or for a member that has not answered before.
+//! - **K4** No call waits for the table of replicas, or for a member that has not answered before.
 //! - **K5** Every key arrives as it is, also `.` and `..`. Redirects and the proxies of the environment are not used.
 //! - **K6** A hedge is marked as a retry. A refused write is reported as certain only if both attempts have ended without effect,
 //!   or if a node says that the rejection is final.

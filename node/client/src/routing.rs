@@ -1,4 +1,4 @@
-//! Finds the owners of a key, so that a write need not be forwarded (Dynamo, SOSP 2007, section 6.4).
+//! Finds the replicas of a key, so that a write need not be forwarded (Dynamo, SOSP 2007, section 6.4).
 //!
 //! Any node takes any request, so a stale table costs only a hop. Requests start the work in the background that is due,
 //! and never wait for it (K4). An idle client sends nothing.
@@ -22,7 +22,7 @@ pub(crate) use member::Member;
 /// The age at which the table is read again.
 const TABLE_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// When requests go straight to the owners.
+/// When requests go straight to the replicas.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Routing {
     IfEndpointsAreMembers,
@@ -31,7 +31,7 @@ pub(crate) enum Routing {
 }
 
 pub(crate) struct Router {
-    /// The table of owners, and when it was last asked for.
+    /// The table of replicas, and when it was last asked for.
     table: Mutex<(Option<Arc<Table>>, Option<Instant>)>,
     routing: Routing,
     members: KnownMembers,
@@ -40,7 +40,7 @@ pub(crate) struct Router {
 struct Table {
     partitions: PartitionCount,
     /// Indexes of `members` for each partition.
-    owners: Vec<Vec<usize>>,
+    replicas: Vec<Vec<usize>>,
     /// `None` for those that are not up.
     members: Vec<Option<Arc<Member>>>,
 }
@@ -50,20 +50,20 @@ impl Router {
         (routing != Routing::Never).then(|| Self { table: Mutex::default(), routing, members: KnownMembers::default() })
     }
 
-    /// The owners of a key that are known to answer, in the order of its preference list. A bucket with any N has a prefix
+    /// The replicas of a key that are known to answer, in the order of its preference list. A bucket with any N has a prefix
     /// of that list, so the first one owns the key in every bucket. It also leads the register and judges conditions.
     ///
-    /// With regions, only the owners in that of the endpoints are used. They forward requests on buckets that are elsewhere.
-    pub(crate) fn owners(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
+    /// With regions, only the replicas in that of the endpoints are used. They forward requests on buckets that are elsewhere.
+    pub(crate) fn replicas(&self, client: &Client, token: Token) -> Vec<Arc<Member>> {
         // A dump can be prepared outside of a runtime, where no work in the background can begin.
         let Some(table) = Handle::try_current().ok().and_then(|_| self.table(client)) else { return Vec::new() };
-        table.usable_owners(usize::from(table.partitions.partition_of(token).0))
+        table.usable_replicas(usize::from(table.partitions.partition_of(token).0))
     }
 
-    /// Some members that are known to answer, for a request that has no owner.
+    /// Some members that are known to answer, for a request that has no replica.
     pub(crate) fn spares(&self) -> Vec<Arc<Member>> {
         let table = Handle::try_current().ok().and_then(|_| self.table.lock().0.clone());
-        table.map(|table| table.usable_owners(0)).unwrap_or_default()
+        table.map(|table| table.usable_replicas(0)).unwrap_or_default()
     }
 
     fn table(&self, client: &Client) -> Option<Arc<Table>> {
@@ -97,15 +97,15 @@ pub(crate) fn is_cut_off(ring: &Ring) -> bool {
 }
 
 impl Table {
-    fn usable_owners(&self, partition: usize) -> Vec<Arc<Member>> {
-        let members = self.owners[partition].iter().filter_map(|&owner| self.members.get(owner)?.as_ref());
+    fn usable_replicas(&self, partition: usize) -> Vec<Arc<Member>> {
+        let members = self.replicas[partition].iter().filter_map(|&replica| self.members.get(replica)?.as_ref());
         members.filter(|member| member.is_usable()).cloned().collect()
     }
 
     /// Members that stay keep their connections. A node of an earlier release gives no addresses.
     fn new(ring: Ring, client: &Client, old: Option<&Self>) -> Option<Self> {
-        let owners = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };
-        let partitions = PartitionCount::new(owners.len().try_into().ok()?).ok()?;
+        let replicas = if ring.local_owners.is_empty() { ring.owners } else { ring.local_owners };
+        let partitions = PartitionCount::new(replicas.len().try_into().ok()?).ok()?;
         let old = old.into_iter().flat_map(|old| old.members.iter().flatten());
         let known: HashMap<_, _> =
             old.map(|member| ((member.cluster(), member.endpoint().authority()), member)).collect();
@@ -117,6 +117,6 @@ impl Table {
             None => Member::new(endpoint, &ring.cluster_id, &client.shared.transport),
         };
         let members = ring.addresses.iter().map(|address| member(model.beside(address.as_ref()?)?)).collect();
-        Some(Self { partitions, owners, members })
+        Some(Self { partitions, replicas, members })
     }
 }

@@ -24,7 +24,7 @@ impl Series {
         (self.number > 0).then(|| format!("{:x}:{}", self.name, self.number))
     }
 
-    /// Makes the present write the last one, because it has several attempts. An owner that is cut off must not learn that it is
+    /// Makes the present write the last one, because it has several attempts. A replica that is cut off must not learn that it is
     /// over, and forget its attempt. The attempts still name the series, so that the key can forget the previous write.
     pub(crate) fn end(&mut self) {
         self.has_ended = true;

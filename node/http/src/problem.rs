@@ -196,7 +196,7 @@ impl Problem {
         self
     }
 
-    /// Adds how many owners had to answer, how many did, and N.
+    /// Adds how many replicas had to answer, how many did, and N.
     pub(crate) fn counting(mut self, required: u8, acked: u8, n: u8) -> Self {
         (self.0.members.required, self.0.members.acked, self.0.members.n) = (Some(required), Some(acked), Some(n));
         self
@@ -286,7 +286,7 @@ impl Problem {
         self.0.kind
     }
 
-    /// Whether a queue may have turned the write away before it began. A disk with too many jobs makes its owner count as unavailable.
+    /// Whether a queue may have turned the write away before it began. A disk with too many jobs makes its replica count as unavailable.
     pub(crate) fn is_turned_away(&self) -> bool {
         match self.0.kind {
             Kind::Refused(_) => true,

@@ -47,9 +47,9 @@ impl Autoscaler {
         })
     }
 
-    /// The step from `replicas` to a multiple of `zones`, or to a limit of the autoscaler. At least `owners` pods remain.
-    pub fn resize(&self, replicas: u32, zones: u32, owners: u32) -> Option<Resize> {
-        let fewest = self.min_replicas.max(owners);
+    /// The step from `replicas` to a multiple of `zones`, or to a limit of the autoscaler. At least `members_needed` pods remain.
+    pub fn resize(&self, replicas: u32, zones: u32, members_needed: u32) -> Option<Resize> {
+        let fewest = self.min_replicas.max(members_needed);
         if replicas <= fewest {
             return None;
         }

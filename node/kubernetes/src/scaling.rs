@@ -35,7 +35,7 @@ pub struct Scaling {
     /// The members of this set's region.
     pub members: Vec<Member>,
     /// The greatest N of all buckets, or the places of the region.
-    pub owners: usize,
+    pub members_needed: usize,
 }
 
 impl Scaling {
@@ -57,7 +57,7 @@ impl Scaling {
         let elsewhere = self.members.len() - self.pods().count();
         let is_calm = self.members.iter().all(|member| !member.is_down && !member.is_leaving);
         is_calm
-            && self.set.replicas() as usize + elsewhere > self.owners
+            && self.set.replicas() as usize + elsewhere > self.members_needed
             && !self.pods().any(|(pod, _)| self.is_surplus(pod))
     }
 
@@ -75,7 +75,7 @@ impl Scaling {
         );
         let then = match self.may_leave(highest) {
             true => "Once they are up, scale down again, and they will hand over their data".into(),
-            false => format!("Each key needs {} replicas", self.owners),
+            false => format!("Each key needs {} replicas", self.members_needed),
         };
         let replicas = self.set.replicas_with(highest);
         Some((problem, format!("Run `kubectl scale -n {namespace} statefulset/{set} --replicas={replicas}`. {then}")))
@@ -89,13 +89,13 @@ impl Scaling {
         match self.set.scale_down(ordinal) {
             ScaleDown::Leave => true,
             // A region without places needs no member, so its set can shrink to nothing. Any other is only switched off.
-            ScaleDown::Stay(reason) => reason == StayReason::NoReplicas && self.owners == 0,
+            ScaleDown::Stay(reason) => reason == StayReason::NoReplicas && self.members_needed == 0,
         }
     }
 
     fn may_leave(&self, ordinal: u32) -> bool {
         let remains = |member: &&Member| member.ordinal.map_or(!member.is_leaving, |other| other < ordinal);
-        self.is_surplus(ordinal) && self.members.iter().filter(remains).count() >= self.owners
+        self.is_surplus(ordinal) && self.members.iter().filter(remains).count() >= self.members_needed
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
     fn scaling(replicas: u32, members: &str) -> Scaling {
         let set = serde_json::from_value(serde_json::json!({"metadata": {}, "spec": {"replicas": replicas}})).unwrap();
         let member = |(pod, state)| Member { ordinal: Some(pod), is_leaving: state == 'l', is_down: state == 'd' };
-        Scaling { set, members: (0..).zip(members.chars()).map(member).collect(), owners: 3 }
+        Scaling { set, members: (0..).zip(members.chars()).map(member).collect(), members_needed: 3 }
     }
 
     #[test]
@@ -129,7 +129,9 @@ mod tests {
 
     #[test]
     fn a_region_without_places_leaves_with_its_last_pod() {
-        let steps = |replicas, owners| [0, 1, 2].map(|pod| Scaling { owners, ..scaling(replicas, "uuu") }.step(pod));
+        let steps = |replicas, members_needed| {
+            [0, 1, 2].map(|pod| Scaling { members_needed, ..scaling(replicas, "uuu") }.step(pod))
+        };
         assert_eq!(steps(0, 0), [Leave; 3]);
         assert_eq!(steps(0, 1), [Stop; 3]);
         assert_eq!(steps(3, 0), [Stop; 3]);

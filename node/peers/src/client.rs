@@ -425,7 +425,7 @@ impl Replicas for Peers {
         self.network.evidence(node).suspect()
     }
 
-    fn probe_owners(&self, key: &Key, awaited: NodeId, others: &[NodeId]) {
+    fn probe_replicas(&self, key: &Key, awaited: NodeId, others: &[NodeId]) {
         self.network.probe_own_disk();
         self.probe(awaited, Work::Answer, key);
         for &node in others {

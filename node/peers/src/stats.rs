@@ -141,7 +141,7 @@ impl PeerStats {
     }
 
     /// The current evidence on whether the peer is alive. `farthest` returns the greatest distance of all peers: a near one may
-    /// need far owners for a forwarded write. `excused` returns how long a batch may take at the pace of the other nodes.
+    /// need far replicas for a forwarded write. `excused` returns how long a batch may take at the pace of the other nodes.
     pub(crate) fn evidence(
         &self,
         options: &PeerOptions,
@@ -358,7 +358,7 @@ impl Health {
         self.peers.load().get(&node).cloned()
     }
 
-    /// Like [`PeerStats::read_p95`]. Called for every owner of every read, so it avoids the shared reference count.
+    /// Like [`PeerStats::read_p95`]. Called for every replica of every read, so it avoids the shared reference count.
     pub(crate) fn read_p95(&self, node: NodeId) -> Option<Duration> {
         self.peers.load().get(&node)?.read_p95()
     }

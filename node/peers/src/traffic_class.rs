@@ -49,7 +49,7 @@ impl TrafficClass {
             ReplicaRequest::Read { .. }
             | ReplicaRequest::ReadForCondition { .. }
             | ReplicaRequest::MayEvaluate { .. } => Self::Read,
-            // A hint replaces the write to an absent owner, so it is as urgent as a write.
+            // A hint replaces the write to an absent replica, so it is as urgent as a write.
             ReplicaRequest::Merge { .. } | ReplicaRequest::Hint { .. } => Self::Write,
             ReplicaRequest::Forward(write) if write.is_local => Self::LocalForward,
             ReplicaRequest::Forward(_) => Self::Forward,

@@ -205,7 +205,7 @@ impl Service {
         self.driver.local.store().status().trouble()
     }
 
-    /// Counts of the hints that this node keeps, by owner.
+    /// Counts of the hints that this node keeps, by replica.
     pub fn hints(&self) -> Vec<(NodeId, HintCount)> {
         self.driver.local.store().hints().counts()
     }

@@ -49,7 +49,7 @@ impl Follower {
         api.ensure(Kind::HorizontalPodAutoscaler, set, &json!({"spec": {"behavior": behavior}})).await?;
 
         let Some((zones, autoscaler)) = zones.zip(Autoscaler::read(&object)) else { return Ok(None) };
-        match autoscaler.resize(scaling.set.replicas(), zones, scaling.owners as u32) {
+        match autoscaler.resize(scaling.set.replicas(), zones, scaling.members_needed as u32) {
             Some(Resize::Up(replicas)) => self.scale(replicas).await?,
             Some(Resize::Down(replicas)) if can_shrink && self.has_space_with(scaling, replicas).await => {
                 let low_since = low_since.unwrap_or_else(Instant::now);

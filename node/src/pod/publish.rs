@@ -38,14 +38,14 @@ impl Follower {
 
     fn state(&self, cluster: u128, scaling: &Scaling) -> Value {
         let n = self.service.buckets().defaults().n.get();
-        // A bucket with one or two owners can spare none. Its user has accepted that, so it blocks no drain.
+        // A bucket with one or two replicas can spare none. Its user has accepted that, so it blocks no drain.
         let smallest =
             self.service.buckets().in_force().into_iter().map(|n| n.get()).filter(|n| *n >= 3).fold(n, u8::min);
         json!({"data": {
             "cluster": format!("{cluster:032x}"),
             "members": scaling.members.len().to_string(),
             "n": n.to_string(),
-            "owners": scaling.owners.to_string(),
+            "owners": scaling.members_needed.to_string(),
             "spare": ((smallest - 1) / 2).to_string(),
         }})
     }

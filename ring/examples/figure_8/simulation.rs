@@ -9,18 +9,18 @@ pub(crate) const REPLICAS: usize = 3;
 /// The number of fixed partitions in strategy 2.
 pub(crate) const STRATEGY_2_PARTITIONS: usize = 1024;
 
-/// A part of the hash space and its owners.
+/// A part of the hash space and its replicas.
 pub(crate) struct Arc {
     /// Share of the hash space, 0 to 1.
     pub(crate) width: f64,
     /// Indexes of the nodes that own this part.
-    pub(crate) owners: Vec<usize>,
+    pub(crate) replicas: Vec<usize>,
 }
 
 /// Mean load / maximal load. The load of a node is the share of the hash space that it owns.
 pub(crate) fn efficiency(arcs: &[Arc], nodes: usize) -> f64 {
     let mut loads = vec![0.0; nodes];
-    arcs.iter().for_each(|arc| arc.owners.iter().for_each(|&owner| loads[owner] += arc.width));
+    arcs.iter().for_each(|arc| arc.replicas.iter().for_each(|&replica| loads[replica] += arc.width));
     let mean = loads.iter().sum::<f64>() / nodes as f64;
     mean / loads.iter().copied().fold(0.0, f64::max)
 }
@@ -28,24 +28,24 @@ pub(crate) fn efficiency(arcs: &[Arc], nodes: usize) -> f64 {
 /// The probability that two nodes picked at random share a part of the hash space.
 pub(crate) fn scatter(arcs: &[Arc], nodes: usize) -> f64 {
     let mut meet = vec![false; nodes * nodes];
-    for owners in arcs.iter().map(|arc| &arc.owners) {
-        owners.iter().for_each(|&a| owners.iter().for_each(|&b| meet[a * nodes + b] = a != b));
+    for replicas in arcs.iter().map(|arc| &arc.replicas) {
+        replicas.iter().for_each(|&a| replicas.iter().for_each(|&b| meet[a * nodes + b] = a != b));
     }
     meet.iter().filter(|&&meet| meet).count() as f64 / (nodes * (nodes - 1)) as f64
 }
 
 /// The first distinct nodes clockwise from `start`, one for each replica.
 fn successors(ring: &[(u64, usize)], start: usize) -> Vec<usize> {
-    let mut owners = Vec::with_capacity(REPLICAS);
+    let mut replicas = Vec::with_capacity(REPLICAS);
     for &(_, node) in ring[start..].iter().chain(&ring[..start]) {
-        if !owners.contains(&node) {
-            owners.push(node);
+        if !replicas.contains(&node) {
+            replicas.push(node);
         }
-        if owners.len() == REPLICAS {
+        if replicas.len() == REPLICAS {
             break;
         }
     }
-    owners
+    replicas
 }
 
 fn random_ring(random: &mut Random, nodes: usize, tokens: usize) -> Vec<(u64, usize)> {
@@ -59,7 +59,7 @@ pub(crate) fn strategy_1(random: &mut Random, nodes: usize, tokens: usize) -> Ve
     let ring = random_ring(random, nodes, tokens);
     let before = |at: usize| ring[(at + ring.len() - 1) % ring.len()].0;
     let width = |at: usize| ring[at].0.wrapping_sub(before(at)) as f64 / 2f64.powi(64);
-    (0..ring.len()).map(|at| Arc { width: width(at), owners: successors(&ring, at) }).collect()
+    (0..ring.len()).map(|at| Arc { width: width(at), replicas: successors(&ring, at) }).collect()
 }
 
 /// Strategy 2: T random tokens per node. A partition of fixed size belongs to the first nodes clockwise from its end.
@@ -68,24 +68,24 @@ pub(crate) fn strategy_2(random: &mut Random, nodes: usize, tokens: usize) -> Ve
     let width = u64::MAX / STRATEGY_2_PARTITIONS as u64 + 1;
     let end = |partition: usize| (partition as u64 * width).wrapping_add(width - 1);
     let start = |partition: usize| ring.partition_point(|&(token, _)| token < end(partition)) % ring.len();
-    let arc = |p: usize| Arc { width: 1.0 / STRATEGY_2_PARTITIONS as f64, owners: successors(&ring, start(p)) };
+    let arc = |p: usize| Arc { width: 1.0 / STRATEGY_2_PARTITIONS as f64, replicas: successors(&ring, start(p)) };
     (0..STRATEGY_2_PARTITIONS).map(arc).collect()
 }
 
-/// Strategy 3: equal partitions, of which each node gets Q/S at random. The next nodes on the ring are owners too.
+/// Strategy 3: equal partitions, of which each node gets Q/S at random. The next nodes on the ring are replicas too.
 pub(crate) fn strategy_3(random: &mut Random, nodes: usize, tokens: usize) -> Vec<Arc> {
     let partitions = nodes * tokens;
     let mut holders: Vec<usize> = (0..partitions).map(|i| i % nodes).collect();
     random.shuffle(&mut holders);
     let ring: Vec<(u64, usize)> = (0..).zip(holders).collect();
-    let arc = |p: usize| Arc { width: 1.0 / partitions as f64, owners: successors(&ring, p) };
+    let arc = |p: usize| Arc { width: 1.0 / partitions as f64, replicas: successors(&ring, p) };
     (0..partitions).map(arc).collect()
 }
 
 /// One token per node at equal distances. The next nodes on the ring hold a node's replicas.
 pub(crate) fn one_token(nodes: usize) -> Vec<Arc> {
-    let owners = |first: usize| (first..first + REPLICAS).map(|node| node % nodes).collect();
-    (0..nodes).map(|first| Arc { width: 1.0 / nodes as f64, owners: owners(first) }).collect()
+    let replicas = |first: usize| (first..first + REPLICAS).map(|node| node % nodes).collect();
+    (0..nodes).map(|first| Arc { width: 1.0 / nodes as f64, replicas: replicas(first) }).collect()
 }
 
 /// A table that gives each partition to the least loaded nodes and breaks ties at random.
@@ -99,7 +99,7 @@ pub(crate) fn least_loaded(random: &mut Random, nodes: usize, partitions: usize)
         order.iter().for_each(|&node| loads[node] += 1);
         order
     };
-    (0..partitions).map(|_| Arc { width: 1.0 / partitions as f64, owners: next() }).collect()
+    (0..partitions).map(|_| Arc { width: 1.0 / partitions as f64, replicas: next() }).collect()
 }
 
 /// Members of equal weight in one zone.
@@ -121,7 +121,7 @@ pub(crate) fn arcs(layout: &Layout) -> Vec<Arc> {
     let index = |node: &NodeId| layout.members().iter().position(|m| m.id == *node).expect("an owner is a member");
     let arc = |p: u16| Arc {
         width: 1.0 / f64::from(partitions),
-        owners: layout.owners(PartitionId(p)).iter().map(index).collect(),
+        replicas: layout.replicas(PartitionId(p)).iter().map(index).collect(),
     };
     (0..partitions).map(arc).collect()
 }

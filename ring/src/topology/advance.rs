@@ -29,7 +29,7 @@ pub struct Facts {
     pub factors: BTreeMap<String, Replication>,
     /// Those of them that began with the [default](super::FirstN::Default), if that has ever changed.
     pub began_with_default: BTreeSet<String>,
-    /// Every N that a bucket has. No change may give up most of its owners.
+    /// Every N that a bucket has. No change may give up most of its replicas.
     pub factors_in_force: BTreeSet<ReplicationFactor>,
     /// For each member the [resize](Topology::shedding) whose rows it has removed.
     pub shed: BTreeMap<NodeId, Epoch>,
@@ -153,9 +153,9 @@ impl Topology {
 
     /// Whether all moves have ended, or one has ended at a node that leaves or was lost in the meantime.
     fn needs_plan(&self) -> bool {
-        let normal = |owner: &NodeId| self.has_role(*owner, Role::Normal);
+        let normal = |replica: &NodeId| self.has_role(*replica, Role::Normal);
         let ended = |partition| self.phase(partition) == Phase::New;
-        let misplaced = |partition| ended(partition) && !self.owners(partition).1.iter().all(normal);
+        let misplaced = |partition| ended(partition) && !self.replicas(partition).1.iter().all(normal);
         self.next.is_some()
             && (self.partitions().all(|p| ended(p) || !self.moves(p)) || self.partitions().any(misplaced))
     }
@@ -168,8 +168,8 @@ impl Topology {
         let waits = |p: &PartitionId| self.phase(*p) == Phase::Old && self.moves(*p);
         for partition in self.partitions().filter(waits).collect::<Vec<_>>() {
             // Handovers take long to compute, and the driver comes here ten times a second for each partition that waits.
-            let is_full = |owner: &NodeId| copying.get(owner).is_some_and(|count| *count >= Self::FILLING_MAX);
-            if self.owners(partition).1.iter().all(is_full) {
+            let is_full = |replica: &NodeId| copying.get(replica).is_some_and(|count| *count >= Self::FILLING_MAX);
+            if self.replicas(partition).1.iter().all(is_full) {
                 continue;
             }
             let handovers = self.least_handovers(partition);
@@ -204,8 +204,8 @@ impl Topology {
         if self.members.iter().all(|m| m.role == Role::Normal) {
             return;
         }
-        let owners: BTreeSet<NodeId> = self.partitions().flat_map(|p| self.owners_in_force(p)).collect();
-        let goes = |m: &mut TopologyMember| m.role != Role::Normal && !owners.contains(&m.id) && may_go(m);
+        let replicas: BTreeSet<NodeId> = self.partitions().flat_map(|p| self.replicas_in_force(p)).collect();
+        let goes = |m: &mut TopologyMember| m.role != Role::Normal && !replicas.contains(&m.id) && may_go(m);
         let gone = Vec::from_iter(self.members.extract_if(.., goes));
         self.note_former(gone.iter().map(|member| member.id));
     }

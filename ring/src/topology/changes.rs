@@ -34,7 +34,7 @@ pub enum Change {
     /// A member is in another zone of its region.
     Zone(NodeId, String),
     /// The table gets this N. It must be the greatest N of all buckets.
-    Owners(ReplicationFactor),
+    Replicas(ReplicationFactor),
     /// The regions get these places, from cluster version 8 on. Members without a region get one.
     Regions(Places),
 }
@@ -46,7 +46,7 @@ impl Change {
             Self::Join(new) => Some(new.id),
             Self::Leave(id) | Self::Stay(id) | Self::Remove(id) | Self::Weight(id, _) | Self::Zone(id, _) => Some(*id),
             Self::Replace { lost, .. } => Some(*lost),
-            Self::Owners(_) | Self::Regions(_) => None,
+            Self::Replicas(_) | Self::Regions(_) => None,
         }
     }
 
@@ -64,7 +64,7 @@ impl Change {
             )
             | (Self::Weight(id, _), Self::Weight(of, _))
             | (Self::Zone(id, _), Self::Zone(of, _)) => id == of,
-            (Self::Owners(_), Self::Owners(_)) | (Self::Regions(_), Self::Regions(_)) => true,
+            (Self::Replicas(_), Self::Replicas(_)) | (Self::Regions(_), Self::Regions(_)) => true,
             _ => self == earlier,
         }
     }
@@ -99,7 +99,7 @@ pub enum ChangeRefused {
         /// N of the table.
         n: u8,
     },
-    /// Most owners of a partition would be lost. They may have writes that no other owner has. If they are only cut off, they
+    /// Most replicas of a partition would be lost. They may have writes that no other replica has. If they are only cut off, they
     /// go on with a quorum of their own.
     #[error(
         "buckets with n={n} would lose a majority of the replicas of some partitions ({partitions}): start {name} with \
@@ -146,8 +146,8 @@ impl Topology {
         later.check(change)
     }
 
-    /// Refuses to give up a member if most owners of one of its partitions are lost then, in a bucket with one of these
-    /// `factors`. The members that `earlier` requests give up count as lost. The same holds for the owners in its region,
+    /// Refuses to give up a member if most replicas of one of its partitions are lost then, in a bucket with one of these
+    /// `factors`. The members that `earlier` requests give up count as lost. The same holds for the replicas in its region,
     /// if there are several: they alone may have the latest `local-quorum` writes.
     pub fn check_majorities<'a>(
         &self,
@@ -158,12 +158,13 @@ impl Topology {
         let member = change.lost().and_then(|id| self.member(id)).filter(|member| member.role != Role::Lost);
         let Some(member) = member.filter(|_| !mutant("gives up majorities")) else { return Ok(()) };
         let given_up: BTreeSet<NodeId> = earlier.into_iter().filter_map(Change::lost).chain([member.id]).collect();
-        let is_lost = |owner: &&NodeId| given_up.contains(owner) || self.has_role(**owner, Role::Lost);
-        let are_most_lost = |owners: &[NodeId]| owners.iter().filter(is_lost).count() > owners.len() / 2;
-        let loses = |owners: &&[NodeId]| {
-            let near =
-                NodeList::from_iter(owners.iter().copied().filter(|owner| self.region(*owner) == member.region()));
-            owners.contains(&member.id) && (are_most_lost(owners) || near.len() > 1 && are_most_lost(&near))
+        let is_lost = |replica: &&NodeId| given_up.contains(replica) || self.has_role(**replica, Role::Lost);
+        let are_most_lost = |replicas: &[NodeId]| replicas.iter().filter(is_lost).count() > replicas.len() / 2;
+        let loses = |replicas: &&[NodeId]| {
+            let near = NodeList::from_iter(
+                replicas.iter().copied().filter(|replica| self.region(*replica) == member.region()),
+            );
+            replicas.contains(&member.id) && (are_most_lost(replicas) || near.len() > 1 && are_most_lost(&near))
         };
         factors.iter().try_for_each(|&n| {
             match self.partitions().map(|partition| self.placement(partition, n).read_set()).filter(loses).count() {
@@ -184,7 +185,7 @@ impl Topology {
             Change::Weight(id, weight) => of(id, &|member| member.weight == *weight),
             Change::Zone(id, zone) => of(id, &|member| zone_within(&member.zone) == zone_within(zone)),
             Change::Regions(places) => self.places == *places,
-            Change::Owners(n) => self.n == self.table_n(*n),
+            Change::Replicas(n) => self.n == self.table_n(*n),
         }
     }
 
@@ -207,7 +208,7 @@ impl Topology {
     pub(super) fn apply(&mut self, change: &Change) -> Result<(), ChangeRefused> {
         self.members = self.members_after(change)?;
         match change {
-            Change::Owners(n) => self.n = self.table_n(*n),
+            Change::Replicas(n) => self.n = self.table_n(*n),
             Change::Regions(places) => self.places = places.clone(),
             _ => {}
         }
@@ -217,7 +218,7 @@ impl Topology {
     fn members_after(&self, change: &Change) -> Result<Vec<TopologyMember>, ChangeRefused> {
         let mut members = self.members.clone();
         match change {
-            Change::Join(_) | Change::Owners(_) => {}
+            Change::Join(_) | Change::Replicas(_) => {}
             Change::Leave(id) => present(&mut members, *id)?.role = Role::Leaving,
             Change::Stay(id) => present(&mut members, *id)?.role = Role::Normal,
             Change::Remove(id) | Change::Replace { lost: id, .. } => {

@@ -1,6 +1,6 @@
-//! The rows that a node must not keep, although the table names it as an owner of their partition.
+//! The rows that a node must not keep, although the table names it as a replica of their partition.
 //!
-//! A bucket with a small N has only the first owners. A node loses such a bucket if it gets a later place in the order, or if
+//! A bucket with a small N has only the first replicas. A node loses such a bucket if it gets a later place in the order, or if
 //! the bucket is resized. Its rows miss deletes from then on, so they must be gone before the node owns the bucket again.
 
 use std::collections::BTreeMap;
@@ -48,8 +48,12 @@ impl Topology {
         self.phase(partition) == Phase::Filling && self.factors_of(partition).any(gains)
     }
 
-    /// The place of a node among the owners that reads of a partition ask. `None` if it is no owner.
+    /// The place of a node among the replicas that reads of a partition ask. `None` if it is no replica.
     pub fn place_of(&self, partition: PartitionId, node: NodeId) -> Option<u8> {
-        self.placement(partition, self.n).read_set().iter().position(|owner| *owner == node).map(|place| place as u8)
+        self.placement(partition, self.n)
+            .read_set()
+            .iter()
+            .position(|replica| *replica == node)
+            .map(|place| place as u8)
     }
 }

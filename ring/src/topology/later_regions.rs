@@ -1,13 +1,13 @@
 //! A node takes the place of a lost member while a later region is away (T11).
 //!
-//! The receiver needs the rows of all other owners, because any of them may have the last copy of a write. But a bucket that ends
-//! within the receiver's region has no owner in a later one, so it must not wait for those. With `eu=3 us=3`, and `us` cut off:
+//! The receiver needs the rows of all other replicas, because any of them may have the last copy of a write. But a bucket that ends
+//! within the receiver's region has no replica in a later one, so it must not wait for those. With `eu=3 us=3`, and `us` cut off:
 //!
 //! 1. The receiver copies from `eu`, and marks the partition as one that may lack writes. Its reads count for buckets with an N of
 //!    up to 3. For the others they count after a refill from `us`, as those of an old disk do.
 //! 2. The partition is `Filled` for all buckets.
 //! 3. Once `eu` has installed that, it is `New` for the small buckets. The others stay `Filled` until `us` has installed it too.
-//!    Otherwise `us` and the lost member, if that still runs, could answer a read that misses a write to the new owners.
+//!    Otherwise `us` and the lost member, if that still runs, could answer a read that misses a write to the new replicas.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +31,8 @@ impl Topology {
         if self.version < ClusterVersion::ABSENT_REGIONS || self.is_resizing() || self.changes_regions(partition) {
             return None;
         }
-        let ((old, _), region) = (self.owners(partition), self.region(handover.receiver)?);
-        let end = old.iter().rposition(|owner| self.region(*owner) == Some(region))? + 1;
+        let ((old, _), region) = (self.replicas(partition), self.region(handover.receiver)?);
+        let end = old.iter().rposition(|replica| self.region(*replica) == Some(region))? + 1;
         let nodes = NodeList::from_iter(handover.sources.iter().copied().filter(|source| old[end..].contains(source)));
         let n_without = ReplicationFactor::new(end as u8).ok()?;
         (1..handover.sources.len()).contains(&nodes.len()).then_some(LaterSources { nodes, n_without })

@@ -51,11 +51,11 @@ impl Topology {
         planned.goal().clone()
     }
 
-    /// A bucket has only the first owners. So it can move although the same nodes own the partition.
+    /// A bucket has only the first replicas. So it can move although the same nodes own the partition.
     fn moves_of(&self, factors: &BTreeSet<ReplicationFactor>) -> Plan {
         let (mut received, mut given) = (BTreeSet::new(), BTreeSet::new());
         for (partition, &n) in self.partitions().flat_map(|partition| factors.iter().map(move |n| (partition, n))) {
-            let [old, new] = <[_; 2]>::from(self.owners(partition)).map(|row| &row[..row.len().min(n.get().into())]);
+            let [old, new] = <[_; 2]>::from(self.replicas(partition)).map(|row| &row[..row.len().min(n.get().into())]);
             received.extend(without(new, old).into_iter().map(|node| (node, partition)));
             given.extend(without(old, new).into_iter().map(|node| (node, partition)));
         }
@@ -71,10 +71,10 @@ impl Topology {
 
     /// Computes `next` for the present members, from where the data is.
     ///
-    /// A partition in `Filled` ends its move first, so `next` keeps its new owners. A partition in `Filling` goes back
-    /// to `Old`, unless its new owners stay the same: reads asked the old owners all the time. If some partitions have
+    /// A partition in `Filled` ends its move first, so `next` keeps its new replicas. A partition in `Filling` goes back
+    /// to `Old`, unless its new replicas stay the same: reads asked the old replicas all the time. If some partitions have
     /// moved and others have not, `current` becomes a mix of the two tables. So every partition still moves from one
-    /// set of owners to one other, and no request needs three.
+    /// set of replicas to one other, and no request needs three.
     pub(super) fn plan_moves(&mut self) {
         let (before, held) = (self.goal().clone(), self.table(Phase::Filled));
         self.current = self.table(Phase::New);
@@ -82,7 +82,7 @@ impl Topology {
         let planned = self.pinned(self.table_after(&held), &before);
         let phase = |partition| match self.phase(partition) {
             Phase::Filled => Phase::Filled,
-            Phase::Filling if planned.owners(partition) == before.owners(partition) => Phase::Filling,
+            Phase::Filling if planned.replicas(partition) == before.replicas(partition) => Phase::Filling,
             _ => Phase::Old,
         };
         self.phases = self.partitions().map(phase).collect();
@@ -90,7 +90,7 @@ impl Topology {
         self.end_if_nothing_moves();
     }
 
-    /// The table in which partitions have the owners of `next` if they have reached the phase `moved`.
+    /// The table in which partitions have the replicas of `next` if they have reached the phase `moved`.
     fn table(&self, moved: Phase) -> Arc<Layout> {
         let of_next = |partition: &PartitionId| self.phase(*partition) >= moved;
         match &self.next {
@@ -109,7 +109,7 @@ impl Topology {
         if successor.same_table(held) { held.clone() } else { Arc::new(successor) }
     }
 
-    /// Gives the partitions in `Filled` the owners that they had `before`.
+    /// Gives the partitions in `Filled` the replicas that they had `before`.
     fn pinned(&self, planned: Arc<Layout>, before: &Layout) -> Arc<Layout> {
         let filled = |partition: PartitionId| self.phase(partition) == Phase::Filled;
         if !self.partitions().any(filled) {
@@ -126,7 +126,7 @@ impl Topology {
         self.members.iter().map(TopologyMember::in_layout).collect()
     }
 
-    /// Makes `next` the only layout if each partition has the same owners in both.
+    /// Makes `next` the only layout if each partition has the same replicas in both.
     fn end_if_nothing_moves(&mut self) {
         if !self.partitions().any(|partition| self.moves(partition)) {
             self.current = self.goal().clone();
@@ -140,9 +140,9 @@ impl Topology {
         self.changes_hands(partition) || self.is_resize_pending(partition)
     }
 
-    /// Whether the owners of a partition, or their order, differ between the two layouts.
+    /// Whether the replicas of a partition, or their order, differ between the two layouts.
     fn changes_hands(&self, partition: PartitionId) -> bool {
-        let (old, new) = self.owners(partition);
+        let (old, new) = self.replicas(partition);
         old != new
     }
 }

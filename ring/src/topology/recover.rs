@@ -11,7 +11,7 @@ use crate::ids::{Epoch, NodeId, PartitionId};
 pub struct Recovery {
     /// The new topology. Every survivor must accept it before any of them uses it.
     pub topology: Topology,
-    /// The partitions whose data is lost, because no owner survived.
+    /// The partitions whose data is lost, because no replica survived.
     pub lost: Vec<PartitionId>,
 }
 
@@ -46,7 +46,8 @@ impl Topology {
         new.drop_lost_regions();
         new.choose_voters(&BTreeSet::new());
         new.keep_most_copies();
-        let survives = |partition: &PartitionId| new.rule(*partition).0.iter().any(|owner| survivors.contains(owner));
+        let survives =
+            |partition: &PartitionId| new.rule(*partition).0.iter().any(|replica| survivors.contains(replica));
         let lost = self.partitions().filter(|partition| !survives(partition)).collect();
         new.note_losses(epoch.recovery());
         new.plan_moves();
@@ -55,7 +56,7 @@ impl Topology {
         Ok(Recovery { topology: Self { epoch, ..new }, lost })
     }
 
-    /// The same members, owners and moves, as a recovery with a number above `agreed`. All fences rise, because old
+    /// The same members, replicas and moves, as a recovery with a number above `agreed`. All fences rise, because old
     /// requests may follow a topology that all members forgot.
     pub fn recovered_as_it_is(&self, agreed: u16, recovery_id: u64) -> Option<Self> {
         let epoch = self.recovery_epoch(agreed)?;
@@ -68,13 +69,14 @@ impl Topology {
         Epoch::new(agreed.max(self.epoch.recovery()), self.epoch.version())?.next_recovery()
     }
 
-    /// Lets partitions in `Filled` go back to their old owners if more of those survived. Both have all acknowledged
-    /// writes. Without a recovery this would not be safe, because an old read of the new owners could miss a write.
+    /// Lets partitions in `Filled` go back to their old replicas if more of those survived. Both have all acknowledged
+    /// writes. Without a recovery this would not be safe, because an old read of the new replicas could miss a write.
     fn keep_most_copies(&mut self) {
-        let survivors = |owners: &[NodeId]| owners.iter().filter(|owner| self.has_role(**owner, Role::Normal)).count();
+        let survivors =
+            |replicas: &[NodeId]| replicas.iter().filter(|replica| self.has_role(**replica, Role::Normal)).count();
         let back = |partition: &PartitionId| {
-            let (old, new) = self.owners(*partition);
-            // In a partition that is ahead, the old owners lack writes of small buckets.
+            let (old, new) = self.replicas(*partition);
+            // In a partition that is ahead, the old replicas lack writes of small buckets.
             let have_all = self.phase(*partition) == Phase::Filled && !self.ahead.contains_key(partition);
             have_all && survivors(old) > survivors(new)
         };

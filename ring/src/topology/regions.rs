@@ -13,7 +13,7 @@ pub enum RegionRefused {
     /// A member may not know of regions.
     #[error("regions need cluster version 8: finish the upgrade first (see `rondo upgrade`)")]
     Version,
-    /// A member may not know of so many owners.
+    /// A member may not know of so many replicas.
     #[error("more than 7 replica slots need cluster version 9: finish the upgrade first (see `rondo upgrade`)")]
     TooManyPlaces,
     /// A new node has the name of a member in another region.
@@ -121,8 +121,8 @@ impl Topology {
         (replicas > 0).then_some(replicas.into())
     }
 
-    /// The most owners that a key can have, whatever the N of its bucket.
-    pub fn owners_max(&self) -> usize {
+    /// The most replicas that a key can have, whatever the N of its bucket.
+    pub fn replicas_max(&self) -> usize {
         match self.places.is_empty() {
             true => self.members.iter().filter(|m| m.role != Role::Lost).count(),
             false => self.places.iter().map(|(region, count)| self.members_in(region).count().min(count.into())).sum(),
@@ -135,7 +135,7 @@ impl Topology {
         let size = |region| self.normal_in(Some(region)).count();
         let regions = self.regions().into_iter().filter(|region| size(region) > 0);
         let mut places = Vec::from_iter(regions.map(|region| (region, usize::from(self.places.of(region)))));
-        let mut free = usize::from(self.version.owners_max()).saturating_sub(self.places.total());
+        let mut free = usize::from(self.version.replicas_max()).saturating_sub(self.places.total());
         for least in [1, FAULT_TOLERANT] {
             for (region, count) in &mut places {
                 let more = least.min(size(region)).saturating_sub(*count);
@@ -165,7 +165,7 @@ impl Topology {
 
     /// Whether a place of the partition is in another region after the move, or comes or goes.
     pub(super) fn changes_regions(&self, partition: PartitionId) -> bool {
-        let ((old, new), region) = (self.owners(partition), |owner: &NodeId| self.region(*owner));
+        let ((old, new), region) = (self.replicas(partition), |replica: &NodeId| self.region(*replica));
         !old.iter().map(region).eq(new.iter().map(region))
     }
 
@@ -218,7 +218,7 @@ impl Topology {
     pub(super) fn name_regions(&self, members: &mut [TopologyMember], places: &Places) -> Result<(), RegionRefused> {
         let first = places.first().ok_or(RegionRefused::NoPlaces)?;
         let only = (places.iter().len() == 1).then_some(first);
-        if places.total() > self.version.owners_max().into() {
+        if places.total() > self.version.replicas_max().into() {
             return Err(RegionRefused::TooManyPlaces);
         }
         if !self.places.is_empty() {

@@ -1,5 +1,5 @@
 //! A resize gives buckets with data another N. It is a move of every partition, with the same four phases: O are the
-//! first owners by the old N, and O′ those by the new one (docs/decisions/0048-changing-the-n-of-a-bucket.md).
+//! first replicas by the old N, and O′ those by the new one (docs/decisions/0048-changing-the-n-of-a-bucket.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +11,9 @@ use crate::ids::{Epoch, PartitionId, ReplicationFactor};
 /// The N of a bucket before and after a resize. Mostly both are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Replication {
-    /// The number of owners in O.
+    /// The number of replicas in O.
     pub before: ReplicationFactor,
-    /// The number of owners in O′.
+    /// The number of replicas in O′.
     pub after: ReplicationFactor,
 }
 
@@ -29,7 +29,7 @@ impl Replication {
         self.before != self.after
     }
 
-    /// The N of the owners that reads ask in this phase, and the N of the others.
+    /// The N of the replicas that reads ask in this phase, and the N of the others.
     pub fn in_phase(self, phase: Phase) -> (ReplicationFactor, ReplicationFactor) {
         if phase < Phase::Filled { (self.before, self.after) } else { (self.after, self.before) }
     }
@@ -100,7 +100,7 @@ impl Topology {
         self.resizes.buckets.iter().map(|(name, replication)| (name.as_str(), *replication))
     }
 
-    /// The N of the owners that have all writes of a bucket with this N: the old one until every partition has moved.
+    /// The N of the replicas that have all writes of a bucket with this N: the old one until every partition has moved.
     pub fn filled(&self, n: Replication) -> ReplicationFactor {
         if self.resizes.pending.is_empty() { n.after } else { n.before }
     }
@@ -115,7 +115,7 @@ impl Topology {
         self.resizes.pending.contains(&partition)
     }
 
-    /// The name of the resize, once all partitions have moved and former owners remove their rows.
+    /// The name of the resize, once all partitions have moved and former replicas remove their rows.
     pub fn shedding(&self) -> Option<Epoch> {
         (self.resizes.pending.is_empty() && self.is_resizing()).then_some(self.resizes.since)
     }
@@ -127,7 +127,7 @@ impl Topology {
         ReplicationFactor::all().map(Replication::from).chain(resized)
     }
 
-    /// The number of members that must remain if one is given up. A resize cannot end while an owner is dead, so the N that
+    /// The number of members that must remain if one is given up. A resize cannot end while a replica is dead, so the N that
     /// it gives up does not count.
     pub(super) fn n_after_resize(&self) -> ReplicationFactor {
         let widest = self.resized_buckets().filter(|(_, n)| n.before.max(n.after) == self.n);
@@ -161,7 +161,7 @@ impl Topology {
         self.plan_moves();
     }
 
-    /// Takes a resize back if one of its buckets is to have another N by now, and no read has asked new owners yet.
+    /// Takes a resize back if one of its buckets is to have another N by now, and no read has asked new replicas yet.
     pub(super) fn withdraw_resize(&mut self, facts: &Facts) {
         let is_outdated = |(name, n): (&str, Replication)| {
             n.changes() && facts.factors.get(name).is_some_and(|wanted| wanted.after != n.after)
@@ -180,7 +180,7 @@ impl Topology {
         self.resized_buckets().flat_map(|(_, n)| [n.before, n.after]).fold(n, ReplicationFactor::max)
     }
 
-    /// Ends the resize once no former owner has rows left.
+    /// Ends the resize once no former replica has rows left.
     pub(super) fn end_resize(&mut self, facts: &Facts) {
         let Some(resize) = self.shedding() else { return };
         let is_lowered = self.resized_buckets().any(|(_, n)| n.after < n.before);

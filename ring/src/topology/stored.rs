@@ -28,15 +28,15 @@ pub enum TopologyError {
     /// The two layouts, or the lists of phases and epochs, have different numbers of partitions.
     #[error("the parts of the topology have different numbers of partitions")]
     PartitionCount,
-    /// An owner is not a member.
-    #[error("node {owner} owns partition {partition}, but is not a member")]
-    Owner {
+    /// A replica is not a member.
+    #[error("node {replica} owns partition {partition}, but is not a member")]
+    Replica {
         /// The partition.
         partition: u16,
-        /// The unknown owner.
-        owner: NodeId,
+        /// The unknown replica.
+        replica: NodeId,
     },
-    /// A partition has left the phase `Old` although its owners stay the same.
+    /// A partition has left the phase `Old` although its replicas stay the same.
     #[error("partition {0} has begun to move, but its owners stay the same")]
     Phase(u16),
     /// A partition waits for a resize that cannot move it.
@@ -50,7 +50,7 @@ pub enum TopologyError {
     Version,
     /// N is above seven, and a founder may not know of that.
     #[error("more than 7 owners need cluster version 9")]
-    Owners,
+    Replicas,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -233,7 +233,7 @@ impl Topology {
         if self.phase(partition) != Phase::Old && !self.moves(partition) {
             return Err(TopologyError::Phase(partition.0));
         }
-        let stranger = self.owners_in_force(partition).find(|owner| self.member(*owner).is_none());
-        stranger.map_or(Ok(()), |owner| Err(TopologyError::Owner { partition: partition.0, owner }))
+        let stranger = self.replicas_in_force(partition).find(|replica| self.member(*replica).is_none());
+        stranger.map_or(Ok(()), |replica| Err(TopologyError::Replica { partition: partition.0, replica }))
     }
 }

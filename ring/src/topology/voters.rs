@@ -8,7 +8,7 @@ use crate::regions::FAULT_TOLERANT;
 
 impl Topology {
     /// Chooses the voters. They stay in their regions while the data moves to other ones. If the link failed meanwhile, voters that
-    /// had gone ahead could not tell the old owners to go on without the new ones, and neither side would take writes.
+    /// had gone ahead could not tell the old replicas to go on without the new ones, and neither side would take writes.
     pub(super) fn choose_voters(&mut self, down: &BTreeSet<NodeId>) {
         let regions = BTreeSet::from_iter(self.voters.iter().map(|voter| self.region(*voter)));
         let staying = Vec::from_iter(self.members.iter().filter(|m| m.is_normal() && regions.contains(&m.region())));

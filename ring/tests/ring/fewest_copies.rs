@@ -26,7 +26,7 @@ pub(crate) fn fewest_copies(before: &Layout, after: &Layout) -> usize {
         connect(vertex, SINK, after.owned_partitions(member.id), 0);
     }
     for partition in partitions(after) {
-        let (width, spare) = (after.owners(partition).len(), vertices.next().expect("the range has no end"));
+        let (width, spare) = (after.replicas(partition).len(), vertices.next().expect("the range has no end"));
         let filled = |level| zones.values().map(|zone| zone.len().min(level)).sum::<usize>();
         let level = (0..=width).rfind(|level| filled(*level) <= width).expect("level 0 always fits");
         connect(SOURCE, spare, width - filled(level), 0);
@@ -34,7 +34,7 @@ pub(crate) fn fewest_copies(before: &Layout, after: &Layout) -> usize {
             connect(SOURCE, zone, members.len().min(level), 0);
             connect(spare, zone, 1, 0);
             for (id, member) in members {
-                connect(zone, *member, 1, (!before.owners(partition).contains(id)).into());
+                connect(zone, *member, 1, (!before.replicas(partition).contains(id)).into());
             }
         }
     }

@@ -79,7 +79,7 @@ fn r7_a_founding_layout_bounds_the_neighbours_of_every_node() {
     for nodes in 13..=100 {
         let table = arcs(&founded(members(nodes), 1024));
         for node in 0..nodes {
-            let shared = table.iter().filter(|arc| arc.owners.contains(&node)).flat_map(|arc| &arc.owners);
+            let shared = table.iter().filter(|arc| arc.replicas.contains(&node)).flat_map(|arc| &arc.replicas);
             let neighbours: std::collections::BTreeSet<_> = shared.filter(|&&other| other != node).collect();
             assert!(neighbours.len() <= 12, "node {node} of {nodes} has {} neighbours", neighbours.len());
         }

@@ -78,6 +78,6 @@ fn fewer_members_than_replicas_all_own_everything() {
     for count in 1..=6 {
         let layout = Layout::found(equal_members(count), crate::common::q(16), n(7)).unwrap();
         assert!(layout.members().iter().all(|m| layout.owned_partitions(m.id) == 16));
-        assert!(partitions(&layout).all(|p| layout.owners(p).len() == count));
+        assert!(partitions(&layout).all(|p| layout.replicas(p).len() == count));
     }
 }

@@ -107,17 +107,17 @@ proptest! {
         }
     }
 
-    /// The moves turn the owners of one layout into those of the next, for buckets of any N.
+    /// The moves turn the replicas of one layout into those of the next, for buckets of any N.
     #[test]
     fn moves_lead_from_one_layout_to_the_next(first in any_members(), second in any_members()) {
         let before = Layout::found(first, q(32), n(3)).unwrap();
         let after = before.successor(second).unwrap();
         for bucket in 1..=7 {
-            let owners = |layout: &Layout| -> BTreeMap<_, Vec<NodeId>> {
+            let replicas = |layout: &Layout| -> BTreeMap<_, Vec<NodeId>> {
                 let first = |p| layout.preference_list(p).iter().copied().take(bucket.into()).collect();
                 partitions(layout).map(|p| (p, first(p))).collect()
             };
-            let (mut moved, mut expected) = (owners(&before), owners(&after));
+            let (mut moved, mut expected) = (replicas(&before), replicas(&after));
             for change in before.moves_of_bucket(&after, n(bucket)) {
                 let nodes = moved.get_mut(&change.partition).unwrap();
                 nodes.retain(|node| Some(*node) != change.leaves);

@@ -30,12 +30,12 @@ proptest! {
 
     /// A stored table with any numbers gives either a layout that keeps R1 or an error.
     #[test]
-    fn any_table_is_a_valid_layout_or_refused(owners in prop::collection::vec(0_u16..5, 8..=12)) {
+    fn any_table_is_a_valid_layout_or_refused(replicas in prop::collection::vec(0_u16..5, 8..=12)) {
         let mut value = stored(&Layout::found(equal_members(4), q(4), n(3)).unwrap());
-        value["owners"] = json!(owners);
-        let valid = owners.len() == 12
-            && owners.iter().all(|&owner| owner < 4)
-            && owners.chunks(3).all(|row| row[0] != row[1] && row[1] != row[2] && row[0] != row[2]);
+        value["owners"] = json!(replicas);
+        let valid = replicas.len() == 12
+            && replicas.iter().all(|&replica| replica < 4)
+            && replicas.chunks(3).all(|row| row[0] != row[1] && row[1] != row[2] && row[0] != row[2]);
         prop_assert_eq!(serde_json::from_value::<Layout>(value).is_ok(), valid);
     }
 }
@@ -109,8 +109,8 @@ fn r2_a_successor_repairs_a_stored_table() {
     let next = read.successor(members.clone()).unwrap();
     let zone = |id| &members.iter().find(|m| m.id == id).unwrap().zone;
     for partition in crate::common::partitions(&next) {
-        let owners = next.owners(partition);
-        assert_ne!(zone(owners[0]), zone(owners[1]), "R2 at {partition:?}");
+        let replicas = next.replicas(partition);
+        assert_ne!(zone(replicas[0]), zone(replicas[1]), "R2 at {partition:?}");
     }
 }
 

@@ -15,12 +15,12 @@ fn token(partition: PartitionId) -> Token {
 }
 
 #[test]
-fn owners_and_fallbacks_together_are_the_preference_list() {
+fn replicas_and_fallbacks_together_are_the_preference_list() {
     let view = View::of_layout(node(0), layout(9), |_| Liveness::Up);
     for (partition, replicas) in partitions(view.topology().current()).zip((1..=3).cycle()) {
         let list = view.topology().current().preference_list(partition);
-        let (owners, fallbacks) = list.split_at(replicas.into());
-        assert_eq!(view.owners(token(partition), n(replicas)), owners);
+        let (nodes, fallbacks) = list.split_at(replicas.into());
+        assert_eq!(view.replicas(token(partition), n(replicas)), nodes);
         assert_eq!(view.fallbacks(token(partition), n(replicas))[..], *fallbacks);
     }
 }
@@ -28,7 +28,7 @@ fn owners_and_fallbacks_together_are_the_preference_list() {
 #[test]
 fn a_bucket_with_more_replicas_than_members_has_all_of_them_and_no_fallback() {
     let view = View::of_layout(node(0), layout(2), |_| Liveness::Up);
-    assert_eq!(view.owners(Token(0), n(7)).len(), 2);
+    assert_eq!(view.replicas(Token(0), n(7)).len(), 2);
     assert!(view.fallbacks(Token(0), n(7)).is_empty());
 }
 

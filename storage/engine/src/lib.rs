@@ -57,7 +57,7 @@ pub enum Keyspace {
     /// bucket ‖ 0 ‖ key → empty value, for ordered listings. Only keys that have a value are here. The entries of
     /// indexes come before all buckets.
     Names = 1,
-    /// Hints: writes kept for unreachable owners.
+    /// Hints: writes kept for unreachable replicas.
     Hints = 2,
     /// The node's own metadata, and when values expire.
     Meta = 3,

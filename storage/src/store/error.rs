@@ -136,7 +136,7 @@ impl DirectoryError {
     }
 }
 
-/// For a denied permission: the user of this process, and the owner of the file or of its nearest existing parent. It
+/// For a denied permission: the user of this process, and the replica of the file or of its nearest existing parent. It
 /// helps an operator who mounted another user's volume and can see only the log, not the container.
 fn whose(path: &Path, source: &io::Error) -> String {
     let there = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
@@ -166,8 +166,8 @@ mod tests {
         let file = directory.path().join("LOCK");
         let denied = DirectoryError::io("open", &file)(io::ErrorKind::PermissionDenied.into()).to_string();
         let uid = rustix::process::geteuid();
-        let owner = format!("; this process is user {uid} and group ");
-        assert!(denied.contains(&owner), "{denied}");
+        let replica = format!("; this process is user {uid} and group ");
+        assert!(denied.contains(&replica), "{denied}");
         let whose = format!("and {} belongs to user {uid} and group ", directory.path().display());
         assert!(denied.contains(&whose) && denied.ends_with("with mode 0700"), "{denied}");
         let full = DirectoryError::io("open", &file)(io::ErrorKind::StorageFull.into()).to_string();

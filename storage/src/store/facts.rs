@@ -88,7 +88,7 @@ impl Node for Knowledge<'_> {
         let (reaped_us, ended_us) = (until_us(Removal::Reaped), until_us(Removal::Ended));
         let ended_us = ended_us.max(self.store.gate(self.key.bucket()).rule.widened_us);
 
-        // The other owners may have reaped a row that this node has never had.
+        // The other replicas may have reaped a row that this node has never had.
         let is_whole = self.contexts.expected.is_none() && self.store.eligibility.covers(self.key.token());
         ended_us.max(if is_whole { reaped_us.min(reapable_us) } else { reapable_us })
     }

@@ -1,4 +1,4 @@
-//! Hints: writes kept for owners that could not be reached (Dynamo, SOSP 2007, section 4.6).
+//! Hints: writes kept for replicas that could not be reached (Dynamo, SOSP 2007, section 4.6).
 //!
 //! - **H1** A hint is as durable as the write that it helps to acknowledge.
 //! - **H2** Each target has at most one hint per key. A newer write is merged into it.
@@ -8,7 +8,7 @@
 //! - **H5** [`Hints::oldest`] is never later than the time of the oldest hint that may
 //!   exist, including hints that are being removed. A tombstone may be removed only if no older hint exists.
 //!
-//! Hints are separate from the objects, because a fallback is not an owner. They are in no Merkle tree, and only reads and
+//! Hints are separate from the objects, because a fallback is not a replica. They are in no Merkle tree, and only reads and
 //! listings that ask for hints return them.
 
 mod account;
@@ -107,8 +107,8 @@ pub(super) fn parts_of(row: &Bytes, value: &Bytes) -> Option<(NodeId, Key, Bytes
 }
 
 impl Hints<'_> {
-    /// Coordinates a write as a fallback while no owner can be reached. The write is stored only as a hint for each
-    /// node in `hint_for`. A write with a condition is refused, because a condition refers to the data of the owners.
+    /// Coordinates a write as a fallback while no replica can be reached. The write is stored only as a hint for each
+    /// node in `hint_for`. A write with a condition is refused, because a condition refers to the data of the replicas.
     /// For `planned` and `claim`, see [`Store::update`](crate::store::Store::update).
     pub fn update(
         &self,
@@ -122,7 +122,7 @@ impl Hints<'_> {
         let room = AllowedWrites::for_values([&change.value]);
         inner.check_space(room)?;
         if change.condition.is_some() {
-            // A condition refers to the data of the owners.
+            // A condition refers to the data of the replicas.
             return Err(StoreError::Distrusted);
         }
         let access = inner.access(key, planned, IoMode::Blocking)?;
@@ -135,7 +135,7 @@ impl Hints<'_> {
         let mut held = Object::empty(access.gate.generation());
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
-        // No owner can be asked for what the hints lack.
+        // No replica can be asked for what the hints lack.
         let change = &Change { findings: Findings { is_final: true, ..change.findings.clone() }, ..change.clone() };
         let knowledge = inner.knowledge_of(key)?;
         let facts = knowledge.facts(standing_in, inner.clock.now_us());

@@ -45,12 +45,12 @@ pub struct KeptSince {
     pub after_us: u64,
 }
 
-/// How far apart the stamps of an acknowledged write may be on the owners that have acknowledged it, in µs.
+/// How far apart the stamps of an acknowledged write may be on the replicas that have acknowledged it, in µs.
 pub fn write_span_us(keep: Ttl) -> u64 {
     WRITE_SPAN_US_MAX.min(keep.after(0) / 2)
 }
 
-/// Changes up to the returned time need not be kept at `now_us`. The margin is for ids that lag while an owner is away.
+/// Changes up to the returned time need not be kept at `now_us`. The margin is for ids that lag while a replica is away.
 fn horizon_us(keep: Ttl, now_us: u64) -> u64 {
     now_us.saturating_sub(keep.after(0) + 2 * write_span_us(keep))
 }
@@ -66,7 +66,7 @@ pub struct KeptChanges<'a> {
 }
 
 impl KeptChanges<'_> {
-    /// Whether a dead row that every owner has seen stays only because its change is kept. Each owner needs it for that time,
+    /// Whether a dead row that every replica has seen stays only because its change is kept. Each replica needs it for that time,
     /// also one whose disk is refilled.
     pub fn keeps_row(&self, key: &Key, object: &Object) -> bool {
         self.inner.keeps_settled_row(key, object)
@@ -100,7 +100,7 @@ impl Inner {
                 entries.change(Kind::Copy, stamp, key.key(), object, None),
                 entries.mark_of_copy(stamp, partitions.partition_of(key.token())),
             ],
-            // The key is being written, or its former owners differ. Readers may have got either state.
+            // The key is being written, or its former replicas differ. Readers may have got either state.
             Cause::Copy(Some(_)) if replaced != ReplacedRow::Nothing => written(object),
             Cause::Copy(Some(origin)) => match origin.stamp_of(&object, now_us) {
                 Some(earlier) => self.moved_change(key, object, earlier),
@@ -114,7 +114,7 @@ impl Inner {
         Ok(self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions())
     }
 
-    /// Whether a row without a value that was last changed at this time must stay. New owners learn of the change only
+    /// Whether a row without a value that was last changed at this time must stay. New replicas learn of the change only
     /// by copying it.
     pub(super) fn keeps_dead_row(&self, key: &Key, changed_us: u64, now_us: u64) -> bool {
         let keep = self.gate(key.bucket()).rule.keep_changes.filter(|_| !mutant("reaps kept deletes"));

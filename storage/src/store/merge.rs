@@ -40,7 +40,7 @@ pub(super) enum Space {
 
 impl Store {
     /// Performs a replica's write: merges an envelope into the stored object. A damaged row is replaced. Versions that
-    /// this owner has seen and that were replaced since are dropped (S7). A new version of a register is refused as
+    /// this replica has seen and that were replaced since are dropped (S7). A new version of a register is refused as
     /// [`StoreError::Undecided`]: only its leader can tell whether it is valid. See [`update`](Self::update) for `planned` and
     /// `claim`. `claim` receives the stored values that are [concurrent](Object::concurrent_with) with the envelope.
     pub fn merge(
@@ -85,7 +85,7 @@ impl Store {
         self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
-    /// Like [`merge_repair`](Self::merge_repair), for a node that copies the row from an owner because it lacks some: what it has not
+    /// Like [`merge_repair`](Self::merge_repair), for a node that copies the row from a replica because it lacks some: what it has not
     /// is no proof that it was replaced. With [`Durability::Interval`], the row is on disk only after [`sync`](Self::sync).
     pub fn merge_copy(
         &self,
@@ -110,7 +110,7 @@ impl Store {
         self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
-    /// Like [`merge`](Self::merge), for a version of a register that a majority has: every owner may have it.
+    /// Like [`merge`](Self::merge), for a version of a register that a majority has: every replica may have it.
     pub fn merge_decided(
         &self,
         key: &Key,
@@ -187,7 +187,7 @@ impl Inner {
         let is_register = access.gate.is_register(&object);
         let contexts = &inner.serving.get().ok_or(StoreError::NotBegun)?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
-        // An owner lacks such a row only if it has lost it, so that is no proof that it was replaced.
+        // A replica lacks such a row only if it has lost it, so that is no proof that it was replaced.
         let is_missed =
             sender == Sender::Any && matches!(state, StoredState::Nothing) && inner.keeps_settled_row(key, &object);
         let sender = if is_missed { Sender::Source } else { sender };
@@ -249,7 +249,7 @@ impl Inner {
     }
 
     fn cause_of_merge(&self, held: &StoredState, incoming: &Object) -> Cause {
-        // Owners shrink an expired document at different moments, and repairs go both ways. Watches have had its expiry long ago.
+        // Replicas shrink an expired document at different moments, and repairs go both ways. Watches have had its expiry long ago.
         let brings_no_news = |document: &Object| {
             let noted_us = self.dropped_until_us().min(self.unnoted_expiries_us().saturating_sub(1));
             document.siblings.iter().any(|version| version.has_expired(noted_us))

@@ -15,7 +15,7 @@ pub struct StoreOptions {
     /// Maximum size of the hints kept for other nodes, in bytes. Default: 1/20 of the file system, at most 1 GiB. 0: no
     /// hints are kept.
     pub hint_bytes: Option<u64>,
-    /// Age in seconds, 60 to 2,592,000, after which a hint is handed to another owner of the key and left to
+    /// Age in seconds, 60 to 2,592,000, after which a hint is handed to another replica of the key and left to
     /// anti-entropy.
     pub hint_age_s: u32,
 }

@@ -9,7 +9,7 @@ use super::reclaim::sweep::Sweep;
 use super::recovery::peer_disks;
 use super::{Inner, Store, hints, indexes, rounds};
 
-/// The writes that this node keeps for owners that it could not reach.
+/// The writes that this node keeps for replicas that it could not reach.
 pub struct Hints<'a> {
     pub(super) account: &'a hints::HintAccount,
     pub(super) inner: &'a Arc<Inner>,
@@ -22,7 +22,7 @@ pub struct Registers<'a> {
     pub(super) inner: &'a Arc<Inner>,
 }
 
-/// What every owner of a partition has seen, which lets dead rows go (S7).
+/// What every replica of a partition has seen, which lets dead rows go (S7).
 pub struct Stability<'a> {
     pub(super) inner: &'a Arc<Inner>,
 }

@@ -23,8 +23,8 @@ impl Recovery<'_> {
         self.inner.eligibility.untrusted()
     }
 
-    /// Trusts partitions again after a refill, when the data of every other owner has been merged here durably.
-    /// `status` is the worst sync status that any of them reported. If other owners lack data too, reads count again
+    /// Trusts partitions again after a refill, when the data of every other replica has been merged here durably.
+    /// `status` is the worst sync status that any of them reported. If other replicas lack data too, reads count again
     /// only after everything left on the disks has been read. Otherwise, or if more data was lost meanwhile, another
     /// refill is needed.
     pub fn trust(&self, partitions: &[PartitionId], status: PartitionSyncStatus) -> Result<(), DirectoryError> {
@@ -41,7 +41,7 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Trusts partitions for the buckets with up to this N, when the data of their other owners has been merged here durably.
+    /// Trusts partitions for the buckets with up to this N, when the data of their other replicas has been merged here durably.
     /// That has no effect where more data was lost meanwhile.
     pub fn trust_partly(&self, partitions: &[PartitionId], n: ReplicationFactor) {
         self.inner.eligibility.add_partly(partitions, n.get());

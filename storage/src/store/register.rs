@@ -46,7 +46,7 @@ pub struct Proposal {
     pub attempted_after: Option<u64>,
 }
 
-/// What a majority of the owners holds of a key that the leader touches for the first time.
+/// What a majority of the replicas holds of a key that the leader touches for the first time.
 #[derive(Clone, Debug)]
 pub struct Consulted {
     /// The round that they have promised.
@@ -66,7 +66,7 @@ pub struct Proposed {
     pub object: Option<Bytes>,
     /// Whether a majority has this version already. Otherwise a majority must accept it first.
     pub is_decided: bool,
-    /// The dot of the version, if an earlier request of this round has written it. Then the other owners most likely have it, and
+    /// The dot of the version, if an earlier request of this round has written it. Then the other replicas most likely have it, and
     /// need only [confirm](Registers::confirm) that.
     pub kept: Option<Dot>,
     /// The round in which to send it.
@@ -84,7 +84,7 @@ impl Proposal {
         self.operation.change()
     }
 
-    /// Even the intent of a check or a delete makes the owners store the present value again.
+    /// Even the intent of a check or a delete makes the replicas store the present value again.
     fn room(&self) -> AllowedWrites {
         match self.operation {
             Operation::Prepare(_) => AllowedWrites::Everything,
@@ -261,7 +261,7 @@ impl Inner {
         }
         access.gate.check(Writer::Leader(proposal.n), Some(current.generation))?;
         let mut current = current.into_register();
-        // A partition has changed hands, and its new owners did not know how far the rounds had come.
+        // A partition has changed hands, and its new replicas did not know how far the rounds had come.
         if let Some(later) = current.register().map(|version| Round::of(version.dot)).filter(|later| *later > round) {
             return Err(StoreError::Outvoted(later));
         }
@@ -279,7 +279,7 @@ impl Inner {
             false => Verdict::READ,
         };
         let done = claim().ok_or(StoreError::GivenUp)?;
-        // An earlier attempt may be on a minority of the owners. After this answer it must not come back, so a majority has
+        // An earlier attempt may be on a minority of the replicas. After this answer it must not come back, so a majority has
         // to get a later version.
         let has_rival = proposal.change().is_some_and(|change| change.attempt.is_repeated)
             || proposal.operation.writes() && proposal.attempted_after.is_some();

@@ -1,6 +1,6 @@
 //! Rounds: what this node has promised to the leaders of linearizable buckets, and which keys it leads itself (S8).
 //!
-//! Keys of one partition in buckets with the same N have the same owners, so they share a leader: a [`Group`]. An owner
+//! Keys of one partition in buckets with the same N have the same replicas, so they share a leader: a [`Group`]. A replica
 //! that promises a round takes no version from a lower one any more. That is a fence, like those of
 //! [`fence`](super::partitions::fence): it is raised first, then the writes that had entered before are waited for. Otherwise a
 //! version from an earlier leader could reach the disk after the new leader has looked at it.
@@ -49,9 +49,9 @@ pub struct Group {
 pub enum Candidacy {
     /// A node that wants to lead the round. Each round is promised to one node only.
     New,
-    /// The leader of the round, which a majority has promised it. This owner was not among them.
+    /// The leader of the round, which a majority has promised it. This replica was not among them.
     Elected,
-    /// A node that was refilled, and needs the promises of all owners before its votes count again.
+    /// A node that was refilled, and needs the promises of all replicas before its votes count again.
     Refilled,
 }
 
@@ -85,9 +85,9 @@ impl GroupRounds {
 #[derive(Clone, Copy, Debug)]
 struct Leading {
     round: Round,
-    /// The epoch of the owners that have promised the round.
+    /// The epoch of the replicas that have promised the round.
     planned: Epoch,
-    /// The engine's generation. After a failed write, other owners may have a version of this round that is not here.
+    /// The engine's generation. After a failed write, other replicas may have a version of this round that is not here.
     generation: u64,
     /// The number of the last version.
     sequence: u32,
@@ -104,7 +104,7 @@ pub(super) struct Rounds {
 
 impl Rounds {
     /// Loads what was promised. Also returns the partitions whose promises cannot be read. This node must not vote there
-    /// before it has asked the other owners. `now`: the time on the [steady](Store::steady) clock.
+    /// before it has asked the other replicas. `now`: the time on the [steady](Store::steady) clock.
     pub(super) fn load(engine: &dyn Engine, partitions: PartitionCount, now: Duration) -> (Self, Vec<PartitionId>) {
         let mut forgotten = Vec::new();
         let load = |partition| {
@@ -226,7 +226,7 @@ impl Registers<'_> {
     ) -> Result<EarlierWrites, StoreError> {
         let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
         let token = serving.rounds.token(group)?;
-        // Counted, so that a new owner of the partition takes this promise over.
+        // Counted, so that a new replica of the partition takes this promise over.
         let accepts = || self.inner.accepts_write(token, planned);
         let entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
         if candidacy == Candidacy::New && !self.inner.eligibility.covers_bucket(token, || group.n.get()) {
@@ -270,7 +270,7 @@ impl Registers<'_> {
         groups.iter().flatten().map(|group| group.promised).collect()
     }
 
-    /// Makes the promises of an owner whose place this node takes. They are on disk after the next [`sync`](crate::store::Store::sync),
+    /// Makes the promises of a replica whose place this node takes. They are on disk after the next [`sync`](crate::store::Store::sync),
     /// if the [`generation`](crate::store::Store::generation) is still the same.
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
         let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
@@ -315,7 +315,7 @@ impl Registers<'_> {
         self.inner.serving.get()?.rounds.led(group, planned, generation).ok()
     }
 
-    /// Makes this node the leader of a round that a majority has promised it. `planned`: the epoch of these owners.
+    /// Makes this node the leader of a round that a majority has promised it. `planned`: the epoch of these replicas.
     ///
     /// Its versions begin at a random number below 2³¹. Rounds repeat in a cluster that was restored from a backup or from
     /// snapshots, and an ETag from before must not match there.

@@ -83,7 +83,7 @@ pub(super) struct QueuedRow {
 pub(super) enum Cause {
     /// A client has written it, here or on another node. Only then does the observer learn of it.
     Write,
-    /// This node copies it from an owner, which may have said when it last changed.
+    /// This node copies it from a replica, which may have said when it last changed.
     Copy(Option<Origin>),
     /// It has expired, is reaped, or belongs here no longer. Or it is a register that appears as before.
     Upkeep,
@@ -110,7 +110,7 @@ struct WriteInFlight {
     turn: Turn,
     /// Set for a write with an fsync.
     sync_point: Option<SyncPoint>,
-    /// The hints in the same batch, for owners that are down.
+    /// The hints in the same batch, for replicas that are down.
     hints: SmallVec<QueuedHint, 1>,
     cause: Cause,
 }
@@ -124,13 +124,13 @@ impl Store {
         self.inner.check_space(AllowedWrites::Everything) == Err(StoreError::LowDisk)
     }
 
-    /// Performs a client's write as its coordinating owner: an atomic read-modify-write (S1, S2).
+    /// Performs a client's write as its coordinating replica: an atomic read-modify-write (S1, S2).
     ///
     /// `claim` is called once the stored state is known. After that nothing waits for the disk. The write is queued
     /// only if `claim` returns a callback, because the caller may have given up meanwhile. On `Err` the callback is not
     /// called.
     ///
-    /// `hint_for` names the owners that are down. A hint for each is stored in the same batch (H1). If there is no room
+    /// `hint_for` names the replicas that are down. A hint for each is stored in the same batch (H1). If there is no room
     /// for a hint, the write proceeds without it. [`Updated::hinted`] is the number of stored hints.
     ///
     /// `planned` is the epoch of the topology with which the request was planned. If the key's partition does not

@@ -32,12 +32,12 @@ fn send(from: &Store, to: &Store) {
     merge(to, &key("a"), &object(from, &key("a")).encode());
 }
 
-/// Each of four lines reaches the row or not, in each of three attempts at two owners.
+/// Each of four lines reaches the row or not, in each of three attempts at two replicas.
 #[test]
 fn lines_take_effect_in_their_order_whichever_of_them_fail() {
     let lines = [(0, "a"), (1, "b"), (2, "c"), (3, "d")].map(|(rank, value)| line(2 * rank, rank, value));
     for reaching in 0..1_u32 << 8 {
-        let (owners, mut highest) = ([store(1), store(2)], None);
+        let (replicas, mut highest) = ([store(1), store(2)], None);
         let mut expected = Vec::new();
         for step in (0..12).filter(|step| *step >= 8 || reaching >> step & 1 == 1) {
             let (index, round) = (step % 4, step / 4);
@@ -47,13 +47,13 @@ fn lines_take_effect_in_their_order_whichever_of_them_fail() {
                 expected.push(["a", "b", "c", "d"][index]);
             }
             let has_counted = expected.contains(&["a", "b", "c", "d"][index]);
-            let answer = attempt(&owners[round % 2], &change);
+            let answer = attempt(&replicas[round % 2], &change);
             assert_eq!(answer, if has_counted { Ok(()) } else { Err(StoreError::Overtaken) }, "{reaching:b}");
             if has_counted {
-                send(&owners[round % 2], &owners[1 - round % 2]);
+                send(&replicas[round % 2], &replicas[1 - round % 2]);
             }
         }
-        assert_eq!(values(&owners[0], &key("a")), expected, "{reaching:b}");
+        assert_eq!(values(&replicas[0], &key("a")), expected, "{reaching:b}");
     }
 }
 
@@ -113,8 +113,8 @@ fn several_versions_replace_what_has_come_since_their_read_in_one_step() {
 #[test]
 fn two_attempts_of_several_versions_are_one_write() {
     let (a, b, key) = (store(1), store(2), key("a"));
-    for owner in [&a, &b] {
-        write(owner, &key, three_versions());
+    for replica in [&a, &b] {
+        write(replica, &key, three_versions());
     }
     write(&b, &key, sibling("unseen"));
     let again = write(&b, &key, marked(three_versions()));

@@ -203,7 +203,7 @@ fn a_document_gets_its_name_back_when_wrong_clocks_are_put_right() {
     assert_eq!((names(&engine), store.status().expired_documents), (vec!["a".into()], 0));
 }
 
-/// An owner of documents whose changes are kept for an hour.
+/// A replica of documents whose changes are kept for an hour.
 fn keeping(clock: &Arc<TestClock>, actor: u64) -> (Arc<MemoryEngine>, Store) {
     let (engine, kept_since) = (Arc::default(), KeptSince { began_us: 1, after_us: 1 });
     let store = store_at(&engine, clock, actor);
@@ -214,7 +214,7 @@ fn keeping(clock: &Arc<TestClock>, actor: u64) -> (Arc<MemoryEngine>, Store) {
 }
 
 #[test]
-fn a_document_whose_expiry_is_kept_shrinks_once_the_owners_agree_and_that_is_no_change() {
+fn a_document_whose_expiry_is_kept_shrinks_once_the_replicas_agree_and_that_is_no_change() {
     let (clock, large) = (TestClock::at(NOW_US), format!(r#"{{"a":"{}"}}"#, "x".repeat(10_000)));
     let [(engine, store), (other_engine, other)] = [1, 2].map(|actor| keeping(&clock, actor));
     let edit = Edit::new(Action::Replace(Fields::of_document(large.as_bytes()).unwrap()));

@@ -199,7 +199,7 @@ fn nothing_is_saved_while_an_earlier_release_may_come_back() {
     assert_eq!(build(&start_held_at(ClusterVersion::VALUE_TABLES, dir.path())), (expected, true));
 }
 
-/// Otherwise the trees would equal those of the other owners, who would never send the rows again.
+/// Otherwise the trees would equal those of the other replicas, who would never send the rows again.
 #[test]
 fn rows_that_were_given_up_are_not_in_the_trees_after_a_crash() {
     let (dir, random) = (tempfile::tempdir().unwrap(), &mut Random::new(5));

@@ -82,12 +82,12 @@ fn requests_write_only_in_the_present_mode_and_generation() {
 
 #[test]
 fn a_late_write_that_has_seen_a_register_leaves_it_alone() {
-    let (owner, k, lock) = (store(1, rule(1, 3)), key("k"), register(1));
-    owner.merge_copy(&k, &lock.encode(), Durability::Fsync, WriteResults::default().done()).unwrap();
-    merge(&owner, &k, &write(&store(2, rule(0, 0)), &k, after(&lock.context, "bob")).object);
-    assert_eq!((owner.stored(&k), late_values(&owner)), (Stored::Found(lock.encode()), vec!["bob".into()]));
-    owner.buckets().forget_late_write(&owner.buckets().late_writes(None, 1).unwrap()[0]).unwrap();
-    assert!(late_values(&owner).is_empty());
+    let (replica, k, lock) = (store(1, rule(1, 3)), key("k"), register(1));
+    replica.merge_copy(&k, &lock.encode(), Durability::Fsync, WriteResults::default().done()).unwrap();
+    merge(&replica, &k, &write(&store(2, rule(0, 0)), &k, after(&lock.context, "bob")).object);
+    assert_eq!((replica.stored(&k), late_values(&replica)), (Stored::Found(lock.encode()), vec!["bob".into()]));
+    replica.buckets().forget_late_write(&replica.buckets().late_writes(None, 1).unwrap()[0]).unwrap();
+    assert!(late_values(&replica).is_empty());
 }
 
 #[test]

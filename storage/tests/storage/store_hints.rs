@@ -22,7 +22,7 @@ use rondo_storage::versions::Object;
 const A: NodeId = NodeId(0xa);
 const B: NodeId = NodeId(0xb);
 
-/// The envelope of another owner's write.
+/// The envelope of another replica's write.
 fn written(actor: u64, value: &str) -> Bytes {
     write(&store_over(&Arc::new(MemoryEngine::new()), actor), &key("k"), put(value)).object
 }
@@ -137,7 +137,7 @@ fn a_newer_hint_is_merged_and_only_what_was_delivered_is_removed() {
 
 /// H1: the write and its hints are in the same batch.
 #[test]
-fn a_write_beside_which_an_owner_is_down_is_hinted_in_the_same_batch() {
+fn a_write_beside_which_a_replica_is_down_is_hinted_in_the_same_batch() {
     let engine = Arc::new(MemoryEngine::new());
     let store = store_over(&engine, 1);
     assert_eq!(beside(&store, &key("k"), "1", &[A, B]).hinted, 2);
@@ -205,47 +205,47 @@ fn a_stand_in_coordinates_over_what_it_keeps() {
     assert_eq!(refused, StoreError::Distrusted);
 }
 
-/// S2: a fallback coordinates writes for an absent owner, delivers them and removes the hints. Then the owner is absent
+/// S2: a fallback coordinates writes for an absent replica, delivers them and removes the hints. Then the replica is absent
 /// again.
 #[test]
 fn a_stand_in_covers_no_write_that_it_delivered_and_forgot() {
-    let (fallback, owner) =
+    let (fallback, replica) =
         (store_over(&Arc::new(MemoryEngine::new()), 7), store_over(&Arc::new(MemoryEngine::new()), 1));
     let k = key("k");
     for value in ["first", "second", "third"] {
         fallback.hints().update(&k, &sibling(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap();
         let hint = page(&fallback, A).hints.remove(0);
-        merge(&owner, &k, &hint.object);
+        merge(&replica, &k, &hint.object);
         assert!(forget(&fallback, A, &hint));
     }
-    assert_eq!(values(&owner, &k), ["first", "second", "third"], "no client had seen the earlier values");
-    // The bucket's N was increased, so the fallback is now an owner.
+    assert_eq!(values(&replica, &k), ["first", "second", "third"], "no client had seen the earlier values");
+    // The bucket's N was increased, so the fallback is now a replica.
     let own = write(&fallback, &k, sibling("as an owner"));
-    merge(&owner, &k, &own.object);
-    assert_eq!(values(&owner, &k), ["as an owner", "first", "second", "third"]);
+    merge(&replica, &k, &own.object);
+    assert_eq!(values(&replica, &k), ["as an owner", "first", "second", "third"]);
 }
 
 /// An unreadable hint may have contained any write of the fallback.
 #[test]
 fn a_stand_in_covers_no_write_of_a_damaged_hint() {
     let engine = Arc::new(MemoryEngine::new());
-    let (fallback, owner) = (store_over(&engine, 7), store_over(&Arc::new(MemoryEngine::new()), 1));
+    let (fallback, replica) = (store_over(&engine, 7), store_over(&Arc::new(MemoryEngine::new()), 1));
     let k = key("k");
     let hinted = |value| {
         fallback.hints().update(&k, &sibling(value), &[A], ANY, || Some(WriteResults::default().done())).unwrap()
     };
-    merge(&owner, &k, &hinted("first").object);
+    merge(&replica, &k, &hinted("first").object);
     let row = [&A.0.to_be_bytes()[..], k.row()].concat();
     engine.damage_row(Keyspace::Hints, &row);
-    merge(&owner, &k, &hinted("second").object);
+    merge(&replica, &k, &hinted("second").object);
     engine.damage_row(Keyspace::Hints, &row);
     fallback.tick();
     assert_eq!(counts(&fallback), [], "the damaged hint was given up");
-    merge(&owner, &k, &hinted("third").object);
-    assert_eq!(values(&owner, &k), ["first", "second", "third"]);
+    merge(&replica, &k, &hinted("third").object);
+    assert_eq!(values(&replica, &k), ["first", "second", "third"]);
 }
 
-/// An hour of writes without any owner must not make the object too large to read.
+/// An hour of writes without any replica must not make the object too large to read.
 #[test]
 fn what_a_stand_in_keeps_does_not_grow_with_every_write() {
     let store = store_over(&Arc::new(MemoryEngine::new()), 7);

@@ -65,7 +65,7 @@ fn read(store: &Store) -> Option<String> {
 }
 
 #[test]
-fn an_owner_promises_nothing_while_another_node_has_a_lease() {
+fn a_replica_promises_nothing_while_another_node_has_a_lease() {
     let clock = TestClock::at(NOW_US);
     let store = store_at(&Arc::<MemoryEngine>::default(), &clock, 1);
     store.registers().follow_leases([n()]);
@@ -197,7 +197,7 @@ fn a_lease_is_not_renewed_while_another_node_waits_to_lead() {
 
 /// It may have promised a round to another leader, and forgotten that.
 #[test]
-fn an_owner_that_lacks_rows_grants_no_lease() {
+fn a_replica_that_lacks_rows_grants_no_lease() {
     let clock = TestClock::at(NOW_US);
     let mut starts = StartHistory::default();
     starts.count(ActorId(1));

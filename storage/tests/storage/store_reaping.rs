@@ -21,7 +21,7 @@ fn partition_of(key: &Key) -> PartitionId {
     q(8).partition_of(key.token())
 }
 
-/// Lets the store know that every owner has seen what it has of the key's partition.
+/// Lets the store know that every replica has seen what it has of the key's partition.
 pub(crate) fn settle(store: &Store, key: &Key, expired_us: u64, gone: &[u64]) {
     let mut stable =
         StableContext { expired_us, gone: gone.iter().copied().map(ActorId).collect(), ..Default::default() };
@@ -44,7 +44,7 @@ fn index_rows(engine: &MemoryEngine) -> usize {
 }
 
 #[test]
-fn a_deleted_key_goes_once_every_owner_has_seen_it_and_its_old_value_stays_away() {
+fn a_deleted_key_goes_once_every_replica_has_seen_it_and_its_old_value_stays_away() {
     let (here, there) = (Arc::new(MemoryEngine::new()), Arc::new(MemoryEngine::new()));
     let (store, other) = (store_over(&here, 1), store_over(&there, 2));
     let key = key("a");
@@ -70,7 +70,7 @@ fn a_deleted_key_goes_once_every_owner_has_seen_it_and_its_old_value_stays_away(
 }
 
 #[test]
-fn a_copy_from_an_owner_brings_what_this_node_has_lost() {
+fn a_copy_from_a_replica_brings_what_this_node_has_lost() {
     let store = store_over(&Arc::default(), 1);
     let key = key("a");
     let lost = write(&store, &key, put("lost")).object;
@@ -83,7 +83,7 @@ fn a_copy_from_an_owner_brings_what_this_node_has_lost() {
 }
 
 #[test]
-fn what_an_owner_has_not_seen_keeps_the_row() {
+fn what_a_replica_has_not_seen_keeps_the_row() {
     let engine = Arc::new(MemoryEngine::new());
     let (store, other) = (store_over(&engine, 1), store_over(&Arc::default(), 2));
     let key = key("a");
@@ -126,7 +126,7 @@ fn a_key_written_in_a_thousand_lives_keeps_a_short_context() {
         write(&store, &key, put("and again"));
         assert_eq!(object(&store, &key).context.actor_count(), 1, "life {life}");
     }
-    // An owner that still has the long context gets the short one, and the other way round nothing changes.
+    // A replica that still has the long context gets the short one, and the other way round nothing changes.
     let store = store_over(&engine, 1_001);
     seconds(&store, 2);
     let long = write(&store, &key, put("from a new life")).object;
@@ -136,7 +136,7 @@ fn a_key_written_in_a_thousand_lives_keeps_a_short_context() {
     assert_eq!(merge(&store, &key, &long), MergeOutcome::Unchanged);
 }
 
-/// This node is the second owner of everything.
+/// This node is the second replica of everything.
 fn is_second(store: &Store) {
     store.stability().follow_places((0..8).map(|partition| (PartitionId(partition), Some(1))));
 }
@@ -190,7 +190,7 @@ fn a_stable_context_is_durable_and_ends_with_the_ownership() {
 }
 
 #[test]
-fn a_stable_context_returns_after_a_refill_from_owners_that_have_none() {
+fn a_stable_context_returns_after_a_refill_from_replicas_that_have_none() {
     let (engine, key) = (Arc::new(MemoryEngine::new()), key("a"));
     let (store, partition) = (store_over(&engine, 1), partition_of(&key));
     write(&store, &key, delete());

@@ -15,7 +15,7 @@ use crate::store_support::*;
 
 const SECOND_US: u64 = 1_000_000;
 
-fn owners() -> ([Store; 3], Arc<TestClock>) {
+fn replicas() -> ([Store; 3], Arc<TestClock>) {
     let clock = TestClock::at(NOW_US);
     let stores = [1, 2, 3].map(|actor| store_at(&Arc::default(), &clock, actor));
     (stores, clock)
@@ -56,7 +56,7 @@ fn heal(stores: &[&Store]) -> Vec<String> {
 fn a_repetition_gets_the_first_answer_and_undoes_nothing() {
     let cases = [(put("first"), put("later")), (put("first"), delete()), (delete(), put("later"))];
     for (first, later) in cases {
-        let ([a, b, stale], _) = owners();
+        let ([a, b, stale], _) = replicas();
         let answer = write(&a, &key("a"), keyed(1, first.clone()));
         send(&a, &b);
         let later = write(&b, &key("a"), later);
@@ -69,10 +69,10 @@ fn a_repetition_gets_the_first_answer_and_undoes_nothing() {
 }
 
 #[test]
-fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_out_again() {
+fn an_attempt_that_was_read_at_one_replica_and_replaced_at_another_is_not_carried_out_again() {
     for conflict in [Conflict::Siblings, Conflict::Lww] {
         for (is_repeated_first, is_replaced_there) in [(false, false), (true, false), (false, true), (true, true)] {
-            let ([absent, b, _], _) = owners();
+            let ([absent, b, _], _) = replicas();
             let first = || in_series(1, 1, Change { conflict, ..put("first") });
             write(&absent, &key("a"), first());
             if is_replaced_there {
@@ -91,11 +91,11 @@ fn an_attempt_that_was_read_at_one_owner_and_replaced_at_another_is_not_carried_
 }
 
 #[test]
-fn an_attempt_that_a_refusal_named_and_another_owner_replaced_is_not_carried_out_again() {
+fn an_attempt_that_a_refusal_named_and_another_replica_replaced_is_not_carried_out_again() {
     let conditional = Change { condition: Some(Condition::Absent), ..put("refused") };
     let beside = Change { context: Some(CausalContext::default()), siblings_max: 1, ..put("refused") };
     for change in [conditional, beside] {
-        let ([absent, b, _], _) = owners();
+        let ([absent, b, _], _) = replicas();
         write(&absent, &key("a"), keyed(1, put("first")));
         let (StoreError::ConditionFailed { context, citations, .. }
         | StoreError::TooManySiblings { context, citations, .. }) = refused(&absent, &key("a"), change)
@@ -111,8 +111,8 @@ fn an_attempt_that_a_refusal_named_and_another_owner_replaced_is_not_carried_out
 }
 
 #[test]
-fn a_write_at_an_absent_owner_replaces_the_attempt_that_only_this_owner_has() {
-    let ([absent, b, _], clock) = owners();
+fn a_write_at_an_absent_replica_replaces_the_attempt_that_only_this_replica_has() {
+    let ([absent, b, _], clock) = replicas();
     write(&absent, &key("a"), keyed(1, put("first")));
     write(&b, &key("a"), marked(NOW_US, keyed(1, put("first"))));
     clock.set(NOW_US + 3_600 * SECOND_US);
@@ -128,7 +128,7 @@ fn a_write_at_an_absent_owner_replaces_the_attempt_that_only_this_owner_has() {
 #[test]
 fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
     for gets_second_round in [[true, false], [false, true], [true, true]] {
-        let ([a, b, _], clock) = owners();
+        let ([a, b, _], clock) = replicas();
         let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("twice") };
         write(&a, &key("a"), forwarded.clone());
         let rival = write(&a, &key("a"), put("rival"));
@@ -138,9 +138,9 @@ fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
         send(&b, &a);
         assert_eq!(values_of(&held(&a)), ["rival"]);
         slow.cover(&rival.context);
-        for (owner, _) in [&a, &b].into_iter().zip(gets_second_round).filter(|(_, gets_it)| *gets_it) {
-            merge(owner, &key("a"), &slow.object);
-            assert_eq!(values_of(&held(owner)).len(), 1, "{gets_second_round:?}");
+        for (replica, _) in [&a, &b].into_iter().zip(gets_second_round).filter(|(_, gets_it)| *gets_it) {
+            merge(replica, &key("a"), &slow.object);
+            assert_eq!(values_of(&held(replica)).len(), 1, "{gets_second_round:?}");
         }
         assert_eq!(heal(&[&a, &b]), ["twice"], "{gets_second_round:?}");
     }
@@ -148,7 +148,7 @@ fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
 
 #[test]
 fn a_forwarded_overwrite_that_a_repetition_has_finished_is_not_written_again() {
-    let ([a, b, _], _) = owners();
+    let ([a, b, _], _) = replicas();
     let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("first") };
     write(&b, &key("a"), put("rival"));
     let answer = write(&a, &key("a"), marked(NOW_US, forwarded.clone()));
@@ -159,8 +159,8 @@ fn a_forwarded_overwrite_that_a_repetition_has_finished_is_not_written_again() {
 }
 
 #[test]
-fn an_attempt_on_an_absent_owner_stays_replaced_after_a_day_and_thousands_of_writes() {
-    let ([absent, b, _], clock) = owners();
+fn an_attempt_on_an_absent_replica_stays_replaced_after_a_day_and_thousands_of_writes() {
+    let ([absent, b, _], clock) = replicas();
     write(&absent, &key("a"), keyed(1, put("old")));
     write(&b, &key("a"), marked(NOW_US, keyed(1, put("old"))));
     for request in 2..5_000 {
@@ -178,7 +178,7 @@ fn an_attempt_on_an_absent_owner_stays_replaced_after_a_day_and_thousands_of_wri
 
 #[test]
 fn a_repetition_is_refused_only_if_its_first_attempt_may_be_forgotten() {
-    let ([a, ..], clock) = owners();
+    let ([a, ..], clock) = replicas();
     let last = Receipts::KEPT as u64;
     for request in 0..=last {
         clock.set(NOW_US + request * 10);
@@ -193,7 +193,7 @@ fn a_repetition_is_refused_only_if_its_first_attempt_may_be_forgotten() {
 
 #[test]
 fn answered_requests_push_out_no_receipt_that_a_client_still_needs() {
-    let ([a, b, stale], clock) = owners();
+    let ([a, b, stale], clock) = replicas();
     let first = write(&a, &key("a"), in_series(9, 1, put("its answer is lost")));
     for step in 3..1_000 {
         clock.set(NOW_US + step * 1_000);
@@ -216,7 +216,7 @@ fn answered_requests_push_out_no_receipt_that_a_client_still_needs() {
 /// A node freezes with the requests of all callers. The first ones to retry continue in new series.
 #[test]
 fn early_retries_do_not_make_a_key_forget_the_late_ones() {
-    let ([a, ..], clock) = owners();
+    let ([a, ..], clock) = replicas();
     for caller in 1..=Receipts::KEPT as u64 {
         clock.set(NOW_US + caller * 1_000);
         write(&a, &key("a"), marked(NOW_US, in_series(caller, 7, put("retried"))));
@@ -227,7 +227,7 @@ fn early_retries_do_not_make_a_key_forget_the_late_ones() {
 
 #[test]
 fn a_series_keeps_the_receipt_of_a_request_that_a_node_has_repeated() {
-    let ([absent, b, _], _) = owners();
+    let ([absent, b, _], _) = replicas();
     write(&absent, &key("a"), in_series(1, 1, put("old")));
     write(&b, &key("a"), in_series(1, 1, marked(NOW_US, put("old"))));
     (2..300).for_each(|number| drop(write(&b, &key("a"), in_series(1, number, put("new")))));
@@ -235,8 +235,8 @@ fn a_series_keeps_the_receipt_of_a_request_that_a_node_has_repeated() {
 }
 
 #[test]
-fn repetitions_that_wait_for_an_owner_are_limited() {
-    let ([a, ..], clock) = owners();
+fn repetitions_that_wait_for_a_replica_are_limited() {
+    let ([a, ..], clock) = replicas();
     let repetition = |request: u64| {
         clock.set(NOW_US + request * 1_000);
         marked(NOW_US + request * 1_000, keyed(request, put("v")))
@@ -258,7 +258,7 @@ fn repetitions_that_wait_for_an_owner_are_limited() {
 
 #[test]
 fn a_deleted_row_stays_for_the_window_and_a_later_repetition_is_refused() {
-    let ([a, ..], clock) = owners();
+    let ([a, ..], clock) = replicas();
     write(&a, &key("a"), keyed(1, put("old")));
     write(&a, &key("a"), delete());
     for (second, is_reaped) in [(59, false), (61, true)] {
@@ -272,7 +272,7 @@ fn a_deleted_row_stays_for_the_window_and_a_later_repetition_is_refused() {
 
 #[test]
 fn blind_writes_in_opposite_orders_leave_the_last_one() {
-    let ([a, b, c], clock) = owners();
+    let ([a, b, c], clock) = replicas();
     for (step, (store, request)) in [(&a, 1), (&a, 2), (&b, 2), (&b, 1)].into_iter().enumerate() {
         clock.set(NOW_US + step as u64 * 1_000);
         write(store, &key("a"), keyed(request, put(&request.to_string())));
@@ -284,7 +284,7 @@ fn blind_writes_in_opposite_orders_leave_the_last_one() {
 
 #[test]
 fn a_repetition_across_a_partition_does_not_win_against_the_write_that_has_replaced_it() {
-    let ([a, b, _], clock) = owners();
+    let ([a, b, _], clock) = replicas();
     let lww = |change| Change { conflict: Conflict::Lww, ..change };
     let first = write(&a, &key("a"), keyed(1, lww(put("old"))));
     clock.set(NOW_US + 1_000);
@@ -299,7 +299,7 @@ fn a_repetition_across_a_partition_does_not_win_against_the_write_that_has_repla
 #[test]
 fn the_etag_of_either_attempt_matches() {
     for told in 0..2 {
-        let ([a, b, _], _) = owners();
+        let ([a, b, _], _) = replicas();
         let dots = [&a, &b].map(|store| write(store, &key("a"), keyed(1, put("old"))).dot);
         heal(&[&a, &b]);
         let condition = Some(Condition::AnyOf(ETag::of([dots[told]]).into_iter().collect()));
@@ -310,7 +310,7 @@ fn the_etag_of_either_attempt_matches() {
 
 #[test]
 fn a_forwarded_overwrite_is_finished_by_its_next_attempt() {
-    let ([stale, b, _], _) = owners();
+    let ([stale, b, _], _) = replicas();
     write(&b, &key("a"), put("old"));
     let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("new") };
     write(&stale, &key("a"), forwarded.clone());
@@ -332,7 +332,7 @@ fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
         (delete(), keyed(1, put("second"))),
     ];
     for (first, second) in cases {
-        let ([a, ..], _) = owners();
+        let ([a, ..], _) = replicas();
         let answer = write(&a, &key("a"), keyed(1, first.clone()));
         assert_eq!(refused(&a, &key("a"), second), StoreError::IdempotencyKeyReused);
         assert_eq!(write(&a, &key("a"), keyed(1, first)).dot, answer.dot);
@@ -341,7 +341,7 @@ fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
 
 #[test]
 fn a_repetition_is_recognised_after_its_value_was_dropped() {
-    let ([a, ..], clock) = owners();
+    let ([a, ..], clock) = replicas();
     let first = keyed(1, Change { ttl: Some(Ttl::new(1).unwrap().into()), ..put("brief") });
     let answer = write(&a, &key("a"), first.clone());
     clock.set(NOW_US + 100 * SECOND_US);
@@ -360,7 +360,7 @@ fn rows_have_no_receipts_before_their_cluster_version() {
 #[test]
 fn exactly_the_values_that_no_writer_has_seen_remain() {
     for seed in 0..300 {
-        let ((stores, clock), mut random) = (owners(), Random::new(seed));
+        let ((stores, clock), mut random) = (replicas(), Random::new(seed));
         let mut pick = |count: usize| random.bits() as usize % count;
         let (mut requests, mut messages, mut left) = (Vec::<Change>::new(), Vec::new(), BTreeSet::new());
         for step in 0..40 {
@@ -386,7 +386,7 @@ fn exactly_the_values_that_no_writer_has_seen_remain() {
 /// V6: one side of a partition has replaced `a` by `b`. A client that has seen neither takes its context to the other side.
 #[test]
 fn a_context_takes_no_replacement_across_a_partition_without_its_successor() {
-    let ([large, small, _], _) = owners();
+    let ([large, small, _], _) = replicas();
     let a = write(&large, &key("a"), sibling("a"));
     write(&small, &key("a"), after(&a.context, "b"));
     let c = write(&small, &key("a"), sibling("c"));
@@ -395,11 +395,11 @@ fn a_context_takes_no_replacement_across_a_partition_without_its_successor() {
     assert_eq!(heal(&[&large, &small]), ["b", "d"]);
 }
 
-/// V9: the stale owner has dropped the value, or needs room for a sibling.
+/// V9: the stale replica has dropped the value, or needs room for a sibling.
 #[test]
-fn a_write_at_an_owner_that_missed_a_renewal_erases_nothing() {
+fn a_write_at_a_replica_that_missed_a_renewal_erases_nothing() {
     for (second, siblings_max) in [(20, 1), (200, 100)] {
-        let ([a, stale, _], clock) = owners();
+        let ([a, stale, _], clock) = replicas();
         let living = |seconds| Change { ttl: Some(Ttl::new(seconds).unwrap().into()), ..put("renewed") };
         let etag = ETag::of([write(&a, &key("a"), living(10)).dot]);
         send(&a, &stale);
@@ -414,7 +414,7 @@ fn a_write_at_an_owner_that_missed_a_renewal_erases_nothing() {
 
 #[test]
 fn a_context_with_the_first_round_of_an_overwrite_replaces_its_second() {
-    let ([a, b, _], _) = owners();
+    let ([a, b, _], _) = replicas();
     let earlier = write(&a, &key("a"), put("old"));
     let first = write(&a, &key("a"), put("new"));
     let findings = Findings { first_round: Some(first.dot), ..Findings::default() };
@@ -428,7 +428,7 @@ fn a_context_with_the_first_round_of_an_overwrite_replaces_its_second() {
 
 #[test]
 fn a_write_names_its_base_unless_a_merge_with_that_could_change_its_receipts() {
-    let ([a, b, _], _) = owners();
+    let ([a, b, _], _) = replicas();
     let digest = || Object::digest(&held(&a).encode());
     assert_eq!(write(&a, &key("a"), keyed(1, put("first"))).base, None, "there was no receipt");
     send(&a, &b);

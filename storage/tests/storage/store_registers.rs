@@ -1,4 +1,4 @@
-//! S8: what an owner of a linearizable bucket's keys promises, and what its leader decides.
+//! S8: what a replica of a linearizable bucket's keys promises, and what its leader decides.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -309,7 +309,7 @@ fn a_round_that_repeats_after_a_restore_has_other_versions() {
 
 /// L7.
 #[test]
-fn an_owner_follows_one_leader_in_each_round() {
+fn a_replica_follows_one_leader_in_each_round() {
     let (store, pear) = (store_over(&Arc::default(), 1), key("pear"));
     let follow = |round, node| store.registers().note_leader(group(&store, &pear), Round(round), NodeId(node));
     let outvoted = |round| Err(StoreError::Outvoted(Round(round)));
@@ -324,26 +324,29 @@ fn create(id: u64) -> Operation {
 }
 
 #[test]
-fn an_owner_confirms_only_what_it_has_and_only_to_its_leader() {
-    let (leader, owner, pear) = (store_over(&Arc::default(), 1), store_over(&Arc::default(), 2), key("pear"));
+fn a_replica_confirms_only_what_it_has_and_only_to_its_leader() {
+    let (leader, replica, pear) = (store_over(&Arc::default(), 1), store_over(&Arc::default(), 2), key("pear"));
     lead(&leader, &pear, 1);
-    promise(&owner, &pear, 1).unwrap();
+    promise(&replica, &pear, 1).unwrap();
     let first = decide(&leader, &proposal(&pear, create(1)), 1, None);
     let refused = propose(&leader, &proposal(&pear, create(2)), None).unwrap();
     assert!(first.kept.is_none() && !refused.is_decided, "a refusal needs a majority too: {refused:?}");
     let confirm = |dot| {
         let acks = WriteResults::default();
         let done = || Some(acks.done());
-        owner.registers().confirm(&pear, n(), dot, Durability::Fsync, ANY, IoMode::Blocking, done).map(|()| acks.take())
+        replica
+            .registers()
+            .confirm(&pear, n(), dot, Durability::Fsync, ANY, IoMode::Blocking, done)
+            .map(|()| acks.take())
     };
     let dot = refused.kept.unwrap();
     assert!(matches!(confirm(dot), Err(StoreError::Behind(_))));
-    accept(&owner, &pear, 1, &first.object.unwrap()).unwrap();
+    accept(&replica, &pear, 1, &first.object.unwrap()).unwrap();
     assert_eq!(confirm(dot).unwrap(), [Ok(())]);
     propose(&leader, &proposal(&pear, write("second")), None).unwrap();
     let later = propose(&leader, &proposal(&pear, create(3)), None).unwrap().kept.unwrap();
     assert!(matches!(confirm(later), Err(StoreError::Behind(_))));
-    promise(&owner, &pear, 2).unwrap();
+    promise(&replica, &pear, 2).unwrap();
     assert_eq!(confirm(dot), Err(StoreError::Outvoted(Round(2))));
 }
 

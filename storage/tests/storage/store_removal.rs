@@ -111,7 +111,7 @@ fn s6_a_removal_that_was_cut_short_is_repeated() {
     assert_eq!(rows(&engine), (kept.len(), kept.len()));
 }
 
-/// S2: another owner still has what was removed here. The next dot must not cover it, not even after a restart.
+/// S2: another replica still has what was removed here. The next dot must not cover it, not even after a restart.
 #[test]
 fn s6_no_later_write_replaces_a_removed_one() {
     let machine = Machine::new();

@@ -25,7 +25,7 @@ fn attempt(store: &Store, name: &str, change: &Change) -> Result<(), StoreError>
     store.update(&key(name), change, &[], ANY, IoMode::Blocking, || Some(WriteResults::default().done())).map(drop)
 }
 
-/// Repeats request 1 in a partition whose owners agree on the present.
+/// Repeats request 1 in a partition whose replicas agree on the present.
 fn repeat(store: &Store, name: &str, since_us: u64) -> Result<(), StoreError> {
     settle(store, &key(name), store.clock().now_us(), &[]);
     attempt(store, name, &Change { attempt: Attempt { is_repeated: true, since_us, ..Attempt::default() }, ..keyed(1) })
@@ -69,7 +69,7 @@ fn a_restart_keeps_the_time_of_the_last_receipt_that_was_reaped() {
 }
 
 #[test]
-fn a_new_owner_does_not_know_what_the_former_ones_have_reaped() {
+fn a_new_replica_does_not_know_what_the_former_ones_have_reaped() {
     let clock = TestClock::at(NOW_US);
     let [former, new] = [1, 2].map(|actor| store_at(&Arc::default(), &clock, actor));
     reap(&former, &clock);

@@ -84,7 +84,7 @@ fn after_a_crash_the_instance_is_new_and_reads_count() {
     }
 }
 
-/// Other owners had received and acknowledged the object, but here it was lost in the queue. After the restart, the
+/// Other replicas had received and acknowledged the object, but here it was lost in the queue. After the restart, the
 /// next write of the key must not cover it.
 #[test]
 fn a_write_lost_in_a_crash_is_not_covered_by_the_next() {

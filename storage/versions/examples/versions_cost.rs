@@ -1,4 +1,4 @@
-//! Measures the cost of versions: ns per operation on an object with one 1 KiB value, written by three owners.
+//! Measures the cost of versions: ns per operation on an object with one 1 KiB value, written by three replicas.
 //!
 //! `cargo run --release -p rondo-storage-versions --example versions_cost`
 

@@ -15,26 +15,26 @@ use rondo_storage_engine::Durability;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum BlindPut {
-    /// The write replaces the versions that the coordinating owner has.
+    /// The write replaces the versions that the coordinating replica has.
     #[default]
     Overwrite,
     /// The write is concurrent with all other versions.
     Sibling,
 }
 
-/// A client's write, for the coordinating owner.
+/// A client's write, for the coordinating replica.
 #[derive(Clone, Debug)]
 pub struct Change {
     /// The context that the client has seen. `None` for a blind write.
     pub context: Option<CausalContext>,
     /// The bucket's rule for blind writes.
     pub blind: BlindPut,
-    /// The bucket's conflict policy. With last writer wins, the write replaces everything that the coordinating owner
+    /// The bucket's conflict policy. With last writer wins, the write replaces everything that the coordinating replica
     /// has.
     pub conflict: Conflict,
     /// The condition of the write. If it does not hold, nothing is written.
     pub condition: Option<Condition>,
-    /// The new value, or `None` for a delete. A blind delete removes all versions of the coordinating owner, whatever
+    /// The new value, or `None` for a delete. A blind delete removes all versions of the coordinating replica, whatever
     /// `blind` says.
     pub value: Option<Bytes>,
     /// The metadata of the value. The store sets `modified_us` and `expires_us`.
@@ -45,7 +45,7 @@ pub struct Change {
     pub siblings_max: u16,
     /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
     pub edit: Option<Box<Edit>>,
-    /// Set if the write replaces all that the owner has, and all that its context covers. It then stores these versions beside its
+    /// Set if the write replaces all that the replica has, and all that its context covers. It then stores these versions beside its
     /// own, in the same step. Of each, only the value, the metadata, the lifetime, the edit and the fingerprint count. Only from
     /// cluster version 9 on.
     pub beside: Option<Box<[Change]>>,
@@ -92,11 +92,11 @@ pub struct Attempt {
 /// What the coordinator has found out before it asks its store to write. The default is that of a write that reads nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// What other owners hold, as far as they have told the coordinator.
+    /// What other replicas hold, as far as they have told the coordinator.
     pub learnt: Option<Arc<Object>>,
-    /// Whether the write goes on without having read a majority of the owners.
+    /// Whether the write goes on without having read a majority of the replicas.
     pub is_weak: bool,
-    /// Whether the owners that were read are a majority of one site only.
+    /// Whether the replicas that were read are a majority of one site only.
     pub is_local: bool,
     /// Whether the store must do with what was learnt. Otherwise it can ask for more with `Behind`.
     pub is_final: bool,
@@ -149,13 +149,13 @@ impl Change {
         self.ttl.filter(|_| self.value.is_some())
     }
 
-    /// Whether the store has all that a quorum of the owners held when the attempt began.
+    /// Whether the store has all that a quorum of the replicas held when the attempt began.
     pub(crate) fn knows_quorum(&self) -> bool {
-        self.has_read_owners() && !self.findings.is_local
+        self.has_read_replicas() && !self.findings.is_local
     }
 
     /// Whether it has all that the quorum of this write held then.
-    pub(crate) fn has_read_owners(&self) -> bool {
+    pub(crate) fn has_read_replicas(&self) -> bool {
         self.condition.is_some() || self.findings.learnt.is_some()
     }
 }
@@ -164,7 +164,7 @@ impl Change {
 /// reports success.
 #[derive(Clone, Debug)]
 pub struct Updated {
-    /// The envelope to send to the other owners.
+    /// The envelope to send to the other replicas.
     pub object: Bytes,
     /// The dot of the write.
     pub dot: Dot,
@@ -177,7 +177,7 @@ pub struct Updated {
     pub modified_us: u64,
     /// The time when the version expires, in µs since 1970. 0 means never.
     pub expires_us: u64,
-    /// The number of hints stored here for other owners. They are as durable as the write itself.
+    /// The number of hints stored here for other replicas. They are as durable as the write itself.
     pub hinted: u8,
     /// Whether the document [has counters](Object::has_counters).
     pub has_counters: bool,

@@ -5,7 +5,7 @@ use crate::{Conflict, ETag, Object};
 
 /// A condition of a write. It is judged under the key's lock, in one step with the write, against the versions that a
 /// reader would get. Deleted and expired values count as missing. It is atomic only among the writes of one
-/// coordinating owner.
+/// coordinating replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// `If-None-Match: *`: the key has no value.

@@ -24,7 +24,7 @@
 //! | **node**, **leaf** | What readers get at one path. A leaf is a value or an empty object. | `shown.rs` |
 //! | **rival** | A concurrent value at the same path. Readers get one of them, and the others are conflicts. | `shown.rs` |
 //! | **author** | The storage instance that carries out a write. | `author.rs` |
-//! | **footing** | What the author can rely on in the other owners: their cluster version, and what they have seen. | `author.rs` |
+//! | **footing** | What the author can rely on in the other replicas: their cluster version, and what they have seen. | `author.rs` |
 //! | **exact** | Written in the form of cluster version 8 or later, in which a write is refused rather than guessed. | `author.rs` |
 //! | **draft** | A document while a write changes it. | `draft.rs` |
 //! | **behind** | The author lacks writes that the client has seen. | `draft.rs` |
@@ -325,7 +325,7 @@ impl Object {
         Some(context)
     }
 
-    /// Whether an owner has written the document in the form of cluster version 8.
+    /// Whether a replica has written the document in the form of cluster version 8.
     pub(crate) fn has_lineage(&self) -> bool {
         Life::of(self.as_document().entries.iter()).all_heads().any(|head| head.lineage.is_some())
     }

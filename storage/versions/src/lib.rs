@@ -17,7 +17,7 @@
 //! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write,
 //!   and none whose majority was that of another site.
 //! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
-//! - **V17** A conditional restore ranks below a write that races it, in case two owners have each accepted one of them. In a
+//! - **V17** A conditional restore ranks below a write that races it, in case two replicas have each accepted one of them. In a
 //!   document this decides between the values of a field; an object still wins against any value.
 //!
 //! V10 to V16 are about retries ([`receipts`]). [`row`] has the functions that the store calls for a write and for a merge.

@@ -69,7 +69,7 @@ impl Object {
 
     /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their twins,
     /// since the client has seen that request. It also replaces all tombstones, whose dots remain in the object's
-    /// context. An expired version is no tombstone, even without its value: another owner may have renewed it.
+    /// context. An expired version is no tombstone, even without its value: another replica may have renewed it.
     ///
     /// The dot must be new, and the object must contain every write that its storage instance ever made for this key:
     /// the context then covers everything below the new dot. An instance that may have lost a write must take a new id
@@ -87,7 +87,7 @@ impl Object {
         let seen: SmallVec<u64, 1> =
             self.siblings.iter().filter(|s| s.is_seen_in(context)).map(|s| s.metadata.write_id).collect();
         let is_replaced = |s: &Sibling| {
-            // Two owners have carried out one request. Its client has read one attempt, and would get the other as a sibling.
+            // Two replicas have carried out one request. Its client has read one attempt, and would get the other as a sibling.
             let is_twin_of_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
             // A delete that came between the two rounds of an overwrite is the later write.
             let is_old_tombstone = s.is_tombstone() && !written.is_second_round();
@@ -130,7 +130,7 @@ impl Object {
     /// Merges another state of the object (V1). A version stays if both have it, or if only one has it and the other's
     /// context does not cover it.
     pub fn merge(&mut self, other: Self) {
-        // The bucket has changed its mode. An owner that was away still has a row from before, whose value clients must not get.
+        // The bucket has changed its mode. A replica that was away still has a row from before, whose value clients must not get.
         match other.generation.cmp(&self.generation) {
             Ordering::Less => return,
             Ordering::Greater => {
@@ -214,7 +214,7 @@ impl Object {
     /// twins of the write count as seen.
     ///
     /// Beside a sibling that the client has not seen, it has nothing but `seen` and the write. If it covered what that sibling
-    /// has replaced, the client's next write would remove it from owners that lack the sibling, and readers would get neither.
+    /// has replaced, the client's next write would remove it from replicas that lack the sibling, and readers would get neither.
     pub fn answer_context(&self, seen: &CausalContext, dot: Dot) -> CausalContext {
         if self.all().all(|s| s.dot == dot) {
             return self.context.clone().fitted([dot]);
@@ -337,7 +337,7 @@ impl Object {
     }
 
     /// Whether every version is deleted, or had expired at this time (µs since 1970) and has dropped its value. A
-    /// document keeps its fields until the owners agree on that. A register with an intent is not dead.
+    /// document keeps its fields until the replicas agree on that. A register with an intent is not dead.
     pub fn is_dead(&self, expired_us: u64) -> bool {
         if self.is_document() {
             return self.live(expired_us).next().is_none();
@@ -351,7 +351,7 @@ impl Object {
     }
 
     /// Drops the values that had expired at this time (µs since 1970). Their versions stay, and hide what they
-    /// replaced. Returns whether there were any. A document stays whole: another owner may have given it a longer life.
+    /// replaced. Returns whether there were any. A document stays whole: another replica may have given it a longer life.
     pub fn drop_expired(&mut self, until_us: u64) -> bool {
         if self.is_document() {
             return false;
@@ -363,7 +363,7 @@ impl Object {
 
     /// Removes the versions that `known` covers, unless `held` has them. Returns whether there were any.
     ///
-    /// `held` is what an owner of the key has, and `known` covers writes that this owner has seen. So it has seen these
+    /// `held` is what a replica of the key has, and `known` covers writes that this replica has seen. So it has seen these
     /// versions, and what replaced them.
     pub fn drop_replaced(&mut self, known: &CausalContext, held: &Self) -> bool {
         if self.is_document() {
@@ -380,7 +380,7 @@ impl Object {
     }
 
     /// Adds to the context the versions of `here` that `known` covers and that this object does not have. The object comes
-    /// from an owner that has seen all that `known` covers, so they were replaced. Returns whether there were any.
+    /// from a replica that has seen all that `known` covers, so they were replaced. Returns whether there were any.
     pub fn cover_replaced(&mut self, here: &Self, known: &CausalContext) -> bool {
         self.merge(Self::empty(here.generation));
         if self.generation > here.generation {
@@ -417,7 +417,7 @@ impl Object {
 
     /// Decodes an envelope and checks its version and checksum. Values are slices of `envelope`. An object with one
     /// sibling, at most three context ranges and no user metadata needs no allocation, except that `Bytes` allocates
-    /// its reference count at the first clone or slice of a buffer with a single owner.
+    /// its reference count at the first clone or slice of a buffer with a single replica.
     pub fn decode(envelope: &Bytes) -> Result<Self, EnvelopeError> {
         envelope::decode(envelope)
     }

@@ -1,4 +1,4 @@
-//! The rules of a row: what a write or a merge makes of the object that one owner holds of a key.
+//! The rules of a row: what a write or a merge makes of the object that one replica holds of a key.
 //!
 //! The rules are pure functions of the row, the input and a few [`Facts`]. The store calls them under the key's lock, and queues
 //! the result. So tests can try every order of writes and merges without a store (`storage/versions/tests/versions/orders.rs`).
@@ -11,7 +11,7 @@
 //!
 //! A client's write takes these steps:
 //!
-//! 1. The row takes in what the coordinator has read from the other owners.
+//! 1. The row takes in what the coordinator has read from the other replicas.
 //! 2. A request that was carried out before gets its first answer (`row/retry.rs`).
 //! 3. The condition is judged.
 //! 4. The write adds a version or renews one (`row/value.rs`), or edits the document (`row/document.rs`).
@@ -39,12 +39,12 @@ pub struct Applied {
     pub row: Object,
     /// Its envelope, and the answer for the client.
     pub updated: Updated,
-    /// Whether the row had receipts, and a merge with them is certain to leave the new ones as they are. An owner that has the old
+    /// Whether the row had receipts, and a merge with them is certain to leave the new ones as they are. A replica that has the old
     /// row then need not prove that ([`Base::HeldRow`]).
     pub includes_old_receipts: bool,
 }
 
-/// Carries out a client's write on the row of its coordinating owner. A key without a row is an [empty](Object::empty) object.
+/// Carries out a client's write on the row of its coordinating replica. A key without a row is an [empty](Object::empty) object.
 #[inline]
 pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Applied, Refusal> {
     let has_learnt = match change.findings.learnt.as_deref() {
@@ -59,7 +59,7 @@ pub fn apply(mut row: Object, change: &Change, facts: &Facts<'_>) -> Result<Appl
     Ok(Applied { row, updated, includes_old_receipts: includes_row && !has_learnt })
 }
 
-/// Like [`apply`], for a fallback that reaches no owner. `hinted` is the merge of its hints for the key.
+/// Like [`apply`], for a fallback that reaches no replica. `hinted` is the merge of its hints for the key.
 pub fn apply_to_hints(mut hinted: Object, change: &Change, facts: &Facts<'_>) -> Result<Updated, Refusal> {
     write(&mut hinted, change, facts).map(|(updated, _)| updated)
 }

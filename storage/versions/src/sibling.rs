@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::intent::Intent;
 use super::{ActorId, CausalContext, Dot, Generation, PastWrite};
 
-/// Writes that are further apart than this, in µs, were not in flight together: their owners did not reach each other.
+/// Writes that are further apart than this, in µs, were not in flight together: their replicas did not reach each other.
 const RACE_US_MAX: u64 = 5_000_000;
 /// The upper 48 bits in the id of a [conversion's write](Metadata::id_of_conversion). The first bit is not set, so no client can
 /// choose such an id.
@@ -146,7 +146,7 @@ impl Sibling {
         }
         // A client that writes with a context, or without a majority, expects to get its value back as a sibling.
         let are_overwrites = own.is_overwrite && (theirs.is_overwrite || mutant("hides any write"));
-        // The majorities of two sites share no owner, so neither write could learn of the other.
+        // The majorities of two sites share no replica, so neither write could learn of the other.
         let have_raced = are_close && own.site == theirs.site;
         are_overwrites && have_raced && self.rank() > other.rank()
     }

@@ -1,5 +1,5 @@
 //! How large a row may become. A merge cannot refuse versions that were acknowledged elsewhere. So clients may write far
-//! less than a row can hold, and least of all on a node that does not know what the other owners have.
+//! less than a row can hold, and least of all on a node that does not know what the other replicas have.
 
 use rondo_storage_engine::VALUE_BYTES_MAX;
 

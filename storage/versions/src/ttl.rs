@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A lifetime in whole seconds, 1 to [`SECONDS_MAX`](Self::SECONDS_MAX). Only the coordinating owner converts it into
+/// A lifetime in whole seconds, 1 to [`SECONDS_MAX`](Self::SECONDS_MAX). Only the coordinating replica converts it into
 /// an expiry time, once. If each replica used its own clock, they would differ permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]

@@ -65,7 +65,7 @@ pub(crate) fn rounds(sizes: &Sizes, endpoints: &str, line: &str) -> Result<Figur
     runs.map(|runs| median(&runs))
 }
 
-/// Stores all keys once on every owner, so that reads with R=1 find them too.
+/// Stores all keys once on every replica, so that reads with R=1 find them too.
 pub(crate) fn preload(sizes: &Sizes, endpoints: &str, line: &str) -> Result<()> {
     let short = Sizes { duration: "1ms".into(), warmup: "0s".into(), ..sizes.clone() };
     run(&short, endpoints, &format!("{line} --preload --w all --mix get")).map(drop)

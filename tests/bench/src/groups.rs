@@ -27,7 +27,7 @@ struct Chat {
 struct Case<'a> {
     cluster: &'a Cluster,
     chat: Chat,
-    /// Whether the client sends each request to an owner.
+    /// Whether the client sends each request to a replica.
     is_routed: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a request costs 3, 6 and 12 nodes if the Rust client sends it to any node, and if it sends it to an owner.
+//! What a request costs 3, 6 and 12 nodes if the Rust client sends it to any node, and if it sends it to a replica.
 
 use std::time::{Duration, Instant};
 

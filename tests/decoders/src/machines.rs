@@ -59,7 +59,7 @@ pub(crate) fn store(engine: Arc<MemoryEngine>) -> Store {
 /// A key that node 1 owns.
 pub(crate) fn own_key() -> Key {
     let keys = (0..).filter_map(|number| Key::new("fruit", &format!("apple-{number}")).ok());
-    let is_own = |key: &Key| view().owners(key.token(), n())[0] == view().this();
+    let is_own = |key: &Key| view().replicas(key.token(), n())[0] == view().this();
     keys.into_iter().find(is_own).expect("every node owns keys")
 }
 

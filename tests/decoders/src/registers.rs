@@ -1,4 +1,4 @@
-//! Registers, the keys of linearizable buckets: what an owner does with a message, and a request with a reply.
+//! Registers, the keys of linearizable buckets: what a replica does with a message, and a request with a reply.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
@@ -15,7 +15,7 @@ use rondo_storage::versions::Round;
 use crate::machines::{DEADLINE, EVENTS_MAX, STEP, callback, change, n, own_key, view};
 use crate::objects::sample_objects;
 
-/// Handles a message as an owner of the key. Errors are results too. Only a panic is a finding.
+/// Handles a message as a replica of the key. Errors are results too. Only a panic is a finding.
 pub(crate) fn serve(store: &Store, message: RegisterMessage) {
     let (candidacy, done) = (message.candidacy(), || Some(callback()));
     match message {
@@ -72,7 +72,7 @@ fn lead(store: &Store, request: RegisterRequest) {
     }
 }
 
-/// Gives the reply to a read and to a write, each time that they ask another owner.
+/// Gives the reply to a read and to a write, each time that they ask another replica.
 pub(crate) fn take(reply: &ReplicaReply) {
     let key = own_key();
     let peer = Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rondo_coordinator::evaluators::{Evaluator, Ticket};
 use rondo_coordinator::register::{ForwardedProposal, RegisterAnswer, RegisterMessage, RegisterReply};
 use rondo_coordinator::{
-    ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedOwners, Outcome, QuorumKind, ReadAnswer, Refusal,
+    ConsistencyLevel, Failure, ForwardedWrite, ListQuery, MovedReplicas, Outcome, QuorumKind, ReadAnswer, Refusal,
     ReplicaReply, ReplicaRequest, ReplicaValue, Want, WriteAnswer,
 };
 use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
@@ -129,7 +129,7 @@ pub(crate) fn replies() -> Vec<ReplicaReply> {
     let rows = [("apple", Some(several.clone().summary())), ("fig", None)];
     let rows = rows.map(|(key, summary)| Listed { key: key.into(), summary, envelope: None }).into();
     let read = ReadAnswer { object: Box::new(register), acks: 2, n: 3, sloppy: false, is_unanimous: true, store: None };
-    let moved = Box::new(MovedOwners::new(view(), own_key().token(), Epoch(1)));
+    let moved = Box::new(MovedReplicas::new(view(), own_key().token(), Epoch(1)));
     let failures = [
         Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::Unknown },
         Failure::TooManySiblings { count: 9, max: 8, context: context.clone(), citations: Default::default() },

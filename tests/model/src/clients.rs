@@ -266,7 +266,7 @@ impl Clients {
     fn end(&mut self, open: OpenCall, reply: Reply, now: Time) {
         let history = &mut self.histories[open.key];
         let is_single_copy = history.usage == Usage::Alone || history.bucket.kind == Kind::Linearizable;
-        // An earlier attempt may pass later. In an eventual bucket, it may also have passed at an owner that is away now.
+        // An earlier attempt may pass later. In an eventual bucket, it may also have passed at a replica that is away now.
         let is_refusal_final = !open.may_be_applied || is_single_copy && !open.may_be_running;
         let is_final = match reply.answer {
             Answer::Read(_) | Answer::Written(_) | Answer::Unexpected(_) => true,

@@ -105,7 +105,7 @@ impl<'a> Judge<'a> {
     fn may_be_lost(&self, write: usize, call: usize) -> bool {
         let (write, end) = (&self.calls[write], self.calls[call].ended);
         let losses = self.circumstances.losses.iter().filter(|loss| write.began <= *loss.end() && *loss.start() <= end);
-        // An owner is refilled before the next loss. A fallback is not.
+        // A replica is refilled before the next loss. A fallback is not.
         let copies = if write.is_acknowledged() && write.request.quorum != Quorum::One { 2 } else { 1 };
         let is_taken_along = |(region, at)| write.depends_on(region) && (write.began..=end).contains(&at);
         !write.has_majority() && losses.count() >= copies || self.circumstances.lost_region.is_some_and(is_taken_along)
@@ -142,7 +142,7 @@ impl<'a> Judge<'a> {
 
     /// Says why a read must lack the mark that `origin` wrote.
     fn end_of(&self, mark: &Mark, origin: usize, read: usize) -> Option<String> {
-        // A write without a context learns from the other owners what it replaces. A read may see it before it has done so.
+        // A write without a context learns from the other replicas what it replaces. A read may see it before it has done so.
         let is_complete = |write: usize| {
             let call = &self.calls[write];
             call.precedes(&self.calls[read]) || call.request.context.is_some() && !self.is_document()

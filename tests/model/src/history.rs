@@ -121,7 +121,7 @@ pub enum Quorum {
     /// The default.
     #[default]
     Majority,
-    /// All owners.
+    /// All replicas.
     All,
     /// A majority in the client's region.
     Local,
@@ -227,13 +227,13 @@ impl Call {
         self.is_acknowledged() || self.is_given_up()
     }
 
-    /// Whether a majority of the owners has answered, at least in the client's region.
+    /// Whether a majority of the replicas has answered, at least in the client's region.
     pub(crate) fn has_majority(&self) -> bool {
         let has_succeeded = matches!(self.answer, Answer::Read(_) | Answer::Written(_));
         has_succeeded && self.request.quorum != Quorum::One && !self.is_sloppy
     }
 
-    /// Whether a later call has heard from one of the owners that have answered this one.
+    /// Whether a later call has heard from one of the replicas that have answered this one.
     fn meets(&self, later: &Self) -> bool {
         let overlaps = match (self.request.quorum, later.request.quorum) {
             (Quorum::Local, Quorum::Local | Quorum::Each) => self.region == later.region,

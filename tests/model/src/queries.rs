@@ -44,7 +44,7 @@ pub enum Paging {
     More,
     /// The judgement.
     Complete,
-    /// The bucket lacks the index, or too few owners can answer. The page may be requested again.
+    /// The bucket lacks the index, or too few replicas can answer. The page may be requested again.
     Refused,
     /// No valid query may get this response.
     Unexpected(String),
@@ -167,7 +167,7 @@ impl Query {
         }
     }
 
-    /// No single owner needs to have a sum, or a combination of fields, that several clients have changed concurrently.
+    /// No single replica needs to have a sum, or a combination of fields, that several clients have changed concurrently.
     fn may_miss(&self, history: &KeyHistory) -> bool {
         let has_increments = history.calls.iter().any(|call| matches!(call.request.operation, Operation::Add(..)));
         let is_counter = has_increments && ![COUNT, PRICE].iter().any(|name| self.fields[0].ends_with(name));

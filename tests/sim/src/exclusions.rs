@@ -44,7 +44,7 @@ pub(crate) const CIRCLE: Exclusion = Exclusion("excused: two attempts came befor
 pub(crate) const RENEWED_FIELD: Exclusion = Exclusion("excused: a renewed document kept a field that a minority set");
 /// A read that a fallback has answered need not know acknowledged writes (docs/start/consistency.md, "Unavailable replicas").
 pub(crate) const SLOPPY_READ: Exclusion = Exclusion("excused: a fallback answered a read");
-/// Nor need one with R=1 at a node that cannot know yet that its disk is old, or that an owner was removed
+/// Nor need one with R=1 at a node that cannot know yet that its disk is old, or that a replica was removed
 /// (docs/reference/corner-cases.md, "If disks are lost or put back").
 pub(crate) const STALE_VOTE: Exclusion = Exclusion("excused: R=1 at an old disk or a removed member");
 /// A node that has left, and has not exited yet, may answer 503 without any effect (docs/internals/reliability.md, "Simulation").
@@ -59,7 +59,7 @@ pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of th
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/reference/api-watches.md).
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");
-/// Kept changes have a gap if a majority of the owners of a key may have lost it (docs/guides/changes.md, "Gaps").
+/// Kept changes have a gap if a majority of the replicas of a key may have lost it (docs/guides/changes.md, "Gaps").
 pub(crate) const KEPT_GAP: Exclusion = Exclusion("excused: kept changes had a gap after a loss of data");
 /// The watch of a group has a gap when it does without a majority, and when that is back (docs/guides/groups.md).
 pub(crate) const PROVISIONAL_GAP: Exclusion = Exclusion("excused: the watch of a group went on without a majority");
@@ -69,7 +69,7 @@ pub(crate) const ABSENT_MEMBER: Exclusion = Exclusion("excused: work waits for a
 pub(crate) const REAPING_WAITS: Exclusion = Exclusion("excused: reaping waits for a wrong clock");
 /// After the loss of several disks, a change of the catalogue may be gone if no running node had it (docs/guides/membership.md).
 pub(crate) const LOST_VOTERS: Exclusion = Exclusion("excused: a change of the catalogue that no survivor had");
-/// Several disks were wiped or put back, and no other owner had the write, not even a lost member (docs/reference/corner-cases.md).
+/// Several disks were wiped or put back, and no other replica had the write, not even a lost member (docs/reference/corner-cases.md).
 pub(crate) const NO_COPY_LEFT: Exclusion = Exclusion("excused: faults wiped every copy of a write");
 /// All members that are left have undeclared old disks. Nothing tells that from a restart, so they give up a lost member without
 /// a warning (docs/reference/corner-cases.md, "If disks are lost or put back").
@@ -98,8 +98,8 @@ pub(crate) const SECOND_PARTITION: Exclusion = Exclusion("not tried: two network
 /// With registers, or if a member has not heard from its node since the snapshot, an old disk starts only while it can reach
 /// all members, or with the setting `restored` (docs/reference/corner-cases.md, "If disks are lost or put back").
 pub(crate) const OLD_DISK_ALONE: Exclusion = Exclusion("not tried: an undeclared old disk without its witnesses");
-/// Resizes, registers and mixed runs draw no losses if a key may have a single owner (docs/start/consistency.md, "N, R and W").
-pub(crate) const SINGLE_OWNER: Exclusion = Exclusion("not tried: losses with N=1");
+/// Resizes, registers and mixed runs draw no losses if a key may have a single replica (docs/start/consistency.md, "N, R and W").
+pub(crate) const SINGLE_REPLICA: Exclusion = Exclusion("not tried: losses with N=1");
 /// Buckets and tokens do not change below the cluster version of the catalogue (docs/guides/upgrading.md).
 pub(crate) const GOSSIPED_CATALOGUE: Exclusion = Exclusion("not tried: a change of the catalogue during an upgrade");
 
@@ -123,7 +123,7 @@ pub enum Extent {
     Unsynced,
     /// What one node had.
     OneDisk,
-    /// What several nodes had, or the only owner.
+    /// What several nodes had, or the only replica.
     AllCopies,
 }
 

@@ -70,7 +70,7 @@ pub struct WriteRecord {
     pub deletes: bool,
     /// True if a fallback's acknowledgement counted. Known only from the answer.
     pub sloppy: bool,
-    /// True if the write has a condition. An owner that did not answer may have carried it out before another owner
+    /// True if the write has a condition. A replica that did not answer may have carried it out before another replica
     /// judged the condition.
     pub conditional: bool,
 }
@@ -86,7 +86,7 @@ pub struct ReadRecord {
     pub n: u8,
     /// The context of the request. The answer must cover it.
     pub at_least: Option<CausalContext>,
-    /// Earlier writes that at least one of any R owners must have.
+    /// Earlier writes that at least one of any R replicas must have.
     pub must_cover: Vec<(Label, Dot)>,
 }
 
@@ -103,14 +103,14 @@ pub struct ListRecord {
     pub r: u8,
 }
 
-/// A write that an owner carried out in its store.
+/// A write that a replica carried out in its store.
 #[derive(Clone, Debug)]
 pub struct Coordinated {
     /// Label of the client's request. A request that was coordinated twice has two entries.
     pub label: Label,
     /// The dot of the version.
     pub dot: Dot,
-    /// What the write replaces: what its client had seen, or for a blind write what the owner held.
+    /// What the write replaces: what its client had seen, or for a blind write what the replica held.
     pub replaces: CausalContext,
     /// True for a delete.
     pub deletes: bool,
@@ -203,7 +203,7 @@ pub struct History {
     pub losses: Vec<Loss>,
     /// True if the run has no faults, so that no request may fail.
     pub is_calm: bool,
-    /// True if the run has no faults, and neither the owners nor their release change.
+    /// True if the run has no faults, and neither the replicas nor their release change.
     pub is_healthy: bool,
     /// Violations found so far.
     pub violations: Vec<Violation>,

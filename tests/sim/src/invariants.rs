@@ -53,7 +53,7 @@ pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
     resurrection::on_object(history, key, object, at);
 }
 
-/// Checks what each owner holds of a key at the end of the run. `held` has the owners' indexes.
+/// Checks what each replica holds of a key at the end of the run. `held` has the replicas' indexes.
 pub fn on_key_at_end(history: &mut History, key: &Key, held: &[(usize, Stored)], at: At) {
     let mut merged = Object::default();
     held.iter().filter_map(|(_, stored)| Store::decode(stored)).for_each(|object| merged.merge(object));

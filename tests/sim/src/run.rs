@@ -168,7 +168,7 @@ impl World {
                 self.create_bucket(index);
                 let is_known = |world: &Self| founders.iter().all(|&node| world.shows(node, &plan));
                 let exists =
-                    |world: &Self| world.setup.buckets[index].exists && is_known(world) && world.has_owners(&plan);
+                    |world: &Self| world.setup.buckets[index].exists && is_known(world) && world.has_replicas(&plan);
                 assert!(self.run_until(3 * SETTLING, exists).await, "{plan:?} is not created");
             }
         }
@@ -221,10 +221,10 @@ impl World {
         found.into_iter().for_each(|what| self.history.violated(invariant, self.now, what));
     }
 
-    /// What each owner that runs holds of a key.
+    /// What each replica that runs holds of a key.
     pub(crate) fn held(&self, key: &Key) -> Vec<(usize, Stored)> {
-        let owners = self.owners(key).into_iter();
-        owners.filter_map(|node| Some((node, self.nodes[node].process.as_ref()?.store.stored(key)))).collect()
+        let replicas = self.replicas(key).into_iter();
+        replicas.filter_map(|node| Some((node, self.nodes[node].process.as_ref()?.store.stored(key)))).collect()
     }
 
     fn has_converged(&self) -> bool {

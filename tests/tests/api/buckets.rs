@@ -93,8 +93,8 @@ fn fields_that_are_set_at_once_are_all_set() {
 
 /// Checks that requests use the properties.
 fn in_force(cluster: &Cluster) {
-    let owners = cluster[0].get("/v1/ring?bucket=bucket-1&key=k").expect(200).json();
-    assert_eq!((owners["n"].as_u64(), owners["owners"].as_array().unwrap().len()), (Some(2), 2), "{owners}");
+    let replicas = cluster[0].get("/v1/ring?bucket=bucket-1&key=k").expect(200).json();
+    assert_eq!((replicas["n"].as_u64(), replicas["owners"].as_array().unwrap().len()), (Some(2), 2), "{replicas}");
     for (index, node) in cluster.nodes().iter().enumerate() {
         let key = format!("w-of-the-bucket-{index}");
         let put = node.object("PUT", "bucket-0", &key).body("v").send().expect(204);

@@ -54,9 +54,9 @@ fn the_logs_in_memory_give_progress_too() {
     assert_eq!(stumble(cluster.nodes(), id, 4, &["id"]).0, names(0..40).collect());
 }
 
-/// With W = 1, the id stands still while an owner is away.
+/// With W = 1, the id stands still while a replica is away.
 #[test]
-fn a_follower_gets_through_while_an_owner_is_away_and_then_learns_what_only_that_one_has() {
+fn a_follower_gets_through_while_a_replica_is_away_and_then_learns_what_only_that_one_has() {
     let mut cluster = Cluster::start(3);
     let id = first_id(&cluster[0], &json!({"keep_changes": "7d", "w": 1}));
     for node in [0, 1] {

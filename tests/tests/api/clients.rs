@@ -132,9 +132,9 @@ fn a_request_of_http_1_0_needs_no_host() {
     assert_eq!(client.answer().unwrap().status, 200);
 }
 
-/// A bucket may want more owners than there are nodes. The existing nodes then judge a condition.
+/// A bucket may want more replicas than there are nodes. The existing nodes then judge a condition.
 #[test]
-fn a_condition_needs_no_owner_that_does_not_exist() {
+fn a_condition_needs_no_replica_that_does_not_exist() {
     let cluster = Cluster::start(1);
     request("PUT", &cluster[0].url("/v1/buckets/b")).body(r#"{"n":3,"w":1,"r":1}"#).send().expect(200);
     let create = || cluster[0].object("PUT", "b", "k").header("If-None-Match", "*").body("v").send();

@@ -160,7 +160,7 @@ fn a_reset_is_exact_or_refused() {
     assert_eq!(get(&cluster[2], path).json(), counters(4));
 }
 
-/// D1. The two owners run in turns, so that one lets the documents expire and the other renews them.
+/// D1. The two replicas run in turns, so that one lets the documents expire and the other renews them.
 #[test]
 fn every_answer_passes_on_what_its_client_saw_before_a_document_was_made_anew() {
     let mut cluster = Cluster::start(2);
@@ -252,7 +252,7 @@ fn what_a_document_cannot_be_is_refused() {
     for body in ["[".repeat(33) + &"]".repeat(33), members(0..10_001), json!({"a".repeat(1_024): 1}).to_string()] {
         assert_eq!(problem(put(body), 413), "document-too-large");
     }
-    // Each owner judges by its own copy.
+    // Each replica judges by its own copy.
     put(members(0..10_000)).w(3).send().expect(204);
     for node in cluster.nodes() {
         assert_eq!(problem(at(node, "PATCH", "docs/refused").body(r#"{"x":1}"#), 413), "document-too-large");

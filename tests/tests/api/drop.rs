@@ -112,7 +112,7 @@ fn the_command_needs_consent_and_survives_the_loss_of_a_node() {
     assert_eq!(rest.expect(0).text(), "6000 keys deleted\n");
     assert_eq!(count(&cluster[1], "fruit"), 0);
     cluster[2].kill();
-    // Two of three owners are gone, so no quorum is left.
+    // Two of three replicas are gone, so no quorum is left.
     fill(&cluster[0], "fruit", "c", 10);
     cluster[1].kill();
     run(&["--yes"]).expect(7);

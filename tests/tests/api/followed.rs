@@ -11,16 +11,20 @@ use rondo_tests::{Answer, Cluster, Node, Shared, eventually, holds, request};
 static CLUSTER: Shared = Shared::new();
 const SOON: Duration = Duration::from_secs(20);
 
-/// One node more than owners, so that writes are also forwarded.
+/// One node more than replicas, so that writes are also forwarded.
 fn cluster() -> Arc<Cluster> {
     CLUSTER.get(|| Cluster::builder(4).env("RONDO_LOG__LEVEL", "rondo_http=debug,rondo_server=debug").start())
 }
 
 fn stranger<'a>(cluster: &'a Cluster, key: &str) -> &'a Node {
     let ring = cluster[0].get(&format!("/v1/ring?bucket=f&key={key}")).expect(200).json();
-    let owners: Vec<String> =
-        ring["owners"].as_array().unwrap().iter().map(|owner| owner["name"].as_str().unwrap().to_string()).collect();
-    cluster.nodes().iter().find(|node| !owners.iter().any(|owner| owner == node.name())).unwrap()
+    let replicas: Vec<String> = ring["owners"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|replica| replica["name"].as_str().unwrap().to_string())
+        .collect();
+    cluster.nodes().iter().find(|node| !replicas.iter().any(|replica| replica == node.name())).unwrap()
 }
 
 fn lines(node: &Node, text: &str) -> Vec<String> {
@@ -45,7 +49,7 @@ fn one_search_finds_a_request_on_every_node_it_touched() {
     });
     let operations: Vec<String> = cluster.nodes().iter().flat_map(|node| lines(node, name)).collect();
     let count = |operation: &str| operations.iter().filter(|line| line.contains(operation)).count();
-    // There can be more on a busy machine: if an owner is late, the write is forwarded to another.
+    // There can be more on a busy machine: if a replica is late, the write is forwarded to another.
     let (forwards, writes) = (count("operation=\"forward\""), count("operation=\"write\""));
     assert!(forwards >= 1 && writes >= 2, "{operations:#?}");
 
@@ -125,18 +129,18 @@ fn has_parts(answer: &Answer, expected: &[&str]) {
 fn every_answer_about_objects_says_where_its_time_went() {
     let cluster = cluster();
     let asked = stranger(&cluster, "timed");
-    let owner = cluster.nodes().iter().find(|node| node.name() != asked.name()).unwrap();
-    has_parts(&owner.object("PUT", "f", "timed").body("v").send().expect(204), &["total", "body", "quorum"]);
-    has_parts(&owner.object("GET", "f", "timed").send().expect(200), &["total", "store", "quorum"]);
-    has_parts(&owner.object("HEAD", "f", "timed").send().expect(200), &["total", "store", "quorum"]);
+    let replica = cluster.nodes().iter().find(|node| node.name() != asked.name()).unwrap();
+    has_parts(&replica.object("PUT", "f", "timed").body("v").send().expect(204), &["total", "body", "quorum"]);
+    has_parts(&replica.object("GET", "f", "timed").send().expect(200), &["total", "store", "quorum"]);
+    has_parts(&replica.object("HEAD", "f", "timed").send().expect(200), &["total", "store", "quorum"]);
     has_parts(&asked.object("GET", "f", "timed").send().expect(200), &["total", "quorum"]);
-    has_parts(&owner.object("DELETE", "f", "timed").send().expect(204), &["total", "quorum"]);
-    has_parts(&owner.object("GET", "f", "timed").send().expect(404), &["total", "store", "quorum"]);
-    has_parts(&owner.object("GET", "f", "timed").r(9).send().expect(400), &["total"]);
-    let post = request("POST", &owner.url("/v1/kv/f")).body("v").send().expect(201);
+    has_parts(&replica.object("DELETE", "f", "timed").send().expect(204), &["total", "quorum"]);
+    has_parts(&replica.object("GET", "f", "timed").send().expect(404), &["total", "store", "quorum"]);
+    has_parts(&replica.object("GET", "f", "timed").r(9).send().expect(400), &["total"]);
+    let post = request("POST", &replica.url("/v1/kv/f")).body("v").send().expect(201);
     has_parts(&post, &["total", "body", "quorum"]);
-    has_parts(&owner.get("/v1/kv/f?r=all").expect(200), &["total", "quorum"]);
-    let batch = request("POST", &owner.url("/v1/batch")).body(r#"{"op":"get","bucket":"f","key":"timed"}"#);
+    has_parts(&replica.get("/v1/kv/f?r=all").expect(200), &["total", "quorum"]);
+    let batch = request("POST", &replica.url("/v1/batch")).body(r#"{"op":"get","bucket":"f","key":"timed"}"#);
     has_parts(&batch.send().expect(200), &["total", "body"]);
-    assert_eq!(owner.get("/livez").header("Server-Timing"), None);
+    assert_eq!(replica.get("/livez").header("Server-Timing"), None);
 }

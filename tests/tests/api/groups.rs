@@ -118,18 +118,18 @@ fn a_backup_brings_keys_into_groups_and_out_again() {
     }
 }
 
-/// A group of the bucket with this number of owners among the nodes.
+/// A group of the bucket with this number of replicas among the nodes.
 fn group_with(cluster: &Cluster, bucket: &str, count: usize, nodes: &[usize]) -> String {
     let fits = |group: &String| {
         let ring = cluster[0].get(&format!("/v1/ring?bucket={bucket}&key={group}")).json();
-        let is_among = |owner: &&Value| nodes.iter().any(|node| owner["name"] == cluster[*node].name());
+        let is_among = |replica: &&Value| nodes.iter().any(|node| replica["name"] == cluster[*node].name());
         ring["owners"].as_array().unwrap().iter().filter(is_among).count() == count
     };
     (0..1_000).map(|number| format!("room{number}")).find(fits).unwrap()
 }
 
-/// Watches a room that has one owner left, while a value is written to it.
-fn watch_with_one_owner(node: &Node, bucket: &str, room: &str) {
+/// Watches a room that has one replica left, while a value is written to it.
+fn watch_with_one_replica(node: &Node, bucket: &str, room: &str) {
     let (query, key) = (format!("{bucket}?prefix={room}/&values=true"), format!("{room}/1"));
     served(node, &format!("/v1/watch/{query}&once=true"));
     let watcher = Watcher::start(node, &query, None);
@@ -138,7 +138,7 @@ fn watch_with_one_owner(node: &Node, bucket: &str, room: &str) {
     assert_eq!((&event.data["key"], &event.data["value"]), (&json!(key), &json!({"by": "ann"})), "{bucket}");
 }
 
-/// In a strict bucket, a room with one owner left has a majority only if a command lets fallbacks count.
+/// In a strict bucket, a room with one replica left has a majority only if a command lets fallbacks count.
 fn dump_and_drop_with_fallbacks(node: &Node, bucket: &str, room: &str) {
     let (prefix, endpoint) = (format!("{room}/"), node.url(""));
     let options = [bucket, "--prefix", &prefix, "--r", "quorum", "--quorum", "sloppy", "--endpoint", &endpoint];
@@ -149,13 +149,13 @@ fn dump_and_drop_with_fallbacks(node: &Node, bucket: &str, room: &str) {
 
 /// Of five nodes, two are the majority of some partitions, whatever the layout.
 #[test]
-fn a_group_needs_only_the_owners_of_its_partition() {
+fn a_group_needs_only_the_replicas_of_its_partition() {
     let mut cluster = Cluster::for_faults(5).start();
     let buckets = [("memory~grouped", Value::Null), ("kept~grouped", json!("1d"))];
     let ring = cluster[0].get("/v1/ring?bucket=any&key=any").json();
-    let is_owner =
+    let is_replica =
         |node: &usize| ring["owners"].as_array().unwrap().iter().any(|it| it["name"] == cluster[*node].name());
-    let gone = Vec::from_iter((1..5).filter(is_owner).take(2));
+    let gone = Vec::from_iter((1..5).filter(is_replica).take(2));
     let rooms = buckets.map(|(bucket, keep)| {
         cluster[0].set_bucket(bucket, &json!({"keep_changes": keep, "indexes": {"by": ["group", "/by"]}})).expect(200);
         (bucket, group_with(&cluster, bucket, 1, &gone))
@@ -172,7 +172,7 @@ fn a_group_needs_only_the_owners_of_its_partition() {
     let node = &cluster[0];
     for (bucket, room) in rooms {
         let [first, second] = [1, 2].map(|number| format!("{room}/{number}"));
-        // On a busy machine, an owner can begin its log too late for the first id.
+        // On a busy machine, a replica can begin its log too late for the first id.
         let id = eventually(PATIENCE, "an id without a gap", || {
             let listing = served(node, &format!("/v1/kv/{bucket}?prefix={room}/&watch=true"));
             let id = serde_json::from_str::<Value>(&listing).unwrap()["watch_id"].as_str().unwrap().to_owned();
@@ -194,7 +194,7 @@ fn a_group_needs_only_the_owners_of_its_partition() {
         let deleted = request("DELETE", &node.url(&format!("/v1/kv/{bucket}?prefix={room}/"))).send().expect(200);
         assert!(deleted.text().contains(r#"{"end":true,"deleted":2}"#), "{}", deleted.text());
     }
-    weak_rooms.iter().for_each(|(bucket, room)| watch_with_one_owner(node, bucket, room));
+    weak_rooms.iter().for_each(|(bucket, room)| watch_with_one_replica(node, bucket, room));
     let [_, (bucket, room)] = &weak_rooms;
     dump_and_drop_with_fallbacks(node, bucket, room);
 }

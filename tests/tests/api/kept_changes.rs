@@ -193,7 +193,7 @@ fn the_end_of_one_sibling_leaves_the_key_and_another_conflict_is_a_gap() {
 }
 
 #[test]
-fn the_deletes_of_an_empty_bucket_reach_its_new_owners() {
+fn the_deletes_of_an_empty_bucket_reach_its_new_replicas() {
     let mut cluster = Cluster::for_faults(4).start();
     let mut follower = Follower::begin(&cluster[0], "b", json!({"n": 1}));
     for key in names(0..40) {
@@ -207,7 +207,7 @@ fn the_deletes_of_an_empty_bucket_reach_its_new_owners() {
 }
 
 #[test]
-fn a_lost_disk_is_a_gap_only_where_it_was_the_only_owner_also_after_its_node_has_left() {
+fn a_lost_disk_is_a_gap_only_where_it_was_the_only_replica_also_after_its_node_has_left() {
     let mut cluster = Cluster::for_faults(4).start();
     let buckets = [("single", json!({"n": 1})), ("weak", json!({"w": 1})), ("usual", json!({}))];
     let mut followers = buckets.map(|(bucket, properties)| Follower::begin(&cluster[0], bucket, properties));

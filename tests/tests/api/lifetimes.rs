@@ -166,7 +166,7 @@ fn a_value_that_was_replaced_or_deleted_meanwhile_stays_so() {
 }
 
 #[test]
-fn a_stale_owner_does_not_hide_the_value() {
+fn a_stale_replica_does_not_hide_the_value() {
     let cluster = Cluster::start(3);
     let lazy = request("PUT", &cluster[0].url("/v1/buckets/life")).body(r#"{"r":1,"w":1}"#);
     lazy.send().expect(200);

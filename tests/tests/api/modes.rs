@@ -73,7 +73,7 @@ fn a_write_that_races_with_another_n_succeeds() {
 }
 
 #[test]
-fn an_upload_that_began_before_a_change_of_n_reaches_the_new_owners() {
+fn an_upload_that_began_before_a_change_of_n_reaches_the_new_replicas() {
     let cluster = Cluster::start(3);
     cluster[0].set_bucket("b", &json!({"n": 1})).expect(200);
     let mut upload = RawClient::connect(cluster[0].client_addr());

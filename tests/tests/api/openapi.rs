@@ -546,7 +546,7 @@ fn a_node_that_waits_for_others_answers_as_it_says() {
     pair[1].pause();
     for method in ["GET", "HEAD", "PUT", "DELETE"] {
         let asked = pair[0].object(method, "fruit", "k").r(2).w(2).header("Rondo-Timeout", "100ms");
-        // A request to a hung owner times out until the owner is suspect.
+        // A request to a hung replica times out until the replica is suspect.
         document.check(method, OBJECT, asked.send().expect_any(&[503, 504]));
     }
     pair[1].resume();

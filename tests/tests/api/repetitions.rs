@@ -187,9 +187,9 @@ fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
     }
 }
 
-/// V14. The first owner and the two others run in turns, so that only the first one has the first attempts.
+/// V14. The first replica and the two others run in turns, so that only the first one has the first attempts.
 #[test]
-fn every_context_lets_a_write_replace_the_attempt_on_an_owner_that_is_cut_off() {
+fn every_context_lets_a_write_replace_the_attempt_on_a_replica_that_is_cut_off() {
     let mut cluster = Cluster::start(3);
     let ask = |node: &Node, method, key: &str, query: &str| at(node, method, &format!("b/{key}?{query}"));
     let first = |node: &Node, key, w| ask(node, "PUT", key, w).header("Idempotency-Key", "first").body("first");
@@ -249,7 +249,7 @@ fn a_write_with_the_id_of_another_is_not_taken_for_its_repetition() {
             };
             write(&cluster[0], first).expect(204);
             write(&cluster[0], ("later", r#"{"n":0}"#)).expect(204);
-            // One of the nodes is no owner, and forwards the writes.
+            // One of the nodes is no replica, and forwards the writes.
             for node in cluster.nodes() {
                 write(node, second).expect(422);
                 write(node, first).expect(204);

@@ -28,7 +28,7 @@ struct Stage {
     stop: AtomicBool,
     /// Answers with a value to reads with a context.
     answered: AtomicU64,
-    /// Such reads that no reachable owner could answer.
+    /// Such reads that no reachable replica could answer.
     refused: AtomicU64,
     /// Reads without a context whose answer was older than what the client had seen.
     stale: AtomicU64,
@@ -58,7 +58,7 @@ impl Client {
         self
     }
 
-    /// A request to any node, which needs one owner.
+    /// A request to any node, which needs one replica.
     fn ask(&mut self, method: &str) -> Request {
         let address = self.stage.addresses[self.random.index(self.stage.addresses.len())];
         let asked = request(method, &format!("http://{address}/v1/kv/sessions/{}", self.key));
@@ -180,7 +180,7 @@ impl Sessions {
 #[test]
 fn a_session_never_goes_back_while_nodes_are_killed_or_paused() {
     let mut sessions = Sessions::start();
-    // An owner is behind only for a moment, so it can take more faults until a read meets one.
+    // A replica is behind only for a moment, so it can take more faults until a read meets one.
     let stage = sessions.stage.clone();
     let further = (2..12).map(|round| round % 4).take_while(|_| stage.stale.load(Ordering::Relaxed) == 0);
     for victim in [0, 1].into_iter().chain(further) {

@@ -14,7 +14,7 @@ fn staleness(node: &Node) -> Value {
     node.get("/v1/staleness").expect(200).json()
 }
 
-/// Writes through one node, then reads from two owners.
+/// Writes through one node, then reads from two replicas.
 fn load(node: &Node) {
     let put = |i: usize| json!({"op": "put", "bucket": "b", "key": format!("k{i}"), "text": "v"}).to_string();
     let get = |i: usize| json!({"op": "get", "bucket": "b", "key": format!("k{i}"), "r": 2}).to_string();

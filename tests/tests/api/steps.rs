@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rondo_tests::{Answer, Cluster, Node, eventually, holds, workspace};
 
-/// Returns the files in the numbered lists of a section, one list each for the coordinating node and the other owners.
+/// Returns the files in the numbered lists of a section, one list each for the coordinating node and the other replicas.
 fn documented(section: &str) -> Vec<Vec<String>> {
     let text = std::fs::read_to_string(workspace().join("ARCHITECTURE.md")).unwrap();
     let section = text.split("\n## ").find(|part| part.starts_with(section)).unwrap();

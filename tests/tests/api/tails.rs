@@ -21,7 +21,7 @@ fn median(mut took: Vec<Duration>) -> Duration {
     took[took.len() / 2]
 }
 
-/// Sends one request at a time, so that no other request pushes a segment out. All owners have to answer. A delay of
+/// Sends one request at a time, so that no other request pushes a segment out. All replicas have to answer. A delay of
 /// this kind affects every round. A round that only a busy machine has slowed down is repeated.
 #[test]
 fn timed_no_request_waits_for_a_delayed_acknowledgement() {

@@ -288,8 +288,8 @@ fn an_intent_whose_primary_is_out_of_reach_is_reported_until_that_is_back() {
     let cluster = &Cluster::for_faults(2).start();
     cluster[0].set_bucket("single", &json!({"mode": "linearizable", "n": 1})).expect(200);
     let key_on = |node: &Node, prefix: &str| {
-        let owner = |key: &String| node.get(&format!("/v1/ring?bucket=single&key={key}")).json()["owners"][0].take();
-        let key = (0..100).map(|number| format!("{prefix}{number}")).find(|key| owner(key)["name"] == node.name());
+        let replica = |key: &String| node.get(&format!("/v1/ring?bucket=single&key={key}")).json()["owners"][0].take();
+        let key = (0..100).map(|number| format!("{prefix}{number}")).find(|key| replica(key)["name"] == node.name());
         format!("single/{}", key.unwrap())
     };
     let lines = transfer(&key_on(&cluster[1], "a"), &key_on(&cluster[0], "b"), -1);

@@ -253,7 +253,7 @@ fn a_watch_goes_on_from_a_listing_with_values_and_expiries() {
     assert_eq!(first["watch_id"], second["watch_id"]);
     let path = format!("b?values=true&expiry=true&after={}", first["watch_id"].as_str().unwrap());
     let (watcher, plain) = (Watcher::start(&cluster[2], &path, None), Watcher::start(&cluster[1], "b", None));
-    // An owner may get the first value after the listing has begun.
+    // A replica may get the first value after the listing has begun.
     while watcher.next().data["text"] != "two\nlines" {}
 
     put_for("kept", "3");

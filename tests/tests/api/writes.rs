@@ -16,7 +16,7 @@ fn cluster() -> Arc<Cluster> {
     CLUSTER.get(|| Cluster::start(3))
 }
 
-/// All owners must acknowledge the write, so the owner that judges the next condition has it.
+/// All replicas must acknowledge the write, so the replica that judges the next condition has it.
 fn put(node: &Node, key: &str, value: &str) -> Request {
     node.object("PUT", "w", key).w(3).body(value)
 }
@@ -242,19 +242,19 @@ fn in_a_bucket_of_the_last_writer_one_version_is_shown() {
     cluster[0].object("GET", "last", "k").r(3).send().problem(404);
 }
 
-/// There are four nodes and three owners. The fourth node passes on every option of a write, and the refusal.
+/// There are four nodes and three replicas. The fourth node passes on every option of a write, and the refusal.
 #[test]
 fn a_node_that_does_not_own_the_key_forwards_every_option() {
     let cluster = Cluster::start(4);
     let ring = cluster[0].get("/v1/ring?bucket=away&key=k").expect(200).json();
-    let owns = |node: &&Node| ring["owners"].as_array().unwrap().iter().any(|owner| owner["name"] == node.name());
-    let (owner, other) = (cluster.nodes().iter().find(owns), cluster.nodes().iter().find(|node| !owns(node)));
-    let (owner, other) = (owner.unwrap(), other.unwrap());
+    let owns = |node: &&Node| ring["owners"].as_array().unwrap().iter().any(|replica| replica["name"] == node.name());
+    let (replica, other) = (cluster.nodes().iter().find(owns), cluster.nodes().iter().find(|node| !owns(node)));
+    let (replica, other) = (replica.unwrap(), other.unwrap());
     let put = |value: &str| other.object("PUT", "away", "k").w(3).body(value);
 
     let create = || put("1").header("If-None-Match", "*").header("Idempotency-Key", "create");
     let created = create().header("Rondo-Ttl", "1h").header("Prefer", "return=representation").send().expect(200);
-    let shown = owner.object("GET", "away", "k").r(3).send().expect(200);
+    let shown = replica.object("GET", "away", "k").r(3).send().expect(200);
     for name in ["ETag", "Rondo-Expires", "Last-Modified"] {
         assert!(created.header(name).is_some() && created.header(name) == shown.header(name), "{name}: {created:?}");
     }
@@ -271,6 +271,6 @@ fn a_node_that_does_not_own_the_key_forwards_every_option() {
     for value in ["4", "5"] {
         assert_eq!(put(value).context(&seen).send().expect(204).header("Rondo-Siblings"), None);
     }
-    assert_eq!(owner.local("away", "k")["versions"].as_array().unwrap().len(), 1);
-    assert_eq!(text(owner, "away", "k"), "5");
+    assert_eq!(replica.local("away", "k")["versions"].as_array().unwrap().len(), 1);
+    assert_eq!(text(replica, "away", "k"), "5");
 }

@@ -86,7 +86,7 @@ fn load_while_a_node_dies(path: &Path, expected: usize, concurrency: usize) {
             is_equal(node, record, 2);
         }
     }
-    // A read from all owners repairs the node that was away. Then the disk of each node is enough.
+    // A read from all replicas repairs the node that was away. Then the disk of each node is enough.
     for record in &all {
         is_equal(&cluster[0], record, 3);
     }

@@ -213,7 +213,7 @@ fn a_cache_runs_a_command_once() {
     recipes.fails(3, "cached.sh report sh -c 'echo half; exit 3'");
     let command = r"cached.sh report sh -c 'echo run >> runs; printf \\0two\\n\\n'";
     assert_eq!(recipes.run(command), "\0two\n\n");
-    // The recipe reads one owner.
+    // The recipe reads one replica.
     for node in recipes.cluster.nodes() {
         eventually(SOON, "the value", || holds(node.local("cache", "report")["found"] == true, || node.name().into()));
     }

@@ -23,7 +23,7 @@ fn everything_goes_on_at_another_node(fault: fn(&Node)) {
     ok(db.update("b", "k", |_| Ok("v")));
     next_with(&mut events, |event| event.kind == EventKind::Put && event.key.as_deref() == Some("k"));
     assert_eq!(names(db.list("b", "")), ["k"]);
-    // Some of these keys have the node as their first owner.
+    // Some of these keys have the node as their first replica.
     (0..12).for_each(|key| drop(ok(db.put("many", &key.to_string(), "v"))));
     ok(lock.release());
     assert_eq!(ok(db.get("counters", "sum")).json().unwrap(), Some(7));

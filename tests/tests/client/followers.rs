@@ -8,7 +8,7 @@ use serde_json::json;
 use super::proxy::{Sent, page, with_proxy};
 use super::{ok, shared};
 
-/// Owners can fail between an event and the read of its value. The proxy stands for a fallback and an owner that lacks the write.
+/// Replicas can fail between an event and the read of its value. The proxy stands for a fallback and a replica that lacks the write.
 #[test]
 fn a_command_gets_the_write_of_its_event_although_a_plain_read_misses_it() {
     let (cluster, db) = shared();

@@ -106,8 +106,8 @@ fn a_condition_holds_after_the_read_of_an_absent_field() {
     let (_cluster, db) = shared();
     for bucket in ["counters", "documents"] {
         ok(db.put(bucket, "unclaimed", json!({"a": 1})));
-        let owner = ok(db.get(bucket, "unclaimed").field("/owner"));
-        let claim = || refusal(db.patch(bucket, "unclaimed", json!({"owner": "me"})).if_unchanged(&owner));
+        let replica = ok(db.get(bucket, "unclaimed").field("/owner"));
+        let claim = || refusal(db.patch(bucket, "unclaimed", json!({"owner": "me"})).if_unchanged(&replica));
         assert_eq!([claim(), claim()], [None, Some(ErrorKind::ConditionFailed)]);
     }
 }

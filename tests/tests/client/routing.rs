@@ -1,4 +1,4 @@
-//! Requests go straight to an owner, and never to a stranger.
+//! Requests go straight to a replica, and never to a stranger.
 
 use std::net::TcpListener;
 
@@ -9,7 +9,7 @@ use serde_json::json;
 use super::proxy::{Sent, page, with_proxy, with_proxy_at};
 use super::{SOON, ok, shared, wait};
 
-/// A key of the bucket whose first owner is this node.
+/// A key of the bucket whose first replica is this node.
 fn key_of(node: &Node, bucket: &str) -> String {
     let first =
         |key: &String| node.get(&format!("/v1/ring?bucket={bucket}&key={key}")).json()["owners"][0]["name"].take();
@@ -34,7 +34,7 @@ fn is_routed_to(node: &Node, db: &Client, bucket: &str) {
 }
 
 #[test]
-fn requests_go_to_the_first_owner_and_never_to_a_stranger_at_its_address() {
+fn requests_go_to_the_first_replica_and_never_to_a_stranger_at_its_address() {
     let (mut cluster, stranger) = (Cluster::start(4), Cluster::start(1));
     cluster[0].set_bucket("single", &json!({"n": 1})).expect(200);
     let db = Builder::parse(&cluster[0].url("")).unwrap().token("secret").build().unwrap();
@@ -77,7 +77,7 @@ fn a_proxy_is_bypassed_only_on_request() {
         let by_default = [url, &with_member].map(|endpoints| builder(endpoints).build().unwrap());
         let routing = builder(url).with_routing().build().unwrap();
         let mut bypassed = 0;
-        // The other clients have had at least as long to find the owners.
+        // The other clients have had at least as long to find the replicas.
         eventually(SOON, "writes around the proxy", || {
             for db in &by_default {
                 assert_eq!(wait(db.put("proxied", "k", "v")).unwrap_err().problem().unwrap().status, 403);

@@ -247,7 +247,7 @@ fn values_do_what_their_names_say() {
 
 #[test]
 #[cfg_attr(not(all(has = "helm", has = "kubectl")), ignore = "needs helm and kubectl")]
-fn a_cluster_with_fewer_pods_than_owners_spares_fewer() {
+fn a_cluster_with_fewer_pods_than_replicas_spares_fewer() {
     for (replicas, n, spare) in [(2, 3, 0), (1, 3, 0), (4, 5, 1), (3, 5, 0), (4, 2, 0)] {
         let all = rendered("rondo", &[&format!("replicaCount={replicas}"), &format!("config.n={n}")]);
         assert_eq!(all["PodDisruptionBudget rondo"]["spec"]["maxUnavailable"], spare, "{replicas} pods, {n} owners");

@@ -290,7 +290,7 @@ fn one_service_of_compose_builds_the_image_and_all_others_wait_for_it() {
 }
 
 #[test]
-fn a_secret_is_made_once_and_for_its_owner_only() {
+fn a_secret_is_made_once_and_for_its_replica_only() {
     let directory = tempfile::tempdir().unwrap();
     let file = secret(directory.path());
     let made = fs::read_to_string(&file).unwrap();

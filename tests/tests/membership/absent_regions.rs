@@ -1,4 +1,4 @@
-//! Real nodes while a region is out of reach: the status, the lag, plans and backups follow each bucket's own owners.
+//! Real nodes while a region is out of reach: the status, the lag, plans and backups follow each bucket's own replicas.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 

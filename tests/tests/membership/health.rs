@@ -57,7 +57,7 @@ fn health_follows_the_nodes_that_are_lost_and_readiness_does_not() {
     assert_eq!(in_short(&shown(&cluster[2])).0, whole);
 }
 
-/// N is 3 by default. Requests need a majority of the owners that there are.
+/// N is 3 by default. Requests need a majority of the replicas that there are.
 #[test]
 fn a_node_alone_serves_with_the_default_settings_and_says_what_is_missing() {
     let cluster = Cluster::start(1);

@@ -293,14 +293,14 @@ fn a_refill_and_the_removal_of_a_dead_member_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn only_a_recovery_gives_up_most_owners_of_a_partition() {
+fn only_a_recovery_gives_up_most_replicas_of_a_partition() {
     let mut cluster = five_with_locks();
-    let owners: Vec<usize> = (0..5).filter(|node| cluster[*node].local("locks", "0")["owner"] == true).collect();
+    let replicas: Vec<usize> = (0..5).filter(|node| cluster[*node].local("locks", "0")["owner"] == true).collect();
     let ids = ids(&cluster[0]);
-    owners[1..].iter().for_each(|owner| cluster[*owner].kill());
-    let [first, second] = [1, 2].map(|place| &cluster[owners[place]]);
+    replicas[1..].iter().for_each(|replica| cluster[*replica].kill());
+    let [first, second] = [1, 2].map(|place| &cluster[replicas[place]]);
     // The voter with the smallest id proposes the removal. Attempts at a recovery must not keep it from that.
-    let alive = (0..5).filter(|node| !owners[1..].contains(node)).map(|node| &cluster[node]);
+    let alive = (0..5).filter(|node| !replicas[1..].contains(node)).map(|node| &cluster[node]);
     let survivor = alive.min_by_key(|node| &ids[node.name()]).unwrap();
     remove(survivor, first.name()).expect(202);
     let refused = remove(survivor, second.name()).expect(409).text();

@@ -54,8 +54,8 @@ fn two_regions() -> Cluster {
     ["accepted", "restored", "salvaged"].into_iter().for_each(|bucket| cluster.make_linearizable(bucket));
     eventually(SOON, "owners in both regions", || {
         let ring = |bucket| cluster[0].get(&format!("/v1/ring?bucket={bucket}&key=k")).json();
-        let owners = ["carts", "profiles"].map(|bucket| ring(bucket)["owners"].as_array().unwrap().len());
-        holds(owners == [6, 6], || format!("{owners:?}"))
+        let replicas = ["carts", "profiles"].map(|bucket| ring(bucket)["owners"].as_array().unwrap().len());
+        holds(replicas == [6, 6], || format!("{replicas:?}"))
     });
     cluster.still();
     cluster

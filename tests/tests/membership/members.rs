@@ -1,5 +1,5 @@
 //! Nodes join, leave and are removed while clients write and read. No planned change fails a request, no acknowledged
-//! write is lost, and in the end each key is on its N owners and nowhere else.
+//! write is lost, and in the end each key is on its N replicas and nowhere else.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -86,7 +86,7 @@ fn nodes_join_and_leave_without_a_failed_request() {
 }
 
 #[test]
-fn fewer_members_than_owners_are_refused() {
+fn fewer_members_than_replicas_are_refused() {
     let cluster = Cluster::start(3);
     let refused = ask(&cluster[1], "leave", &json!({})).problem(409);
     assert!(refused["detail"].as_str().unwrap().contains("2 members would remain"), "{refused}");

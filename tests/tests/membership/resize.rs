@@ -1,5 +1,5 @@
 //! A bucket with data gets another N. Reads find every acknowledged write meanwhile, no request fails, and in the end each
-//! key is on its N owners and nowhere else.
+//! key is on its N replicas and nowhere else.
 
 #![allow(clippy::unwrap_used, reason = "a test")]
 
@@ -48,12 +48,12 @@ fn are_read<'a>(nodes: &[Node], keys: impl IntoIterator<Item = &'a String>) {
 }
 
 #[test]
-fn a_smaller_n_keeps_the_writes_that_the_remaining_owner_has_missed() {
+fn a_smaller_n_keeps_the_writes_that_the_remaining_replica_has_missed() {
     let mut cluster = Cluster::for_faults(3).env("RONDO_DISK__HINT_BYTES", 0).start();
     cluster[2].kill();
     let keys = stored(&cluster[0]);
     set(&cluster[0], &json!({"n": 1, "r": 1, "w": 1})).expect(200);
-    // The resize waits for the owner that is down, and says so. The old owners serve the bucket.
+    // The resize waits for the replica that is down, and says so. The old replicas serve the bucket.
     eventually(RESIZED, "the reason for the wait", || {
         let transfers = cluster[0].get("/v1/transfers").expect(200).json();
         let obstacle = &transfers["members"][0]["obstacles"][0];
@@ -137,9 +137,9 @@ fn an_empty_bucket_has_its_n_at_once_and_registers_are_never_resized() {
     assert_eq!(copies(&cluster, "register"), 2);
 }
 
-/// A join changes the order of owners that stay. The former first one would miss later deletes.
+/// A join changes the order of replicas that stay. The former first one would miss later deletes.
 #[test]
-fn a_bucket_with_one_owner_is_on_one_node_after_a_join() {
+fn a_bucket_with_one_replica_is_on_one_node_after_a_join() {
     let mut cluster = Cluster::start(3);
     set(&cluster[0], &json!({"n": 1})).expect(200);
     let keys = stored(&cluster[0]);

@@ -27,7 +27,7 @@ fn agreed(cluster: &Cluster, nodes: &[usize], epoch: u64) {
     }
 }
 
-/// Creates a bucket with more owners than the table has. The voters then decide on a wider table. A linearizable bucket is never
+/// Creates a bucket with more replicas than the table has. The voters then decide on a wider table. A linearizable bucket is never
 /// resized, so that is one decision even while a node is down.
 fn widen(node: &Node, n: u8) {
     let properties = json!({"mode": "linearizable", "n": n}).to_string();

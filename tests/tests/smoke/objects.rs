@@ -33,7 +33,7 @@ fn what_one_node_takes_every_node_gives() {
                 assert!(get.body == value, "{key} read through {}", reader.name());
                 assert_eq!(get.header("Content-Type"), Some("application/octet-stream"));
                 assert_eq!((get.etag(), get.header("Rondo-Quorum")), (put.etag(), Some("strict")));
-                // A read that asks a third owner, because one is late, may count all three.
+                // A read that asks a third replica, because one is late, may count all three.
                 assert!(matches!(get.header("Rondo-Acks"), Some("2/3" | "3/3")), "{get:?}");
                 assert_eq!(get.header("Rondo-Siblings"), None);
                 assert!(get.header("Last-Modified").unwrap().ends_with(" GMT") && !get.context().is_empty());
@@ -228,7 +228,7 @@ fn every_answer_has_the_request_id_of_the_client() {
 }
 
 #[test]
-fn all_owners_get_every_write_whatever_w() {
+fn all_replicas_get_every_write_whatever_w() {
     let cluster = cluster();
     let put = cluster[0].object("PUT", "w1", "k").w(1).body("v").send().expect(204);
     for node in cluster.nodes() {

@@ -65,11 +65,11 @@ fn any_node_coordinates_and_a_key_is_on_the_n_nodes_that_the_ring_names() {
             assert_eq!(cluster[0].object("GET", &bucket, "k").r(1).send().expect(200).text(), coordinator.name());
         }
         let ring = cluster[0].get(&format!("/v1/ring?bucket={bucket}&key=k")).expect(200).json();
-        let owners = ring["owners"].as_array().unwrap();
-        assert_eq!(owners.len(), n);
+        let replicas = ring["owners"].as_array().unwrap();
+        assert_eq!(replicas.len(), n);
         for node in cluster.nodes() {
-            let is_owner = owners.iter().any(|owner| owner["name"] == node.name());
-            assert_eq!(node.local(&bucket, "k")["found"], is_owner, "{} in {ring}", node.name());
+            let is_replica = replicas.iter().any(|replica| replica["name"] == node.name());
+            assert_eq!(node.local(&bucket, "k")["found"], is_replica, "{} in {ring}", node.name());
         }
     }
 }

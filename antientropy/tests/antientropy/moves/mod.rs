@@ -271,7 +271,7 @@ impl Cluster {
     }
 
     /// Writes a key as the last decision demands it, on all nodes that accept it except `missed`. Returns whether two
-    /// nodes of each set of owners have acknowledged it.
+    /// nodes of each set of replicas have acknowledged it.
     pub(crate) fn put(&self, key: &Key, value: Option<&[u8]>, missed: Option<usize>) -> bool {
         let (planned, n) = (self.topology.epoch(), n_of(key.bucket()));
         let partition = self.topology.current().partition_of(key.token());
@@ -284,19 +284,19 @@ impl Cluster {
         let takers: Vec<usize> =
             placement.read_set().iter().chain(others).map(|id| index(*id)).filter(accepts).collect();
         self.world.put(&takers, key, value);
-        let has_two = |set: &[NodeId]| set.iter().filter(|owner| takers.contains(&index(**owner))).count() >= 2;
+        let has_two = |set: &[NodeId]| set.iter().filter(|replica| takers.contains(&index(**replica))).count() >= 2;
         has_two(placement.read_set()) && placement.other_set().is_none_or(has_two)
     }
 
-    /// The rows that a node should have, if every write had reached all owners.
+    /// The rows that a node should have, if every write had reached all replicas.
     pub(crate) fn owned(&self, at: usize) -> Vec<(Bytes, Bytes)> {
         let mut all = self.world.rows_of_all_writes();
-        all.retain(|(row, _)| self.owners(row).contains(&at));
+        all.retain(|(row, _)| self.replicas(row).contains(&at));
         all
     }
 
-    /// The owners of a row, by the N of its bucket.
-    pub(crate) fn owners(&self, row: &Bytes) -> Vec<usize> {
+    /// The replicas of a row, by the N of its bucket.
+    pub(crate) fn replicas(&self, row: &Bytes) -> Vec<usize> {
         let key = Key::from_row(row.clone()).unwrap();
         let partition = self.topology.current().partition_of(key.token());
         let placement = self.topology.placement(partition, n_of(key.bucket()));

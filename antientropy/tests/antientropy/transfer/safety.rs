@@ -75,7 +75,7 @@ fn a7_a_restart_of_either_side_half_way_loses_nothing() {
     check_each_node_has_what_it_owns(&cluster);
 }
 
-/// A node has an old row of a key that was deleted meanwhile. The owners have forgotten the tombstone.
+/// A node has an old row of a key that was deleted meanwhile. The replicas have forgotten the tombstone.
 #[test]
 fn a7_leftovers_of_a_deleted_key_do_not_come_back() {
     let mut cluster = filled(8, 400);
@@ -90,9 +90,9 @@ fn a7_leftovers_of_a_deleted_key_do_not_come_back() {
     }
 }
 
-/// A removal that began earlier must not reach rows that the node acknowledges as an owner.
+/// A removal that began earlier must not reach rows that the node acknowledges as a replica.
 #[test]
-fn a7_a_node_does_not_become_an_owner_while_it_removes_the_partition() {
+fn a7_a_node_does_not_become_a_replica_while_it_removes_the_partition() {
     let mut cluster = filled(8, 400);
     cluster.decide(&[Change::Join(member(NEW))]);
     cluster.is_removing_later = true;
@@ -123,7 +123,7 @@ fn a7_a_node_does_not_become_an_owner_while_it_removes_the_partition() {
 }
 
 #[test]
-fn a9_rows_are_removed_only_after_an_owner_has_them() {
+fn a9_rows_are_removed_only_after_a_replica_has_them() {
     let mut cluster = filled(8, 400);
     cluster.decide(&[Change::Join(member(NEW))]);
     let (partition, source) = copies(&cluster, NEW)[0];
@@ -158,25 +158,25 @@ fn a9_rows_are_removed_only_after_an_owner_has_them() {
     assert_eq!(cluster.world.values, 2, "only these rows are sent");
     for key in [late, later] {
         assert!(!holds(&cluster, source, &key));
-        assert!(cluster.owners(key.row()).into_iter().any(|at| holds(&cluster, at, &key)));
+        assert!(cluster.replicas(key.row()).into_iter().any(|at| holds(&cluster, at, &key)));
     }
     cluster.agree();
     check_each_node_has_what_it_owns(&cluster);
 }
 
-/// Any of the other old owners can have the only remaining copy of a write.
+/// Any of the other old replicas can have the only remaining copy of a write.
 #[test]
-fn a8_a_lost_source_is_replaced_by_all_other_old_owners() {
+fn a8_a_lost_source_is_replaced_by_all_other_old_replicas() {
     let mut cluster = filled(8, 2_000);
     cluster.decide(&[Change::Join(member(NEW))]);
     cluster.settle(all_well);
     cluster.world.values = 0;
-    // Each of these writes has reached the lost node and one other owner.
+    // Each of these writes has reached the lost node and one other replica.
     let lost = 2;
-    let numbers = (20_000..).map(key).filter(|key| cluster.owners(key.row()).contains(&lost)).take(40);
+    let numbers = (20_000..).map(key).filter(|key| cluster.replicas(key.row()).contains(&lost)).take(40);
     let written: Vec<Key> = numbers.collect();
     for (at, key) in written.iter().enumerate() {
-        let others: Vec<usize> = cluster.owners(key.row()).into_iter().filter(|owner| *owner != lost).collect();
+        let others: Vec<usize> = cluster.replicas(key.row()).into_iter().filter(|replica| *replica != lost).collect();
         cluster.world.put(&[others[at % 2], lost], key, Some(b"two copies"));
     }
     cluster.down.insert(lost);
@@ -188,7 +188,7 @@ fn a8_a_lost_source_is_replaced_by_all_other_old_owners() {
     assert!(sources(&cluster).iter().any(|handover| handover.sources.len() == 2));
     cluster.settle(all_well);
     for key in &written {
-        let holders = cluster.owners(key.row()).into_iter().filter(|at| holds(&cluster, *at, key)).count();
+        let holders = cluster.replicas(key.row()).into_iter().filter(|at| holds(&cluster, *at, key)).count();
         assert!(holders >= 2, "{key:?} has {holders} copies");
     }
     let gained = cluster.row_keys().difference(&before).count() as u64;

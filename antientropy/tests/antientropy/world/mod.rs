@@ -142,7 +142,7 @@ impl World {
         while self.nodes[at].store.recovery().rebuild() != rondo_storage::store::Rebuild::Finished {}
     }
 
-    /// Coordinates a write on one node. Returns the envelope that the node would send to the other owners.
+    /// Coordinates a write on one node. Returns the envelope that the node would send to the other replicas.
     pub(crate) fn write(&self, at: usize, key: &Key, value: Option<&[u8]>) -> Bytes {
         let change = Change {
             context: None,
@@ -170,10 +170,10 @@ impl World {
         object
     }
 
-    /// Makes a write that reaches the given owners. The first of them coordinates it.
-    pub(crate) fn put(&self, owners: &[usize], key: &Key, value: Option<&[u8]>) {
-        let object = self.write(owners[0], key, value);
-        for &at in &owners[1..] {
+    /// Makes a write that reaches the given replicas. The first of them coordinates it.
+    pub(crate) fn put(&self, replicas: &[usize], key: &Key, value: Option<&[u8]>) {
+        let object = self.write(replicas[0], key, value);
+        for &at in &replicas[1..] {
             self.merge(at, key.row().clone(), &object);
         }
     }

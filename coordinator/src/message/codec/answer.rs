@@ -97,9 +97,9 @@ pub(super) fn put_failure(out: &mut Vec<u8>, failure: &Failure) {
             put_context(out, context);
             edit::put_citations(out, &citations.0);
         }
-        Failure::Moved(owners) => {
+        Failure::Moved(replicas) => {
             out.push(9);
-            moved::put_owners(out, owners);
+            moved::put_replicas(out, replicas);
         }
     }
 }
@@ -134,7 +134,7 @@ pub(super) fn take_failure(input: &mut Bytes) -> Result<Failure, WireError> {
             })
         }
         8 => Ok(Failure::IdempotencyKeyReused),
-        9 => Ok(Failure::Moved(Box::new(moved::take_owners(input)?))),
+        9 => Ok(Failure::Moved(Box::new(moved::take_replicas(input)?))),
         10 => Ok(Failure::NotANumber),
         11 => edit::take_error(input).map(Failure::Document),
         12 => Ok(Failure::OutcomeForgotten),

@@ -12,7 +12,7 @@ use crate::wire::{
     TEXT_BYTES_MAX, WireError, put_bytes, put_len, take_bytes, take_len, take_u8, take_u16, take_u32, take_u64,
 };
 
-/// The errors that an owner can find. The node that the client has asked finds bad JSON.
+/// The errors that a replica can find. The node that the client has asked finds bad JSON.
 const ERRORS: [DocumentError; 12] = [
     DocumentError::StoredNotJson,
     DocumentError::TooDeep,

@@ -1,16 +1,16 @@
-//! Encoding of the owners that a replica reports with a refusal.
+//! Encoding of the replicas that a replica reports with a refusal.
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, Member, Phase, Replication, ReplicationFactor};
 
 use super::take_node;
-use crate::message::{MovedOwners, ZonedNode};
+use crate::message::{MovedReplicas, ZonedNode};
 use crate::wire::{WireError, put_bytes, take_bytes, take_u8, take_u64};
 
 /// All phases, in the order of their codes.
 const PHASES: [Phase; 4] = [Phase::Old, Phase::Filling, Phase::Filled, Phase::New];
 
-pub(super) fn put_owners(out: &mut Vec<u8>, moved: &MovedOwners) {
+pub(super) fn put_replicas(out: &mut Vec<u8>, moved: &MovedReplicas) {
     out.extend_from_slice(&moved.refused.0.to_le_bytes());
     out.extend_from_slice(&moved.since.0.to_le_bytes());
     out.push(phase_code(moved.phase));
@@ -19,7 +19,7 @@ pub(super) fn put_owners(out: &mut Vec<u8>, moved: &MovedOwners) {
     out.extend_from_slice(&moved.n.map_or([0; 2], |n| [n.before.get(), n.after.get()]));
 }
 
-pub(super) fn take_owners(input: &mut Bytes) -> Result<MovedOwners, WireError> {
+pub(super) fn take_replicas(input: &mut Bytes) -> Result<MovedReplicas, WireError> {
     let (refused, since) = (Epoch(take_u64(input)?), Epoch(take_u64(input)?));
     let phase = PHASES.get(usize::from(take_u8(input)?)).copied().ok_or(WireError::Value("phase"))?;
     let (read_set, other_set) = (take_set(input)?, take_set(input)?);
@@ -31,7 +31,7 @@ pub(super) fn take_owners(input: &mut Bytes) -> Result<MovedOwners, WireError> {
         (0, 0) => None,
         (before, after) => Some(Replication { before: factor(before)?, after: factor(after)? }),
     };
-    Ok(MovedOwners { refused, since, phase, read_set, other_set, n })
+    Ok(MovedReplicas { refused, since, phase, read_set, other_set, n })
 }
 
 fn phase_code(phase: Phase) -> u8 {

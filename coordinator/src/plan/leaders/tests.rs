@@ -8,7 +8,7 @@ use rondo_ring::{
 };
 
 use super::*;
-use crate::message::{MovedOwners, ZonedNode};
+use crate::message::{MovedReplicas, ZonedNode};
 
 const QUORUM: Purpose = Purpose::Write(ConsistencyLevel::Quorum);
 
@@ -23,7 +23,7 @@ enum Seen {
 }
 use Seen::{Down, Silent, Stalled, Suspect, Well};
 
-/// The plan of node 9, which is no owner. The owners are numbered by rank, and each is seen as given. With `receivers`, the last ones
+/// The plan of node 9, which is no replica. The replicas are numbered by rank, and each is seen as given. With `receivers`, the last ones
 /// only take writes, in place of the first ones.
 fn plan(seen: &[Seen], receivers: usize) -> Plan {
     let member =
@@ -46,7 +46,7 @@ fn plan(seen: &[Seen], receivers: usize) -> Plan {
     let view = View::new(NodeId(9), crate::at_highest_version(topology), liveness).with_measurements(measurements);
 
     let zoned = Vec::from_iter(nodes().map(|node| ZonedNode { node, zone: "z".into() }));
-    let owners = MovedOwners {
+    let replicas = MovedReplicas {
         refused: Epoch::ANY,
         since: Epoch::ANY,
         phase: Phase::Filling,
@@ -54,7 +54,7 @@ fn plan(seen: &[Seen], receivers: usize) -> Plan {
         other_set: if receivers == 0 { Vec::new() } else { zoned[receivers..].to_vec() },
         n: None,
     };
-    Plan::as_reported(Plan::new(&Arc::new(view), Token(0), n, QUORUM).scope, &owners)
+    Plan::as_reported(Plan::new(&Arc::new(view), Token(0), n, QUORUM).scope, &replicas)
 }
 
 fn leader(seen: &[Seen]) -> u128 {
@@ -63,7 +63,7 @@ fn leader(seen: &[Seen]) -> u128 {
 
 /// C22
 #[test]
-fn a_slow_owner_leads_if_the_majority_needs_it() {
+fn a_slow_replica_leads_if_the_majority_needs_it() {
     for slow in [Suspect, Stalled] {
         assert_eq!(leader(&[slow, Well]), 0);
 
@@ -79,7 +79,7 @@ fn a_slow_owner_leads_if_the_majority_needs_it() {
 }
 
 #[test]
-fn a_slow_owner_takes_over_from_a_silent_one() {
+fn a_slow_replica_takes_over_from_a_silent_one() {
     assert_eq!(leader(&[Silent, Suspect, Well]), 1);
     assert_eq!(leader(&[Silent, Well, Down]), 0, "it may only have paused");
     assert_eq!(leader(&[Silent, Silent, Well, Down, Down]), 2, "there is no majority to wait for");
@@ -87,7 +87,7 @@ fn a_slow_owner_takes_over_from_a_silent_one() {
 
 /// C22
 #[test]
-fn an_owner_stays_if_either_majority_of_a_move_needs_it() {
+fn a_replica_stays_if_either_majority_of_a_move_needs_it() {
     // The partition moves from 0, 1 and 2 to 1, 2 and 3.
     assert_eq!(plan(&[Silent, Well, Well, Well], 1).leaders()[0], NodeId(1));
     let moving = plan(&[Well, Suspect, Well, Down], 1);
@@ -96,15 +96,15 @@ fn an_owner_stays_if_either_majority_of_a_move_needs_it() {
 
 /// C22
 #[test]
-fn the_owners_that_are_passed_over_can_be_spared_together() {
+fn the_replicas_that_are_passed_over_can_be_spared_together() {
     const STATES: [Seen; 5] = [Well, Suspect, Stalled, Silent, Down];
-    for (owners, receivers) in [(2, 0), (3, 0), (4, 1), (5, 0)] {
-        for number in 0..STATES.len().pow(owners) {
-            let seen = Vec::from_iter((0..owners).map(|rank| STATES[number / STATES.len().pow(rank) % STATES.len()]));
+    for (replicas, receivers) in [(2, 0), (3, 0), (4, 1), (5, 0)] {
+        for number in 0..STATES.len().pow(replicas) {
+            let seen = Vec::from_iter((0..replicas).map(|rank| STATES[number / STATES.len().pow(rank) % STATES.len()]));
             let plan = plan(&seen, receivers);
-            let owners = plan.write_set().map(|owner| owner.node);
+            let replicas = plan.write_set().map(|replica| replica.node);
             let avoided =
-                Vec::from_iter(owners.filter(|node| plan.passes_over(*node, Votes::Majority, &plan.scope.view)));
+                Vec::from_iter(replicas.filter(|node| plan.passes_over(*node, Votes::Majority, &plan.scope.view)));
             assert!(plan.can_spare(&avoided), "{seen:?}");
         }
     }

@@ -13,7 +13,7 @@ use crate::plan::Plan;
 use crate::put::steps::{Steps, Task};
 use crate::timers::Timers;
 
-/// The maximum number of owners that may have begun one write.
+/// The maximum number of replicas that may have begun one write.
 const BEGUN_MAX: usize = 3;
 
 /// What every decision needs to know of its write.
@@ -53,7 +53,7 @@ pub(super) enum Next {
 /// The nodes that were asked to coordinate the write, and what they have reported.
 #[derive(Debug, Default)]
 pub(in crate::put) struct Forwarding {
-    /// After an owner has rejected the write, its `next_ask_at` is when silent owners are given up.
+    /// After a replica has rejected the write, its `next_ask_at` is when silent replicas are given up.
     pub(super) nodes: Forwarder,
     /// Nodes that were asked at a [bad moment](Reason::BadMoment).
     to_ask_again: NodeList,
@@ -62,7 +62,7 @@ pub(in crate::put) struct Forwarding {
     unmarked: Unmarked,
     /// The number of nodes that may have begun the write, and whose result will not be known.
     in_doubt: usize,
-    /// The answer of the owner that has carried out the write.
+    /// The answer of the replica that has carried out the write.
     written: Option<WriteAnswer>,
     /// A failure after which no other node is asked.
     final_failure: Option<Failure>,
@@ -115,7 +115,7 @@ impl Forwarding {
         if is_unconfirmed || self.may_have_begun() > 0 { Outcome::Unknown } else { Outcome::NotApplied }
     }
 
-    /// Takes the answer of the owner that has carried out the write, if the client has not received it yet.
+    /// Takes the answer of the replica that has carried out the write, if the client has not received it yet.
     pub(in crate::put) fn take_written(&mut self) -> Option<WriteAnswer> {
         self.written.take()
     }
@@ -127,7 +127,7 @@ impl Forwarding {
 
     /// Asks the next node or gives up, if the time for that has come.
     pub(super) fn on_wake(&mut self, context: &Context<'_>) -> Next {
-        // A late wake-up means that this node was stopped or starved. The owner's reply may be here already, unread, and a second
+        // A late wake-up means that this node was stopped or starved. The replica's reply may be here already, unread, and a second
         // attempt would be in vain.
         let slack = context.timers.retry_pause();
         if context.now >= self.nodes.next_ask_at + slack {
@@ -169,12 +169,12 @@ impl Forwarding {
         }
         let mut report = Report::of(result, context.plan.epoch);
         if let Report::Written(answer) = &mut report {
-            // The receipt that this owner has found may come from another one that was asked for the same request.
+            // The receipt that this replica has found may come from another one that was asked for the same request.
             answer.is_replayed &= self.written.is_none() && self.outcome() == Outcome::NotApplied;
         }
         match report {
             // This node has asked A, and after a silence B. A succeeds, while B's attempt may be stored where no quorum sees it. The
-            // owners soon forget the receipt of an unmarked attempt. B's could then surface as a write of its own, and bring back
+            // replicas soon forget the receipt of an unmarked attempt. B's could then surface as a write of its own, and bring back
             // a value that the client has replaced. So A is asked again with the mark, which makes the receipt last (C17).
             Report::Written(answer) if is_unmarked && self.written.is_none() && self.may_have_begun() > 0 => {
                 self.unmarked = Unmarked::Unconfirmed(answer);
@@ -186,7 +186,7 @@ impl Forwarding {
             Report::Rejected(failure) => self.final_failure = Some(failure),
             // The time for a second round ends with the time to begin. A repetition completes such a write.
             Report::Failed(Failure::Unavailable { .. }) if self.nodes.repeat_brief(from) => self.in_doubt += 1,
-            // It has its votes, but a slow owner that it needed has used up that time (C22).
+            // It has its votes, but a slow replica that it needed has used up that time (C22).
             Report::Failed(Failure::Unavailable { required, acked, .. })
                 if acked >= required
                     && is_unmarked
@@ -205,14 +205,14 @@ impl Forwarding {
         if self.written.is_some() { self.succeed() } else { self.go_on(context) }
     }
 
-    /// Handles the rejection by this node's own store, as that of any other owner.
+    /// Handles the rejection by this node's own store, as that of any other replica.
     pub(super) fn on_rejected_here(&mut self, failure: Failure, context: &Context<'_>) -> Next {
         self.final_failure = Some(failure);
         self.go_on(context)
     }
 
     fn note_declined(&mut self, from: NodeId, reason: Reason, context: &Context<'_>) {
-        // Every owner would load the same large value only to refuse, and a fallback would then write without it.
+        // Every replica would load the same large value only to refuse, and a fallback would then write without it.
         let is_turned_away = context.is_extra && matches!(reason, Reason::Told(Failure::Busy));
         if is_turned_away && self.outcome() == Outcome::NotApplied {
             self.final_failure = Some(Failure::Busy);
@@ -253,7 +253,7 @@ impl Forwarding {
         }
     }
 
-    /// Answers the client once no other owner can begin the write. That one would replace what the client writes next (C12).
+    /// Answers the client once no other replica can begin the write. That one would replace what the client writes next (C12).
     fn succeed(&mut self) -> Next {
         match self.written.take_if(|_| !self.nodes.may_begin()) {
             Some(answer) => Next::Answer(Ok(answer)),
@@ -266,7 +266,7 @@ impl Forwarding {
         self.nodes.waiting.len() + self.in_doubt
     }
 
-    /// Whether an owner has rejected the write. It has written nothing, but a silent owner may have.
+    /// Whether a replica has rejected the write. It has written nothing, but a silent replica may have.
     fn is_rejected(&self) -> bool {
         self.final_failure.as_ref().is_some_and(|failure| failure.outcome() == Outcome::NotApplied)
     }
@@ -291,7 +291,7 @@ impl Forwarding {
     pub(super) fn ask_next(&mut self, context: &Context<'_>) -> Next {
         let this = context.plan.this;
         if self.nodes.candidates.last() == Some(&this) {
-            // All owners have found the request late. If this node now coordinated as a fallback, it would count none of them, and
+            // All replicas have found the request late. If this node now coordinated as a fallback, it would count none of them, and
             // could fail although they are alive. So each gets a second turn first.
             self.to_ask_again.retain(|node| self.nodes.asked.iter().filter(|&asked| asked == node).count() == 1);
             self.give_second_turns();
@@ -338,7 +338,7 @@ impl Forwarding {
         Some(self.nodes.candidates.remove(index))
     }
 
-    /// Whether enough nodes are there for this coordinator. A fallback counts no owner, and this node none that it has asked.
+    /// Whether enough nodes are there for this coordinator. A fallback counts no replica, and this node none that it has asked.
     fn could_reach_w(&self, node: NodeId, is_there: impl Fn(&NodeId) -> bool, context: &Context<'_>) -> bool {
         let is_excluded = |other: &NodeId| node == context.plan.this && self.nodes.asked.contains(other);
         let helpers = context.fallbacks.iter().filter(|other| is_there(other) && !is_excluded(other));
@@ -356,7 +356,7 @@ impl Forwarding {
     fn give_up(&mut self, context: &Context<'_>) -> Next {
         assert!(self.nodes.waiting.is_empty(), "C3: a silent node counts as one that may have the write");
         if self.in_doubt > 0 {
-            // A rejection says that nothing was written, but that is true only of its own owner.
+            // A rejection says that nothing was written, but that is true only of its own replica.
             let failed = self.final_failure.take().filter(|failure| failure.outcome() == Outcome::Unknown);
             return Next::Answer(Err(failed.unwrap_or_else(|| context.plan.quorum.unavailable(Outcome::Unknown))));
         }

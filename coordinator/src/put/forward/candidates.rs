@@ -8,7 +8,7 @@ use crate::plan::Votes;
 use crate::put::{Origin, Write};
 
 impl Write {
-    /// Whether every node sends the write to the same owner.
+    /// Whether every node sends the write to the same replica.
     pub(in crate::put) fn goes_to_judge(&self) -> bool {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
@@ -24,14 +24,14 @@ impl Write {
         if self.request.locality.is_serial { Votes::Majority } else { Votes::Requested }
     }
 
-    /// Whether a client's write goes to another owner although this node is an owner.
+    /// Whether a client's write goes to another replica although this node is a replica.
     pub(in crate::put) fn is_judged_elsewhere(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
         self.goes_to_judge() && is_from_client && self.judges().first() != Some(&self.plan.this)
     }
 
     /// Whether another node has sent the write to this node as a fallback. It does so in a sloppy quorum if it has reached no
-    /// owner.
+    /// replica.
     pub(in crate::put) fn is_sent_to_fallback(&self) -> bool {
         matches!(self.request.origin, Origin::Peer { .. }) && self.fallbacks.available().contains(&self.plan.this)
     }
@@ -55,28 +55,28 @@ impl Write {
         nodes
     }
 
-    /// The owners that may coordinate a write that this node's store has refused.
+    /// The replicas that may coordinate a write that this node's store has refused.
     pub(in crate::put) fn other_coordinators(&self) -> NodeList {
-        let mut owners = if self.goes_to_judge() { self.judges() } else { self.reachable_coordinators() };
-        owners.retain(|owner| *owner != self.plan.this);
-        owners
+        let mut replicas = if self.goes_to_judge() { self.judges() } else { self.reachable_coordinators() };
+        replicas.retain(|replica| *replica != self.plan.this);
+        replicas
     }
 
-    /// The owners that may judge a condition, in an order that is the same on every node (C13).
+    /// The replicas that may judge a condition, in an order that is the same on every node (C13).
     fn judges(&self) -> NodeList {
-        let mut owners = self.plan.leaders();
-        owners.retain(|owner| self.may_coordinate(*owner));
-        owners
+        let mut replicas = self.plan.leaders();
+        replicas.retain(|replica| self.may_coordinate(*replica));
+        replicas
     }
 
-    /// The other owners that may coordinate the write, nearest first, without those that are down.
+    /// The other replicas that may coordinate the write, nearest first, without those that are down.
     fn reachable_coordinators(&self) -> NodeList {
-        self.plan.reachable_in_read_set().into_iter().filter(|&owner| self.may_coordinate(owner)).collect()
+        self.plan.reachable_in_read_set().into_iter().filter(|&replica| self.may_coordinate(replica)).collect()
     }
 
-    /// Whether an owner may coordinate the write. One in another site could only pass a local write back, unless fallbacks count.
-    pub(in crate::put) fn may_coordinate(&self, owner: NodeId) -> bool {
+    /// Whether a replica may coordinate the write. One in another site could only pass a local write back, unless fallbacks count.
+    pub(in crate::put) fn may_coordinate(&self, replica: NodeId) -> bool {
         let takes_any = self.request.quorum == QuorumKind::Sloppy && !self.kind.is_conditional();
-        takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(owner)
+        takes_any || !self.request.stays_in_site() || self.plan.quorum.counts(replica)
     }
 }

@@ -31,10 +31,10 @@ impl Write {
     pub(super) fn send_probes(&mut self, actions: &mut Actions) {
         let Phase::Forwarding(forwarding) = &self.phase else { return };
         self.has_probed = true;
-        let owners = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
+        let replicas = self.plan.reachable_in_read_set().into_iter().map(|node| (node, Want::Digest));
         let fallbacks = self.fallbacks.available().iter().rev().take(FOR_SILENCE_MAX).map(|&node| (node, Want::Hinted));
         let is_unasked = |(node, _): &(NodeId, Want)| *node != self.plan.this && !forwarding.nodes.asked.contains(node);
-        for (to, want) in owners.chain(fallbacks).filter(is_unasked) {
+        for (to, want) in replicas.chain(fallbacks).filter(is_unasked) {
             let step = self.steps.open(to, Task::Probe);
             let request = ReplicaRequest::Read { key: self.request.key.clone(), want };
             actions.push(Action::Send { step, to, request, deadline: self.request.deadline });

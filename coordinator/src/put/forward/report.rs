@@ -13,9 +13,9 @@ pub(super) enum Report {
     Written(WriteAnswer),
     /// It has not begun, for a reason of its own. Another node may do better.
     Declined(Reason),
-    /// It has judged the request, and written nothing. Every other owner would say the same.
+    /// It has judged the request, and written nothing. Every other replica would say the same.
     Rejected(Failure),
-    /// It has begun, and has not reached W. So it may have the write, whatever another owner reports later.
+    /// It has begun, and has not reached W. So it may have the write, whatever another replica reports later.
     Failed(Failure),
     /// It may have done anything.
     Unknown,
@@ -26,13 +26,13 @@ pub(super) enum Report {
 pub(super) enum Reason {
     /// The request has come too late. It may be asked again.
     Expired,
-    /// The node does not know yet that it is an owner. It may be asked again.
+    /// The node does not know yet that it is a replica. It may be asked again.
     BadMoment,
     /// Its disk was too slow, or the bucket was fenced. If no other node does better, the write begins anew.
     Stalled,
     /// A failure that the client can act on, if no other node does better.
     Told(Failure),
-    /// It cannot be reached, or its disk is full or damaged. The client learns only that too few owners are available.
+    /// It cannot be reached, or its disk is full or damaged. The client learns only that too few replicas are available.
     Unavailable,
 }
 
@@ -50,7 +50,7 @@ impl Reason {
 }
 
 impl Report {
-    /// `epoch` is that of the owners that are asked.
+    /// `epoch` is that of the replicas that are asked.
     pub(super) fn of(result: Result<ReplicaReply, ReplicaError>, epoch: Epoch) -> Self {
         match result {
             Ok(ReplicaReply::Forwarded(Ok(answer))) => Self::Written(answer),
@@ -75,9 +75,9 @@ impl Report {
 
     fn of_failure(failure: Failure, epoch: Epoch) -> Self {
         match failure {
-            Failure::Moved(owners) if owners.since < epoch => Self::Declined(Reason::BadMoment),
+            Failure::Moved(replicas) if replicas.since < epoch => Self::Declined(Reason::BadMoment),
             Failure::Moved(_) | Failure::LowDisk => Self::Declined(Reason::Unavailable),
-            // The cause may be that owner's disk or its view, and not the quorum.
+            // The cause may be that replica's disk or its view, and not the quorum.
             Failure::Busy | Failure::Unavailable { outcome: Outcome::NotApplied, .. } => {
                 Self::Declined(Reason::Told(failure))
             }

@@ -1,4 +1,4 @@
-//! A listing within a group asks only owners of its partition, and gets the values in the same round trip.
+//! A listing within a group asks only replicas of its partition, and gets the values in the same round trip.
 
 use super::*;
 
@@ -27,7 +27,7 @@ enum Node {
     IsSilent,
 }
 
-/// Gives the first owner that is asked one list of rows, and the second one the other. Also returns all questions.
+/// Gives the first replica that is asked one list of rows, and the second one the other. Also returns all questions.
 fn listed(request: ListRequest, held: [Vec<Listed>; 2]) -> (ListAnswer, Vec<(NodeId, ListQuery)>) {
     let (answer, asked) = asking(request, &held.map(Node::Holds), VecDeque::pop_front);
     (answer.unwrap(), asked)
@@ -36,7 +36,7 @@ fn listed(request: ListRequest, held: [Vec<Listed>; 2]) -> (ListAnswer, Vec<(Nod
 type Question = (NodeId, usize, Box<ListQuery>);
 type Pending = VecDeque<Question>;
 
-/// Lists at a node that is no owner. The nodes are in the order in which they are first asked, and the last one stands for the
+/// Lists at a node that is no replica. The nodes are in the order in which they are first asked, and the last one stands for the
 /// rest. `next` takes the question that is answered next.
 fn asking(
     request: ListRequest,
@@ -44,7 +44,7 @@ fn asking(
     next: fn(&mut Pending) -> Option<Question>,
 ) -> (Result<ListAnswer, Failure>, Vec<(NodeId, ListQuery)>) {
     let (token, n) = (Token::of(GROUPED.as_bytes(), b"room"), ReplicationFactor::new(3).unwrap());
-    let view = (1..).map(|this| view(12, this, None)).find(|it| !it.owners(token, n).contains(&it.this())).unwrap();
+    let view = (1..).map(|this| view(12, this, None)).find(|it| !it.replicas(token, n).contains(&it.this())).unwrap();
     let (mut list, mut actions) = List::start(request, &view, &CoordinatorOptions::default(), Now::ZERO);
     let (mut pending, mut asked, mut now, mut wake_at) = (VecDeque::new(), Vec::new(), Now::ZERO, DEADLINE);
     loop {
@@ -96,21 +96,21 @@ fn a_digest_stands_for_a_page_only_if_that_has_come_and_is_the_same() {
 }
 
 #[test]
-fn fallbacks_stand_in_for_all_owners_but_one() {
+fn fallbacks_stand_in_for_all_replicas_but_one() {
     let sloppy = || ListRequest { quorum: QuorumKind::Sloppy, ..latest(50) };
-    let (owner, hints) = (Node::Holds(vec![row(1, 1, 10), row(2, 1, 10)]), Node::Holds(vec![row(2, 2, 20)]));
+    let (replica, hints) = (Node::Holds(vec![row(1, 1, 10), row(2, 1, 10)]), Node::Holds(vec![row(2, 2, 20)]));
     for absent in [Node::Fails, Node::IsSilent] {
         for place in 0..3 {
             let mut nodes = [absent.clone(), absent.clone(), absent.clone(), absent.clone(), hints.clone()];
             assert!(asking(sloppy(), &nodes, VecDeque::pop_front).0.is_err(), "no owner has voted");
-            nodes[place] = owner.clone();
+            nodes[place] = replica.clone();
             assert!(asking(latest(50), &nodes, VecDeque::pop_front).0.is_err(), "the quorum is strict");
             let answer = asking(sloppy(), &nodes, VecDeque::pop_front).0.unwrap();
             assert_eq!(Vec::from_iter(answer.items.iter().map(|item| item.bytes)), [20, 10]);
             assert_eq!(answer.votes, Some(rondo_coordinator::ListVotes { acks: 2, n: 3, sloppy: true }));
             assert_eq!(Vec::from_iter(answer.envelopes.keys()), ["room/0001"]);
         }
-        let (answer, asked) = asking(sloppy(), &[absent, owner.clone()], VecDeque::pop_front);
+        let (answer, asked) = asking(sloppy(), &[absent, replica.clone()], VecDeque::pop_front);
         assert!(!answer.unwrap().votes.unwrap().sloppy && !wants(&asked).contains(&Want::Hinted), "two owners answer");
     }
 }
@@ -123,7 +123,7 @@ fn the_latest_50_with_their_values_take_a_page_and_a_digest_from_two_of_twelve_n
     assert_eq!(wants(&asked), [Want::Object, Want::Digest]);
     let (view, token) = (view(12, 1, None), Token::of(GROUPED.as_bytes(), b"room/1"));
     for (node, ListQuery { range, rows_max, .. }) in asked {
-        assert!(view.owners(token, ReplicationFactor::new(3).unwrap()).contains(&node));
+        assert!(view.replicas(token, ReplicationFactor::new(3).unwrap()).contains(&node));
         assert!(range.partitions.len() == 1 && range.partitions.covers(token));
         assert!(rows_max > 50 && range.selection.with_values);
     }

@@ -1,4 +1,4 @@
-//! X1 to X3: the pages of a search give what GETs from the same two owners would, however these differ. The owners are real
+//! X1 to X3: the pages of a search give what GETs from the same two replicas would, however these differ. The replicas are real
 //! stores, and send pages of a few rows.
 
 use rondo_ring::Epoch;
@@ -37,8 +37,8 @@ fn build(store: &Store, fields: &IndexFields) {
     while store.indexes().advance().unwrap() != Rebuild::Finished {}
 }
 
-/// Three owners, of which the first two answer.
-fn owners(conflict: Conflict) -> World {
+/// Three replicas, of which the first two answer.
+fn replicas(conflict: Conflict) -> World {
     let store = |id: u64| {
         let partitions = PartitionCount::new(16).unwrap();
         let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(Stopped), ActorId(id), partitions);
@@ -54,7 +54,7 @@ fn copy(to: &Store, key: &Key, envelope: &Bytes) {
         .unwrap();
 }
 
-/// Writes or deletes a key at one owner, at times with the context of any, and copies the result to another. In a document, it
+/// Writes or deletes a key at one replica, at times with the context of any, and copies the result to another. In a document, it
 /// patches one field.
 fn write_somewhere(world: &World, dice: &mut Random, conflict: Conflict) {
     let mut any = || match dice.index(8) {
@@ -122,18 +122,18 @@ fn expected(world: &World, request: &ListRequest, equal: Option<u64>, from: u64)
     })
 }
 
-/// The keys by the first of the positions that their values have in the merge of two owners.
+/// The keys by the first of the positions that their values have in the merge of two replicas.
 fn sorted_by<T: Ord>(
     world: &World,
-    owners: [u128; 2],
+    replicas: [u128; 2],
     request: &ListRequest,
     positions: impl Fn(&Value) -> Vec<T>,
 ) -> Vec<String> {
     let order = request.selection.order;
     let position = |key: String| {
         let stored = |node| Store::decode(&world.stores[&NodeId(node)].stored(&Key::new(BUCKET, &key).unwrap()));
-        let mut merged = stored(owners[0]).unwrap_or_default();
-        merged.merge(stored(owners[1]).unwrap_or_default());
+        let mut merged = stored(replicas[0]).unwrap_or_default();
+        merged.merge(stored(replicas[1]).unwrap_or_default());
         merged.render();
         let shown = merged
             .shown(NOW_US, request.conflict)
@@ -153,16 +153,16 @@ fn searching(search: Search, order: Order, limit: usize) -> ListRequest {
 
 #[test]
 #[ignore = "takes long: make test-all"]
-fn long_the_pages_of_a_search_equal_the_gets_of_the_same_owners() {
+fn long_the_pages_of_a_search_equal_the_gets_of_the_same_replicas() {
     let meanings =
         |number: u64| [Literal::of_json, Literal::of_text].map(|read| read(&number.to_string()).unwrap()).to_vec();
     let (view, mut hits) = (view(3, 1, None), 0);
     for seed in 0..300 {
         let (dice, conflict) =
             (&mut Random::new(seed), [Conflict::Siblings, Conflict::Lww, Conflict::Merge][seed as usize % 3]);
-        // A combination of the fields of a document may be on no single owner.
+        // A combination of the fields of a document may be on no single replica.
         let equal = (conflict != Conflict::Merge && dice.chance(500)).then(|| dice.below(4));
-        let (world, fields) = (owners(conflict), fields(if equal.is_some() { &["/x", "/y"] } else { &["/y"] }));
+        let (world, fields) = (replicas(conflict), fields(if equal.is_some() { &["/x", "/y"] } else { &["/y"] }));
         (0..40).for_each(|_| write_somewhere(&world, dice, conflict));
         world.stores.values().for_each(|store| build(store, &fields));
         (0..60).for_each(|_| write_somewhere(&world, dice, conflict));
@@ -193,7 +193,7 @@ fn an_index_with_options_finds_what_gets_show() {
     for seed in 0..45 {
         let (dice, conflict) =
             (&mut Random::new(seed), [Conflict::Siblings, Conflict::Lww, Conflict::Merge][seed as usize % 3]);
-        let (world, order) = (owners(conflict), [Order::Ascending, Order::Descending][dice.index(2)]);
+        let (world, order) = (replicas(conflict), [Order::Ascending, Order::Descending][dice.index(2)]);
         world.stores.values().for_each(|store| build(store, &index));
         for _ in 0..100 {
             let json = json!({"x": "Open", "y": parts[dice.index(8)]});
@@ -212,9 +212,9 @@ fn an_index_with_options_finds_what_gets_show() {
         let mut expected = sorted_by(&world, [1, 2], &request, folded_texts);
         let sorted = |keys: &[String]| BTreeSet::from_iter(keys.to_vec());
         assert_eq!((sorted(&found), found.len()), (sorted(&expected), expected.len()), "seed {seed}");
-        // A document that lacks the field only in the merge keeps the place that it has at an owner.
+        // A document that lacks the field only in the merge keeps the place that it has at a replica.
         let lack = |json: &Value| Vec::from_iter(folded_texts(json).into_iter().filter(Option::is_none));
-        let [merged, one, other] = [[1, 2], [1, 1], [2, 2]].map(|owners| sorted_by(&world, owners, &request, lack));
+        let [merged, one, other] = [[1, 2], [1, 1], [2, 2]].map(|replicas| sorted_by(&world, replicas, &request, lack));
         let has_its_place = |key: &String| !merged.contains(key) || one.contains(key) || other.contains(key);
         displaced += found.extract_if(.., |key| !has_its_place(key)).count();
         expected.retain(has_its_place);
@@ -236,8 +236,8 @@ fn everything() -> ListRequest {
 }
 
 #[test]
-fn an_owner_that_has_not_finished_the_index_has_no_vote() {
-    let (mut world, view, dice) = (owners(Conflict::Siblings), view(3, 1, None), &mut Random::new(0));
+fn a_replica_that_has_not_finished_the_index_has_no_vote() {
+    let (mut world, view, dice) = (replicas(Conflict::Siblings), view(3, 1, None), &mut Random::new(0));
     world.broken = None;
     build(&world.stores[&NodeId(2)], &fields(&[""]));
     assert_eq!(run(&world, &view, dice, everything()).0, Err(Failure::IndexBuilding(0)));
@@ -247,7 +247,7 @@ fn an_owner_that_has_not_finished_the_index_has_no_vote() {
 
 #[test]
 fn a_register_is_left_to_a_get_unless_a_majority_has_its_last_version() {
-    let world = owners(Conflict::Siblings);
+    let world = replicas(Conflict::Siblings);
     let accept = |node: u128, key: &str, counter: u32| {
         let (mut object, value) = (Object::default(), Some(counter.to_string().into()));
         let mut earlier = CausalContext::default();

@@ -1,19 +1,19 @@
-//! Requests whose owners are far away.
+//! Requests whose replicas are far away.
 
 use rondo_coordinator::Register;
 use rondo_coordinator::register::{RegisterAction, RegisterMessage};
 
 use super::*;
 
-/// The view of a node that is no owner, with the round trip to each owner in ms.
+/// The view of a node that is no replica, with the round trip to each replica in ms.
 fn apart(distances: [u64; 3]) -> Arc<View> {
-    let (_, view, owners) = views(0);
-    let far = owners.into_iter().zip(distances.map(ms)).filter(|(_, distance)| !distance.is_zero());
+    let (_, view, replicas) = views(0);
+    let far = replicas.into_iter().zip(distances.map(ms)).filter(|(_, distance)| !distance.is_zero());
     Arc::new(View::clone(&view).with_distances(far.collect()))
 }
 
 #[test]
-fn a_coordinator_gets_time_only_for_the_owners_that_its_quorum_needs() {
+fn a_coordinator_gets_time_only_for_the_replicas_that_its_quorum_needs() {
     for (distances, w, patience) in
         [([0, 0, 150], 2, 400), ([0, 0, 150], 3, 1_300), ([0, 50, 150], 2, 700), ([300; 3], 2, 2_000)]
     {
@@ -43,13 +43,13 @@ fn a_far_leader_gets_time_although_a_majority_is_near() {
     assert_eq!(now, ms(1_300), "{actions:?}");
 }
 
-/// C1: the lost request may still arrive, and the owner may begin it until its time is over.
+/// C1: the lost request may still arrive, and the replica may begin it until its time is over.
 #[test]
-fn an_owner_that_was_late_is_not_asked_again_while_another_one_may_begin() {
-    let (_, view, owners) = views(1);
+fn a_replica_that_was_late_is_not_asked_again_while_another_one_may_begin() {
+    let (_, view, replicas) = views(1);
     let (mut write, _) = put(&view, 2, client());
-    write.on_event(reply(owners[0], ReplicaReply::Refused(Refusal::Expired)), ms(10));
-    let actions = write.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::Lost) }, ms(11));
+    write.on_event(reply(replicas[0], ReplicaReply::Refused(Refusal::Expired)), ms(10));
+    let actions = write.on_event(Event::Reply { from: replicas[1], result: Err(ReplicaError::Lost) }, ms(11));
     assert_eq!(wakes_at(&actions), Some(ms(410)));
-    assert_eq!(forwards(&write.on_event(Event::Wake, ms(410)))[0].0, owners[0]);
+    assert_eq!(forwards(&write.on_event(Event::Wake, ms(410)))[0].0, replicas[0]);
 }

@@ -35,64 +35,66 @@ fn asking_one_that_was_idle(view: &Arc<View>, origin: Origin, other: Evaluator) 
 
 #[test]
 fn a_write_waits_for_an_evaluator_that_answers_and_then_reads_again() {
-    let (view, _, owners) = views(0);
-    let mut write = asking(&view, client(), owners[1]);
+    let (view, _, replicas) = views(0);
+    let mut write = asking(&view, client(), replicas[1]);
 
     for at in (10..=1_000).step_by(10) {
-        assert!(write.on_event(reply(owners[1], ReplicaReply::MayEvaluate(false)), ms(at - 5)).is_empty());
-        assert_eq!(questions(&write.wake_in(&view, ms(at))), [owners[1]]);
+        assert!(write.on_event(reply(replicas[1], ReplicaReply::MayEvaluate(false)), ms(at - 5)).is_empty());
+        assert_eq!(questions(&write.wake_in(&view, ms(at))), [replicas[1]]);
     }
-    assert!(reads_again(&write.on_event(reply(owners[1], ReplicaReply::MayEvaluate(true)), ms(1_001))));
+    assert!(reads_again(&write.on_event(reply(replicas[1], ReplicaReply::MayEvaluate(true)), ms(1_001))));
 
     let actions = write.on_event(found(Object::default()), ms(1_002));
-    assert_eq!(evaluation(&actions).unwrap().asked[..], [owners[1]]);
+    assert_eq!(evaluation(&actions).unwrap().asked[..], [replicas[1]]);
     assert!(change_here(&write.on_event(Event::Permission(Permission::Granted), ms(1_002))).is_some());
 }
 
 #[test]
 fn an_evaluator_that_does_not_answer_is_left_out() {
-    let (view, _, owners) = views(0);
+    let (view, _, replicas) = views(0);
 
-    let mut write = asking(&view, client(), owners[1]);
-    assert!(reads_again(&write.on_event(Event::Reply { from: owners[1], result: Err(ReplicaError::NotSent) }, ms(1))));
+    let mut write = asking(&view, client(), replicas[1]);
+    assert!(reads_again(
+        &write.on_event(Event::Reply { from: replicas[1], result: Err(ReplicaError::NotSent) }, ms(1))
+    ));
 
-    let mut write = asking(&view, client(), owners[1]);
+    let mut write = asking(&view, client(), replicas[1]);
     let left_out_at = (10..1_000).step_by(10).find(|at| reads_again(&write.wake_in(&view, ms(*at))));
     assert_eq!(left_out_at, Some(200));
 
     // This node was stopped itself.
-    assert!(!reads_again(&asking(&view, client(), owners[1]).wake_in(&view, ms(1_000))));
+    assert!(!reads_again(&asking(&view, client(), replicas[1]).wake_in(&view, ms(1_000))));
 
-    let silent = View::clone(&view).with_measurements(Measurements { silent: vec![owners[1]], ..Default::default() });
-    assert!(reads_again(&asking(&view, client(), owners[1]).wake_in(&silent, ms(10))));
+    let silent = View::clone(&view).with_measurements(Measurements { silent: vec![replicas[1]], ..Default::default() });
+    assert!(reads_again(&asking(&view, client(), replicas[1]).wake_in(&silent, ms(10))));
 }
 
 #[test]
 fn an_evaluator_that_has_just_read_the_key_is_asked_again_after_an_error() {
-    let (view, _, owners) = views(0);
-    let not_sent = || Event::Reply { from: owners[1], result: Err(ReplicaError::NotSent) };
-    let mut write = asking_one_that_was_idle(&view, client(), Evaluator { node: owners[1], idle: ms(30) });
+    let (view, _, replicas) = views(0);
+    let not_sent = || Event::Reply { from: replicas[1], result: Err(ReplicaError::NotSent) };
+    let mut write = asking_one_that_was_idle(&view, client(), Evaluator { node: replicas[1], idle: ms(30) });
 
     assert!(write.on_event(not_sent(), ms(1)).is_empty());
-    assert_eq!(questions(&write.wake_in(&view, ms(70))), [owners[1]]);
+    assert_eq!(questions(&write.wake_in(&view, ms(70))), [replicas[1]]);
     assert!(reads_again(&write.on_event(not_sent(), ms(70))));
 }
 
 #[test]
 fn a_node_that_stops_does_not_read_for_a_new_write() {
-    let (view, _, owners) = views(0);
+    let (view, _, replicas) = views(0);
     let mut request = write_request(2, QuorumKind::Strict, client());
     request.change.condition = Some(Condition::Absent);
     request.locality.is_stopping = true;
 
     let (_, actions) = DrivenWrite::start(request, &view);
-    assert_eq!(forwards(&actions)[0].0, owners[1]);
+    assert_eq!(forwards(&actions)[0].0, replicas[1]);
 }
 
 #[test]
 fn a_forwarded_write_stops_waiting_when_it_may_no_longer_begin() {
-    let (view, _, owners) = views(0);
-    let mut write = asking(&view, Origin::Peer { exclusive_until: ms(50), begin_until: ms(50) }, owners[1]);
+    let (view, _, replicas) = views(0);
+    let mut write = asking(&view, Origin::Peer { exclusive_until: ms(50), begin_until: ms(50) }, replicas[1]);
 
     let failure = write_answer(&write.wake_in(&view, ms(60))).unwrap().unwrap_err();
     assert!(matches!(failure, Failure::TimedOut { outcome: Outcome::NotApplied, .. }), "{failure:?}");
@@ -101,7 +103,7 @@ fn a_forwarded_write_stops_waiting_when_it_may_no_longer_begin() {
 
 #[test]
 fn other_evaluators_wait_for_a_majority_even_if_the_client_does_not() {
-    let (view, _, owners) = views(0);
+    let (view, _, replicas) = views(0);
     let (mut write, _) = put_if(&view, 1, client(), Some(Condition::Absent));
     write.on_event(found(Object::default()), ms(1));
     write.on_event(Event::Permission(Permission::Granted), ms(1));
@@ -110,19 +112,19 @@ fn other_evaluators_wait_for_a_majority_even_if_the_client_does_not() {
     assert!(write_answer(&write.on_event(Event::Durable(Ok(())), ms(2))).unwrap().is_ok());
     assert!(write.is_evaluating());
 
-    write.on_event(reply(owners[1], ReplicaReply::Merged), ms(3));
+    write.on_event(reply(replicas[1], ReplicaReply::Merged), ms(3));
     assert!(!write.is_evaluating());
 }
 
 #[test]
 fn a_node_that_stops_evaluates_a_condition_only_if_all_others_decline() {
-    let (view, _, owners) = views(0);
+    let (view, _, replicas) = views(0);
     let (mut write, _) = put_if(&view, 2, client(), Some(Condition::Absent));
     assert!(evaluation(&write.on_event(found(Object::default()), ms(1))).unwrap().can_hand_over);
 
     let mut actions = write.on_event(Event::Permission(Permission::Stopping), ms(1));
     assert!(!write.is_evaluating());
-    for &successor in &owners[1..] {
+    for &successor in &replicas[1..] {
         assert_eq!(forwards(&actions)[0].0, successor);
         actions = write.on_event(Event::Reply { from: successor, result: Err(ReplicaError::NotSent) }, ms(2));
     }
@@ -135,7 +137,7 @@ fn a_node_that_stops_evaluates_a_condition_only_if_all_others_decline() {
 fn old_and_new_replicas_are_asked_while_the_reads_of_a_partition_switch() {
     let moving = Move::new();
     let also_asked = |step| {
-        let evaluator = moving.view(moving.outsider, step).owners(key().token(), n())[0];
+        let evaluator = moving.view(moving.outsider, step).replicas(key().token(), n())[0];
         let (mut write, _) = put_if(&moving.view(evaluator, step), 2, client(), Some(Condition::Absent));
         evaluation(&write.on_event(found(Object::default()), ms(1))).unwrap().also_ask.clone()
     };

@@ -8,12 +8,12 @@ fn extra(view: &Arc<View>, quorum: QuorumKind) -> (DrivenWrite, Actions) {
     DrivenWrite::start(request, view)
 }
 
-/// The read of such a line, which has asked this node and the second owner.
+/// The read of such a line, which has asked this node and the second replica.
 fn begun_read() -> Box<Read> {
-    let (view, _, owners) = views(0);
+    let (view, _, replicas) = views(0);
     let Some(Action::CatchUp(_, mut read)) = extra(&view, QuorumKind::Strict).1.pop() else { panic!() };
-    let actions = read.begin(|node| Some(ms(if node == owners[1] { 1 } else { 50 })), Now::ZERO);
-    assert_eq!(reads(&actions, Want::Digest), [owners[1]]);
+    let actions = read.begin(|node| Some(ms(if node == replicas[1] { 1 } else { 50 })), Now::ZERO);
+    assert_eq!(reads(&actions, Want::Digest), [replicas[1]]);
     read
 }
 
@@ -25,7 +25,7 @@ fn of_size(bytes: usize) -> Object {
 }
 
 #[test]
-fn a_read_takes_a_small_object_on_which_the_owners_agree() {
+fn a_read_takes_a_small_object_on_which_the_replicas_agree() {
     let (mut read, object) = (begun_read(), of_size(10_000));
     read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
     let actions = read.on_event(value(views(0).2[1], digest(&object)), ms(1));
@@ -60,22 +60,22 @@ fn a_line_whose_read_is_turned_away_writes_nothing() {
 }
 
 #[test]
-fn a_line_that_one_owner_turns_away_goes_to_no_other() {
-    let (_, view, owners) = views(0);
+fn a_line_that_one_replica_turns_away_goes_to_no_other() {
+    let (_, view, replicas) = views(0);
     let (mut write, actions) = extra(&view, QuorumKind::Strict);
     assert!(forwards(&actions)[0].1.change.attempt.is_extra);
-    let actions = write.on_event(reply(owners[0], ReplicaReply::Forwarded(Err(Failure::Busy))), ms(1));
+    let actions = write.on_event(reply(replicas[0], ReplicaReply::Forwarded(Err(Failure::Busy))), ms(1));
     assert_eq!((forwards(&actions).len(), write_answer(&actions)), (0, Some(Err(Failure::Busy))));
 }
 
 /// A refusal would leave the line with an unknown outcome, and then it gets no second turn.
 #[test]
 fn the_attempt_after_a_silence_is_an_ordinary_one() {
-    let (_, view, owners) = views(0);
+    let (_, view, replicas) = views(0);
     let (mut write, _) = extra(&view, QuorumKind::Strict);
     assert!(!forwards(&write.on_event(Event::Wake, ms(400)))[0].1.change.attempt.is_extra);
-    let refused = write.on_event(reply(owners[0], ReplicaReply::Forwarded(Err(Failure::Busy))), ms(410));
+    let refused = write.on_event(reply(replicas[0], ReplicaReply::Forwarded(Err(Failure::Busy))), ms(410));
     assert_eq!(write_answer(&refused), None);
-    let actions = write.on_event(reply(owners[1], ReplicaReply::Forwarded(Ok(success()))), ms(900));
+    let actions = write.on_event(reply(replicas[1], ReplicaReply::Forwarded(Ok(success()))), ms(900));
     assert_eq!(write_answer(&actions), Some(Ok(success())));
 }

@@ -15,7 +15,7 @@ fn written_by(actors: &[u64]) -> Object {
     object
 }
 
-/// A read with R=2 at the first owner.
+/// A read with R=2 at the first replica.
 fn read_within(bytes: usize) -> Read {
     let request = ReadRequest {
         key: key(),

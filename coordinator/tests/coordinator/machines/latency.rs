@@ -1,4 +1,4 @@
-//! How long a request takes while owners are slow, away or busy. One machine runs against replies with fixed delays.
+//! How long a request takes while replicas are slow, away or busy. One machine runs against replies with fixed delays.
 
 use std::collections::BTreeMap;
 
@@ -164,13 +164,13 @@ fn reply_to(request: &ReplicaRequest, is_busy: bool) -> ReplicaReply {
     }
 }
 
-/// C9: with one slow owner a read takes as long as the other owners need, not the maximum delay of 100 ms.
+/// C9: with one slow replica a read takes as long as the other replicas need, not the maximum delay of 100 ms.
 #[test]
-fn a_slow_owner_costs_what_the_others_take() {
-    let (at_owner, elsewhere, owners) = views(0);
-    for (view, slow) in [(&at_owner, owners[1]), (&elsewhere, owners[0]), (&elsewhere, owners[1])] {
+fn a_slow_replica_costs_what_the_others_take() {
+    let (at_replica, elsewhere, replicas) = views(0);
+    for (view, slow) in [(&at_replica, replicas[1]), (&elsewhere, replicas[0]), (&elsewhere, replicas[1])] {
         let mut around = Surroundings { delays: [(slow, ms(90))].into(), ..Surroundings::default() };
-        // The slow owner is not known yet, so each read sends a hedge early.
+        // The slow replica is not known yet, so each read sends a hedge early.
         let longest = around.longest_of(view, 10);
         assert!(around.hedges == 10 && longest < ms(20), "{} hedges, {longest:?}", around.hedges);
         // Once it is known, it is asked last, except by a few reads that check whether it has recovered.
@@ -180,11 +180,11 @@ fn a_slow_owner_costs_what_the_others_take() {
     }
 }
 
-/// C9: if all owners are slow, hedges stay within their budget and the reads wait for the answers.
+/// C9: if all replicas are slow, hedges stay within their budget and the reads wait for the answers.
 #[test]
-fn hedges_stay_within_their_budget_when_every_owner_is_slow() {
-    let (view, _, owners) = views(0);
-    let delays = owners.into_iter().map(|owner| (owner, ms(150))).collect();
+fn hedges_stay_within_their_budget_when_every_replica_is_slow() {
+    let (view, _, replicas) = views(0);
+    let delays = replicas.into_iter().map(|replica| (replica, ms(150))).collect();
     let mut around = Surroundings { delays, ..Surroundings::default() };
     assert_eq!(around.longest_of(&view, 600), ms(150));
     assert!((30..=600 / 20 + 10).contains(&around.hedges), "{} of 600", around.hedges);
@@ -207,24 +207,24 @@ fn a_key_or_a_patch_adds_one_request_and_one_round_trip() {
     assert_eq!(costs, [(ms(1), 2), (ms(2), 3), (ms(2), 3)]);
 }
 
-/// C9: the read before the write asks the other owner after the usual 5 ms, and more often than the budget would allow.
+/// C9: the read before the write asks the other replica after the usual 5 ms, and more often than the budget would allow.
 #[test]
-fn a_hung_or_dead_owner_hardly_delays_a_write_with_a_key() {
-    let (view, _, owners) = views(0);
-    let asked_first = || Surroundings { read_p95: [(owners[2], ms(6))].into(), ..Surroundings::default() };
-    let hung = Surroundings { delays: [(owners[1], ms(60_000))].into(), ..asked_first() };
-    let dead = Surroundings { dead: Some(owners[1]), ..asked_first() };
+fn a_hung_or_dead_replica_hardly_delays_a_write_with_a_key() {
+    let (view, _, replicas) = views(0);
+    let asked_first = || Surroundings { read_p95: [(replicas[2], ms(6))].into(), ..Surroundings::default() };
+    let hung = Surroundings { delays: [(replicas[1], ms(60_000))].into(), ..asked_first() };
+    let dead = Surroundings { dead: Some(replicas[1]), ..asked_first() };
     for (mut around, took) in [(hung, ms(7)), (dead, ms(3))] {
         (0..30).for_each(|_| assert_eq!(around.cost(&view, with_key), (took, 4)));
     }
 }
 
-/// With one owner dead or hung, no quorum request at another node fails, and none takes a second.
+/// With one replica dead or hung, no quorum request at another node fails, and none takes a second.
 #[test]
 fn one_node_away_causes_no_failure_and_no_delay() {
-    let (at_owner, elsewhere, owners) = views(0);
-    for view in [&at_owner, &elsewhere] {
-        for &away in owners.iter().filter(|&&owner| owner != view.this()) {
+    let (at_replica, elsewhere, replicas) = views(0);
+    for view in [&at_replica, &elsewhere] {
+        for &away in replicas.iter().filter(|&&replica| replica != view.this()) {
             let dead = Surroundings { dead: Some(away), ..Surroundings::default() };
             let hung = Surroundings { delays: [(away, ms(60_000))].into(), ..Surroundings::default() };
             for mut around in [dead, hung] {
@@ -235,13 +235,13 @@ fn one_node_away_causes_no_failure_and_no_delay() {
     }
 }
 
-/// All disks are too slow for a while. Requests wait for that, at owners and at other nodes.
+/// All disks are too slow for a while. Requests wait for that, at replicas and at other nodes.
 #[test]
 fn disks_that_all_pause_cause_no_failure() {
-    let (at_owner, elsewhere, _) = views(0);
+    let (at_replica, elsewhere, _) = views(0);
     for pause in (0..1_500).step_by(70).map(ms) {
         let mut around = Surroundings { busy_until: pause, ..Surroundings::default() };
-        for (view, level) in (1..=3).flat_map(|level| [(&at_owner, level), (&elsewhere, level)]) {
+        for (view, level) in (1..=3).flat_map(|level| [(&at_replica, level), (&elsewhere, level)]) {
             let conditional = around.write(view, level, Some(Condition::Present));
             let took = [around.read(view, level), around.write(view, level, None), conditional];
             assert!(took.iter().all(|took| (pause..pause + ms(250)).contains(took)), "{took:?} for {pause:?}");

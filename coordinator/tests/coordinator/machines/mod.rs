@@ -54,25 +54,25 @@ fn key() -> Key {
     Key::new("fruit", "apple").unwrap()
 }
 
-/// Returns a cluster of five nodes as seen by an owner of the key and by another node, and the owners.
+/// Returns a cluster of five nodes as seen by a replica of the key and by another node, and the replicas.
 fn views(down: usize) -> (Arc<View>, Arc<View>, Vec<NodeId>) {
     let members = (1..=5).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
     let layout = Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap());
     let table = view_of(NodeId(1), layout.clone(), |_| Liveness::Up);
-    let owners = table.owners(key().token(), n()).to_vec();
-    let other = (1..=5).map(NodeId).find(|node| !owners.contains(node)).unwrap();
+    let replicas = table.replicas(key().token(), n()).to_vec();
+    let other = (1..=5).map(NodeId).find(|node| !replicas.contains(node)).unwrap();
     let state = |node: NodeId| {
-        if owners[owners.len() - down..].contains(&node) { Liveness::Down } else { Liveness::Up }
+        if replicas[replicas.len() - down..].contains(&node) { Liveness::Down } else { Liveness::Up }
     };
     let view = |node| view_of(node, layout.clone(), state);
-    (view(owners[0]), view(other), owners.clone())
+    (view(replicas[0]), view(other), replicas.clone())
 }
 
-/// Returns the view of an owner that gives the last owner this liveness, and the owners.
+/// Returns the view of a replica that gives the last replica this liveness, and the replicas.
 fn view_with_last(liveness: Liveness) -> (Arc<View>, Vec<NodeId>) {
-    let (view, _, owners) = views(0);
-    let state = |node: NodeId| if node == owners[2] { liveness } else { Liveness::Up };
-    (view_of(owners[0], view.topology().current().clone(), state), owners)
+    let (view, _, replicas) = views(0);
+    let state = |node: NodeId| if node == replicas[2] { liveness } else { Liveness::Up };
+    (view_of(replicas[0], view.topology().current().clone(), state), replicas)
 }
 
 fn written(base: &Object, actor: u64, counter: u64) -> Object {
@@ -101,7 +101,7 @@ fn updated() -> Updated {
     }
 }
 
-/// The answer of an owner that has carried out a forwarded write.
+/// The answer of a replica that has carried out a forwarded write.
 fn success() -> WriteAnswer {
     let Updated { dot, context, modified_us, expires_us, hinted, has_counters, citations, .. } = updated();
     let (siblings, acks, n, sloppy, sum) = (1, 2, 3, false, None);
@@ -180,10 +180,10 @@ fn get(view: &Arc<View>, r: u8, at_least: Option<CausalContext>) -> (Read, Actio
     Read::start(request, view, |_| None, &CoordinatorOptions::default(), Now::ZERO)
 }
 
-/// Starts a read with R=2 at an owner that knows the latencies of the other owners, in ms.
+/// Starts a read with R=2 at a replica that knows the latencies of the other replicas, in ms.
 fn get_knowing(view: &Arc<View>, times: [Option<u64>; 2], now: Now) -> (Read, Actions) {
-    let owners = view.owners(key().token(), n());
-    let known = |node| owners.iter().position(|&owner| owner == node).and_then(|place| times[place - 1]).map(ms);
+    let replicas = view.replicas(key().token(), n());
+    let known = |node| replicas.iter().position(|&replica| replica == node).and_then(|place| times[place - 1]).map(ms);
     let r = ConsistencyLevel::Count(2);
     let request = ReadRequest {
         key: key(),
@@ -211,7 +211,7 @@ fn reply(from: NodeId, reply: ReplicaReply) -> Event {
     Event::Reply { from, result: Ok(reply) }
 }
 
-/// An owner acknowledges the write and reports another version that it kept beside it.
+/// A replica acknowledges the write and reports another version that it kept beside it.
 fn concurrent(write: &mut DrivenWrite, from: NodeId, at: Now) -> Actions {
     reports(write, from, Dot { actor: ActorId(9), counter: 9 }, at)
 }

@@ -2,7 +2,7 @@
 
 use super::moving_partition::*;
 use super::*;
-use rondo_coordinator::{MovedOwners, ZonedNode};
+use rondo_coordinator::{MovedReplicas, ZonedNode};
 use rondo_ring::Epoch;
 
 pub(super) fn merged(write: &mut DrivenWrite, from: NodeId) -> Actions {
@@ -21,9 +21,9 @@ fn hinted_here(actions: &Actions) -> Vec<NodeId> {
     actions.iter().filter_map(|a| if let Action::HintHere { target, .. } = a { Some(*target) } else { None }).collect()
 }
 
-/// C14: the receiver gets the write, but does not count for the old owners. Two owners that stay count for both sets.
+/// C14: the receiver gets the write, but does not count for the old replicas. Two replicas that stay count for both sets.
 #[test]
-fn a_write_needs_w_of_the_old_and_of_the_new_owners() {
+fn a_write_needs_w_of_the_old_and_of_the_new_replicas() {
     let moving = Move::new();
     let [here, other] = moving.stays;
     for step in [1, 2] {
@@ -43,21 +43,21 @@ fn a_write_needs_w_of_the_old_and_of_the_new_owners() {
 
 /// C14: a node that only takes writes forwards those of its clients. One that was forwarded to it is refused.
 #[test]
-fn only_owners_that_reads_ask_coordinate() {
+fn only_replicas_that_reads_ask_coordinate() {
     let moving = Move::new();
     for (step, node) in [(1, moving.receiver), (2, moving.source)] {
         let view = moving.view(node, step);
         let (_, actions) = put(&view, 2, client());
         let (to, _) = forwards(&actions).pop().unwrap();
-        assert!(view.owners(key().token(), n()).contains(&to));
+        assert!(view.replicas(key().token(), n()).contains(&to));
         let (write, actions) = put(&view, 2, Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE });
-        let owners = MovedOwners { n: Some(n().into()), ..*moving.refusal(step, write.planned()) };
-        assert_eq!(write_answer(&actions), Some(Err(Failure::Moved(Box::new(owners)))));
+        let replicas = MovedReplicas { n: Some(n().into()), ..*moving.refusal(step, write.planned()) };
+        assert_eq!(write_answer(&actions), Some(Err(Failure::Moved(Box::new(replicas)))));
         assert!(write.is_finished());
     }
 }
 
-/// C15: the owner that refused and the new one get the write. The others get it once, and their acknowledgements count.
+/// C15: the replica that refused and the new one get the write. The others get it once, and their acknowledgements count.
 #[test]
 fn a_write_follows_its_partition() {
     let moving = Move::new();
@@ -75,9 +75,9 @@ fn a_write_follows_its_partition() {
     assert!(write.is_finished());
 }
 
-/// Every owner has refused, one after the other. None counts as failed, and each gets the write once more.
+/// Every replica has refused, one after the other. None counts as failed, and each gets the write once more.
 #[test]
-fn all_owners_may_refuse() {
+fn all_replicas_may_refuse() {
     let moving = Move::new();
     let [here, other] = moving.stays;
     for step in 1..=3 {
@@ -96,7 +96,7 @@ fn all_owners_may_refuse() {
     }
 }
 
-/// The move goes on while the write runs: only the acknowledgement of the owner that stays outlasts a step.
+/// The move goes on while the write runs: only the acknowledgement of the replica that stays outlasts a step.
 #[test]
 fn a_write_follows_several_steps() {
     let moving = Move::new();
@@ -114,7 +114,7 @@ fn a_write_follows_several_steps() {
     assert_eq!(acks(&merged(&mut write, moving.receiver)), Some(2));
 }
 
-/// A request follows a limited number of moves. Then the owner that refuses has failed, and gets a hint.
+/// A request follows a limited number of moves. Then the replica that refuses has failed, and gets a hint.
 #[test]
 fn a_write_does_not_follow_forever() {
     let moving = Move::new();
@@ -122,8 +122,8 @@ fn a_write_does_not_follow_forever() {
     let (mut write, _) = moving.write(here, 0, 2);
     write.on_event(Event::Durable(Ok(())), ms(2));
     let refuse = |write: &mut DrivenWrite, since| {
-        let owners = MovedOwners { since: Epoch(since), ..*moving.refusal(3, write.planned()) };
-        write.on_event(reply(other, ReplicaReply::Moved(Box::new(owners))), ms(2))
+        let replicas = MovedReplicas { since: Epoch(since), ..*moving.refusal(3, write.planned()) };
+        write.on_event(reply(other, ReplicaReply::Moved(Box::new(replicas))), ms(2))
     };
     for since in 10..14 {
         assert!(merged_at(&refuse(&mut write, since)).contains(&other));
@@ -132,7 +132,7 @@ fn a_write_does_not_follow_forever() {
     assert_eq!((merged_at(&actions), hinted_here(&actions)), (vec![], vec![other]));
 }
 
-/// C10: the client has its answer, and all owners still get the write.
+/// C10: the client has its answer, and all replicas still get the write.
 #[test]
 fn a_write_follows_after_its_answer() {
     let moving = Move::new();
@@ -142,9 +142,9 @@ fn a_write_follows_after_its_answer() {
     let planned = write.planned();
     let actions = write.on_event(moving.refuses(other, 2, planned), ms(3));
     assert_eq!((merged_at(&actions), write_answer(&actions)), (sorted(vec![other, moving.receiver]), None));
-    for owner in [moving.source, other, moving.receiver] {
+    for replica in [moving.source, other, moving.receiver] {
         assert!(!write.is_finished());
-        merged(&mut write, owner);
+        merged(&mut write, replica);
     }
     assert!(write.is_finished());
 }
@@ -186,8 +186,8 @@ fn a_receiver_that_begins_anew_acknowledges_anew() {
         if acknowledged_before {
             merged(&mut write, moving.receiver);
         }
-        let owners = MovedOwners { since: Epoch(10), ..*moving.refusal(1, write.planned()) };
-        let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(owners))), ms(3));
+        let replicas = MovedReplicas { since: Epoch(10), ..*moving.refusal(1, write.planned()) };
+        let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(replicas))), ms(3));
         assert_eq!(merged_at(&actions), sorted(vec![other, moving.source, moving.receiver]));
         if !acknowledged_before {
             merged(&mut write, moving.receiver);
@@ -198,7 +198,7 @@ fn a_receiver_that_begins_anew_acknowledges_anew() {
     }
 }
 
-/// This node's store refuses, so nothing was begun. An owner that stays begins again, and one that is none any more
+/// This node's store refuses, so nothing was begun. A replica that stays begins again, and one that is none any more
 /// forwards the write.
 #[test]
 fn a_write_that_has_not_begun_begins_anew() {
@@ -212,17 +212,17 @@ fn a_write_that_has_not_begun_begins_anew() {
             assert!(moving.stays.contains(&to) || to == moving.receiver);
         }
     }
-    // A write is never forwarded twice. Its sender asks the present owners.
+    // A write is never forwarded twice. Its sender asks the present replicas.
     let peer = Origin::Peer { exclusive_until: DEADLINE, begin_until: DEADLINE };
     let (mut write, _) = put(&moving.view(moving.source, 0), 2, peer);
-    let owners = moving.refusal(2, write.planned());
-    let actions = write.on_event(Event::Moved(owners.clone()), ms(1));
-    assert_eq!(write_answer(&actions), Some(Err(Failure::Moved(owners))));
+    let replicas = moving.refusal(2, write.planned());
+    let actions = write.on_event(Event::Moved(replicas.clone()), ms(1));
+    assert_eq!(write_answer(&actions), Some(Err(Failure::Moved(replicas))));
     assert!(write.is_finished());
 }
 
 /// C1: a write that is stored here keeps its dot and its coordinator. This node's acknowledgement counts as long as it
-/// is an owner.
+/// is a replica.
 #[test]
 fn a_source_completes_what_it_has_begun() {
     let moving = Move::new();
@@ -240,7 +240,7 @@ fn a_source_completes_what_it_has_begun() {
     }
 }
 
-/// This node learns from another owner that it is one, before its own store does. It waits for its store.
+/// This node learns from another replica that it is one, before its own store does. It waits for its store.
 #[test]
 fn a_write_waits_for_its_own_store() {
     let moving = Move::new();
@@ -256,7 +256,7 @@ fn a_write_waits_for_its_own_store() {
     assert!(matches!(write_answer(&ended), Some(Err(Failure::TimedOut { .. }))) && write.is_finished());
 }
 
-/// C12: a blind write covers what an owner has kept beside it, also if the partition moves meanwhile. Each acknowledgement
+/// C12: a blind write covers what a replica has kept beside it, also if the partition moves meanwhile. Each acknowledgement
 /// counts for the round that it belongs to.
 #[test]
 fn a_second_round_follows_too() {
@@ -287,7 +287,7 @@ fn a_second_round_follows_too() {
             assert_eq!((here.count(), merged_at(&again)), (1, vec![moving.receiver]));
             write.on_event(Event::MergedHere(Ok(())), ms(3));
         }
-        // The first round reached this owner before its topology changed.
+        // The first round reached this replica before its topology changed.
         assert_eq!(acks(&merged(&mut write, other)), None);
         merged(&mut write, one);
         assert_eq!(acks(&merged(&mut write, other)), Some(2), "{rewrites}");
@@ -295,9 +295,9 @@ fn a_second_round_follows_too() {
 }
 
 /// A PUT must not cover a later one with its first dot, because that one may cover it too, and both would be gone. The store
-/// has refused the later dot here, so the new owner gets the first version as it was.
+/// has refused the later dot here, so the new replica gets the first version as it was.
 #[test]
-fn a_new_owner_gets_the_first_version_as_it_was() {
+fn a_new_replica_gets_the_first_version_as_it_was() {
     let moving = Move::new();
     let [here, other] = moving.stays;
     let (mut write, _) = moving.write(here, 0, 2);
@@ -308,11 +308,11 @@ fn a_new_owner_gets_the_first_version_as_it_was() {
     assert!(sent.contains(&(moving.receiver, Object::decode(&updated().object).unwrap())), "{sent:?}");
 }
 
-/// C13: the condition goes to the first of the present owners, which judges all others as well.
+/// C13: the condition goes to the first of the present replicas, which judges all others as well.
 #[test]
-fn a_condition_is_judged_by_a_present_owner() {
+fn a_condition_is_judged_by_a_present_replica() {
     let moving = Move::new();
-    let judge = |step| moving.view(moving.outsider, step).owners(key().token(), n())[0];
+    let judge = |step| moving.view(moving.outsider, step).replicas(key().token(), n())[0];
     let view = moving.view(judge(0), 0);
     let (mut write, actions) = put_if(&view, 2, client(), Some(Condition::Absent));
     assert!(matches!(actions.last(), Some(Action::CatchUp(..))), "{actions:?}");
@@ -320,38 +320,38 @@ fn a_condition_is_judged_by_a_present_owner() {
     write.on_read(Event::CaughtUp(Box::new(Ok(read))), ms(1));
     let others: Vec<ZonedNode> =
         [moving.receiver, moving.outsider].map(|node| ZonedNode { node, zone: "z".into() }).into();
-    let moved = MovedOwners { read_set: others, ..*moving.refusal(3, write.planned()) };
+    let moved = MovedReplicas { read_set: others, ..*moving.refusal(3, write.planned()) };
     let actions = write.on_event(Event::Moved(Box::new(moved)), ms(2));
     assert_eq!(forwards(&actions).pop().unwrap().0, moving.receiver);
 }
 
-/// The node that a write was forwarded to is no owner any more. It names the present ones, of which one may be this node.
+/// The node that a write was forwarded to is no replica any more. It names the present ones, of which one may be this node.
 #[test]
-fn a_forwarded_write_follows_the_owners() {
+fn a_forwarded_write_follows_the_replicas() {
     let moving = Move::new();
-    let refused = |owners: MovedOwners| ReplicaReply::Forwarded(Err(Failure::Moved(Box::new(owners))));
+    let refused = |replicas: MovedReplicas| ReplicaReply::Forwarded(Err(Failure::Moved(Box::new(replicas))));
     for (present, is_here) in [(NodeId(99), false), (moving.outsider, true)] {
         let present = [present, NodeId(98), NodeId(97)];
         let (mut write, actions) = put(&moving.view(moving.outsider, 0), 2, client());
         let (first, _) = forwards(&actions).pop().unwrap();
         let read_set = present.map(|node| ZonedNode { node, zone: "z".into() }).into();
-        let owners = MovedOwners { read_set, ..*moving.refusal(3, write.planned()) };
-        let actions = write.on_event(reply(first, refused(owners)), ms(1));
+        let replicas = MovedReplicas { read_set, ..*moving.refusal(3, write.planned()) };
+        let actions = write.on_event(reply(first, refused(replicas)), ms(1));
         let asked: Vec<NodeId> = forwards(&actions).into_iter().map(|(to, _)| to).collect();
         assert_eq!((asked, updates(&actions)), if is_here { (vec![], 1) } else { (vec![present[0]], 0) });
     }
 }
 
-/// The new owner does not know yet that it is one. It is asked again a little later.
+/// The new replica does not know yet that it is one. It is asked again a little later.
 #[test]
-fn a_write_waits_for_an_owner_that_is_behind() {
+fn a_write_waits_for_a_replica_that_is_behind() {
     let moving = Move::new();
     let (mut write, actions) = put(&moving.view(moving.outsider, 3), 2, client());
     let mut asked = forwards(&actions).pop().unwrap().0;
     let first = asked;
     for _ in 0..3 {
-        let owners = moving.refusal(1, write.planned());
-        let actions = write.on_event(reply(asked, ReplicaReply::Forwarded(Err(Failure::Moved(owners)))), ms(1));
+        let replicas = moving.refusal(1, write.planned());
+        let actions = write.on_event(reply(asked, ReplicaReply::Forwarded(Err(Failure::Moved(replicas)))), ms(1));
         assert_eq!(write_answer(&actions), None);
         match forwards(&actions).pop() {
             Some((next, _)) => asked = next,
@@ -361,7 +361,7 @@ fn a_write_waits_for_an_owner_that_is_behind() {
     assert_eq!(forwards(&write.on_event(Event::Wake, ms(101))).pop().unwrap().0, first);
 }
 
-/// C4, C15: whatever R is and how many owners refuse, the read has R votes of present owners. What was merged stays.
+/// C4, C15: whatever R is and how many replicas refuse, the read has R votes of present replicas. What was merged stays.
 #[test]
 fn a_read_follows_its_partition() {
     let moving = Move::new();
@@ -374,7 +374,7 @@ fn a_read_follows_its_partition() {
         let mut answer = None;
         let mut asked = Vec::new();
         if before && r > 1 {
-            // One owner that stays has answered before it knew of the move.
+            // One replica that stays has answered before it knew of the move.
             let (to, _) = sends(&actions).remove(0);
             let more = read.on_event(value(to, digest(&object)), ms(1));
             actions.retain(|action| !matches!(action, Action::Send { to: node, .. } if *node == to));
@@ -404,9 +404,9 @@ fn a_read_follows_its_partition() {
     }
 }
 
-/// An owner that is down becomes one only now. It has missed the write.
+/// A replica that is down becomes one only now. It has missed the write.
 #[test]
-fn a_new_owner_that_is_down_gets_a_hint() {
+fn a_new_replica_that_is_down_gets_a_hint() {
     let moving = Move::new();
     let [here, other] = moving.stays;
     let liveness = |node| if node == moving.outsider { Liveness::Down } else { Liveness::Up };
@@ -415,14 +415,14 @@ fn a_new_owner_that_is_down_gets_a_hint() {
     write.on_event(Event::Updated(Ok(updated())), ms(1));
     write.on_event(Event::Durable(Ok(())), ms(2));
     let read_set = [here, other, moving.outsider].map(|node| ZonedNode { node, zone: "z".into() }).into();
-    let owners = MovedOwners { read_set, ..*moving.refusal(3, write.planned()) };
-    let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(owners))), ms(3));
+    let replicas = MovedReplicas { read_set, ..*moving.refusal(3, write.planned()) };
+    let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(replicas))), ms(3));
     assert_eq!((merged_at(&actions), hinted_here(&actions)), (vec![other], vec![moving.outsider]));
 }
 
-/// A node that keeps a hint for an owner becomes an owner itself. It counts once, for the owner that it replaced.
+/// A node that keeps a hint for a replica becomes a replica itself. It counts once, for the replica that it replaced.
 #[test]
-fn a_fallback_that_becomes_an_owner_counts_once() {
+fn a_fallback_that_becomes_a_replica_counts_once() {
     let moving = Move::new();
     let [here, other] = moving.stays;
     let request = write_request(2, QuorumKind::Sloppy, client());
@@ -433,8 +433,8 @@ fn a_fallback_that_becomes_an_owner_counts_once() {
     let (fallback, hint) = sends(&write.on_event(lost, ms(2))).remove(0);
     assert!(matches!(hint, ReplicaRequest::Hint { target, .. } if target == moving.source));
     let other_set = [here, other, fallback].map(|node| ZonedNode { node, zone: "z".into() }).into();
-    let owners = MovedOwners { other_set, ..*moving.refusal(1, write.planned()) };
-    let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(owners))), ms(3));
+    let replicas = MovedReplicas { other_set, ..*moving.refusal(1, write.planned()) };
+    let actions = write.on_event(reply(other, ReplicaReply::Moved(Box::new(replicas))), ms(3));
     assert!(!merged_at(&actions).contains(&fallback) && merged_at(&actions).contains(&other), "{actions:?}");
     assert_eq!(acks(&merged(&mut write, fallback)), None, "the new owners lack an acknowledgement");
     assert_eq!(acks(&merged(&mut write, other)), Some(3));
@@ -460,7 +460,7 @@ fn a_sloppy_read_follows_too() {
     read.on_event(Event::ReadHere(Stored::Missing), ms(1));
     let lost = |from| Event::Reply { from, result: Err(ReplicaError::NotSent) };
     let mut asked =
-        [moving.stays[1], moving.source].map(|owner| reads(&read.on_event(lost(owner), ms(1)), Want::Hinted));
+        [moving.stays[1], moving.source].map(|replica| reads(&read.on_event(lost(replica), ms(1)), Want::Hinted));
     let fallback = asked[1].pop().unwrap();
     let refused = read.on_event(moving.refuses(fallback, 1, read.planned()), ms(2));
     assert_eq!(reads(&refused, Want::Hinted), [fallback]);
@@ -468,25 +468,25 @@ fn a_sloppy_read_follows_too() {
     assert_eq!((answer.acks, answer.sloppy), (2, true));
 }
 
-/// The one owner that remains has voted before it copied the others.
+/// The one replica that remains has voted before it copied the others.
 #[test]
 fn a_read_keeps_no_vote_if_n_changes() {
     let moving = Move::new();
-    let owners = moving.view(moving.outsider, 0).owners(key().token(), n()).to_vec();
+    let replicas = moving.view(moving.outsider, 0).replicas(key().token(), n()).to_vec();
     let (mut read, _) = get(&moving.view(moving.outsider, 0), 3, None);
-    read.on_event(value(owners[0], ReplicaValue::Missing), ms(1));
+    read.on_event(value(replicas[0], ReplicaValue::Missing), ms(1));
     let one = Some(ReplicationFactor::new(1).unwrap().into());
-    let resized = MovedOwners { since: Epoch(10), n: one, ..*moving.refusal(0, read.planned()) };
-    let actions = read.on_event(reply(owners[1], ReplicaReply::Moved(Box::new(resized))), ms(2));
+    let resized = MovedReplicas { since: Epoch(10), n: one, ..*moving.refusal(0, read.planned()) };
+    let actions = read.on_event(reply(replicas[1], ReplicaReply::Moved(Box::new(resized))), ms(2));
     assert!(read_answer(&actions).is_none(), "{actions:?}");
-    assert!(matches!(sends(&actions)[..], [(to, _)] if to == owners[0]), "{actions:?}");
+    assert!(matches!(sends(&actions)[..], [(to, _)] if to == replicas[0]), "{actions:?}");
 }
 
 /// Its receiver may have copied the place of the key already.
 #[test]
-fn no_hint_goes_to_an_owner_that_hands_the_key_over() {
+fn no_hint_goes_to_a_replica_that_hands_the_key_over() {
     let moving = Move::new();
-    let takers = |step| sorted(moving.view(moving.outsider, step).lasting_owners(key().token(), n()).to_vec());
+    let takers = |step| sorted(moving.view(moving.outsider, step).lasting_replicas(key().token(), n()).to_vec());
     let with = |further: &[NodeId]| sorted([&moving.stays, further].concat());
     assert_eq!([0, 1, 2].map(takers), [with(&[moving.source]), with(&[]), with(&[moving.receiver])]);
 }

@@ -1,15 +1,15 @@
 //! A partition that changes hands, for the tests of C14 and C15.
 
 use super::*;
-use rondo_coordinator::MovedOwners;
+use rondo_coordinator::MovedReplicas;
 use rondo_ring::topology::{Change as Requested, Copied, Facts, Role};
 use rondo_ring::{Epoch, PartitionId, Topology, TopologyMember};
 
-/// The key's partition moves, because a node joins: one of its three owners hands it over.
+/// The key's partition moves, because a node joins: one of its three replicas hands it over.
 pub(crate) struct Move {
-    /// The topologies in which the partition is in `Old`, `Filling`, `Filled`, and at its new owners.
+    /// The topologies in which the partition is in `Old`, `Filling`, `Filled`, and at its new replicas.
     pub(crate) steps: Vec<Arc<Topology>>,
-    /// The two owners that stay.
+    /// The two replicas that stay.
     pub(crate) stays: [NodeId; 2],
     pub(crate) source: NodeId,
     pub(crate) receiver: NodeId,
@@ -34,11 +34,11 @@ fn all_done(topology: &Topology) -> Facts {
     }
 }
 
-/// A topology whose partitions are copied, because they get this many owners instead of three.
+/// A topology whose partitions are copied, because they get this many replicas instead of three.
 pub(crate) fn widening(to: ReplicationFactor) -> Arc<Topology> {
     let members = (1..=to.get().into()).map(member).collect();
     let old = founded(members, PartitionCount::new(8).unwrap(), n());
-    Arc::new(old.advance(&Facts { changes: vec![Requested::Owners(to)], ..all_done(&old) }).unwrap())
+    Arc::new(old.advance(&Facts { changes: vec![Requested::Replicas(to)], ..all_done(&old) }).unwrap())
 }
 
 impl Move {
@@ -55,13 +55,13 @@ impl Move {
         let filled = filling.advance(&all_done(&filling)).unwrap();
         let new = filled.advance(&all_done(&filled)).unwrap();
         let steps: Vec<Arc<Topology>> = [old, filling, filled, new].map(Arc::new).into();
-        let owners = |step: usize| {
-            View::new(NodeId(1), steps[step].clone(), |_| Liveness::Up).owners(key().token(), n()).to_vec()
+        let replicas = |step: usize| {
+            View::new(NodeId(1), steps[step].clone(), |_| Liveness::Up).replicas(key().token(), n()).to_vec()
         };
-        let (before, after) = (owners(0), owners(3));
-        let stays: Vec<NodeId> = before.iter().copied().filter(|owner| after.contains(owner)).collect();
-        let receiver = *after.iter().find(|owner| !before.contains(owner))?;
-        let source = *before.iter().find(|owner| !after.contains(owner))?;
+        let (before, after) = (replicas(0), replicas(3));
+        let stays: Vec<NodeId> = before.iter().copied().filter(|replica| after.contains(replica)).collect();
+        let receiver = *after.iter().find(|replica| !before.contains(replica))?;
+        let source = *before.iter().find(|replica| !after.contains(replica))?;
         let outsider = (1..=members).map(NodeId).find(|node| !before.contains(node) && !after.contains(node))?;
         Some(Self { stays: stays.try_into().ok()?, source, receiver, outsider, steps })
     }
@@ -71,15 +71,15 @@ impl Move {
     }
 
     /// The refusal of a node that knows this step.
-    pub(crate) fn refusal(&self, step: usize, refused: Epoch) -> Box<MovedOwners> {
-        Box::new(MovedOwners::new(&self.view(self.outsider, step), key().token(), refused))
+    pub(crate) fn refusal(&self, step: usize, refused: Epoch) -> Box<MovedReplicas> {
+        Box::new(MovedReplicas::new(&self.view(self.outsider, step), key().token(), refused))
     }
 
     pub(crate) fn refuses(&self, from: NodeId, step: usize, refused: Epoch) -> Event {
         reply(from, ReplicaReply::Moved(self.refusal(step, refused)))
     }
 
-    /// Starts a write at an owner, up to the moment at which the other owners get it.
+    /// Starts a write at a replica, up to the moment at which the other replicas get it.
     pub(crate) fn write(&self, node: NodeId, step: usize, w: u8) -> (DrivenWrite, Vec<NodeId>) {
         let (mut write, _) = put(&self.view(node, step), w, client());
         let actions = write.on_event(Event::Updated(Ok(updated())), ms(1));

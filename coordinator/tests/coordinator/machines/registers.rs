@@ -1,4 +1,4 @@
-//! A leader that hears from only some of the owners.
+//! A leader that hears from only some of the replicas.
 
 use rondo_coordinator::pace::Measure;
 use rondo_coordinator::register::{
@@ -30,8 +30,8 @@ pub(super) fn leased_read() -> RegisterRequest {
 }
 
 #[test]
-fn an_outvoted_leader_does_not_wait_for_a_silent_owner() {
-    let (view, _, owners) = views(0);
+fn an_outvoted_leader_does_not_wait_for_a_silent_replica() {
+    let (view, _, replicas) = views(0);
     let (cut, _) = view_with_last(Liveness::Suspect);
     let proposed = Proposed {
         judgement: Judgement::Read,
@@ -47,7 +47,7 @@ fn an_outvoted_leader_does_not_wait_for_a_silent_owner() {
         let actions = register.on_event(step, RegisterEvent::Proposed(decision), &view, ms(0));
         let [RegisterAction::Send { step, .. }, _] = actions[..] else { panic!("{actions:?}") };
         let actions =
-            register.on_event(step, RegisterEvent::Reply { from: owners[1], result: Ok(outvoted()) }, &view, ms(1));
+            register.on_event(step, RegisterEvent::Reply { from: replicas[1], result: Ok(outvoted()) }, &view, ms(1));
         assert!(matches!(actions[..], [RegisterAction::WakeAt(at)] if at == ms(101)), "{actions:?}");
         let actions = register.on_wake(&view, ms(101));
         assert!(matches!(actions[..], [RegisterAction::WakeAt(_)]), "the owner may only be slow: {actions:?}");
@@ -60,8 +60,8 @@ fn an_outvoted_leader_does_not_wait_for_a_silent_owner() {
 }
 
 #[test]
-fn an_outvoted_candidate_does_not_wait_for_a_silent_owner() {
-    let (view, _, owners) = views(0);
+fn an_outvoted_candidate_does_not_wait_for_a_silent_replica() {
+    let (view, _, replicas) = views(0);
     let (cut, _) = view_with_last(Liveness::Suspect);
     let (mut election, _) =
         Election::start(Group { partition: view.partition_of(key().token()), n: n() }, Round(1), &view);
@@ -70,7 +70,7 @@ fn an_outvoted_candidate_does_not_wait_for_a_silent_owner() {
         election.on_event(ElectionEvent::Late(cut.clone())).is_empty(),
         "a higher round does not make owners faster"
     );
-    election.on_event(ElectionEvent::Reply { from: owners[1], round: Round(2), result: Ok(outvoted()) });
+    election.on_event(ElectionEvent::Reply { from: replicas[1], round: Round(2), result: Ok(outvoted()) });
     assert!(election.on_event(ElectionEvent::Late(view)).is_empty(), "the owner may only be slow");
     let actions = election.on_event(ElectionEvent::Late(cut));
     assert!(matches!(actions[..], [ElectionAction::PromiseHere(Round(3))]), "{actions:?}");
@@ -92,16 +92,16 @@ fn copies_needed(view: &Arc<View>, n: ReplicationFactor, answering: &[NodeId]) -
     answering.iter().position(goes_on).map(|last| last + 1)
 }
 
-/// L5: the silent owner and the receiver may have a version that no other owner has. They are a majority after the move.
+/// L5: the silent replica and the receiver may have a version that no other replica has. They are a majority after the move.
 #[test]
-fn a_new_leader_asks_a_majority_of_the_new_owners_too() {
+fn a_new_leader_asks_a_majority_of_the_new_replicas_too() {
     let moving = Move::new();
     let (view, other) = (moving.view(moving.stays[0], 1), moving.stays[1]);
     assert_eq!(copies_needed(&view, n(), &[moving.source, other]), Some(2));
     assert_eq!(copies_needed(&view, n(), &[other]), Some(1));
 }
 
-/// L5: both receivers copy what only the third owner has. Then three of five have it.
+/// L5: both receivers copy what only the third replica has. Then three of five have it.
 #[test]
 fn a_receiver_counts_for_a_new_leader_only_with_its_sources() {
     let five = ReplicationFactor::new(5).unwrap();
@@ -114,7 +114,7 @@ fn a_receiver_counts_for_a_new_leader_only_with_its_sources() {
     assert_eq!(copies_needed(&view, five, &old[1..]), Some(2));
 }
 
-/// Refuses the first owner as a leader for as long as it tries. Returns what it does then, and when.
+/// Refuses the first replica as a leader for as long as it tries. Returns what it does then, and when.
 fn stay_behind(origin: Origin) -> (Vec<RegisterAction>, Now) {
     let (view, ..) = views(0);
     let request = RegisterRequest { origin, ..leased_read() };
@@ -134,7 +134,7 @@ fn stay_behind(origin: Origin) -> (Vec<RegisterAction>, Now) {
 
 /// A slow disk can delay a topology for longer than a request may take.
 #[test]
-fn a_leader_that_stays_behind_the_topology_asks_another_owner() {
+fn a_leader_that_stays_behind_the_topology_asks_another_replica() {
     let (actions, now) = stay_behind(leased_read().origin);
     assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == views(0).2[1]), "{actions:?}");
     assert_eq!(now, ms(100));
@@ -148,7 +148,7 @@ fn a_leader_that_stays_behind_the_topology_gives_a_forwarded_request_back() {
 }
 
 #[test]
-fn a_node_that_stays_behind_the_topology_asks_the_owners_that_others_name() {
+fn a_node_that_stays_behind_the_topology_asks_the_replicas_that_others_name() {
     let moving = Move::new();
     let view = moving.view(moving.outsider, 0);
     let (mut register, mut actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
@@ -162,7 +162,7 @@ fn a_node_that_stays_behind_the_topology_asks_the_owners_that_others_name() {
     assert_eq!(asked[3..], [moving.receiver]);
 }
 
-/// An owner that keeps the key refuses nothing, although newer requests may go to another one.
+/// A replica that keeps the key refuses nothing, although newer requests may go to another one.
 #[test]
 fn a_request_whose_leader_fails_goes_on_with_the_newest_topology() {
     let moving = Move::new();
@@ -181,7 +181,7 @@ fn a_request_whose_leader_fails_goes_on_with_the_newest_topology() {
     assert!(register.planned() > planned);
 }
 
-/// Begins a read of two owners, one of which cannot be reached. Returns the step and the other owner.
+/// Begins a read of two replicas, one of which cannot be reached. Returns the step and the other replica.
 fn read_without_a_majority(view: &Arc<View>) -> (Register, StepNumber, NodeId) {
     let request = RegisterRequest { n: ReplicationFactor::new(2).unwrap(), is_leased: false, ..leased_read() };
     let (mut register, actions) = Register::start(request, view, &CoordinatorOptions::default(), ms(0));
@@ -195,7 +195,7 @@ fn read_without_a_majority(view: &Arc<View>) -> (Register, StepNumber, NodeId) {
 }
 
 #[test]
-fn a_read_hears_from_the_last_owner_that_the_others_have_left() {
+fn a_read_hears_from_the_last_replica_that_the_others_have_left() {
     let moving = Move::new();
     let view = moving.view(moving.outsider, 0);
     let (mut register, step, from) = read_without_a_majority(&view);
@@ -206,40 +206,40 @@ fn a_read_hears_from_the_last_owner_that_the_others_have_left() {
 }
 
 #[test]
-fn a_read_without_a_majority_does_not_wait_for_a_late_owner() {
+fn a_read_without_a_majority_does_not_wait_for_a_late_replica() {
     let moving = Move::new();
     let view = moving.view(moving.outsider, 0);
     let actions = read_without_a_majority(&view).0.on_wake(&view, ms(100));
     assert!(matches!(actions[..], [RegisterAction::Answer(Err(Failure::Unavailable { .. }))]), "{actions:?}");
 }
 
-/// After a pause, an owner takes the first request for late although it is not.
+/// After a pause, a replica takes the first request for late although it is not.
 #[test]
-fn the_only_owner_is_asked_again_after_it_took_a_request_for_late() {
+fn the_only_replica_is_asked_again_after_it_took_a_request_for_late() {
     let moving = Move::new();
     let view = moving.view(moving.outsider, 0);
     let request = RegisterRequest { n: ReplicationFactor::new(1).unwrap(), ..leased_read() };
     let (mut register, actions) = Register::start(request, &view, &CoordinatorOptions::default(), ms(0));
-    let [.., RegisterAction::Send { step, to: owner, .. }] = actions[..] else { panic!("{actions:?}") };
-    let late = RegisterEvent::Reply { from: owner, result: Ok(ReplicaReply::Refused(Refusal::Expired)) };
+    let [.., RegisterAction::Send { step, to: replica, .. }] = actions[..] else { panic!("{actions:?}") };
+    let late = RegisterEvent::Reply { from: replica, result: Ok(ReplicaReply::Refused(Refusal::Expired)) };
     for _ in 0..3 {
         let actions = register.on_event(step, late.clone(), &view, ms(1));
-        assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == owner), "{actions:?}");
+        assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == replica), "{actions:?}");
     }
     let actions = register.on_event(step, late, &view, ms(1));
     let [RegisterAction::WakeAt(at)] = actions[..] else { panic!("{actions:?}") };
     let actions = register.on_wake(&view, at);
-    assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == owner), "{actions:?}");
+    assert!(matches!(actions[..], [.., RegisterAction::Send { to, .. }] if to == replica), "{actions:?}");
 }
 
 /// Two leaders that cannot reach each other can outvote each other several times.
 #[test]
-fn a_request_that_fails_at_every_owner_begins_again_while_a_majority_is_up() {
-    let (_, view, owners) = views(0);
+fn a_request_that_fails_at_every_replica_begins_again_while_a_majority_is_up() {
+    let (_, view, replicas) = views(0);
     let (mut register, mut actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
     let failure = Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::NotApplied };
     let (mut asked, mut now) = (Vec::new(), ms(0));
-    while asked.len() < 2 * owners.len() {
+    while asked.len() < 2 * replicas.len() {
         actions = match actions[..] {
             [.., RegisterAction::Send { step, to, .. }] => {
                 asked.push(to);
@@ -253,7 +253,7 @@ fn a_request_that_fails_at_every_owner_begins_again_while_a_majority_is_up() {
             _ => panic!("{actions:?} after {asked:?}"),
         };
     }
-    assert_eq!(asked[..owners.len()], asked[owners.len()..]);
+    assert_eq!(asked[..replicas.len()], asked[replicas.len()..]);
 }
 
 /// The messages about the register, each with its receiver.
@@ -267,8 +267,8 @@ fn messages(actions: &[RegisterAction]) -> Vec<(NodeId, &RegisterMessage)> {
 
 /// L1
 #[test]
-fn a_refusal_needs_a_majority_but_sends_the_value_only_to_an_owner_that_lacks_it() {
-    let (view, _, owners) = views(0);
+fn a_refusal_needs_a_majority_but_sends_the_value_only_to_a_replica_that_lacks_it() {
+    let (view, _, replicas) = views(0);
     let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
     let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
     let (object, kept) = (Some(updated().object), Some(Round(1).dot(7)));
@@ -281,26 +281,30 @@ fn a_refusal_needs_a_majority_but_sends_the_value_only_to_an_owner_that_lacks_it
         [(_, RegisterMessage::Confirm { .. }), (_, RegisterMessage::Confirm { .. })]
     ));
     assert_eq!(actions.len(), 2, "{actions:?}");
-    let actions = on(RegisterEvent::Reply { from: owners[1], result: Ok(ReplicaReply::Value(ReplicaValue::Missing)) });
-    assert!(matches!(messages(&actions)[..], [(to, RegisterMessage::Accept { .. })] if to == owners[1]), "{actions:?}");
-    let actions = on(RegisterEvent::Reply { from: owners[1], result: Ok(ReplicaReply::Merged) });
+    let actions =
+        on(RegisterEvent::Reply { from: replicas[1], result: Ok(ReplicaReply::Value(ReplicaValue::Missing)) });
+    assert!(
+        matches!(messages(&actions)[..], [(to, RegisterMessage::Accept { .. })] if to == replicas[1]),
+        "{actions:?}"
+    );
+    let actions = on(RegisterEvent::Reply { from: replicas[1], result: Ok(ReplicaReply::Merged) });
     assert!(matches!(actions[..], [.., RegisterAction::Answer(Err(Failure::NotANumber))]), "{actions:?}");
 }
 
-/// Lets the leader not reply while the other owners have this pace, and some of them are down. From `silent_from` on it answers no
+/// Lets the leader not reply while the other replicas have this pace, and some of them are down. From `silent_from` on it answers no
 /// probes either. Returns when the next one is asked, or the request ends.
 fn leader_is_replaced_at(pace_ms: u64, down: usize, silent_from: Now) -> Now {
-    let (_, view, owners) = views(down);
+    let (_, view, replicas) = views(down);
     let view_at = |now| {
-        let silent = Vec::from_iter((now >= silent_from).then_some(owners[0]));
+        let silent = Vec::from_iter((now >= silent_from).then_some(replicas[0]));
         Arc::new(View::clone(&view).with_measurements(Measurements { silent, ..Measurements::default() }))
     };
     let (mut register, mut actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
     let mut now = ms(0);
-    while now < DEADLINE && messages(&actions).iter().all(|(to, _)| *to == owners[0]) {
+    while now < DEADLINE && messages(&actions).iter().all(|(to, _)| *to == replicas[0]) {
         let [RegisterAction::WakeAt(at), ..] = actions[..] else { panic!("{actions:?}") };
         now = at;
-        let probe = |_: &Key, leader, others: &[NodeId]| assert!(leader == owners[0] && !others.contains(&leader));
+        let probe = |_: &Key, leader, others: &[NodeId]| assert!(leader == replicas[0] && !others.contains(&leader));
         let view = view_at(now);
         register.compare(Measure { view: &view, probe: &probe, pace_of: &|_| ms(pace_ms) }, now);
         actions = register.on_wake(&view, now);
@@ -325,8 +329,10 @@ fn a_leader_that_the_majority_needs_stays_while_it_answers_probes() {
 /// L8
 #[test]
 fn a_leader_whose_election_has_taken_too_long_is_asked_again_only_if_no_other_is_quicker() {
-    let (_, _, owners) = views(0);
-    for (pace, down, expected) in [(5, 0, (owners[1], 400)), (100, 0, (owners[0], 1_600)), (5, 1, (owners[0], 2_000))] {
+    let (_, _, replicas) = views(0);
+    for (pace, down, expected) in
+        [(5, 0, (replicas[1], 400)), (100, 0, (replicas[0], 1_600)), (5, 1, (replicas[0], 2_000))]
+    {
         let (_, view, _) = views(down);
         let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
         let [.., RegisterAction::Send { step, to: from, .. }] = actions[..] else { panic!("{actions:?}") };
@@ -340,7 +346,7 @@ fn a_leader_whose_election_has_taken_too_long_is_asked_again_only_if_no_other_is
 }
 
 #[test]
-fn no_further_owner_takes_over_for_a_write_that_its_key_may_have_forgotten() {
+fn no_further_replica_takes_over_for_a_write_that_its_key_may_have_forgotten() {
     let (view, ..) = views(0);
     let mut change = write_request(2, QuorumKind::Strict, client()).change;
     change.attempt.asked_us = 7;

@@ -1,4 +1,4 @@
-//! C17: writes that another owner may have carried out.
+//! C17: writes that another replica may have carried out.
 
 use rondo_storage::versions::{ETag, Receipt, Receipts};
 
@@ -20,7 +20,7 @@ fn a_write_with_a_key_builds_on_what_a_quorum_holds() {
     assert!(change_here(&keyed(1, QuorumKind::Strict).1).is_some(), "W=1 waits for no other owner");
 }
 
-/// The owners that the read before this write asks at once. `read_p95`: the latencies of the two other owners in ms.
+/// The replicas that the read before this write asks at once. `read_p95`: the latencies of the two other replicas in ms.
 fn asked_first(mut actions: Actions, read_p95: [Option<u64>; 2]) -> Vec<NodeId> {
     let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
     let others = views(0).2.split_off(1);
@@ -29,11 +29,11 @@ fn asked_first(mut actions: Actions, read_p95: [Option<u64>; 2]) -> Vec<NodeId> 
 }
 
 #[test]
-fn a_first_attempt_reads_the_fastest_owner_and_those_of_unknown_speed() {
-    let owners = views(0).2;
+fn a_first_attempt_reads_the_fastest_replica_and_those_of_unknown_speed() {
+    let replicas = views(0).2;
     let asked = |read_p95| asked_first(keyed(2, QuorumKind::Strict).1, read_p95);
-    assert_eq!([asked([Some(4), Some(9)]), asked([Some(9), Some(4)])], [[owners[1]], [owners[2]]]);
-    assert_eq!(asked([None, Some(4)]), [owners[2], owners[1]]);
+    assert_eq!([asked([Some(4), Some(9)]), asked([Some(9), Some(4)])], [[replicas[1]], [replicas[2]]]);
+    assert_eq!(asked([None, Some(4)]), [replicas[2], replicas[1]]);
     assert_eq!(asked([None, None]).len(), 2);
 }
 
@@ -55,7 +55,7 @@ fn each_of_three_nodes_reads_the_next_one_for_all_keys() {
 }
 
 #[test]
-fn a_read_asks_all_owners_if_it_is_brief_or_follows_a_setback() {
+fn a_read_asks_all_replicas_if_it_is_brief_or_follows_a_setback() {
     let sloppy = keyed(2, QuorumKind::Sloppy).1;
     let mut request = write_request(2, QuorumKind::Strict, client());
     (request.change.metadata.write_id, request.change.attempt.is_repeated) = (1 << 63, true);
@@ -114,15 +114,15 @@ fn a_slow_read_does_not_fail_a_forwarded_write() {
 
 #[test]
 fn after_two_attempts_only_a_marked_one_is_a_success() {
-    let (_, view, owners) = views(0);
+    let (_, view, replicas) = views(0);
     let (mut write, actions) = put(&view, 2, client());
     let asked = |actions: &Actions| forwards(actions).pop().map(|(to, sent)| (to, sent.change.attempt.is_repeated));
-    assert_eq!(asked(&actions), Some((owners[0], false)));
-    assert_eq!(asked(&write.on_event(Event::Wake, ms(400))), Some((owners[1], true)));
+    assert_eq!(asked(&actions), Some((replicas[0], false)));
+    assert_eq!(asked(&write.on_event(Event::Wake, ms(400))), Some((replicas[1], true)));
     let answer = success();
-    let done = || reply(owners[0], ReplicaReply::Forwarded(Ok(answer.clone())));
+    let done = || reply(replicas[0], ReplicaReply::Forwarded(Ok(answer.clone())));
     let actions = write.on_event(done(), ms(450));
-    assert_eq!((asked(&actions), write_answer(&actions)), (Some((owners[0], true)), None));
+    assert_eq!((asked(&actions), write_answer(&actions)), (Some((replicas[0], true)), None));
     assert_eq!(write_answer(&write.on_event(done(), ms(460))), Some(Ok(answer.clone())));
 }
 

@@ -4,40 +4,40 @@ use rondo_coordinator::get::SettledRead;
 
 use super::*;
 
-/// Starts a read at the only owner that has a write. It returns that write, and has begun to repair the second owner.
+/// Starts a read at the only replica that has a write. It returns that write, and has begun to repair the second replica.
 fn with_one_copy() -> (SettledRead, Object, Vec<NodeId>) {
-    let ((view, _, owners), object) = (views(0), written(&Object::default(), 1, 1));
+    let ((view, _, replicas), object) = (views(0), written(&Object::default(), 1, 1));
     let (mut read, _) = SettledRead::of(get(&view, 2, None), Now::ZERO);
     read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
-    let actions = read.on_event(value(owners[1], ReplicaValue::Missing), ms(2));
-    assert_eq!((read_answer(&actions), merges(&actions)), (None, vec![(owners[1], object.clone())]));
-    assert_eq!(reads(&actions, Want::Digest), [owners[2]]);
-    (read, object, owners)
+    let actions = read.on_event(value(replicas[1], ReplicaValue::Missing), ms(2));
+    assert_eq!((read_answer(&actions), merges(&actions)), (None, vec![(replicas[1], object.clone())]));
+    assert_eq!(reads(&actions, Want::Digest), [replicas[2]]);
+    (read, object, replicas)
 }
 
 #[test]
-fn equal_owners_cost_nothing_more() {
-    let ((view, _, owners), object) = (views(0), written(&Object::default(), 1, 1));
+fn equal_replicas_cost_nothing_more() {
+    let ((view, _, replicas), object) = (views(0), written(&Object::default(), 1, 1));
     let (mut read, _) = SettledRead::of(get(&view, 2, None), Now::ZERO);
     read.on_event(Event::ReadHere(Stored::Found(object.encode())), ms(1));
-    let actions = read.on_event(value(owners[1], digest(&object)), ms(2));
+    let actions = read.on_event(value(replicas[1], digest(&object)), ms(2));
     assert_eq!((*read_answer(&actions).unwrap().unwrap().object, actions.len()), (object, 1));
 }
 
 #[test]
-fn a_write_of_one_owner_is_returned_once_a_second_one_has_it() {
-    let (mut read, object, owners) = with_one_copy();
-    let actions = read.on_event(reply(owners[1], ReplicaReply::Merged), ms(3));
+fn a_write_of_one_replica_is_returned_once_a_second_one_has_it() {
+    let (mut read, object, replicas) = with_one_copy();
+    let actions = read.on_event(reply(replicas[1], ReplicaReply::Merged), ms(3));
     assert_eq!(*read_answer(&actions).unwrap().unwrap().object, object);
 }
 
 #[test]
-fn the_third_owner_stands_in_for_one_that_cannot_write() {
+fn the_third_replica_stands_in_for_one_that_cannot_write() {
     for (last, is_answered) in [(ReplicaReply::Merged, true), (ReplicaReply::Refused(Refusal::Busy), false)] {
-        let (mut read, _, owners) = with_one_copy();
-        assert_eq!(read_answer(&read.on_event(reply(owners[1], ReplicaReply::Refused(Refusal::Busy)), ms(3))), None);
-        assert_eq!(read_answer(&read.on_event(value(owners[2], ReplicaValue::Missing), ms(4))), None);
-        let answer = read_answer(&read.on_event(reply(owners[2], last), ms(5)));
+        let (mut read, _, replicas) = with_one_copy();
+        assert_eq!(read_answer(&read.on_event(reply(replicas[1], ReplicaReply::Refused(Refusal::Busy)), ms(3))), None);
+        assert_eq!(read_answer(&read.on_event(value(replicas[2], ReplicaValue::Missing), ms(4))), None);
+        let answer = read_answer(&read.on_event(reply(replicas[2], last), ms(5)));
         assert_eq!(answer.map(|answer| answer.is_ok()), Some(is_answered));
     }
 }

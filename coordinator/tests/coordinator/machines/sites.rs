@@ -6,7 +6,7 @@ use rondo_ring::{ClusterVersion, Topology, TopologyMember};
 
 use super::*;
 
-/// Each region has three owners of the key, and then one other node.
+/// Each region has three replicas of the key, and then one other node.
 struct Regions {
     topology: Arc<Topology>,
     eu: Vec<NodeId>,
@@ -29,7 +29,7 @@ impl Regions {
         };
         let topology = Arc::new(founded((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six()));
         let view = View::new(NodeId(0), topology.clone(), |_| Liveness::Up);
-        let nodes = view.owners(key().token(), six()).iter().copied().chain(view.fallbacks(key().token(), six()));
+        let nodes = view.replicas(key().token(), six()).iter().copied().chain(view.fallbacks(key().token(), six()));
         let (eu, us) = nodes.partition(|node| node.0 % 2 == 0);
         Self { topology, eu, us }
     }
@@ -50,7 +50,7 @@ fn start(view: &Arc<View>, change: impl FnOnce(&mut WriteRequest)) -> (DrivenWri
     DrivenWrite::start(request, view)
 }
 
-/// Answers the read before the write. Returns the other owners that it has asked, and what the store gets then.
+/// Answers the read before the write. Returns the other replicas that it has asked, and what the store gets then.
 fn catch_up(write: &mut DrivenWrite, mut actions: Actions) -> (Vec<NodeId>, Change) {
     let Some(Action::CatchUp(_, mut read)) = actions.pop() else { panic!("no read in {actions:?}") };
     let asked = sends(&read.begin(|_| None, Now::ZERO)).into_iter().map(|(to, _)| to).collect();
@@ -124,7 +124,7 @@ fn a_local_overwrite_is_not_marked_before_the_version_that_knows_sites() {
 }
 
 #[test]
-fn a_fallback_is_in_the_region_of_its_owner_and_only_for_one_that_counts() {
+fn a_fallback_is_in_the_region_of_its_replica_and_only_for_one_that_counts() {
     let regions @ Regions { eu, us, .. } = &Regions::new();
     for own in [eu, us] {
         let (mut write, _) = start(&regions.view(own[0], &[eu[1], us[1]]), |it| it.quorum = QuorumKind::Sloppy);

@@ -1,60 +1,60 @@
-//! C10 and the sloppy quorum: owners that are away get what they have missed, and fallbacks stand in for them.
+//! C10 and the sloppy quorum: replicas that are away get what they have missed, and fallbacks stand in for them.
 
 use super::*;
 
-/// C10 in a strict quorum: the hint is kept here and does not count. The owner gets exactly what it missed.
+/// C10 in a strict quorum: the hint is kept here and does not count. The replica gets exactly what it missed.
 #[test]
-fn an_owner_that_is_down_gets_what_it_missed() {
+fn a_replica_that_is_down_gets_what_it_missed() {
     let mut world = World::new(5);
-    let owners = world.owners();
-    world.put(owners[0], 3, STRICT, "before").unwrap();
-    world.lose(&owners[2..]);
-    let answer = world.put(owners[0], 2, STRICT, "after").unwrap();
+    let replicas = world.replicas();
+    world.put(replicas[0], 3, STRICT, "before").unwrap();
+    world.lose(&replicas[2..]);
+    let answer = world.put(replicas[0], 2, STRICT, "after").unwrap();
     assert_eq!((answer.acks, answer.hinted, answer.sloppy), (2, 1, false));
-    assert_eq!(world.targets(owners[0]), [owners[2]]);
-    let refused = world.put(owners[0], 3, STRICT, "more").unwrap_err();
+    assert_eq!(world.targets(replicas[0]), [replicas[2]]);
+    let refused = world.put(replicas[0], 3, STRICT, "more").unwrap_err();
     assert_eq!(refused, Failure::Unavailable { required: 3, acked: 0, n: 3, outcome: Outcome::NotApplied });
     world.back();
     world.deliver();
-    assert_eq!((world.held(owners[2]), world.targets(owners[0])), (vec!["after".to_owned()], vec![]));
+    assert_eq!((world.held(replicas[2]), world.targets(replicas[0])), (vec!["after".to_owned()], vec![]));
 }
 
-/// C10: an owner that was not known to be down gets what it missed too, once this node's own write is durable.
+/// C10: a replica that was not known to be down gets what it missed too, once this node's own write is durable.
 #[test]
-fn an_owner_that_does_not_answer_gets_what_it_missed() {
+fn a_replica_that_does_not_answer_gets_what_it_missed() {
     let mut world = World::new(5);
-    let owners = world.owners();
-    world.unreachable.insert(owners[1]);
-    world.put(owners[0], 1, STRICT, "one").unwrap();
-    assert_eq!(world.targets(owners[0]), [owners[1]]);
-    world.unreachable.insert(owners[2]);
-    let unmet = world.put(owners[0], 2, STRICT, "two").unwrap_err();
+    let replicas = world.replicas();
+    world.unreachable.insert(replicas[1]);
+    world.put(replicas[0], 1, STRICT, "one").unwrap();
+    assert_eq!(world.targets(replicas[0]), [replicas[1]]);
+    world.unreachable.insert(replicas[2]);
+    let unmet = world.put(replicas[0], 2, STRICT, "two").unwrap_err();
     assert_eq!(unmet, Failure::Unavailable { required: 2, acked: 1, n: 3, outcome: Outcome::Unknown });
     world.back();
     world.deliver();
-    assert_eq!(world.held(owners[1]), ["two"]);
-    assert_eq!(world.held(owners[2]), ["two"]);
+    assert_eq!(world.held(replicas[1]), ["two"]);
+    assert_eq!(world.held(replicas[2]), ["two"]);
 }
 
-/// A sloppy quorum takes a write while two of three owners are gone. Those two have the write once they are back.
+/// A sloppy quorum takes a write while two of three replicas are gone. Those two have the write once they are back.
 #[test]
-fn a_sloppy_write_with_two_of_three_owners_gone_is_on_them_later() {
+fn a_sloppy_write_with_two_of_three_replicas_gone_is_on_them_later() {
     for known in [true, false] {
         let mut world = World::new(5);
-        let (owners, fallbacks) = (world.owners(), world.fallbacks());
+        let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
         if known {
-            world.lose(&owners[1..]);
+            world.lose(&replicas[1..]);
         } else {
-            world.unreachable.extend(&owners[1..]);
+            world.unreachable.extend(&replicas[1..]);
         }
-        let answer = world.put(owners[0], 2, SLOPPY, "red").unwrap();
+        let answer = world.put(replicas[0], 2, SLOPPY, "red").unwrap();
         assert!(answer.acks >= 2 && answer.sloppy && answer.hinted >= 1, "{answer:?}");
         assert_eq!(world.targets(fallbacks[0]).len(), 1);
         assert_eq!(world.held(fallbacks[0]), Vec::<String>::new(), "a fallback is not an owner");
         world.back();
         world.deliver();
-        for &owner in &owners {
-            assert_eq!(world.held(owner), ["red"]);
+        for &replica in &replicas {
+            assert_eq!(world.held(replica), ["red"]);
         }
     }
 }
@@ -63,36 +63,36 @@ fn a_sloppy_write_with_two_of_three_owners_gone_is_on_them_later() {
 #[test]
 fn without_further_nodes_a_sloppy_quorum_is_a_strict_one() {
     let mut world = World::new(3);
-    let owners = world.owners();
-    world.lose(&owners[1..]);
-    let refused = world.put(owners[0], 2, SLOPPY, "red").unwrap_err();
+    let replicas = world.replicas();
+    world.lose(&replicas[1..]);
+    let refused = world.put(replicas[0], 2, SLOPPY, "red").unwrap_err();
     assert_eq!(refused, Failure::Unavailable { required: 2, acked: 0, n: 3, outcome: Outcome::NotApplied });
-    let answer = world.put(owners[0], 1, SLOPPY, "red").unwrap();
+    let answer = world.put(replicas[0], 1, SLOPPY, "red").unwrap();
     assert_eq!((answer.acks, answer.hinted, answer.sloppy), (1, 2, false));
-    assert!(matches!(world.get(owners[0], 2, SLOPPY), Err(Failure::Unavailable { required: 2, acked: 1, .. })));
+    assert!(matches!(world.get(replicas[0], 2, SLOPPY), Err(Failure::Unavailable { required: 2, acked: 1, .. })));
 }
 
-/// If all owners are there, a sloppy quorum is a strict one, and the answer says so.
+/// If all replicas are there, a sloppy quorum is a strict one, and the answer says so.
 #[test]
-fn no_fallback_replaces_an_owner_that_is_up() {
+fn no_fallback_replaces_a_replica_that_is_up() {
     let world = World::new(5);
-    let owners = world.owners();
-    let answer = world.put(owners[0], 3, SLOPPY, "red").unwrap();
+    let replicas = world.replicas();
+    let answer = world.put(replicas[0], 3, SLOPPY, "red").unwrap();
     assert_eq!((answer.acks, answer.hinted, answer.sloppy), (3, 0, false));
-    assert!(!world.get(owners[0], 3, SLOPPY).unwrap().sloppy);
+    assert!(!world.get(replicas[0], 3, SLOPPY).unwrap().sloppy);
     assert!((1..=5).all(|node| world.targets(NodeId(node)).is_empty()));
 }
 
-/// C1: if no owner can be reached, a fallback coordinates. The owners then hold one version with one dot.
+/// C1: if no replica can be reached, a fallback coordinates. The replicas then hold one version with one dot.
 #[test]
-fn with_all_owners_gone_a_stand_in_coordinates_once() {
+fn with_all_replicas_gone_a_stand_in_coordinates_once() {
     for (entry, known) in [(0, true), (0, false), (1, true), (1, false)] {
         let mut world = World::new(5);
-        let (owners, fallbacks) = (world.owners(), world.fallbacks());
+        let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
         if known {
-            world.lose(&owners);
+            world.lose(&replicas);
         } else {
-            world.unreachable.extend(&owners);
+            world.unreachable.extend(&replicas);
         }
         let first = world.put(fallbacks[entry], 2, SLOPPY, "first").unwrap();
         assert_eq!((first.acks, first.n, first.sloppy), (2, 3, true));
@@ -104,8 +104,8 @@ fn with_all_owners_gone_a_stand_in_coordinates_once() {
         assert!(matches!(strict, Failure::Unavailable { outcome: Outcome::NotApplied, .. }), "{strict:?}");
         world.back();
         world.deliver();
-        for &owner in &owners {
-            let object = Store::decode(&world.store(owner).stored(&key())).unwrap();
+        for &replica in &replicas {
+            let object = Store::decode(&world.store(replica).stored(&key())).unwrap();
             assert_eq!(object.dots().collect::<Vec<_>>(), [second.dot], "entry {entry}, known {known}");
         }
     }
@@ -115,22 +115,22 @@ fn with_all_owners_gone_a_stand_in_coordinates_once() {
 #[test]
 fn no_stand_in_judges_a_condition() {
     let mut world = World::new(5);
-    world.lose(&world.owners());
+    world.lose(&world.replicas());
     let conditional = Change { condition: Some(Condition::Absent), ..change(Some("red")) };
     let refused = world.run_write(world.fallbacks()[0], request(1, SLOPPY, conditional)).unwrap_err();
     assert!(matches!(refused, Failure::Unavailable { outcome: Outcome::NotApplied, .. }), "{refused:?}");
 }
 
-/// C4: fallbacks that keep nothing of the key are not an answer alone, but they count beside an owner's vote.
+/// C4: fallbacks that keep nothing of the key are not an answer alone, but they count beside a replica's vote.
 #[test]
 fn stand_ins_that_know_of_nothing_are_no_answer() {
     let mut world = World::new(5);
-    let (owners, fallbacks) = (world.owners(), world.fallbacks());
-    world.put(owners[0], 3, STRICT, "red").unwrap();
-    world.lose(&owners[1..]);
-    let read = world.get(owners[0], 2, SLOPPY).unwrap();
+    let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
+    world.put(replicas[0], 3, STRICT, "red").unwrap();
+    world.lose(&replicas[1..]);
+    let read = world.get(replicas[0], 2, SLOPPY).unwrap();
     assert_eq!((texts(&read.object), read.acks, read.sloppy), (vec!["red".to_owned()], 2, true));
-    world.lose(&owners);
+    world.lose(&replicas);
     assert!(matches!(world.get(fallbacks[0], 1, SLOPPY), Err(Failure::Unavailable { .. })));
     assert!(matches!(world.get(fallbacks[0], 1, STRICT), Err(Failure::Unavailable { .. })));
 }
@@ -139,25 +139,25 @@ fn stand_ins_that_know_of_nothing_are_no_answer() {
 #[test]
 fn a_context_is_found_where_it_is_kept() {
     let mut world = World::new(5);
-    let owners = world.owners();
-    world.put(owners[0], 3, STRICT, "old").unwrap();
-    world.lose(&owners[..2]);
-    let written = world.put(owners[2], 2, SLOPPY, "new").unwrap();
+    let replicas = world.replicas();
+    world.put(replicas[0], 3, STRICT, "old").unwrap();
+    world.lose(&replicas[..2]);
+    let written = world.put(replicas[2], 2, SLOPPY, "new").unwrap();
     world.back();
-    world.lose(&owners[2..]);
+    world.lose(&replicas[2..]);
     let context = Some(written.context);
-    let read = world.get_at_least(owners[0], 2, SLOPPY, context.clone()).unwrap();
+    let read = world.get_at_least(replicas[0], 2, SLOPPY, context.clone()).unwrap();
     assert_eq!(texts(&read.object), ["new"]);
-    assert_eq!(world.held(owners[1]), ["new"], "C7: owners that lack the write get it");
-    let strict = world.get_at_least(owners[0], 2, STRICT, context).unwrap();
+    assert_eq!(world.held(replicas[1]), ["new"], "C7: owners that lack the write get it");
+    let strict = world.get_at_least(replicas[0], 2, STRICT, context).unwrap();
     assert_eq!(texts(&strict.object), ["new"], "the owners have it after the repair");
 }
 
-/// Every owner has seen all that the context names. A fallback has not.
+/// Every replica has seen all that the context names. A fallback has not.
 #[test]
-fn only_an_owner_stands_for_the_settled_part_of_a_context() {
+fn only_a_replica_stands_for_the_settled_part_of_a_context() {
     let mut world = World::new(5);
-    let (owners, fallbacks) = (world.owners(), world.fallbacks());
+    let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
     let read = |world: &World, context: &CausalContext| {
         let (r, deadline) = (ConsistencyLevel::Count(1), Duration::from_secs(5));
         let (at_least, unsettled) = (Some(context.clone()), Some(Box::default()));
@@ -173,12 +173,12 @@ fn only_an_owner_stands_for_the_settled_part_of_a_context() {
         };
         world.run_read(fallbacks[0], request).map(|answer| texts(&answer.object))
     };
-    let seen = world.put(owners[0], 3, STRICT, "seen").unwrap().context;
+    let seen = world.put(replicas[0], 3, STRICT, "seen").unwrap().context;
     let mut with_reaped = seen.clone();
     with_reaped.insert(Dot { actor: ActorId(99), counter: 1 });
     assert_eq!(read(&world, &with_reaped).unwrap(), ["seen"]);
 
-    world.lose(&owners);
+    world.lose(&replicas);
     let hinted = world.put(fallbacks[0], 1, SLOPPY, "hinted").unwrap().context;
     assert!(matches!(read(&world, &seen), Err(Failure::ContextNotReached)));
     assert_eq!(read(&world, &hinted).unwrap(), ["hinted"], "a hint that has all of a context needs no owner");
@@ -188,23 +188,23 @@ fn only_an_owner_stands_for_the_settled_part_of_a_context() {
 #[test]
 fn the_next_one_is_asked_where_one_refuses() {
     let mut world = World::new(5);
-    let (owners, fallbacks) = (world.owners(), world.fallbacks());
+    let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
     world.unreachable.insert(fallbacks[0]);
-    world.lose(&owners[1..2]);
-    let answer = world.put(owners[0], 3, SLOPPY, "red").unwrap();
+    world.lose(&replicas[1..2]);
+    let answer = world.put(replicas[0], 3, SLOPPY, "red").unwrap();
     assert_eq!((answer.acks, answer.sloppy), (3, true));
-    assert_eq!(world.targets(fallbacks[1]), [owners[1]]);
+    assert_eq!(world.targets(fallbacks[1]), [replicas[1]]);
     assert!(matches!(world.store(fallbacks[0]).hints().stored(&key()).stored, Stored::Missing));
 }
 
-/// A silent owner is not waited for until the deadline. After a while its fallback is asked, and one of the two counts.
+/// A silent replica is not waited for until the deadline. After a while its fallback is asked, and one of the two counts.
 #[test]
-fn a_silent_owner_is_stood_in_for_after_a_while() {
+fn a_silent_replica_is_stood_in_for_after_a_while() {
     let world = World::new(5);
-    let (owners, fallbacks) = (world.owners(), world.fallbacks());
-    let (mut write, _) = DrivenWrite::start(request(2, SLOPPY, change(Some("red"))), &world.view(owners[0]));
+    let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
+    let (mut write, _) = DrivenWrite::start(request(2, SLOPPY, change(Some("red"))), &world.view(replicas[0]));
     let of_update = updated(|done| {
-        world.store(owners[0]).update(&key(), &change(Some("red")), &[], Epoch::ANY, IoMode::Blocking, || Some(done))
+        world.store(replicas[0]).update(&key(), &change(Some("red")), &[], Epoch::ANY, IoMode::Blocking, || Some(done))
     });
     let mut hints = Vec::new();
     let mut wakes = None;

@@ -11,8 +11,8 @@ const SECOND: Now = Now::from_secs(1);
 struct Side<'a> {
     world: &'a World,
     nodes: Vec<NodeId>,
-    /// The further time that an owner takes for a reply.
-    owner_delay: Now,
+    /// The further time that a replica takes for a reply.
+    replica_delay: Now,
     /// The messages across the cut that fail instead of vanishing. Each kind has its own connections, with their own time limits.
     failing: Failing,
 }
@@ -76,7 +76,7 @@ impl Side<'_> {
     }
 
     fn reply_time(&self, from: NodeId) -> Now {
-        ROUND_TRIP + self.owner_delay * self.world.owners().contains(&from).into()
+        ROUND_TRIP + self.replica_delay * self.world.replicas().contains(&from).into()
     }
 
     fn carry_out(&self, node: NodeId, action: Action, now: Now) -> (Now, Vec<Event>) {
@@ -143,10 +143,10 @@ fn write_and_read_on_every_side(failing: Failing) {
     for (size, votes) in [(5, 1), (5, 2), (5, 3), (7, 2)] {
         for members in (0..1_u32 << size).filter(|members| members.count_ones() >= votes.into()) {
             let nodes = Vec::from_iter((1..=size).filter(|node| members >> (node - 1) & 1 == 1).map(NodeId));
-            let side = Side { world: &World::new(size), nodes, owner_delay: Now::ZERO, failing };
+            let side = Side { world: &World::new(size), nodes, replica_delay: Now::ZERO, failing };
             for (&node, has_key) in side.nodes.iter().flat_map(|node| [(node, false), (node, true)]) {
-                let owners = side.world.owners();
-                let what = format!("{votes} of {:?} at {node:?}, owners {owners:?}, {failing:?}", side.nodes);
+                let replicas = side.world.replicas();
+                let what = format!("{votes} of {:?} at {node:?}, owners {replicas:?}, {failing:?}", side.nodes);
                 let write_id = NonZeroU64::new(u64::from(has_key) << 63 | (node.0 as u64) << 32).unwrap();
                 let value = write_id.to_string();
                 let mut put = WriteRequest {
@@ -165,23 +165,23 @@ fn write_and_read_on_every_side(failing: Failing) {
 }
 
 #[test]
-fn fallbacks_without_the_key_do_not_fail_a_read_of_slow_owners() {
+fn fallbacks_without_the_key_do_not_fail_a_read_of_slow_replicas() {
     let world = &World::new(5);
-    world.put(world.owners()[0], 3, STRICT, "red").unwrap();
-    let side = Side { world, nodes: (1..=5).map(NodeId).collect(), owner_delay: SECOND, failing: Failing::default() };
+    world.put(world.replicas()[0], 3, STRICT, "red").unwrap();
+    let side = Side { world, nodes: (1..=5).map(NodeId).collect(), replica_delay: SECOND, failing: Failing::default() };
     for r in 1..=3 {
         assert_eq!(side.read(world.fallbacks()[0], r).1, Ok(vec!["red".into()]));
     }
 }
 
-/// The only owner that is up is slow, and the fallback that the client has asked cannot reach W without it.
+/// The only replica that is up is slow, and the fallback that the client has asked cannot reach W without it.
 #[test]
-fn a_fallback_does_not_fail_a_write_that_a_slow_owner_carries_out() {
+fn a_fallback_does_not_fail_a_write_that_a_slow_replica_carries_out() {
     let mut world = World::new(5);
-    let (owners, fallbacks) = (world.owners(), world.fallbacks());
-    world.lose(&[owners[1], owners[2], fallbacks[1]]);
-    let nodes = vec![owners[0], fallbacks[0]];
-    let side = Side { world: &world, nodes, owner_delay: SECOND, failing: Failing::default() };
+    let (replicas, fallbacks) = (world.replicas(), world.fallbacks());
+    world.lose(&[replicas[1], replicas[2], fallbacks[1]]);
+    let nodes = vec![replicas[0], fallbacks[0]];
+    let side = Side { world: &world, nodes, replica_delay: SECOND, failing: Failing::default() };
     let (_, written) = side.write(fallbacks[0], request(2, SLOPPY, change(Some("red"))), Now::ZERO);
     assert!(written.is_ok(), "{written:?}");
 }

@@ -1,4 +1,4 @@
-//! Three registers without owners and without a network: each request is one step of the rules of a row.
+//! Three registers without replicas and without a network: each request is one step of the rules of a row.
 
 use std::sync::LazyLock;
 

@@ -58,16 +58,16 @@ fn a_position_has_the_recovery_and_the_epoch() {
 #[test]
 fn the_driver_widens_the_table_while_nothing_moves() {
     let mut cluster = Cluster::new(&founded(3), [1, 2, 3]);
-    let facts = change(Change::Owners(n(5)));
+    let facts = change(Change::Replicas(n(5)));
     cluster.nodes.values_mut().for_each(|node| node.drive(&facts));
     assert!(cluster.node(1).is_proposing() && !cluster.node(2).is_proposing());
     cluster.run();
     assert!((1..=3).all(|node| (cluster.known(node).n(), cluster.known(node).epoch()) == (n(5), Epoch(2))));
-    assert_eq!(cluster.known(1).current().owners(rondo_ring::PartitionId(7)).len(), 3);
+    assert_eq!(cluster.known(1).current().replicas(rondo_ring::PartitionId(7)).len(), 3);
     cluster.node(1).drive(&facts);
     assert!(!cluster.node(1).is_proposing(), "nothing is left to decide");
 
-    let down = Facts { down: nodes([1]), ..change(Change::Owners(n(6))) };
+    let down = Facts { down: nodes([1]), ..change(Change::Replicas(n(6))) };
     cluster.node(2).drive(&down);
     assert!(cluster.node(2).is_proposing(), "the next voter takes over");
 }

@@ -43,7 +43,7 @@ pub struct Marks {
     pub of_members: BTreeMap<u128, Option<u64>>,
     /// Whether all members have answered.
     pub is_complete: bool,
-    /// Whether every majority of the owners of every register has one of them.
+    /// Whether every majority of the replicas of every register has one of them.
     pub meets_majorities: bool,
     /// Whether none of them has such an intent now, or coordinates a transaction that writes.
     pub is_quiet: bool,

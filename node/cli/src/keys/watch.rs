@@ -163,7 +163,7 @@ async fn execute(line: &str, client: &Client, args: &WatchArgs, event: &Event) -
     let id = event.id.as_deref().unwrap_or_default();
     if event.kind == EventKind::Put {
         // A sloppy read may miss the write, and no further event would correct that. Only a kept change is sure to be
-        // on most owners, so another one is not worth waiting for.
+        // on most replicas, so another one is not worth waiting for.
         let seen = if id.len() >= KEPT_ID_DIGITS { event.version.clone() } else { Version::default() };
         let entry =
             follow::persistently(|| client.get(bucket, key).not_before(&seen), "waiting to run the command").await?;

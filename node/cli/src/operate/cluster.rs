@@ -208,9 +208,9 @@ fn placement(place: &KeyPlacement, bucket: &str) -> String {
     let row = |role: &str, node: &Node| {
         vec![role.to_string(), known(&node.name), zone(node.region.as_deref(), &known(&node.zone)), node.id.clone()]
     };
-    let owners = place.owners.iter().enumerate().map(|(i, owner)| row(&format!("replica {}", i + 1), owner));
+    let replicas = place.owners.iter().enumerate().map(|(i, replica)| row(&format!("replica {}", i + 1), replica));
     let fallbacks = place.fallbacks.iter().map(|node| row("fallback", node));
-    let rows: Vec<_> = owners.chain(fallbacks).collect();
+    let rows: Vec<_> = replicas.chain(fallbacks).collect();
     let nodes = table(&["role", "name", "zone", "id"], &rows);
     let KeyPlacement { token, partition, n, epoch, .. } = place;
     format!("token {token}, partition {partition}, N {n}, epoch {epoch} (bucket {bucket})\n\n{nodes}")
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_owners_in_order() {
+    fn a_key_has_replicas_in_order() {
         let node = |name: &str| json!({"id": "00", "name": name, "zone": "a"});
         let place = json!({"token": "ab", "partition": 7, "epoch": 1, "n": 2, "owners": [node("n2"), node("n1")],
             "fallbacks": [node("n3")]});

@@ -170,7 +170,7 @@ impl Attempts {
     /// The best other node, if that is a member. It is known to respond, so it needs no probe.
     fn spare_member(&self, late: &Late<'_>) -> Option<usize> {
         let hedging = self.client.shared.hedging.lock();
-        let is_member = |node: usize| matches!(self.nodes[node].way, Way::Owner(_));
+        let is_member = |node: usize| matches!(self.nodes[node].way, Way::Replica(_));
         let untried = (0..self.nodes.len()).filter(|&node| self.nodes[node].ready_at.is_none());
 
         // An endpoint can be another name of a member, or a proxy for it. Two members are certainly two nodes.
@@ -212,14 +212,14 @@ impl Attempts {
         }
     }
 
-    /// Keeps later requests from a node that has lost a race. An owner can be an endpoint too.
+    /// Keeps later requests from a node that has lost a race. A replica can be an endpoint too.
     fn avoid(&self, loser: usize) {
         let now = Instant::now();
         self.client.shared.hedging.lock().avoid(self.endpoint(loser), now);
         for node in (0..self.nodes.len()).filter(|&node| self.endpoint(node) == self.endpoint(loser)) {
             match &self.nodes[node].way {
                 Way::Endpoint(index) => self.client.shared.failed.lock()[*index] = Some(now),
-                Way::Owner(member) => member.avoid(),
+                Way::Replica(member) => member.avoid(),
             }
         }
     }

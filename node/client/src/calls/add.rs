@@ -105,7 +105,7 @@ impl Call<Add> {
     }
 }
 
-/// Returns the key's context. Without one, the addition is still made, but not repeated: it may need fewer owners.
+/// Returns the key's context. Without one, the addition is still made, but not repeated: it may need fewer replicas.
 async fn read(attempts: &mut Attempts, operation: &Operation) -> Result<Option<String>, Error> {
     let request = Request::object(Method::GET, &operation.bucket, &operation.key);
     match attempts.attempt(&request.query("field", operation.field.as_deref())).await {

@@ -56,14 +56,14 @@ impl DeleteMany {
         self.with("end", key)
     }
 
-    /// Sets how many owners must answer the listing: a number, or a word such as `"all"`.
-    pub fn r(self, owners: impl Display) -> Self {
-        self.with("r", &owners.to_string())
+    /// Sets how many replicas must answer the listing: a number, or a word such as `"all"`.
+    pub fn r(self, replicas: impl Display) -> Self {
+        self.with("r", &replicas.to_string())
     }
 
-    /// Sets how many owners must acknowledge each delete.
-    pub fn w(self, owners: impl Display) -> Self {
-        self.with("w", &owners.to_string())
+    /// Sets how many replicas must acknowledge each delete.
+    pub fn w(self, replicas: impl Display) -> Self {
+        self.with("w", &replicas.to_string())
     }
 
     /// Sets whether fallbacks count: `"strict"` or `"sloppy"`. For the listing, they do so only within a group.

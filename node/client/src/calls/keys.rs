@@ -121,7 +121,7 @@ fn seconds(lifetime: Duration) -> String {
 }
 
 impl<K> Call<K> {
-    /// Sets whether only the owners count, `"strict"`, or also fallbacks, `"sloppy"`. This is a [`header`](Self::header).
+    /// Sets whether only the replicas count, `"strict"`, or also fallbacks, `"sloppy"`. This is a [`header`](Self::header).
     pub fn quorum(self, kind: &str) -> Self {
         self.header("Rondo-Quorum", kind)
     }
@@ -181,9 +181,9 @@ impl<K: HasField> Call<K> {
 }
 
 impl<K: Writes> Call<K> {
-    /// Sets how many owners must acknowledge: a number, or a word such as `"all"`.
-    pub fn w(self, owners: impl Display) -> Self {
-        self.set(|operation| operation.w = Some(owners.to_string()))
+    /// Sets how many replicas must acknowledge: a number, or a word such as `"all"`.
+    pub fn w(self, replicas: impl Display) -> Self {
+        self.set(|operation| operation.w = Some(replicas.to_string()))
     }
 
     /// Names the write, so that it counts once even if the call is made again, by any client. A call in a batch has no key

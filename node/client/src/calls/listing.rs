@@ -59,7 +59,7 @@ impl Listed {
 impl Client {
     /// Lists the keys of a bucket that begin with `prefix`, in byte order. [`Listing::index`] finds keys by their fields instead.
     ///
-    /// In a grouped bucket, a prefix such as `room42/` asks only the owners of that group.
+    /// In a grouped bucket, a prefix such as `room42/` asks only the replicas of that group.
     pub fn list(&self, bucket: &str, prefix: &str) -> Listing {
         let request = Request::get(format!("/v1/kv/{}", encoded(bucket))).query("prefix", Some(prefix));
         let (request, bucket) = (request.within(KeyGroup::of_prefix(bucket, prefix)), bucket.to_owned());
@@ -111,9 +111,9 @@ impl Listing {
         self.with("watch", "true")
     }
 
-    /// Sets how many owners must answer: a number, or a word such as `"all"`.
-    pub fn r(self, owners: impl Display) -> Self {
-        Self { request: self.request.header("Rondo-R", owners.to_string()), ..self }
+    /// Sets how many replicas must answer: a number, or a word such as `"all"`.
+    pub fn r(self, replicas: impl Display) -> Self {
+        Self { request: self.request.header("Rondo-R", replicas.to_string()), ..self }
     }
 
     /// Sets whether fallbacks count within a group: `"strict"` or `"sloppy"`.

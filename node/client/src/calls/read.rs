@@ -36,9 +36,9 @@ impl AsRef<Version> for Head {
 }
 
 impl Call<Get> {
-    /// Sets how many owners must answer: a number, or a word such as `"all"`.
-    pub fn r(self, owners: impl Display) -> Self {
-        self.set(|operation| operation.r = Some(owners.to_string()))
+    /// Sets how many replicas must answer: a number, or a word such as `"all"`.
+    pub fn r(self, replicas: impl Display) -> Self {
+        self.set(|operation| operation.r = Some(replicas.to_string()))
     }
 
     /// Returns nothing older than what an earlier call on this key has seen.

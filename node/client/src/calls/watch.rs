@@ -90,7 +90,7 @@ pub struct Event {
     pub key: Option<String>,
     /// The id after which another watch can go on.
     pub id: Option<String>,
-    /// If the event has this, a watch after it repeats fewer events than one after the id. That is so while an owner is away.
+    /// If the event has this, a watch after it repeats fewer events than one after the id. That is so while a replica is away.
     pub resume: Option<String>,
     /// The version of the key.
     pub version: Version,

@@ -23,7 +23,7 @@ pub struct Request {
     pub headers: Vec<(Cow<'static, str>, String)>,
     /// The body.
     pub body: Bytes,
-    /// The place of its key on the ring, if it can go straight to an owner.
+    /// The place of its key on the ring, if it can go straight to a replica.
     pub(crate) token: Option<Token>,
     pub(crate) is_write: bool,
     /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a repetition harmless.
@@ -70,7 +70,7 @@ impl Request {
         Self { may_overlap: true, ..self }
     }
 
-    /// Lets a request on the keys of a group go straight to an owner.
+    /// Lets a request on the keys of a group go straight to a replica.
     pub(crate) fn within(self, group: Option<KeyGroup<'_>>) -> Self {
         Self { token: group.map(KeyGroup::token), ..self }
     }

@@ -25,7 +25,7 @@ pub(crate) struct Limits {
 
 /// Maximum number of listings in flight. Their pages count in the memory budget.
 const LISTINGS_MAX: u64 = 512;
-/// A GET holds its value about this many times: once from each owner, and in the response.
+/// A GET holds its value about this many times: once from each replica, and in the response.
 const READ_COPIES: u64 = 4;
 /// This many GETs fit into the limit, whatever the size of their values. An access token has its share of them.
 const READS_MIN: u64 = 128;

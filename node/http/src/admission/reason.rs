@@ -29,7 +29,7 @@ reasons! {
     TokenRate = "token_rate",
     BucketRate = "bucket_rate",
     Backlog = "backlog",
-    /// A queue behind the HTTP server is full, on this node or on an owner.
+    /// A queue behind the HTTP server is full, on this node or on a replica.
     Queues = "queues",
     Watches = "watches",
     /// Too many changes of buckets or tokens wait for the voters.

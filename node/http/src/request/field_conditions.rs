@@ -59,7 +59,7 @@ pub(crate) fn set(
     tests: &[FieldTest],
 ) -> Result<(), Problem> {
     let Some(first) = tests.first() else { return Ok(()) };
-    // In an eventual bucket, two owners could each pass the same test.
+    // In an eventual bucket, two replicas could each pass the same test.
     if !asked.bucket.is_linearizable() {
         return Err(Problem::parameter(name, first.pointer(), format!("{name} in a linearizable bucket only")));
     }

@@ -1,4 +1,4 @@
-//! Repeats the steps of a long request. One owner that restarts, or a short overload, must not end it.
+//! Repeats the steps of a long request. One replica that restarts, or a short overload, must not end it.
 
 use std::time::Duration;
 

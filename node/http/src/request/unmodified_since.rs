@@ -42,7 +42,7 @@ pub(crate) async fn condition(
     let object = read.map_err(|problem| Need::Condition.explain(state, asked, problem))?.object;
     let is_modified = object.siblings.iter().any(|version| version.metadata.modified_us / 1_000_000 > since.as_secs());
     Ok(Some(match object.etag(state.service().wall_us(), asked.bucket.conflict) {
-        // This never holds. The owner answers, because it recognises a repeated write by its Idempotency-Key.
+        // This never holds. The replica answers, because it recognises a repeated write by its Idempotency-Key.
         _ if is_modified => Condition::AnyOf([].into()),
         Some(etag) => Condition::AnyOf([etag].into()),
         None => Condition::Absent,

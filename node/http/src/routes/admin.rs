@@ -51,7 +51,7 @@ pub(crate) async fn change<B: ChangeBody>(Call { state, parts, incoming, .. }: C
     let (Command { body, is_plan, by }, space) = Command::<B>::read_move(state, parts, incoming, B::ALLOWED).await?;
     let view = state.view()?;
     let (member, change) = body.change(&Members(&view))?;
-    regions::check_buckets(state.service(), &change, view.topology().owners_max())?;
+    regions::check_buckets(state.service(), &change, view.topology().replicas_max())?;
     let refused = |error| refused(&error, view.topology());
     if is_plan {
         let plan = state.service().admin().plan(&[change]).await.map_err(refused)?;

@@ -1,4 +1,4 @@
-//! `/v1/cluster`: the members, and how many owners the partitions have.
+//! `/v1/cluster`: the members, and how many replicas the partitions have.
 
 pub(crate) mod events;
 pub(crate) mod health;

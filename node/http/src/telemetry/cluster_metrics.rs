@@ -19,7 +19,7 @@ const STATES: [&str; 5] = ["up", "suspect", "down", "joining", "leaving"];
 #[derive(Debug)]
 pub(crate) struct ClusterMetrics {
     is_ready: bool,
-    /// The members, and how many owners the partitions have. `None` until this node knows its cluster: zeros would hide what
+    /// The members, and how many replicas the partitions have. `None` until this node knows its cluster: zeros would hide what
     /// other nodes see.
     cluster: Option<(Vec<Member>, Partitions)>,
     /// What this node finds wrong with the cluster and with itself.
@@ -61,14 +61,14 @@ impl Collector for ClusterMetrics {
             let in_state = |state| members.iter().filter(|member| member.state == state).count() as f64;
             let by_state = STATES.map(|state| ([("state", state)], in_state(state)));
             gauges(encoder, "members", "Members of the cluster, by state", None, by_state)?;
-            let by_owners = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
-            let by_owners = by_owners.map(|(owners, count)| ([("owners", owners)], f64::from(*count)));
+            let by_replicas = [("all", all_owners), ("quorum", quorum), ("below_quorum", below_quorum)];
+            let by_replicas = by_replicas.map(|(replicas, count)| ([("owners", replicas)], f64::from(*count)));
             gauges(
                 encoder,
                 "partitions",
                 "Partitions of the cluster, by how many replicas are available",
                 None,
-                by_owners,
+                by_replicas,
             )?;
             let fails = |name| f64::from(self.advice.iter().any(|advice| advice.check == name));
             let checks = Check::ALL.iter().map(|&(name, _)| ([("check", name)], fails(name)));

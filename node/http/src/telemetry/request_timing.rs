@@ -17,7 +17,7 @@ pub(crate) struct RequestTiming {
     pub(crate) body: Option<Duration>,
     /// Time until this node's own disk had answered a read.
     pub(crate) store: Option<Duration>,
-    /// Time until enough owners had answered, or until the request had failed.
+    /// Time until enough replicas had answered, or until the request had failed.
     pub(crate) quorum: Option<Duration>,
     /// What the request waited for, if it was slow.
     pub(crate) steps: Option<Box<str>>,

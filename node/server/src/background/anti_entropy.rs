@@ -283,7 +283,7 @@ impl AntiEntropy {
         outcome.succeeded.then_some(outcome.sync_status)
     }
 
-    /// Completes a round with another owner of these partitions. `None` before this node serves requests.
+    /// Completes a round with another replica of these partitions. `None` before this node serves requests.
     pub(crate) async fn round_about(&self, peer: NodeId, partitions: Vec<PartitionId>) -> Option<RoundOutcome> {
         let view = self.view()?;
         let configuration = self.configuration(&view);

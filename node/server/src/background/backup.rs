@@ -1,4 +1,4 @@
-//! Backups (docs/decisions/0037-backups.md): any node passes a request for a page on to an owner of the partition,
+//! Backups (docs/decisions/0037-backups.md): any node passes a request for a page on to a replica of the partition,
 //! which sends its rows. Every node notes the last complete backup.
 
 mod check;
@@ -46,7 +46,7 @@ use source::HintCursor;
 
 /// The record of the last complete backup in the data directory.
 pub(crate) const FILE: &str = "backup.json";
-/// How long the source of a partition's first page may be silent. It may have to fetch much from the other owners before, and
+/// How long the source of a partition's first page may be silent. It may have to fetch much from the other replicas before, and
 /// earlier releases do not report that they are at work.
 const FIRST_PAGE_LIMIT: Duration = Duration::from_secs(120);
 /// The same for a further page, which may have to be read from disk.
@@ -60,7 +60,7 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for other answers.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 
-/// Why there is no page. The backup can go on later, or with another owner.
+/// Why there is no page. The backup can go on later, or with another replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum BackupError {
     /// This node does not serve requests yet.
@@ -72,33 +72,33 @@ pub enum BackupError {
         /// The last partition.
         last: u16,
     },
-    /// The owners that answer may lack writes that a majority has acknowledged.
+    /// The replicas that answer may lack writes that a majority has acknowledged.
     #[error(
         "partition {partition} cannot be copied completely: for buckets with N={n}, {needed} of its replicas must \
          respond, and {} do not: start or replace them",
         missing.join(", ")
     )]
-    TooFewOwners {
+    TooFewReplicas {
         /// The partition.
         partition: u16,
         /// N of the buckets that are affected.
         n: u8,
-        /// How many of their owners must answer.
+        /// How many of their replicas must answer.
         needed: usize,
-        /// The names of the owners that do not.
+        /// The names of the replicas that do not.
         missing: Vec<String>,
     },
-    /// An owner cannot send rows at the moment.
+    /// A replica cannot send rows at the moment.
     #[error("partition {partition}: {node} {why}")]
     Interrupted {
         /// The partition.
         partition: u16,
-        /// Name of the owner.
+        /// Name of the replica.
         node: String,
         /// What happened, as the rest of a sentence.
         why: String,
     },
-    /// Too few owners still hold the snapshot that a request names.
+    /// Too few replicas still hold the snapshot that a request names.
     #[error("too few members still hold the snapshot")]
     SnapshotLost,
 }
@@ -106,14 +106,14 @@ pub enum BackupError {
 /// A question about backups. These types are the wire format (postcard).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// Asks an owner for a page of its rows. The answer is a `Result<Bytes, BackupError>` with a
+    /// Asks a replica for a page of its rows. The answer is a `Result<Bytes, BackupError>` with a
     /// [`Page`](rondo_api::backup::Page).
     Page(PartitionId, PageRequest),
     /// Asks for the hints of a partition. The answer is an `Option<HintedRows>`.
     Hints(PartitionId, Option<HintCursor>),
     /// Tells the last complete backup, and asks for it. The answer is an `Option<Noted>`.
     Last(Option<Noted>),
-    /// Asks an owner to catch up in these partitions. The answer is a `Vec<Option<Surveyed>>`. Since cluster version 8.
+    /// Asks a replica to catch up in these partitions. The answer is a `Vec<Option<Surveyed>>`. Since cluster version 8.
     Survey(Vec<PartitionId>),
     /// Asks for the hints of several partitions. The cursor is in the first one. The answer is an `Option<(usize, HintedRows)>`,
     /// with the number of partitions that are done. Since cluster version 8.
@@ -183,7 +183,7 @@ pub(crate) struct BackupParts {
     pub(crate) buckets: Arc<Buckets>,
     /// The cluster membership.
     pub(crate) membership: Membership,
-    /// Fetches what other owners have.
+    /// Fetches what other replicas have.
     pub(crate) anti_entropy: Arc<AntiEntropy>,
     /// Connections to the other nodes.
     pub(crate) peers: Arc<PeerControl>,
@@ -274,7 +274,7 @@ impl Backups {
         self.parts.membership.now().view.clone().ok_or(BackupError::NotServing)
     }
 
-    /// Returns a page from the owner that the request names, or from the first one that can send it.
+    /// Returns a page from the replica that the request names, or from the first one that can send it.
     async fn find_page(
         self: Arc<Self>,
         partition: PartitionId,
@@ -287,7 +287,7 @@ impl Backups {
         }
         self.asked.lock().note(partition, self.parts.clock.now());
         let sources = self.sources(&view, partition, &request.without);
-        // The owner may have gone since the survey.
+        // The replica may have gone since the survey.
         request.source = request.source.filter(|source| sources.contains(&NodeId(*source)));
         if let Some(source) = request.source {
             match self.page_of(&view, NodeId(source), partition, request.clone()).await {
@@ -304,7 +304,7 @@ impl Backups {
         }
     }
 
-    /// Returns the page of the first owner that can send it.
+    /// Returns the page of the first replica that can send it.
     async fn first_page_of(
         self: &Arc<Self>,
         view: &View,
@@ -324,13 +324,13 @@ impl Backups {
         Err(failure.unwrap_or_else(|| self.too_few(view, partition, self.parts.buckets.n_min(), &[])))
     }
 
-    /// The live owners that have the rows of every bucket, `without` some regions. This node comes first, then its region:
-    /// an owner in another one may not reach all the regions that this node does.
+    /// The live replicas that have the rows of every bucket, `without` some regions. This node comes first, then its region:
+    /// a replica in another one may not reach all the regions that this node does.
     fn sources(&self, view: &View, partition: PartitionId, without: &[String]) -> Vec<NodeId> {
-        let owners = gaps::common_owners(view, partition, &self.parts.buckets.in_force(), without).into_iter();
-        let mut live: Vec<NodeId> = owners.filter(|&owner| view.liveness(owner) != Liveness::Down).collect();
-        let is_abroad = |owner| view.region(owner) != view.region(view.this());
-        live.sort_by_key(|&owner| (owner != view.this(), view.liveness(owner), is_abroad(owner)));
+        let replicas = gaps::common_replicas(view, partition, &self.parts.buckets.in_force(), without).into_iter();
+        let mut live: Vec<NodeId> = replicas.filter(|&replica| view.liveness(replica) != Liveness::Down).collect();
+        let is_abroad = |replica| view.region(replica) != view.region(view.this());
+        live.sort_by_key(|&replica| (replica != view.this(), view.liveness(replica), is_abroad(replica)));
         live
     }
 
@@ -393,7 +393,7 @@ impl Backups {
         answering.await.unwrap_or_default()
     }
 
-    /// Returns a page of a partition for a backup, encoded. Every write that a majority of the owners acknowledged
+    /// Returns a page of a partition for a backup, encoded. Every write that a majority of the replicas acknowledged
     /// before the first request for the partition is in one of its pages.
     pub async fn page(self: &Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
         let page = self.control.spawn(rondo_host::task(self.clone().find_page(partition, request)));

@@ -45,7 +45,7 @@ pub(crate) struct HintDelivery {
     pub(crate) membership: Membership,
     pub(crate) buckets: Arc<Buckets>,
     pub(crate) clock: Clock,
-    /// Older hints go to another owner, if there is one. Anti-entropy delivers them from there.
+    /// Older hints go to another replica, if there is one. Anti-entropy delivers them from there.
     pub(crate) age_max: Duration,
 }
 
@@ -94,8 +94,10 @@ impl HintDelivery {
         let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
         let route = |target, oldest_us| match view.liveness(target) {
             Liveness::Up => DeliveryRoute::Target,
-            _ if oldest_us < oldest_wanted_us || !is_member(view, target) || leaves(view) => DeliveryRoute::OtherOwners,
-            _ if self.membership.drain.is_drained() => DeliveryRoute::OtherOwners,
+            _ if oldest_us < oldest_wanted_us || !is_member(view, target) || leaves(view) => {
+                DeliveryRoute::OtherReplicas
+            }
+            _ if self.membership.drain.is_drained() => DeliveryRoute::OtherReplicas,
             _ => DeliveryRoute::None,
         };
         let targets: Vec<_> =
@@ -141,24 +143,27 @@ impl HintDelivery {
     }
 
     /// Chooses where a hint goes: to its target if that is up and owns the key. If the target has been away for too
-    /// long or no longer owns the key, it goes to another owner, where anti-entropy finds it. An owner that hands the
+    /// long or no longer owns the key, it goes to another replica, where anti-entropy finds it. A replica that hands the
     /// key over does not count any more. `None`: it stays here.
     fn address_hint(&self, view: &View, target: NodeId, hint: Hint) -> Option<AddressedHint> {
         let n = view.replication(hint.key.bucket(), self.buckets.get(hint.key.bucket()).first_n());
-        let mut owners = view.lasting_owners(hint.key.token(), n);
-        owners.sort_by_key(|owner| view.distance(*owner));
-        let is_owner = owners.contains(&target);
+        let mut replicas = view.lasting_replicas(hint.key.token(), n);
+        replicas.sort_by_key(|replica| view.distance(*replica));
+        let is_replica = replicas.contains(&target);
         let oldest_wanted_us = self.store.clock().now_us().saturating_sub(self.age_max.as_micros() as u64);
         // A drained node may lose its disk before the target is back.
         let is_at_risk =
             || self.membership.drain.is_drained() && may_be_only_copy(&self.store, view, &self.buckets, &hint);
         let to = match view.liveness(target) {
-            Liveness::Up if is_owner => target,
-            _ if is_owner && hint.since_us >= oldest_wanted_us && !leaves(view) && !is_at_risk() => return None,
-            _ if owners.contains(&view.this()) && !leaves(view) => view.this(),
-            _ => owners.iter().copied().find(|&owner| owner != view.this() && view.liveness(owner) == Liveness::Up)?,
+            Liveness::Up if is_replica => target,
+            _ if is_replica && hint.since_us >= oldest_wanted_us && !leaves(view) && !is_at_risk() => return None,
+            _ if replicas.contains(&view.this()) && !leaves(view) => view.this(),
+            _ => replicas
+                .iter()
+                .copied()
+                .find(|&replica| replica != view.this() && view.liveness(replica) == Liveness::Up)?,
         };
-        if is_owner && to != target {
+        if is_replica && to != target {
             self.store.hints().omit(target, hint.since_us);
         }
         let (row, planned) = (hint.key.row().clone(), view.topology().epoch());
@@ -178,7 +183,7 @@ impl HintDelivery {
         replicas.send(to, ReplicaRequest::Deliver { key, object }, planned, None, self.clock.now() + limit, reply);
     }
 
-    /// Merges a hint locally, because this node is an owner itself.
+    /// Merges a hint locally, because this node is a replica itself.
     fn merge(
         &self,
         target: NodeId,
@@ -194,7 +199,7 @@ impl HintDelivery {
                 let sent = if result.is_ok() { SendResult::Stored } else { SendResult::Failed };
                 let _ = later.send(HandoffEvent::Sent(target, row, sent));
             });
-            // As on another owner: without a plan, the store takes a hint of an ended generation as a late write.
+            // As on another replica: without a plan, the store takes a hint of an ended generation as a late write.
             let is_open =
                 store.buckets().is_open_for(&key, &object) || mutant("keeps its own hints of ended generations");
             let planned = if is_open { planned } else { Epoch::ANY };
@@ -224,7 +229,7 @@ fn is_member(view: &View, node: NodeId) -> bool {
     view.topology().member(node).is_some()
 }
 
-/// Whether this node leaves the cluster. Its hints then go to owners that stay, even if their targets are only away.
+/// Whether this node leaves the cluster. Its hints then go to replicas that stay, even if their targets are only away.
 fn leaves(view: &View) -> bool {
     view.topology().member(view.this()).is_none_or(|member| member.role != Role::Normal)
 }

@@ -56,7 +56,7 @@ pub(crate) async fn run(drain: Arc<DrainState>, anti_entropy: Arc<AntiEntropy>, 
 /// with its partition. Waits for the disk.
 pub(super) fn may_be_only_copy(store: &Store, view: &View, buckets: &Buckets, hint: &Hint) -> bool {
     let n = view.replication(hint.key.bucket(), buckets.first_n(hint.key.bucket()));
-    if !view.owners(hint.key.token(), n).contains(&view.this()) {
+    if !view.replicas(hint.key.token(), n).contains(&view.this()) {
         return true;
     }
 

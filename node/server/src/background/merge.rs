@@ -23,11 +23,11 @@ pub(crate) type Origins = HashMap<Bytes, Origin>;
 /// Who sends the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Sender {
-    /// Another owner. What this node has seen replaced is dropped.
+    /// Another replica. What this node has seen replaced is dropped.
     Any,
-    /// The owner from which this node copies the rows, because it lacks some.
+    /// The replica from which this node copies the rows, because it lacks some.
     Source,
-    /// An owner whose partition moves to this node.
+    /// A replica whose partition moves to this node.
     Predecessor(Arc<Origins>),
     /// A member that the cluster has forgotten (G26). No leader can ask it, so its registers are taken as they are.
     Forgotten,
@@ -38,7 +38,7 @@ pub(crate) enum Sender {
 pub(crate) struct MergedRows {
     /// How many brought something new.
     pub(crate) changed: u64,
-    /// Keys of linearizable buckets that differ, with the counters that have arrived. Their leader decides what all owners are
+    /// Keys of linearizable buckets that differ, with the counters that have arrived. Their leader decides what all replicas are
     /// to have.
     pub(crate) undecided: Vec<(Key, u64)>,
 }

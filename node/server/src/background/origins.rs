@@ -28,11 +28,11 @@ pub(super) async fn of(
     let (mut origins, mut moved) = (Origins::new(), Vec::new());
     for key in rows.iter().filter_map(|(row, _)| Key::from_row(row.clone()).ok()) {
         let bucket = buckets.get(key.bucket());
-        let owners = || view.owners(key.token(), view.replication(key.bucket(), bucket.first_n()));
+        let replicas = || view.replicas(key.token(), view.replication(key.bucket(), bucket.first_n()));
         match bucket.keep_changes {
             None => {}
-            // An owner that stays gets only what it had missed, and a follower may have missed that with it.
-            Some(_) if owners().contains(&view.this()) => _ = origins.insert(key.row().clone(), Origin::NEW),
+            // A replica that stays gets only what it had missed, and a follower may have missed that with it.
+            Some(_) if replicas().contains(&view.this()) => _ = origins.insert(key.row().clone(), Origin::NEW),
             Some(_) => moved.push(key.row().clone()),
         }
     }

@@ -1,4 +1,4 @@
-//! Drives a refill (docs/decisions/0005-refill-before-voting.md): rounds of anti-entropy with the other owners.
+//! Drives a refill (docs/decisions/0005-refill-before-voting.md): rounds of anti-entropy with the other replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -100,7 +100,7 @@ async fn pass(store: &Arc<Store>, anti_entropy: &Arc<AntiEntropy>, clock: Clock)
     }
 }
 
-/// Notes the gaps in the kept changes of the buckets with up to `n` owners. That comes before their reads count again, because
+/// Notes the gaps in the kept changes of the buckets with up to `n` replicas. That comes before their reads count again, because
 /// these may show an earlier state then.
 async fn note_losses(
     store: &Arc<Store>,
@@ -112,7 +112,7 @@ async fn note_losses(
     let losses = Vec::from_iter(partitions.iter().map(|partition| Loss {
         partition: *partition,
         disks: incomplete.get(partition).into_iter().flatten().copied().chain([view.this()]).collect(),
-        owners: trusted.get(partition).map_or(1, |noted| usize::from(*noted) + 1)..=usize::from(n),
+        replicas: trusted.get(partition).map_or(1, |noted| usize::from(*noted) + 1)..=usize::from(n),
     }));
     let (store, buckets) = (store.clone(), anti_entropy.buckets.clone());
     let noted = spawn_blocking(move || buckets.note_losses(view.topology(), &losses, &store));

@@ -46,12 +46,12 @@ impl KnownData {
         self.0.values().flat_map(|holdings| &holdings.buckets).map(String::as_str).collect()
     }
 
-    /// Whether these are all the buckets with data, among those with such owners. Half of each partition's owners must have told.
+    /// Whether these are all the buckets with data, among those with such replicas. Half of each partition's replicas must have told.
     pub(crate) fn covers(&self, view: &View, quorums: Quorums) -> bool {
         view.partitions().all().all(|partition| {
-            let owners = quorums.placement(view, partition).read_set();
-            let told = owners.iter().filter(|owner| self.0.get(owner).is_some_and(|holdings| !holdings.has_more));
-            2 * told.count() >= owners.len()
+            let replicas = quorums.placement(view, partition).read_set();
+            let told = replicas.iter().filter(|replica| self.0.get(replica).is_some_and(|holdings| !holdings.has_more));
+            2 * told.count() >= replicas.len()
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Drives the attempts to find out what every owner of a partition has seen (`antientropy/src/stability.rs`). After that,
+//! Drives the attempts to find out what every replica of a partition has seen (`antientropy/src/stability.rs`). After that,
 //! the rows of deleted and expired objects go.
 
 mod rounds;
@@ -28,7 +28,7 @@ const WRITES_PAUSE: Duration = Duration::from_millis(2);
 /// A member that is up counts as a delay after this many attempts in a row. Every restart spoils one or two.
 const SPOILED_MIN: u32 = 3;
 
-/// How the reaping of dead rows stands, in the partitions of which this node is the first owner.
+/// How the reaping of dead rows stands, in the partitions of which this node is the first replica.
 #[derive(Clone, Debug, Default)]
 pub struct ReapingStatus {
     /// The time since the process started at which all of them were last settled. `None` if there was none.
@@ -174,7 +174,7 @@ impl AntiEntropy {
         self.on_disk(view, from, move |pair| stability::standing(pair, &partitions, counters, now_us, &slow)).await
     }
 
-    /// Completes a round with another owner. Returns whether this node now has all that the other one had. If the asking
+    /// Completes a round with another replica. Returns whether this node now has all that the other one had. If the asking
     /// node gives up, the round goes on, and the next one has less to do.
     pub(crate) async fn complete_round(
         self: &Arc<Self>,
@@ -205,8 +205,8 @@ impl AntiEntropy {
         self.store().stability().join(contexts, since, done).is_ok() && matches!(joined.await, Ok(Ok(())))
     }
 
-    /// Removes from a client's context what the owners of the key have all seen. `None` if that is nothing, or if no owner
-    /// answers. Only the owners know it, and the rows that had it may be gone.
+    /// Removes from a client's context what the replicas of the key have all seen. `None` if that is nothing, or if no replica
+    /// answers. Only the replicas know it, and the rows that had it may be gone.
     pub(crate) async fn unsettled(self: &Arc<Self>, key: Key, context: CausalContext) -> Option<CausalContext> {
         let anti_entropy = self.clone();
         let asking =
@@ -214,7 +214,7 @@ impl AntiEntropy {
         asking.await.ok()?
     }
 
-    /// The storage instances under which the members write. `None` if a write of this key may still be on its way to the owners
+    /// The storage instances under which the members write. `None` if a write of this key may still be on its way to the replicas
     /// although its instance has ended: if a member keeps a hint in the partition, or does not answer.
     pub(crate) async fn instances_at_rest(self: &Arc<Self>, key: Key) -> Option<BTreeSet<ActorId>> {
         let view = self.view()?;
@@ -250,11 +250,11 @@ impl AntiEntropy {
     async fn ask_what_is_settled(&self, key: &Key, context: &CausalContext) -> Option<CausalContext> {
         let view = self.view()?;
         let partition = view.partition_of(key.token());
-        let mut owners = view.placement_of(partition, self.n_max()).read_set().to_vec();
-        owners.sort_by_key(|owner| view.distance(*owner));
-        for owner in owners.into_iter().filter(|owner| view.liveness(*owner) == Liveness::Up) {
+        let mut replicas = view.placement_of(partition, self.n_max()).read_set().to_vec();
+        replicas.sort_by_key(|replica| view.distance(*replica));
+        for replica in replicas.into_iter().filter(|replica| view.liveness(*replica) == Liveness::Up) {
             let question = Question::StableContexts { partitions: vec![partition], replication: self.replication() };
-            let stable = match self.ask(owner, &question).await {
+            let stable = match self.ask(replica, &question).await {
                 Some((Answer::StableContexts(contexts), _)) => contexts.into_iter().next()?,
                 _ => continue,
             };

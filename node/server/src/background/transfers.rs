@@ -202,7 +202,7 @@ impl TransferDriver {
             return false;
         };
         // A wiped disk returns as a new member, so its keys arrive here. An ordinary join repairs nothing.
-        if view.topology().has_lost_owner(partition, self.buckets.n_max()) {
+        if view.topology().has_lost_replica(partition, self.buckets.n_max()) {
             self.anti_entropy.count_repaired(merged.changed);
         }
         true

@@ -219,22 +219,22 @@ impl UsageCounter {
         let counts = asked.join_all().await.into_iter().chain([own]).flatten().collect();
         let set = self.properties.all().into_iter().map(|(name, _)| name);
         let usage = ClusterUsage::sum(counts, view.partitions(), set);
-        // A node that counts a partition in place of its first owners does not have the buckets with a small N.
-        let is_down = |owner: &NodeId| view.liveness(*owner) == Liveness::Down;
+        // A node that counts a partition in place of its first replicas does not have the buckets with a small N.
+        let is_down = |replica: &NodeId| view.liveness(*replica) == Liveness::Down;
         let n_min = self.properties.n_min();
-        let lacks_owners =
+        let lacks_replicas =
             view.partitions().all().any(|it| view.placement_of(it, n_min).read_set().iter().all(is_down));
-        Some(ClusterUsage { is_incomplete: usage.is_incomplete || lacks_owners, ..usage })
+        Some(ClusterUsage { is_incomplete: usage.is_incomplete || lacks_replicas, ..usage })
     }
 }
 
-/// The partitions that this node counts: it is their first owner that is not down, for buckets of every N. It leaves
+/// The partitions that this node counts: it is their first replica that is not down, for buckets of every N. It leaves
 /// out those in which its disk may lack data, which are `untrusted` and sorted.
 fn led(view: &View, untrusted: &[PartitionId]) -> PartitionSet {
     let mut led = PartitionSet::empty(view.partitions());
     for partition in (0..view.partitions().get()).map(PartitionId) {
-        let owners = view.placement_of(partition, view.topology().n()).read_set();
-        let leader = owners.iter().find(|owner| view.liveness(**owner) != Liveness::Down);
+        let replicas = view.placement_of(partition, view.topology().n()).read_set();
+        let leader = replicas.iter().find(|replica| view.liveness(**replica) != Liveness::Down);
         if leader == Some(&view.this()) && untrusted.binary_search(&partition).is_err() {
             led.insert(partition);
         }

@@ -63,7 +63,7 @@ struct State {
 impl Budget {
     /// The size of the largest reservation that never has to wait.
     pub const SMALL_BYTES: usize = 64 << 10;
-    /// A row that is being written exists about this many times: for the log, and for the other owners.
+    /// A row that is being written exists about this many times: for the log, and for the other replicas.
     pub const WRITE_COPIES: usize = 3;
 
     /// A budget of this size.

@@ -1,8 +1,8 @@
-//! The buckets in which this node sends every write to the owner that judges the conditions of its key.
+//! The buckets in which this node sends every write to the replica that judges the conditions of its key.
 //!
-//! A condition is judged under the key's lock on one owner, but any owner may coordinate a write that has none. The two writes can
+//! A condition is judged under the key's lock on one replica, but any replica may coordinate a write that has none. The two writes can
 //! then miss each other, and where the last writer wins, the conditional one can hide the other. A restore must not do that to a
-//! client, so it has all writes of its bucket coordinated by the same owner. That costs them a hop, and therefore lapses by itself.
+//! client, so it has all writes of its bucket coordinated by the same replica. That costs them a hop, and therefore lapses by itself.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

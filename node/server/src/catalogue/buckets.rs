@@ -238,7 +238,7 @@ impl Buckets {
         self.in_force().pop_first().expect("invariant: there is a default")
     }
 
-    /// Adds the buckets whose owners only a resize can change, each with its first N and the N that it is to have. A bucket that
+    /// Adds the buckets whose replicas only a resize can change, each with its first N and the N that it is to have. A bucket that
     /// this node has not heard of is left as it is.
     pub(crate) fn add_wanted(&self, topology: &Topology, facts: &mut Facts) {
         let (set, unusual, was_resized) = (self.set.load(), self.unusual.load(), self.chosen().was_resized());
@@ -297,7 +297,7 @@ impl Buckets {
         let unusual = set.iter().filter(|(_, bucket)| !are_decided || is_unusual(bucket));
         let unusual: BucketMap = unusual.map(|(name, bucket)| (name.clone(), bucket.clone())).collect();
         let factors = self.factors_with(&unusual);
-        // First, so that what the owners agreed on before is refused from here on.
+        // First, so that what the replicas agreed on before is refused from here on.
         self.set_replication(&factors);
         follow_replication(store, &factors);
         let leased = unusual.values().filter(|bucket| bucket.lease_reads);

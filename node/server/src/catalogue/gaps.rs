@@ -1,6 +1,6 @@
 //! Decides which buckets have a gap in their kept changes after a loss of data.
 //!
-//! A follower gets a state only once a [quorum](Bucket::follower_quorum) of the key's owners has it. So its copy can only be
+//! A follower gets a state only once a [quorum](Bucket::follower_quorum) of the key's replicas has it. So its copy can only be
 //! ahead of the bucket if all of such a quorum have lost data together. The node that finds this notes it on its own disk at once.
 //! It may be away or gone when a follower asks, so `background/gaps.rs` then puts the gap into the bucket's entry in the catalogue.
 
@@ -21,14 +21,14 @@ pub(crate) struct Loss {
     pub(crate) partition: PartitionId,
     /// The nodes whose disks have lost writes. Members that were declared lost count without being named.
     pub(crate) disks: Vec<NodeId>,
-    /// Only buckets with so many owners are judged. A refill can end earlier for those with few.
-    pub(crate) owners: RangeInclusive<usize>,
+    /// Only buckets with so many replicas are judged. A refill can end earlier for those with few.
+    pub(crate) replicas: RangeInclusive<usize>,
 }
 
 impl Loss {
     /// The loss of no more than the members that were declared lost.
     pub(super) fn of_members(partition: PartitionId) -> Self {
-        Self { partition, disks: Vec::new(), owners: 1..=usize::MAX }
+        Self { partition, disks: Vec::new(), replicas: 1..=usize::MAX }
     }
 }
 
@@ -47,11 +47,11 @@ impl Buckets {
 }
 
 fn may_set_back(topology: &Topology, name: &str, bucket: &Bucket, loss: &Loss) -> bool {
-    let Loss { partition, disks, owners } = loss;
+    let Loss { partition, disks, replicas } = loss;
     let placement = topology.placement(*partition, topology.replication(name, bucket.first_n()));
     let has_lost = |node: NodeId| disks.contains(&node) || topology.member(node).is_none_or(|it| it.role == Role::Lost);
     let quorum_at =
         |node| Quorum::of(topology, &placement, (LevelUse::Read, bucket.follower_quorum()), site(topology, node));
-    owners.contains(&placement.read_set().len())
-        && placement.read_set().iter().any(|&owner| has_lost(owner) && quorum_at(owner).is_met_by(has_lost))
+    replicas.contains(&placement.read_set().len())
+        && placement.read_set().iter().any(|&replica| has_lost(replica) && quorum_at(replica).is_met_by(has_lost))
 }

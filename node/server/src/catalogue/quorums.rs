@@ -1,4 +1,4 @@
-//! Which owners and quorums a bucket has. Whatever judges buckets asks here, and not the cluster's defaults or all members.
+//! Which replicas and quorums a bucket has. Whatever judges buckets asks here, and not the cluster's defaults or all members.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use rondo_simulation::mutant;
 
 use crate::catalogue::buckets::Buckets;
 
-/// The owners of a bucket's keys in one view, and what its requests need from them.
+/// The replicas of a bucket's keys in one view, and what its requests need from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quorums {
     /// The N in force. It follows the property `n` by a resize.
@@ -17,23 +17,23 @@ pub struct Quorums {
     pub r: ConsistencyLevel,
     /// W of a write that does not set it.
     pub w: ConsistencyLevel,
-    /// Whether fallbacks count in place of owners.
+    /// Whether fallbacks count in place of replicas.
     pub is_sloppy: bool,
     /// Whether the keys are registers.
     pub is_linearizable: bool,
 }
 
 impl Quorums {
-    /// The owners of a partition.
+    /// The replicas of a partition.
     pub fn placement(self, view: &View, partition: PartitionId) -> Placement<'_> {
         view.placement_of(partition, self.n)
     }
 
-    /// The regions in which reads ask owners, in the order of their places. Empty in a cluster without regions.
+    /// The regions in which reads ask replicas, in the order of their places. Empty in a cluster without regions.
     pub fn regions(self, view: &View) -> Vec<&str> {
-        let owners = || view.partitions().all().flat_map(|partition| self.placement(view, partition).read_set());
+        let replicas = || view.partitions().all().flat_map(|partition| self.placement(view, partition).read_set());
         let mut regions = view.topology().regions();
-        regions.retain(|region| owners().any(|owner| view.region(*owner) == Some(region)));
+        regions.retain(|region| replicas().any(|replica| view.region(*replica) == Some(region)));
         regions
     }
 }
@@ -49,7 +49,7 @@ impl Buckets {
     /// The name that stands for all buckets without an entry in the catalogue. No bucket has it.
     pub const OTHERS: &str = "";
 
-    /// The owners and quorums of a bucket.
+    /// The replicas and quorums of a bucket.
     pub fn quorums(&self, view: &View, name: &str) -> Quorums {
         let bucket = self.get(name);
         Quorums {
@@ -61,7 +61,7 @@ impl Buckets {
         }
     }
 
-    /// The sorted names of the buckets that have an entry, by their owners and quorums. [`OTHERS`](Self::OTHERS) is among them.
+    /// The sorted names of the buckets that have an entry, by their replicas and quorums. [`OTHERS`](Self::OTHERS) is among them.
     pub fn by_quorums(&self, view: &View) -> BTreeMap<Quorums, Vec<String>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for name in [Self::OTHERS.into()].into_iter().chain(self.names()) {

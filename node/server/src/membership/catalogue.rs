@@ -15,7 +15,7 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::store::EarlierWrites;
 use tokio::sync::oneshot;
 
-use super::durable::{self, Durable, Owner, Save};
+use super::durable::{self, Durable, HasDurableState, Save};
 use super::member::Member;
 use super::task::random_id;
 use super::{Membership, MembershipEvent};

@@ -13,7 +13,7 @@ use rondo_ring::topology::{Change, ChangeRefused, Facts, Role};
 use rondo_ring::{ClusterVersion, Liveness, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
 
-use super::durable::Owner;
+use super::durable::HasDurableState;
 use super::member::Member;
 use crate::base::events::{EventKind, EventLog, changes_between, resizes_between};
 use crate::membership::refusals::{ChangeError, check_liveness};

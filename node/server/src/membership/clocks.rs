@@ -10,7 +10,7 @@ use rondo_ring::{ClusterVersion, NodeId};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::{ClusterTime, WallClock};
 
-use super::durable::Owner;
+use super::durable::HasDurableState;
 use super::member::Member;
 use super::topology::ASK_INTERVAL;
 use crate::time::SystemClock;

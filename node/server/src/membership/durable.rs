@@ -23,10 +23,10 @@ pub(super) trait Durable<O>: Send + Sized + 'static {
     /// Names the state in the log.
     const NAME: &str;
 
-    fn writes(owner: &mut O) -> &mut Writes<Self, O>;
+    fn writes(holder: &mut O) -> &mut Writes<Self, O>;
 
     /// The write of the present state. `None` if that is on disk.
-    fn unsaved(owner: &mut O) -> Option<Save<Self>>;
+    fn unsaved(holder: &mut O) -> Option<Save<Self>>;
 
     /// Acts on the state that is now on disk, before any answer is sent.
     fn on_stored(_owner: &mut O, _before: Option<Self>) {}
@@ -66,7 +66,7 @@ impl<T, O> Writes<T, O> {
 }
 
 /// A part of the task that has durable states.
-pub(super) trait Owner: Sized + 'static {
+pub(super) trait HasDurableState: Sized + 'static {
     fn now(&self) -> Duration;
 
     /// Runs a job on the file thread, in the order of the calls. The task continues with what the job returns.
@@ -80,7 +80,7 @@ pub(super) trait Owner: Sized + 'static {
     ) {
         self.on_file_thread(move |files| {
             let written = write(files);
-            Box::new(move |owner| then(owner, written))
+            Box::new(move |holder| then(holder, written))
         });
     }
 
@@ -102,21 +102,21 @@ pub(super) trait Owner: Sized + 'static {
         let mut waiting = std::mem::take(&mut writes.waiting);
         let Some(save) = T::unsaved(self) else { return waiting.into_iter().for_each(|then| then(self, Ok(()))) };
         T::writes(self).is_writing = true;
-        self.write(save, move |owner, written| {
-            let (now, writes) = (owner.now(), T::writes(owner));
+        self.write(save, move |holder, written| {
+            let (now, writes) = (holder.now(), T::writes(holder));
             writes.is_writing = false;
             writes.paused_until = if written.is_ok() { now } else { now + RETRY_PAUSE };
             let before = written.map(|state| writes.durable.replace(state));
-            let written = before.map(|before| T::on_stored(owner, before)).map_err(|error| error.to_string());
+            let written = before.map(|before| T::on_stored(holder, before)).map_err(|error| error.to_string());
             if let Err(error) = &written {
                 tracing::error!(%error, "{} could not be stored", T::NAME);
                 // Later changes build on those that are withdrawn, so they fail with them.
-                if T::withdraw(owner) {
-                    waiting.append(&mut T::writes(owner).waiting);
+                if T::withdraw(holder) {
+                    waiting.append(&mut T::writes(holder).waiting);
                 }
             }
-            waiting.into_iter().for_each(|then| then(owner, written.clone()));
-            owner.store::<T>();
+            waiting.into_iter().for_each(|then| then(holder, written.clone()));
+            holder.store::<T>();
         });
     }
 }

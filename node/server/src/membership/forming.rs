@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rondo_gossip::{Founding, Gossip, GossipOptions, Message, NodeInfo, Registry};
 
-use super::durable::Owner;
+use super::durable::HasDurableState;
 use super::health::HealthDriver;
 use super::member::Member;
 use super::registry::Properties;

@@ -16,7 +16,7 @@ use rondo_simulation::mutant;
 use rondo_storage::store::{EarlierWrites, Fence};
 
 use super::MembershipEvent;
-use super::durable::{Owner, RETRY_PAUSE};
+use super::durable::{HasDurableState, RETRY_PAUSE};
 use super::member::Member;
 
 /// How long the connections to a member that has left stay open. Requests may still wait for its replies.
@@ -149,7 +149,7 @@ impl Member {
         self.publish();
     }
 
-    /// Lets this node's store refuse operations that were planned for other owners than the topology in force names.
+    /// Lets this node's store refuse operations that were planned for other replicas than the topology in force names.
     fn raise_fences(&mut self) {
         let (topology, this) = (&self.chain.in_force, self.task.this.id);
         let partitions = (0..topology.current().partitions().get()).map(PartitionId);

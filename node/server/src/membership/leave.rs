@@ -10,7 +10,7 @@ use rondo_ring::topology::{Change, Role};
 use rondo_simulation::mutant;
 
 use super::ProcessEnd;
-use super::durable::{Owner, RETRY_PAUSE};
+use super::durable::{HasDurableState, RETRY_PAUSE};
 use super::member::Member;
 
 /// Whether this node is on its way out.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::catalogue::CatalogueChain;
 use super::clocks::MemberClocks;
-use super::durable::Owner;
+use super::durable::HasDurableState;
 use super::leave::Departure;
 use super::registry::{Properties, RegistryChanges};
 use super::task::Task;
@@ -299,7 +299,7 @@ impl Member {
     }
 }
 
-impl Owner for Member {
+impl HasDurableState for Member {
     fn now(&self) -> Duration {
         self.task.now()
     }

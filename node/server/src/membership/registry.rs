@@ -9,7 +9,7 @@ use rondo_gossip::{Entry, Registry};
 use rondo_storage::store::WallClock;
 
 use super::catalogue::{CatalogueChain, PendingEdit};
-use super::durable::{Durable, Owner, Save, Writes};
+use super::durable::{Durable, HasDurableState, Save, Writes};
 use super::member::Member;
 use crate::catalogue::access;
 use crate::catalogue::error::BucketError;

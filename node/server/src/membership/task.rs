@@ -11,7 +11,7 @@ use rondo_gossip::{Bootstrap, Founding, FoundingState, Message, NodeInfo};
 use rondo_storage::store::Store;
 use tokio::sync::{mpsc, watch};
 
-use super::durable::{Durable, Owner, Save, Writes};
+use super::durable::{Durable, HasDurableState, Save, Writes};
 use super::{Continuation, MembershipEvent, Network, NodeHealth, OnReply, Published};
 use crate::base::drain::DrainState;
 use crate::base::events::EventLog;
@@ -118,7 +118,7 @@ impl Task {
     }
 }
 
-impl Owner for Task {
+impl HasDurableState for Task {
     fn now(&self) -> Duration {
         self.clock.now()
     }

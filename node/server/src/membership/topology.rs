@@ -21,7 +21,7 @@ use rondo_storage::store::StartHistory;
 use tokio::sync::oneshot;
 
 use super::catalogue::CatalogueChain;
-use super::durable::{Durable, Owner, Save, Writes};
+use super::durable::{Durable, HasDurableState, Save, Writes};
 use super::install::Installation;
 use super::member::Member;
 use super::task::random_id;
@@ -234,13 +234,13 @@ impl TopologyChain {
         self.decisions.drive(facts);
     }
 
-    /// Requests a table with as many owners as the greatest N of all buckets.
+    /// Requests a table with as many replicas as the greatest N of all buckets.
     pub(super) fn fit_table(&mut self, n: ReplicationFactor, now: Duration) {
         let since = (n < self.in_force.n()).then(|| self.too_wide_since.unwrap_or(now));
         self.too_wide_since = since;
         if n > self.in_force.n() || since.is_some_and(|since| now >= since + NARROW_AFTER) {
             let by = "the bucket properties".into();
-            self.reports.request(RequestedChange { change: Change::Owners(n), by }, now);
+            self.reports.request(RequestedChange { change: Change::Replicas(n), by }, now);
         }
     }
 

@@ -9,7 +9,7 @@ use rondo_simulation::mutant;
 use tokio::sync::oneshot;
 
 use super::Membership;
-use super::durable::{Durable, Owner, Save, Writes};
+use super::durable::{Durable, HasDurableState, Save, Writes};
 use super::member::Member;
 use super::topology::Votes;
 

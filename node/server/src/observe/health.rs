@@ -49,11 +49,11 @@ pub(crate) use zone_check::is_almost_full;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
-    /// Every partition has all its owners, in every bucket.
+    /// Every partition has all its replicas, in every bucket.
     Healthy,
-    /// A partition lacks an owner, or there is a problem that [degrades](Problem::degrades) the cluster.
+    /// A partition lacks a replica, or there is a problem that [degrades](Problem::degrades) the cluster.
     Degraded,
-    /// A partition is below its quorum. Owners that wait for a refill cannot be read, and those that store
+    /// A partition is below its quorum. Replicas that wait for a refill cannot be read, and those that store
     /// nothing cannot be written.
     Unavailable,
 }
@@ -193,9 +193,9 @@ fn present(view: &View, node: NodeId) -> Option<&TopologyMember> {
     view.topology().member(node).filter(|member| member.role != Role::Lost)
 }
 
-/// Counts the partitions by their owners. An owner is unavailable if it is down or was declared lost, if it fails this
+/// Counts the partitions by their replicas. A replica is unavailable if it is down or was declared lost, if it fails this
 /// node's requests at the moment, or if it can store nothing. In a cluster with fewer members than N, requests need a
-/// majority of the owners that there are.
+/// majority of the replicas that there are.
 fn partitions(
     view: &View,
     groups: &[Group],
@@ -343,7 +343,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_owner_that_fails_requests_is_not_there() {
+    fn a_replica_that_fails_requests_is_not_there() {
         let counted = counted(&view(3, 3, &[]), |node| node.0 > 1);
         assert_eq!((counted.all_owners, counted.below_quorum), (0, 16));
     }
@@ -399,9 +399,9 @@ pub(crate) mod tests {
         assert_eq!(reconciled(vec![removed.clone()], Health::Degraded), [removed]);
     }
 
-    /// The table is wider than the default N if a bucket has more owners.
+    /// The table is wider than the default N if a bucket has more replicas.
     #[test]
-    fn owners_beyond_the_default_n_are_not_missed() {
+    fn replicas_beyond_the_default_n_are_not_missed() {
         let counted = partitions(&view(3, 7, &[]), &[defaults(3)], &Links::default(), &BTreeMap::new(), |_| false);
         assert_eq!(counted.all_owners, counted.total);
     }

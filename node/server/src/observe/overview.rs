@@ -243,7 +243,7 @@ impl Reporter {
             Some(Question::Hot) => encode(&self.samples.lock().hottest()),
             Some(Question::History) => encode(&self.history.lock().steps()),
             Some(Question::Vitals) => encode(&self.history.lock().vitals()),
-            // A node that is starting has not judged its disk yet. With an answer it would count as a sound owner.
+            // A node that is starting has not judged its disk yet. With an answer it would count as a sound replica.
             Some(Question::Checks | Question::Problems) if self.view().is_none() => Vec::new(),
             Some(Question::Checks) => encode(&self.findings().worded()),
             Some(Question::Problems) => encode(&self.findings().report()),

@@ -148,8 +148,8 @@ fn waits(own: &ReplicaLatencies, others: &[ReplicaLatencies], n: usize) -> Vec<Q
     let read_from: Vec<_> = others.iter().filter(|other| other.reads.count() >= READS_MIN).collect();
     let (mut reads, mut writes) = (vec![Vec::new(); n], vec![Vec::new(); n]);
     for _ in 0..WAIT_TRIALS {
-        let owners = turn.partial_shuffle(&mut random, n - 1).0.iter().copied().chain([own]);
-        let mut times: Vec<f64> = owners.map(|owner| owner.writes.quantile_ms(random.random())).collect();
+        let replica_ids = turn.partial_shuffle(&mut random, n - 1).0.iter().copied().chain([own]);
+        let mut times: Vec<f64> = replica_ids.map(|replica| replica.writes.quantile_ms(random.random())).collect();
         times.sort_by(f64::total_cmp);
         writes.iter_mut().zip(times).for_each(|(all, time)| all.push(time));
         let mut slowest = 0.0;
@@ -186,8 +186,8 @@ impl Estimate {
     }
 }
 
-/// Draws the delays of one trial: a write that this node coordinates with random other owners, and a read that a random
-/// owner coordinates. That owner reads its own copy at once.
+/// Draws the delays of one trial: a write that this node coordinates with random other replicas, and a read that a random
+/// replica coordinates. That replica reads its own copy at once.
 fn draw(own: &ReplicaLatencies, others: &mut [&ReplicaLatencies], random: &mut SmallRng, replicas: &mut [Delays]) {
     let n = replicas.len();
     for index in 0..n - 1 {

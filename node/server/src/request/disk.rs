@@ -2,7 +2,7 @@
 //!
 //! They carry out the reads and writes of keys for which memory is not enough. The threads, the queued jobs and the
 //! time for each job are limited. A job that takes too long is refused and writes nothing (`job.rs`), so that another
-//! owner can be asked. While the disk blocks all threads, further jobs are refused at once.
+//! replica can be asked. While the disk blocks all threads, further jobs are refused at once.
 //!
 //! Writes of bulky keys, such as those with much JSON, have threads of their own. Otherwise a few of them would use up the time
 //! of all other jobs.

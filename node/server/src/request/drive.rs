@@ -18,8 +18,8 @@ use rondo_coordinator::get::{Read, ReadRequest, SettledRead};
 use rondo_coordinator::pace::{self, Measure};
 use rondo_coordinator::put::{Write, WriteRequest};
 use rondo_coordinator::{
-    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedOwners, Now, ReadAnswer, Replicas, ReplyTo,
-    StepNumber, Trace, WriteAnswer,
+    Action, Actions, CoordinatorOptions, Event, Failure, HedgeBudget, MovedReplicas, Now, ReadAnswer, Replicas,
+    ReplyTo, StepNumber, Trace, WriteAnswer,
 };
 use rondo_peers::LatencyWindow;
 use rondo_ring::{Epoch, FirstN, NodeId, ReplicationFactor, View};
@@ -62,7 +62,7 @@ pub(crate) struct Driver {
     pub(crate) forwarded_writes: Arc<Budget>,
     /// Budget for the hedged reads of this worker.
     pub(crate) hedges: HedgeBudget,
-    /// Reads, of all workers, that asked an additional owner.
+    /// Reads, of all workers, that asked an additional replica.
     pub(crate) hedged_total: Arc<AtomicU64>,
     /// How long this worker's writes took to become durable on this node.
     pub(crate) commits: Arc<LatencyWindow>,
@@ -156,15 +156,15 @@ impl Driver {
         })
     }
 
-    /// Returns the present owners of a partition, if the store has refused an operation because the partition has moved.
-    pub(crate) fn moved_owners<T>(
+    /// Returns the present replicas of a partition, if the store has refused an operation because the partition has moved.
+    pub(crate) fn moved_replicas<T>(
         &self,
         result: &Result<T, StoreError>,
         key: &Key,
         planned: Epoch,
-    ) -> Option<Box<MovedOwners>> {
+    ) -> Option<Box<MovedReplicas>> {
         let view = self.view_if_moved(result)?;
-        Some(Box::new(MovedOwners::of_key(&view, key, self.buckets.first_n(key.bucket()), planned)))
+        Some(Box::new(MovedReplicas::of_key(&view, key, self.buckets.first_n(key.bucket()), planned)))
     }
 
     /// Returns the newest view, if the store has refused an operation because the partition has moved.
@@ -177,8 +177,8 @@ impl Driver {
         Some(self.buckets.first_n(key.bucket())).filter(|n| *n != planned && !mutant("writes for the former N"))
     }
 
-    /// Whether a read may ask an additional owner. If the late owner currently answers nothing, this costs no credit,
-    /// because it adds no load to the other owners.
+    /// Whether a read may ask an additional replica. If the late replica currently answers nothing, this costs no credit,
+    /// because it adds no load to the other replicas.
     fn may_hedge(&self, late: NodeId) -> bool {
         reached("hedges");
         let has_stalled = (self.newest_view)().is_some_and(|view| view.is_stalled(late));
@@ -187,11 +187,11 @@ impl Driver {
         may
     }
 
-    /// Lets a request compare a late node with the other owners.
+    /// Lets a request compare a late node with the other replicas.
     pub(super) fn with_measure(&self, view: &View, compare: impl FnOnce(Measure<'_>)) {
         compare(Measure {
             view,
-            probe: &|key, awaited, others| self.replicas.probe_owners(key, awaited, others),
+            probe: &|key, awaited, others| self.replicas.probe_replicas(key, awaited, others),
             pace_of: &|peer| self.replicas.pace_of(peer),
         });
     }
@@ -342,7 +342,7 @@ impl<M: Machine> RunningMachine<M> {
     }
 
     /// Carries out actions. If memory is enough to update the key, the machine gets the result at once, and the write
-    /// is sent to the other owners before this returns.
+    /// is sent to the other replicas before this returns.
     fn carry_out(&mut self, actions: Actions) {
         if self.ticket.is_some() && !self.machine.is_evaluating() {
             self.ticket = None;
@@ -445,14 +445,14 @@ impl<M: Machine> RunningMachine<M> {
         E: FnOnce(Result<T, StoreError>) -> Event + Send,
     {
         let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
-        move |result| driver.moved_owners(&result, &key, planned).map_or_else(|| event(result), Event::Moved)
+        move |result| driver.moved_replicas(&result, &key, planned).map_or_else(|| event(result), Event::Moved)
     }
 
     /// Like `store_event`, for an update that was planned for this N.
     fn update_event(&self, key: &Key, n: FirstN) -> impl FnOnce(Result<Updated, StoreError>) -> Event + Send + use<M> {
         let (driver, key, planned) = (self.driver.clone(), key.clone(), self.machine.planned());
-        move |result| match driver.moved_owners(&result, &key, planned) {
-            Some(owners) => Event::Moved(owners),
+        move |result| match driver.moved_replicas(&result, &key, planned) {
+            Some(replicas) => Event::Moved(replicas),
             None if matches!(result, Err(StoreError::GivenUp)) => {
                 driver.other_n(&key, n).map_or(Event::Updated(result), Event::OtherN)
             }

@@ -70,7 +70,7 @@ impl Driver {
         }
     }
 
-    /// Returns the newest view if a partition of the page has other owners there than when the page was planned (C15). Call
+    /// Returns the newest view if a partition of the page has other replicas there than when the page was planned (C15). Call
     /// it after the page was read.
     pub(crate) fn view_after_move(&self, query: &ListQuery, planned: Epoch) -> Option<Arc<View>> {
         (self.newest_view)().filter(|view| query.has_moved(view, planned))

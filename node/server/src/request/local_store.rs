@@ -3,7 +3,7 @@
 //! Each operation is tried with what is in memory. If that is not enough, a disk thread repeats it (`disk.rs`). The
 //! caller's callback gets the result once, before the call returns or later, from any thread.
 //!
-//! `planned` is the epoch that the operation was planned with. If the key's partition has other owners by now, the result
+//! `planned` is the epoch that the operation was planned with. If the key's partition has other replicas by now, the result
 //! is [`StoreError::Moved`].
 
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl LocalStore {
         }
     }
 
-    /// Applies a client's write to the hints that are kept for the owners, and keeps the result as a hint for each of
+    /// Applies a client's write to the hints that are kept for the replicas, and keeps the result as a hint for each of
     /// `hint_for` ([`Hints::update`]). `updated` is called first, and after an `Ok` also `durable`.
     #[allow(clippy::too_many_arguments, reason = "the parts of one write, passed on")]
     pub(crate) fn update_hints(

@@ -12,7 +12,7 @@ use rondo_storage::store::{ListPage, Store, StoreError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum number of queued pages. Further ones are refused at once, and another owner is asked.
+/// Maximum number of queued pages. Further ones are refused at once, and another replica is asked.
 const WAITING_MAX: usize = 256;
 /// Maximum size of a page in bytes.
 const PAGE_BYTES_MAX: usize = 512 << 10;
@@ -48,9 +48,9 @@ impl Pages {
     }
 
     /// Waits until a listing may ask for a page: one at a time, each after the pages that are queued. So in an overload, listings
-    /// wait here, where no owner seems late, and not for their pages (`docs/decisions/0050-overload.md`).
+    /// wait here, where no replica seems late, and not for their pages (`docs/decisions/0050-overload.md`).
     ///
-    /// No listing waits for a disk that hangs or is far behind, because other owners can answer.
+    /// No listing waits for a disk that hangs or is far behind, because other replicas can answer.
     pub(crate) async fn wait_for_turn(&self) {
         if self.reading.available_permits() > 0 {
             return;
@@ -76,7 +76,7 @@ impl Pages {
     }
 
     /// Reads a page, or returns why it was refused. `planned` is the epoch that the listing was planned with. Partitions
-    /// with other owners by now are reported as not trusted.
+    /// with other replicas by now are reported as not trusted.
     pub(crate) async fn read(&self, store: &Arc<Store>, query: ListQuery, planned: Epoch) -> Result<ListPage, Refusal> {
         let store = store.clone();
         self.read_with(query.rows_max, move || {

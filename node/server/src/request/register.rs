@@ -101,9 +101,9 @@ impl Driver {
             }
             let event = timeout_at(self.clock.instant(wake_at), received.recv()).await;
             view = (self.newest_view)().unwrap_or(view);
-            // A request that was waiting for the lost owners must not go on with their empty successors.
+            // A request that was waiting for the lost replicas must not go on with their empty successors.
             if view.topology().last_loss(n) != last_loss && !mutant("serves lost registers") {
-                return (without_owners(n, Outcome::Unknown).into(), register.into_request());
+                return (without_replicas(n, Outcome::Unknown).into(), register.into_request());
             }
             let now = self.clock.now();
             took = now.saturating_sub(began);
@@ -142,7 +142,7 @@ impl Driver {
         }
     }
 
-    /// Lets all owners of a key have the same version. After a success, this node has one with at least this counter. Reaping
+    /// Lets all replicas of a key have the same version. After a success, this node has one with at least this counter. Reaping
     /// relies on that.
     pub(crate) async fn settle(self: Arc<Self>, key: Key, counter: u64) -> Result<(), Failure> {
         let view = (self.newest_view)().ok_or(Failure::Busy)?;
@@ -159,7 +159,7 @@ impl Driver {
         let planned = view.placement(key.token(), request.n).since;
         let object = match self.register(request, view, None).await.result? {
             RegisterAnswer::Read(read) if read.object.context.highest(ActorId::REGISTER) >= counter => read.object,
-            // The owner with that version has answered the leader too late.
+            // The replica with that version has answered the leader too late.
             _ => return Err(Failure::Busy),
         };
         let (sender, learnt) = oneshot::channel();
@@ -195,11 +195,11 @@ impl Driver {
     }
 }
 
-pub(crate) fn without_owners(n: ReplicationFactor, outcome: Outcome) -> Failure {
+pub(crate) fn without_replicas(n: ReplicationFactor, outcome: Outcome) -> Failure {
     Failure::Unavailable { required: n.get() / 2 + 1, acked: 0, n: n.get(), outcome }
 }
 
-/// Whether an owner has to promise the round of a leader before it can serve it.
+/// Whether a replica has to promise the round of a leader before it can serve it.
 fn lacks_promise<T>(result: &Result<T, StoreError>) -> bool {
     matches!(result, Err(StoreError::NotPromised))
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rondo_coordinator::message::Refusal;
 use rondo_coordinator::register::RegisterMessage;
 use rondo_coordinator::{
-    ForwardedWrite, ListQuery, MovedOwners, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyTo, Trace, Want,
+    ForwardedWrite, ListQuery, MovedReplicas, ReplicaReply, ReplicaRequest, ReplicaValue, ReplyTo, Trace, Want,
 };
 use rondo_peers::{Arrival, TrafficClass};
 use rondo_ring::{Epoch, NodeId, Token, View};
@@ -67,7 +67,7 @@ fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> Re
 }
 
 /// How long a forwarded write waited for a connection at its sender, which did not know that when it stated the
-/// remaining time. If the write began as if it had just been sent, it could follow the same write by another owner, and
+/// remaining time. If the write began as if it had just been sent, it could follow the same write by another replica, and
 /// even what has replaced that since.
 fn time_queued(request: &ReplicaRequest, remaining: Duration) -> Duration {
     match request {
@@ -116,10 +116,10 @@ fn serve(
         ReplicaRequest::Deliver { .. } if driver.local.store().backlog() > BACKLOG_MAX => {
             reply(Ok(ReplicaReply::Refused(Refusal::Busy)));
         }
-        // The hint was read when this node was an owner. The sender reads it again, and chooses another receiver. A busy
+        // The hint was read when this node was a replica. The sender reads it again, and chooses another receiver. A busy
         // node would be sent the same hint for ever.
         ReplicaRequest::Deliver { key, .. } if !view.may_hold(key.bucket(), key.token()) => {
-            reply(Ok(ReplicaReply::Refused(Refusal::NotOwner)));
+            reply(Ok(ReplicaReply::Refused(Refusal::NotReplica)));
         }
         ReplicaRequest::Deliver { key, object } => {
             // A hint of an ended generation would be refused for ever. Without a plan, the store keeps it as a late write.
@@ -150,7 +150,7 @@ fn serve(
     }
 }
 
-/// A refused read lets the coordinator ask another owner at once.
+/// A refused read lets the coordinator ask another replica at once.
 fn value(read: Result<Stored, StoreError>, want: Want) -> ReplicaReply {
     read.map_or(ReplicaReply::Refused(Refusal::Busy), |stored| ReplicaReply::Value(ReplicaValue::of(stored, want)))
 }
@@ -168,7 +168,7 @@ fn read(driver: &Arc<Driver>, key: Key, want: Want, planned: Epoch, reply: Reply
 
     let (local, driver) = (driver.local.clone(), driver.clone());
     local.read(key.clone(), planned, move |read| {
-        let moved = driver.moved_owners(&read, &key, planned);
+        let moved = driver.moved_replicas(&read, &key, planned);
         reply(Ok(moved.map_or_else(|| counted(&driver, value(read, want)), ReplicaReply::Moved)));
     });
 }
@@ -178,8 +178,8 @@ fn read_digest(driver: &Arc<Driver>, key: Key, planned: Epoch, reply: ReplyTo) {
     let driver = driver.clone();
 
     local.read_digest(key.clone(), planned, move |read| {
-        if let Some(owners) = driver.moved_owners(&read, &key, planned) {
-            return reply(Ok(ReplicaReply::Moved(owners)));
+        if let Some(replicas) = driver.moved_replicas(&read, &key, planned) {
+            return reply(Ok(ReplicaReply::Moved(replicas)));
         }
 
         reply(Ok(match read {
@@ -219,8 +219,8 @@ fn merge(
 ) {
     let (local, driver) = (driver.local.clone(), driver.clone());
     local.merge(key.clone(), object, base, durability, planned, move |merged| {
-        if let Some(owners) = driver.moved_owners(&merged, &key, planned) {
-            return reply(Ok(ReplicaReply::Moved(owners)));
+        if let Some(replicas) = driver.moved_replicas(&merged, &key, planned) {
+            return reply(Ok(ReplicaReply::Moved(replicas)));
         }
         let (result, concurrent) = match merged {
             Ok(concurrent) => (Ok(()), concurrent),
@@ -242,8 +242,8 @@ fn listed(driver: Arc<Driver>, query: ListQuery, planned: Epoch, reply: ReplyTo)
         };
         let page = page.unwrap_or_else(ReplicaReply::Refused);
 
-        let owners = driver.view_after_move(&query, planned).map(|view| MovedOwners::new(&view, Token(0), planned));
-        reply(Ok(owners.map_or(page, |owners| ReplicaReply::Moved(Box::new(owners)))));
+        let replicas = driver.view_after_move(&query, planned).map(|view| MovedReplicas::new(&view, Token(0), planned));
+        reply(Ok(replicas.map_or(page, |replicas| ReplicaReply::Moved(Box::new(replicas)))));
     });
 }
 
@@ -308,7 +308,7 @@ mod tests {
     use rondo_storage::store::{BlindPut, Change};
     use rondo_storage::versions::{Conflict, Metadata};
 
-    /// A write waits in its sender's queue until the peer is back. By then, the sender has asked another owner.
+    /// A write waits in its sender's queue until the peer is back. By then, the sender has asked another replica.
     #[test]
     fn what_waited_for_a_connection_is_as_old_as_that() {
         let change = Change {

@@ -1,14 +1,14 @@
 //! Watching a bucket: every node can report every write of the whole cluster.
 //!
 //! Each node keeps a log of the last writes of watched buckets (`log`). A node with watchers asks all members for theirs, and
-//! reports each write once reads show it (`keys`). It is enough that one owner of each write can be asked.
+//! reports each write once reads show it (`keys`). It is enough that one replica of each write can be asked.
 //!
 //! The id of an event is a stamp up to which all logs were read before it. A client that comes back with it, to any node, gets
 //! everything after that. It may get an event twice, but misses none without being told.
 //!
 //! If the bucket keeps its changes, the ids and what a client has missed come from the members' disks (`kept`).
 //!
-//! The watch of a group depends only on the owners of its partition (`groups`).
+//! The watch of a group depends only on the replicas of its partition (`groups`).
 
 mod backlog;
 mod expiries;
@@ -85,7 +85,7 @@ pub struct WatchEvent {
     pub key: String,
     /// What is left of all its versions, without their values.
     pub object: Object,
-    /// For an expiry, its time in µs since 1970. `object` is then that of one owner, which may have missed writes.
+    /// For an expiry, its time in µs since 1970. `object` is then that of one replica, which may have missed writes.
     pub expired_us: Option<u64>,
     /// Whether the key must be read for the event, because `object` is from a disk's kept changes and may be outdated.
     pub is_kept: bool,
@@ -310,7 +310,7 @@ impl Watches {
         }
     }
 
-    /// Judges the writes of a bucket by its present owners and properties.
+    /// Judges the writes of a bucket by its present replicas and properties.
     fn judge(&self, scope: &Scope) -> impl Fn(&str, &[NodeId]) -> Visibility {
         let (view, name, mut bucket) =
             (self.membership.now().view.clone(), &scope.bucket, self.buckets.get(&scope.bucket));
@@ -383,7 +383,7 @@ impl WatchedBucket {
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
         page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, judge));
         for (key, object) in state.keys.events(arrival.at_us) {
-            // A follower must not get what one lost disk could take back. The read for the event repairs the other owners first.
+            // A follower must not get what one lost disk could take back. The read for the event repairs the other replicas first.
             let is_kept = state.kept.is_some() && state.keys.is_early(&key);
             self.report(WatchEvent { is_kept, ..WatchEvent::new(state.id, key, object) });
         }
@@ -432,13 +432,13 @@ impl WatchState {
     }
 
     /// The positions of the members that may own keys of the bucket. The others are only asked in case it moves to them.
-    fn of_owners(&self) -> impl Iterator<Item = (&NodeId, &Position)> + Clone {
+    fn of_replicas(&self) -> impl Iterator<Item = (&NodeId, &Position)> + Clone {
         self.positions.iter().filter(|(node, _)| self.witnesses.may_own_keys(**node))
     }
 
-    /// Whether all owners note the writes of the bucket, except those that are down, and a client can go on from here.
+    /// Whether all replicas note the writes of the bucket, except those that are down, and a client can go on from here.
     fn has_begun(&self, is_down: impl Fn(NodeId) -> bool) -> bool {
-        let up = || self.of_owners().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
+        let up = || self.of_replicas().filter(|(node, _)| !is_down(**node)).map(|(_, position)| position);
         let latest = up().filter_map(|position| position.since).max().unwrap_or_default();
         up().all(|position| position.since.is_some() && position.upto + log::BEGIN_US >= latest)
     }
@@ -446,7 +446,7 @@ impl WatchState {
     /// Lets the id pass the members that have never answered. Otherwise it would stay before the beginning of the others' logs,
     /// and going on from it would be a gap. Call it only without clients: their writes of that time are not read any more.
     fn pass_absent(&mut self) {
-        let answered = self.of_owners().filter(|(_, position)| position.notes_writes());
+        let answered = self.of_replicas().filter(|(_, position)| position.notes_writes());
         let upto = answered.map(|(_, position)| position.upto).min().unwrap_or(0);
         let absent = self.positions.values_mut().filter(|position| position.since.is_none());
         absent.for_each(|position| position.upto = position.upto.max(upto));
@@ -468,9 +468,9 @@ impl WatchState {
     /// others have forgotten by then what it still has. But if such nodes may be the only ones with a write, the id stands
     /// still.
     fn lowest(&self) -> u64 {
-        let owners = self.of_owners().map(|(_, position)| position);
-        let read = owners.clone().filter(|position| position.answered.elapsed() < KEPT);
-        if owners.count() - read.clone().count() >= self.witnesses.writes_min {
+        let replicas = self.of_replicas().map(|(_, position)| position);
+        let read = replicas.clone().filter(|position| position.answered.elapsed() < KEPT);
+        if replicas.count() - read.clone().count() >= self.witnesses.writes_min {
             return self.read_upto;
         }
         read.map(|position| position.upto).min().unwrap_or(self.read_upto)

@@ -162,11 +162,11 @@ impl Changing {
         let are_all_fenced = fenced.is_some_and(|fenced| members.all(|member| fenced.contains(&member.id)));
         match need {
             Need::Nothing => Content::Unknown,
-            // A member that lacks the fence would go on writing to the old owners.
+            // A member that lacks the fence would go on writing to the old replicas.
             Need::NothingToMove(_) if fenced.is_some() && !are_all_fenced => Content::Unknown,
             // Followers need the rows of deleted keys, which no listing shows.
             Need::NothingToMove(_) if bucket.keep_changes.is_some() => Content::Unknown,
-            // Any owner may have the only copy, or have missed a delete. A future one may have rows of an earlier time.
+            // Any replica may have the only copy, or have missed a delete. A future one may have rows of an earlier time.
             Need::NothingToMove(n) => {
                 let widest = n.max(bucket.n).max(view.topology().n()).into();
                 let listing = ListRequest { n: widest, ..self.listing(bucket, ConsistencyLevel::All) };

@@ -1,7 +1,7 @@
 //! Linearizable buckets that have lost most copies of some keys (docs/decisions/0098-the-day-after-a-loss.md).
 //!
 //! The topology of the recovery closes such a bucket, and an entry of the catalogue opens it. A node that lags behind in the
-//! first still has the lost owners, and one that lags behind in the second goes on refusing. So no lag hands out a number twice.
+//! first still has the lost replicas, and one that lags behind in the second goes on refusing. So no lag hands out a number twice.
 
 use rondo_simulation::reached;
 use serde_json::Value;

@@ -15,13 +15,13 @@ use crate::service::Service;
 
 /// How often the members are told that a bucket stays serial.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-/// The time for the writes that began before a bucket became serial to reach the other owners.
+/// The time for the writes that began before a bucket became serial to reach the other replicas.
 const SETTLING_TIME: Duration = Duration::from_secs(1);
 
 /// The message. Append new variants, because their place is their number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// The writes of this bucket go to one owner of each key.
+    /// The writes of this bucket go to one replica of each key.
     Serial { bucket: String },
     /// An event about a delete of many keys. Only from cluster version 10 on.
     Deleted { node: String, detail: String, by: String },
@@ -62,7 +62,7 @@ impl Notices {
 }
 
 impl Service {
-    /// Waits until all writes of an eventual bucket go to the owners that judge conditions. For the next seconds, a condition
+    /// Waits until all writes of an eventual bucket go to the replicas that judge conditions. For the next seconds, a condition
     /// then also holds against writes that have none. That is exact while all members answer and agree on who is up.
     pub async fn serialize_writes(&self, bucket: &str) {
         let (notices, Some(view)) = (&self.shared.notices, self.view()) else { return };

@@ -97,14 +97,14 @@ impl Service {
         })
     }
 
-    /// Carries out a read for a follower of kept changes. It is answered once R owners have what it returns.
+    /// Carries out a read for a follower of kept changes. It is answered once R replicas have what it returns.
     pub async fn read_settled(&self, request: ReadRequest) -> Result<ReadAnswer, Failure> {
         let view = self.view().ok_or(Failure::Busy)?;
         vital(vital_call(|| self.driver.read_settled(request, &view))).await.result
     }
 }
 
-/// Repeats a read without the parts of its context that no row may have any more: first those that all owners have seen, and then
+/// Repeats a read without the parts of its context that no row may have any more: first those that all replicas have seen, and then
 /// those that may be lost.
 async fn read_unsettled(
     shared: Arc<SharedServices>,
@@ -127,7 +127,7 @@ async fn read_unsettled(
     if needed.actors().all(|(actor, _)| writing.contains(&actor)) {
         return answer;
     }
-    // An instance that has ended sends nothing more, and no hint waits. So a write of it that no owner has is lost for good.
+    // An instance that has ended sends nothing more, and no hint waits. So a write of it that no replica has is lost for good.
     needed.keep_actors(|actor| writing.contains(&actor));
     let request = ReadRequest { r: ConsistencyLevel::All, quorum: QuorumKind::Strict, ..request };
     let of_all = read_needing(&shared, &driver, request, needed).await;

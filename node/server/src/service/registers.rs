@@ -9,7 +9,7 @@ use rondo_storage::Key;
 
 use crate::base::budget::Reservation;
 use crate::base::panics::{vital, vital_call};
-use crate::request::register::without_owners;
+use crate::request::register::without_replicas;
 use crate::request::steps::Answered;
 use crate::request::transaction::{Caller, ReadyTransaction};
 use crate::service::Service;
@@ -19,7 +19,7 @@ impl Service {
     pub async fn register(&self, request: RegisterRequest, trace: Option<Arc<Trace>>) -> Answered<RegisterAnswer> {
         match self.view() {
             Some(view) if self.buckets().is_lost_in(&view, request.key.bucket()) => {
-                without_owners(request.n, Outcome::NotApplied).into()
+                without_replicas(request.n, Outcome::NotApplied).into()
             }
             Some(view) => vital(self.driver.register_resolving(request, view, trace, Caller::Client)).await,
             None => Failure::Busy.into(),

@@ -20,7 +20,7 @@ fn zone_counts<'a>(layout: &'a Layout, nodes: &[NodeId]) -> BTreeMap<&'a str, us
     counts
 }
 
-/// The bounds of R2: the minimum and maximum number of a partition's owners in each zone.
+/// The bounds of R2: the minimum and maximum number of a partition's replicas in each zone.
 fn zone_bounds(layout: &Layout) -> BTreeMap<&str, (usize, usize)> {
     let width = layout.members().len().min(layout.n().get().into());
     let sizes = zone_sizes(layout);
@@ -29,14 +29,14 @@ fn zone_bounds(layout: &Layout) -> BTreeMap<&str, (usize, usize)> {
     sizes.into_iter().map(|(zone, size)| (zone, (size.min(level), size.min(level + 1)))).collect()
 }
 
-fn check_owners(layout: &Layout) {
+fn check_replicas(layout: &Layout) {
     let width = layout.members().len().min(layout.n().get().into());
     let bounds = zone_bounds(layout);
     for partition in partitions(layout) {
-        let owners = layout.owners(partition);
-        let distinct: BTreeSet<_> = owners.iter().collect();
-        assert_eq!((owners.len(), distinct.len()), (width, width), "R1 at {partition:?}");
-        let counts = zone_counts(layout, owners);
+        let replicas = layout.replicas(partition);
+        let distinct: BTreeSet<_> = replicas.iter().collect();
+        assert_eq!((replicas.len(), distinct.len()), (width, width), "R1 at {partition:?}");
+        let counts = zone_counts(layout, replicas);
         for (zone, &(least, most)) in &bounds {
             let count = counts.get(zone).copied().unwrap_or(0);
             assert!(
@@ -78,16 +78,16 @@ fn check_loads(layout: &Layout) {
     }
 }
 
-/// R4: each node is first in an equal part of its partitions, and the first owners are in as many zones as possible.
+/// R4: each node is first in an equal part of its partitions, and the first replicas are in as many zones as possible.
 fn check_order(layout: &Layout) {
     let width = layout.members().len().min(layout.n().get().into());
     let mut firsts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for partition in partitions(layout) {
-        let owners = layout.owners(partition);
-        *firsts.entry(owners[0]).or_default() += 1;
-        let zones = zone_counts(layout, owners).len();
+        let replicas = layout.replicas(partition);
+        *firsts.entry(replicas[0]).or_default() += 1;
+        let zones = zone_counts(layout, replicas).len();
         for length in 1..=width {
-            let seen = zone_counts(layout, &owners[..length]).len();
+            let seen = zone_counts(layout, &replicas[..length]).len();
             assert_eq!(seen, zones.min(length), "R4: the first {length} owners of {partition:?}");
         }
     }
@@ -97,14 +97,14 @@ fn check_order(layout: &Layout) {
     }
 }
 
-/// R8: the owners, then distinct fallbacks, each in one of the least represented zones that have a node left.
+/// R8: the replicas, then distinct fallbacks, each in one of the least represented zones that have a node left.
 fn check_preference_lists(layout: &Layout) {
     for partition in partitions(layout) {
         let list = layout.preference_list(partition);
         let distinct: BTreeSet<_> = list.iter().collect();
         let expected = layout.members().len().min(12);
         assert_eq!((list.len(), distinct.len()), (expected, expected), "R8 at {partition:?}");
-        for at in layout.owners(partition).len()..list.len() {
+        for at in layout.replicas(partition).len()..list.len() {
             let counts = zone_counts(layout, &list[..at]);
             let count = |node: &NodeId| counts.get(member_of(layout, *node).zone.as_str()).copied().unwrap_or(0);
             let rest = layout.members().iter().map(|m| &m.id).filter(|id| !list[..at].contains(id));
@@ -115,7 +115,7 @@ fn check_preference_lists(layout: &Layout) {
 
 /// Checks R1 to R4 and R8.
 pub(crate) fn check(layout: &Layout) {
-    check_owners(layout);
+    check_replicas(layout);
     check_loads(layout);
     check_order(layout);
     check_preference_lists(layout);

@@ -100,23 +100,23 @@ fn t8_too_few_members_never_remain() {
     // A member that joins in the same decision counts.
     let both = after(&leaving, &[Change::Leave(node(1)), Change::Join(member(4, "here"))], &[]);
     assert_eq!(both.member(node(1)).unwrap().role, Role::Leaving);
-    // The table may get more owners than there are members, as a founding one does.
-    let wide = settle(after(&start, &[Change::Owners(n(5))], &[])).pop().unwrap();
-    assert_eq!(wide.current().owners(rondo_ring::PartitionId(0)).len(), 4);
+    // The table may get more replicas than there are members, as a founding one does.
+    let wide = settle(after(&start, &[Change::Replicas(n(5))], &[])).pop().unwrap();
+    assert_eq!(wide.current().replicas(rondo_ring::PartitionId(0)).len(), 4);
     assert!(refusal(&wide, Change::Leave(node(0))).starts_with("3 members would remain, but a bucket has 5 replicas"));
 }
 
 #[test]
-fn t8_no_change_gives_up_most_owners_of_a_partition() {
-    let start = settle(after(&cluster(7, 64), &[Change::Owners(n(5))], &[])).pop().unwrap();
-    let owners = start.current().owners(rondo_ring::PartitionId(0));
-    let replace = |place: usize| Change::Replace { lost: owners[place], by: member(10 + place, "here") };
-    let changes = [replace(0), Change::Remove(owners[1]), replace(2)];
+fn t8_no_change_gives_up_most_replicas_of_a_partition() {
+    let start = settle(after(&cluster(7, 64), &[Change::Replicas(n(5))], &[])).pop().unwrap();
+    let replicas = start.current().replicas(rondo_ring::PartitionId(0));
+    let replace = |place: usize| Change::Replace { lost: replicas[place], by: member(10 + place, "here") };
+    let changes = [replace(0), Change::Remove(replicas[1]), replace(2)];
     for (smallest, allowed) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2)] {
         let factors_in_force = BTreeSet::from([n(smallest), n(5)]);
         let is_allowed = |at: &usize| start.check_majorities(&changes[..*at], &changes[*at], &factors_in_force).is_ok();
         assert_eq!((0..3).take_while(is_allowed).count(), allowed, "one node is asked, n={smallest}");
-        let (changes, down) = (changes[..=allowed].to_vec(), owners[..3].iter().copied().collect());
+        let (changes, down) = (changes[..=allowed].to_vec(), replicas[..3].iter().copied().collect());
         let next = start.advance(&Facts { changes, down, factors_in_force, ..all_done(&start) });
         let lost = next.iter().flat_map(Topology::members).filter(|member| member.role == Role::Lost);
         assert_eq!(lost.count(), allowed, "several nodes are asked, n={smallest}");
@@ -124,10 +124,10 @@ fn t8_no_change_gives_up_most_owners_of_a_partition() {
 }
 
 #[test]
-fn a_table_with_fewer_owners_keeps_the_first_ones() {
-    let wide = settle(after(&cluster(6, 64), &[Change::Owners(n(5))], &[])).pop().unwrap();
-    let narrow = settle(after(&wide, &[Change::Owners(n(3))], &[])).pop().unwrap();
-    let kept = |p| wide.current().owners(p)[..3] == *narrow.current().owners(p);
+fn a_table_with_fewer_replicas_keeps_the_first_ones() {
+    let wide = settle(after(&cluster(6, 64), &[Change::Replicas(n(5))], &[])).pop().unwrap();
+    let narrow = settle(after(&wide, &[Change::Replicas(n(3))], &[])).pop().unwrap();
+    let kept = |p| wide.current().replicas(p)[..3] == *narrow.current().replicas(p);
     let kept = partitions(wide.current()).filter(|p| kept(*p)).count();
     assert!(kept > 48 && narrow.n() == n(3), "{kept} of 64 partitions stay");
 }

@@ -89,7 +89,7 @@ fn t3_partitions_that_stay_keep_their_fence() {
     let after = &steps[steps.len() - 1];
     let (mut moved, mut stayed) = (0, 0);
     for partition in partitions(before.current()) {
-        let same = before.current().owners(partition) == after.current().owners(partition);
+        let same = before.current().replicas(partition) == after.current().replicas(partition);
         let phases = steps.iter().map(|step| step.placement(partition, n(3)).phase);
         if same {
             assert_eq!(after.placement(partition, n(3)).since, before.epoch());
@@ -174,7 +174,7 @@ fn t2_replicas_refuse_operations_that_are_too_old_or_too_new_for_them() {
     let moving = PartitionId(*in_phase(&filling, Phase::Filling).first().unwrap());
     let (old, new) = (before.placement(moving, n(3)), filling.placement(moving, n(3)));
     assert!(!old.accepts_write(node(3), filling.epoch()) && new.accepts_write(node(3), filling.epoch()));
-    assert!(old.read_set().iter().all(|owner| old.accepts_write(*owner, filling.epoch())));
+    assert!(old.read_set().iter().all(|replica| old.accepts_write(*replica, filling.epoch())));
     assert!(old.accepts_read(filling.epoch()) && !new.accepts_read(before.epoch()));
     assert!(!new.accepts_write(old.read_set()[0], before.epoch()));
 }

@@ -2,7 +2,7 @@
 //!
 //! The nodes keep three promises, and each mutant breaks one. A receiver is complete before `Filled` begins. Sources
 //! have installed `Filled` before `New` begins, so they refuse reads that were planned earlier. A write has W
-//! acknowledgements from both sets of owners while there are two.
+//! acknowledgements from both sets of replicas while there are two.
 
 use rondo_ring::topology::Handover;
 use rondo_ring::{NodeId, PartitionId, Topology};
@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 use crate::common::n;
 
 const PHASES: [&str; 4] = ["Old", "Filling", "Filled", "New"];
-/// Nodes 0 to 4 are old owners, 5 to 7 new ones.
+/// Nodes 0 to 4 are old replicas, 5 to 7 new ones.
 const NODES: usize = 8;
-const NO_OWNER: usize = u16::MAX as usize;
+const NO_REPLICA: usize = u16::MAX as usize;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Mutant {
-    OldOwnersAcknowledge,
+    OldReplicasAcknowledge,
     ReceiverIsIncomplete,
     SourcesAreNotFenced,
 }
@@ -28,7 +28,7 @@ type Nodes = u8;
 /// A bucket with N = n on a partition that moves.
 struct Bucket {
     n: u32,
-    /// For each phase, the owners that a read asks, and the sets that a write needs.
+    /// For each phase, the replicas that a read asks, and the sets that a write needs.
     rules: [(Nodes, Vec<Nodes>); 4],
     /// Receivers with their sources.
     handovers: Vec<(Nodes, Nodes)>,
@@ -47,12 +47,12 @@ fn subsets(of: Nodes) -> impl Iterator<Item = Nodes> {
     (0..=of).filter(move |subset| subset & !of == 0)
 }
 
-/// A topology with one partition, which moves from the owners `old` to `new`.
+/// A topology with one partition, which moves from the replicas `old` to `new`.
 fn topology(old: &[usize], new: &[usize], lost: Nodes, phase: &str) -> Topology {
     let width = old.len().max(new.len());
     let member = |number: usize| json!({"id": id(number), "zone": "z", "weight": 1});
-    let layout = |epoch: u8, owners: &[usize]| -> Value {
-        let places: Vec<usize> = owners.iter().copied().chain([NO_OWNER; 5]).take(width).collect();
+    let layout = |epoch: u8, replicas: &[usize]| -> Value {
+        let places: Vec<usize> = replicas.iter().copied().chain([NO_REPLICA; 5]).take(width).collect();
         let members: Vec<Value> = (0..NODES).map(member).collect();
         json!({"epoch": epoch, "partitions": 1, "n": width, "members": members, "owners": places})
     };
@@ -85,7 +85,7 @@ impl Bucket {
     fn writes(&self, phase: usize, w: u32, mutant: Option<Mutant>) -> Vec<Nodes> {
         let mut needed = self.rules[phase].1.clone();
         let all = needed.iter().fold(0, |all, set| all | set);
-        if mutant == Some(Mutant::OldOwnersAcknowledge) && (phase == 1 || phase == 2) {
+        if mutant == Some(Mutant::OldReplicasAcknowledge) && (phase == 1 || phase == 2) {
             needed = vec![self.rules[0].0];
         }
         let enough = |nodes: &Nodes| needed.iter().all(|set| (nodes & set).count_ones() >= w);
@@ -141,8 +141,8 @@ fn rows(length: usize) -> Vec<Vec<usize>> {
     rows
 }
 
-/// Rows that can follow the owners 0, 1, … `length` − 1. Up to three new nodes replace old ones. They are named in
-/// order, because their names do not matter. Of five owners, the others keep their places, or only the order changes.
+/// Rows that can follow the replicas 0, 1, … `length` − 1. Up to three new nodes replace old ones. They are named in
+/// order, because their names do not matter. Of five replicas, the others keep their places, or only the order changes.
 fn successors(length: usize) -> Vec<Vec<usize>> {
     let mut all = rows(length);
     all.retain(|row| {
@@ -154,8 +154,8 @@ fn successors(length: usize) -> Vec<Vec<usize>> {
     all
 }
 
-/// Every move to this number of owners, for buckets of every N, with any of the leaving owners lost. There are fewer
-/// old owners where a small cluster grows.
+/// Every move to this number of replicas, for buckets of every N, with any of the leaving replicas lost. There are fewer
+/// old replicas where a small cluster grows.
 fn moves(length: usize) -> impl Iterator<Item = Bucket> {
     let olds = move |new: Vec<usize>| (1..=length).map(move |old| ((0..old).collect::<Vec<usize>>(), new.clone()));
     let pairs = successors(length).into_iter().flat_map(olds).filter(|(old, new)| old != new);
@@ -177,14 +177,14 @@ fn long_t2_a_read_sees_every_acknowledged_write_in_all_phases() {
 
 #[test]
 fn t2_needs_every_promise_of_the_nodes() {
-    for mutant in [Mutant::OldOwnersAcknowledge, Mutant::ReceiverIsIncomplete, Mutant::SourcesAreNotFenced] {
+    for mutant in [Mutant::OldReplicasAcknowledge, Mutant::ReceiverIsIncomplete, Mutant::SourcesAreNotFenced] {
         assert!(moves(3).any(|bucket| bucket.try_all(Some(mutant)).1 > 0), "{mutant:?} breaks nothing");
     }
 }
 
-/// `quorum` is a majority of the owners that there are. So it is another number before and after such a move.
+/// `quorum` is a majority of the replicas that there are. So it is another number before and after such a move.
 #[test]
-fn t9_majorities_meet_when_the_number_of_owners_changes() {
+fn t9_majorities_meet_when_the_number_of_replicas_changes() {
     let majorities = |of: Nodes| subsets(of).filter(move |some| some.count_ones() == of.count_ones() / 2 + 1);
     for (old, new) in (1..=5).flat_map(successors).flat_map(|new| (1..=5).map(move |old| (old, new.clone()))) {
         if old == new.len() {

@@ -17,7 +17,7 @@ fn survivors_continue_and_lost_partitions_are_named() {
     let start = cluster(7, 64);
     let survivors = nodes(&[1, 4]);
     let recovery = start.recover(&survivors, 77).unwrap();
-    let survives = |p| start.current().owners(p).iter().any(|owner| survivors.contains(owner));
+    let survives = |p| start.current().replicas(p).iter().any(|replica| survivors.contains(replica));
     let lost: Vec<_> = partitions(start.current()).filter(|p| !survives(*p)).collect();
     assert!(!lost.is_empty() && recovery.lost == lost);
 
@@ -40,7 +40,7 @@ fn two_recoveries_contradict_each_other() {
     assert!(one.recover(&nodes(&[0, 3]), 3).is_err(), "a lost member is no survivor");
 }
 
-/// The old owners of a partition have all of its data until the move has ended.
+/// The old replicas of a partition have all of its data until the move has ended.
 #[test]
 fn a_partition_goes_back_to_the_side_with_more_survivors() {
     let start = cluster(3, 8);
@@ -68,8 +68,8 @@ fn a_loss_is_recorded_for_exactly_the_factors_that_have_lost_a_majority() {
         let after = before.recover(survivors, 7).unwrap().topology;
         for n in (1..=5).map(n) {
             let is_lost = |p| {
-                let owners = before.placement(p, n).read_set();
-                owners.iter().filter(|owner| !survivors.contains(owner)).count() > owners.len() / 2
+                let replicas = before.placement(p, n).read_set();
+                replicas.iter().filter(|replica| !survivors.contains(replica)).count() > replicas.len() / 2
             };
             let has_lost = partitions(before.current()).any(is_lost);
             assert_eq!(after.last_loss(n), if has_lost { after.epoch().recovery() } else { before.last_loss(n) });

@@ -13,10 +13,10 @@ use crate::common::{n, node, partitions, q, rules};
 pub(super) const REGIONS: [&str; 3] = ["eu", "us", "za"];
 
 /// A cluster whose regions have so many members, in two zones each. They are numbered through.
-pub(super) fn founded(sizes: &[usize], owners: u8) -> Topology {
+pub(super) fn founded(sizes: &[usize], replicas: u8) -> Topology {
     let regions = REGIONS.iter().zip(sizes).flat_map(|(region, size)| std::iter::repeat_n(region, *size));
     let members = regions.enumerate().map(|(number, region)| member(number, &format!("{region}/zone-{}", number % 2)));
-    upgraded(Topology::found(members.collect(), q(16), n(owners)).unwrap())
+    upgraded(Topology::found(members.collect(), q(16), n(replicas)).unwrap())
 }
 
 fn upgraded(mut topology: Topology) -> Topology {
@@ -41,7 +41,7 @@ fn regions_of(topology: &Topology, nodes: &[NodeId]) -> String {
 }
 
 fn row(topology: &Topology) -> String {
-    regions_of(topology, topology.current().owners(PartitionId(0)))
+    regions_of(topology, topology.current().replicas(PartitionId(0)))
 }
 
 fn voters(topology: &Topology) -> [usize; 3] {
@@ -64,20 +64,21 @@ pub(super) fn check_blocks(topology: &Topology) {
     for (region, places) in topology.places().iter() {
         let members = Vec::from_iter(layout.members().iter().filter(|m| topology.region(m.id) == Some(region)));
         let width = members.len().min(places.into()).min(usize::from(layout.n().get()) - start);
-        let index = |owner: &NodeId| members.iter().position(|m| m.id == *owner).expect("R9: a foreign owner");
-        let owners = Vec::from_iter(partitions(layout).flat_map(|p| &layout.owners(p)[start..][..width]).map(index));
+        let index = |replica: &NodeId| members.iter().position(|m| m.id == *replica).expect("R9: a foreign owner");
+        let replicas =
+            Vec::from_iter(partitions(layout).flat_map(|p| &layout.replicas(p)[start..][..width]).map(index));
         if width > 0 {
-            let block = json!({"epoch": 1, "partitions": 16, "n": width, "members": members, "owners": owners});
+            let block = json!({"epoch": 1, "partitions": 16, "n": width, "members": members, "owners": replicas});
             rules::check(&serde_json::from_value(block).unwrap());
         }
         start += width;
     }
-    assert!(partitions(layout).all(|partition| layout.owners(partition).len() == start), "R9: further owners");
+    assert!(partitions(layout).all(|partition| layout.replicas(partition).len() == start), "R9: further owners");
 }
 
 #[test]
 fn founders_get_places_and_voters() {
-    for (sizes, owners, places, expected) in [
+    for (sizes, replicas, places, expected) in [
         (&[1][..], 3, "eu=3", [1, 0, 0]),
         (&[3, 3], 3, "eu=3 us=3", [3, 0, 0]),
         (&[3, 5], 6, "us=3 eu=3", [0, 5, 0]),
@@ -86,7 +87,7 @@ fn founders_get_places_and_voters() {
         (&[3, 1, 1], 3, "eu=1 us=1 za=1", [1, 1, 1]),
         (&[3, 3, 1], 7, "eu=3 us=3 za=1", [2, 2, 1]),
     ] {
-        let topology = settled(founded(sizes, owners));
+        let topology = settled(founded(sizes, replicas));
         assert_eq!((&*topology.places().to_string(), voters(&topology)), (places, expected), "{sizes:?}");
     }
     assert!(Topology::found(vec![member(0, "eu/a"), member(1, "a")], q(16), n(3)).is_err());
@@ -101,9 +102,9 @@ fn a_second_region_takes_nothing_from_the_first() {
         topology = begun(&topology, changes);
         assert!(topology.next().is_none(), "{changes:?}");
     }
-    let wide = settled(begun(&topology, &[Change::Owners(n(6))]));
+    let wide = settled(begun(&topology, &[Change::Replicas(n(6))]));
     assert_eq!((&*row(&wide), wide.voters()), ("eu eu eu us us us", start.voters()));
-    assert!(partitions(wide.current()).all(|p| wide.current().owners(p)[..3] == *start.current().owners(p)));
+    assert!(partitions(wide.current()).all(|p| wide.current().replicas(p)[..3] == *start.current().replicas(p)));
 }
 
 #[test]
@@ -140,19 +141,19 @@ fn without_hearing(start: Topology, changes: &[Change], down: &[usize]) -> Topol
     std::iter::successors(Some(start), next).take(100).last().unwrap()
 }
 
-fn phases(topology: &Topology, owners: u8) -> BTreeSet<Phase> {
-    partitions(topology.current()).map(|partition| topology.placement(partition, n(owners)).phase).collect()
+fn phases(topology: &Topology, replicas: u8) -> BTreeSet<Phase> {
+    partitions(topology.current()).map(|partition| topology.placement(partition, n(replicas)).phase).collect()
 }
 
 #[test]
 fn the_voters_follow_the_data_to_another_region() {
-    for (sizes, owners, wanted, expected) in [
+    for (sizes, replicas, wanted, expected) in [
         (&[3, 3][..], 3, "us=3 eu=3", [0, 3, 0]),
         (&[3, 3], 6, "us=3 eu=3", [0, 3, 0]),
         (&[3, 3], 6, "us=3", [0, 3, 0]),
         (&[3, 3, 1], 3, "us=3 eu=3 za=1", [2, 2, 1]),
     ] {
-        let start = settled(without_hearing(founded(sizes, owners), &[places("eu=3 us=3")], &[]));
+        let start = settled(without_hearing(founded(sizes, replicas), &[places("eu=3 us=3")], &[]));
         let moving = begun(&start, &[places(wanted)]);
         let cut = without_hearing(moving.clone(), &[], &[3, 4, 5, 6]);
         assert_eq!((voters(&cut), phases(&cut, 3)), ([3, 0, 0], [Phase::Old].into()), "eu goes on alone: {wanted}");
@@ -254,7 +255,7 @@ fn three_regions_get_three_places_each_after_the_upgrade() {
     topology.set_cluster_version(ClusterVersion::REGIONS);
     assert_eq!(refusal(&topology, &places("us=3 eu=3 za=3")), RegionRefused::TooManyPlaces);
     topology.set_cluster_version(ClusterVersion::NINE_COPIES);
-    let wide = settled(begun(&topology, &[Change::Regions(topology.places_everywhere()), Change::Owners(n(9))]));
+    let wide = settled(begun(&topology, &[Change::Regions(topology.places_everywhere()), Change::Replicas(n(9))]));
     assert_eq!(row(&wide), "us us us eu eu eu za za za");
     assert_eq!(wide.places().of_bucket(n(4)).to_string(), "us=3 eu=1");
 }
@@ -271,7 +272,7 @@ fn every_region_gets_a_place_before_any_gets_three() {
 fn fallbacks_are_in_the_regions_of_the_bucket() {
     let topology = founded(&[20, 6], 6);
     let view = View::new(node(0), topology.clone().into(), |_| Liveness::Up);
-    let fallbacks = |owners| regions_of(&topology, &view.fallbacks(Token(7), n(owners)));
+    let fallbacks = |replicas| regions_of(&topology, &view.fallbacks(Token(7), n(replicas)));
     assert_eq!([fallbacks(6), fallbacks(3)], ["eu us eu us eu us", "eu eu eu"]);
 }
 
@@ -282,11 +283,11 @@ proptest! {
     #[test]
     fn a_change_of_members_stays_in_its_region(
         sizes in prop::collection::vec(5_usize..=7, 2..=3),
-        owners in 1_u8..=7,
+        replicas in 1_u8..=7,
         number in 0_usize..10,
         joins: bool,
     ) {
-        let start = founded(&sizes, owners);
+        let start = founded(&sizes, replicas);
         let changed = start.member(node(number)).unwrap();
         let change = if joins { Change::Join(member(99, &changed.zone)) } else { Change::Leave(changed.id) };
         let moving = begun(&start, &[change]);

@@ -60,11 +60,11 @@ fn every_partition_passes_the_phases_whenever_a_member_joins_or_is_lost() {
 }
 
 #[test]
-fn every_new_owner_copies_from_every_old_one() {
+fn every_new_replica_copies_from_every_old_one() {
     for after in [1, 2, 5] {
         let start = cluster(6, 16);
         let begun = start.advance(&wanting(after, &start)).unwrap();
-        let (old, new) = (start.current().owners(PartitionId(0)), begun.goal().owners(PartitionId(0)));
+        let (old, new) = (start.current().replicas(PartitionId(0)), begun.goal().replicas(PartitionId(0)));
         let handovers = begun.handovers(PartitionId(0));
         for (receiver, source) in new[..after.into()].iter().flat_map(|r| old.iter().map(move |s| (r, s))) {
             let is_copied = handovers.iter().any(|h| h.receiver == *receiver && h.sources.contains(source));
@@ -77,11 +77,11 @@ fn every_new_owner_copies_from_every_old_one() {
 fn the_next_resize_waits_until_every_member_has_shed_its_rows() {
     let all = resize(cluster(4, 16), 1, |_, facts| _ = facts.shed.remove(&node(2)));
     let shedding = &all[all.len() - 1];
-    let owners = shedding.current().owners(PartitionId(0));
-    let sheds: Vec<bool> = owners
+    let replicas = shedding.current().replicas(PartitionId(0));
+    let sheds: Vec<bool> = replicas
         .iter()
-        .map(|owner| {
-            shedding.foreign_buckets(PartitionId(0), *owner, n(3)).is_some_and(|foreign| foreign.contains("b", n(3)))
+        .map(|replica| {
+            shedding.foreign_buckets(PartitionId(0), *replica, n(3)).is_some_and(|foreign| foreign.contains("b", n(3)))
         })
         .collect();
     assert_eq!((shedding.shedding().is_some(), sheds), (true, vec![false, true, true]));
@@ -91,7 +91,7 @@ fn the_next_resize_waits_until_every_member_has_shed_its_rows() {
 }
 
 #[test]
-fn a_resize_that_waits_for_a_dead_owner_can_be_taken_back() {
+fn a_resize_that_waits_for_a_dead_replica_can_be_taken_back() {
     let dead = |_, facts: &mut Facts| _ = facts.down.insert(node(2));
     let waiting = resize(cluster(3, 16), 1, dead).pop().unwrap();
     assert_eq!(waiting.resized("b"), Some(Replication { before: n(3), after: n(1) }));
@@ -101,7 +101,7 @@ fn a_resize_that_waits_for_a_dead_owner_can_be_taken_back() {
 }
 
 #[test]
-fn a_dead_owner_can_be_removed_once_the_widest_bucket_is_to_have_fewer() {
+fn a_dead_replica_can_be_removed_once_the_widest_bucket_is_to_have_fewer() {
     let wide = resize(cluster(5, 16), 5, |_, _| {}).pop().unwrap();
     assert!(wide.check(&Change::Remove(node(2))).is_err());
     let all = resize(wide, 3, |_, facts| {
@@ -137,7 +137,7 @@ fn a_resize_of_the_default_moves_all_buckets_that_began_with_it_unless_they_have
         assert!(last.replication("b", default) == n(after).into() && !last.is_changing(), "{last:?}");
         for partition in crate::common::partitions(last.current()) {
             check_steps(&all, partition);
-            let second = last.current().owners(partition)[1];
+            let second = last.current().replicas(partition)[1];
             let foreign = last.foreign_buckets(partition, second, n(3));
             assert_eq!(foreign.as_ref().is_some_and(|it| it.contains("b", default)), after == 1);
             assert!(foreign.is_none_or(|it| !it.contains("kept", default) && !it.contains("own", n(3))));

@@ -55,7 +55,7 @@ fn happen(world: &mut World, event: Event, random: &mut Random) {
         Event::Replace => world.request(Change::Replace { lost: id, by: world.newcomer(&zone, weight) }),
         Event::Weight => world.request(Change::Weight(id, weight)),
         Event::Zone => world.request(Change::Zone(id, zone)),
-        Event::Widen => world.request(Change::Owners(n(5).max(world.topology.n()))),
+        Event::Widen => world.request(Change::Replicas(n(5).max(world.topology.n()))),
         Event::Recover => world.recover_without(id),
         Event::Stop => world.stop(id),
         Event::Suspect => world.suspect(id),
@@ -118,11 +118,11 @@ proptest! {
     #[ignore = "takes long: make test-all"]
     fn long_clusters_change_without_losing_writes(
         members in 1_usize..=6,
-        owners in 1_u8..=4,
+        replicas in 1_u8..=4,
         events in prop::collection::vec((any_event(), any::<u64>()), 1..400),
     ) {
         let members = (0..members).map(|number| member(number, &format!("zone-{}", number % 3))).collect();
-        let mut world = World::new(Topology::found(members, q(16), n(owners)).unwrap());
+        let mut world = World::new(Topology::found(members, q(16), n(replicas)).unwrap());
         for (event, seed) in events {
             happen(&mut world, event, &mut Random::new(seed));
         }
@@ -143,10 +143,10 @@ proptest! {
     #[ignore = "takes long: make test-all"]
     fn long_regions_change_without_losing_writes(
         sizes in prop::collection::vec(3_usize..=4, 2..=3),
-        owners in 3_u8..=7,
+        replicas in 3_u8..=7,
         events in prop::collection::vec((any_event(), any::<u64>()), 1..600),
     ) {
-        let mut world = World::new(founded(&sizes, owners));
+        let mut world = World::new(founded(&sizes, replicas));
         for (event, seed) in events {
             let random = &mut Random::new(seed);
             match random.below(150) {

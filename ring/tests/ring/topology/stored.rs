@@ -60,7 +60,7 @@ fn damaged_topologies_are_refused_with_the_reason() {
 }
 
 #[test]
-fn owners_must_be_members() {
+fn replicas_must_be_members() {
     let foreign = cluster(4, 8);
     let mut value = serde_json::to_value(cluster(3, 8)).unwrap();
     value["current"] = serde_json::to_value(foreign.current().as_ref()).unwrap();

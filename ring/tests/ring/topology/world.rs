@@ -35,7 +35,7 @@ impl Node {
     }
 }
 
-/// A write with W acknowledgements. A read of R owners must find it, with R + W = N + 1.
+/// A write with W acknowledgements. A read of R replicas must find it, with R + W = N + 1.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     id: usize,
@@ -45,7 +45,7 @@ struct Write {
     region: Option<&'static str>,
 }
 
-/// The owners that count for a request, and how many of them a write and a read need.
+/// The replicas that count for a request, and how many of them a write and a read need.
 struct Votes {
     of: Vec<NodeId>,
     w: usize,
@@ -53,13 +53,13 @@ struct Votes {
 }
 
 impl Write {
-    /// A region without owners needs a majority of all.
-    fn votes(self, topology: &Topology, owners: &[NodeId]) -> Votes {
+    /// A region without replicas needs a majority of all.
+    fn votes(self, topology: &Topology, replicas: &[NodeId]) -> Votes {
         if self.region.is_none() {
-            return Votes { of: owners.to_vec(), w: self.w, r: usize::from(self.place.1) + 1 - self.w };
+            return Votes { of: replicas.to_vec(), w: self.w, r: usize::from(self.place.1) + 1 - self.w };
         }
-        let near = Vec::from_iter(owners.iter().copied().filter(|owner| topology.region(*owner) == self.region));
-        let of = if near.is_empty() { owners.to_vec() } else { near };
+        let near = Vec::from_iter(replicas.iter().copied().filter(|replica| topology.region(*replica) == self.region));
+        let of = if near.is_empty() { replicas.to_vec() } else { near };
         Votes { w: of.len() / 2 + 1, r: of.len() / 2 + 1, of }
     }
 }
@@ -247,10 +247,10 @@ impl World {
         }
     }
 
-    /// A node that has done without later sources copies from all owners, once they have installed the same topology.
+    /// A node that has done without later sources copies from all replicas, once they have installed the same topology.
     fn refill(&mut self, topology: &Topology, partition: PartitionId, id: NodeId) {
         let placement = topology.placement(partition, topology.n());
-        let is_source = |owner: &NodeId| placement.takes_writes(id) && !self.lost.contains(owner);
+        let is_source = |replica: &NodeId| placement.takes_writes(id) && !self.lost.contains(replica);
         let sources = Vec::from_iter(placement.read_set().iter().copied().filter(is_source));
         let answers = |source| self.nodes[source].serves && self.nodes[source].installed.epoch() >= placement.since;
         if sources.iter().all(answers) && self.nodes.get_mut(&id).unwrap().partial.remove(&partition).is_some() {
@@ -299,17 +299,17 @@ impl World {
         let accepting = self.accepting(write.place, random, accepts);
         let placement = topology.placement(partition, n(bucket));
         let sets = [placement.read_set()].into_iter().chain(placement.other_set());
-        let sets = Vec::from_iter(sets.map(|owners| write.votes(&topology, owners)));
+        let sets = Vec::from_iter(sets.map(|replicas| write.votes(&topology, replicas)));
         write.w = sets.iter().map(|set| set.w).min().unwrap();
         let mut holders: Vec<NodeId> = Vec::new();
         for id in accepting {
-            let lacks = |set: &Votes| set.of.iter().filter(|owner| holders.contains(owner)).count() < set.w;
+            let lacks = |set: &Votes| set.of.iter().filter(|replica| holders.contains(replica)).count() < set.w;
             if sets.iter().any(|set| set.of.contains(&id) && lacks(set)) {
                 holders.push(id);
                 self.nodes.get_mut(&id).unwrap().writes.entry(write.place).or_default().insert(write.id);
             }
         }
-        let enough = |set: &Votes| set.of.iter().filter(|owner| holders.contains(owner)).count() >= set.w;
+        let enough = |set: &Votes| set.of.iter().filter(|replica| holders.contains(replica)).count() >= set.w;
         // A single acknowledgement of a lost node is outside of the promise.
         if sets.iter().all(enough) && (write.w > 1 || !holders.iter().any(|id| self.lost.contains(id))) {
             self.acknowledged.push(write);
@@ -353,13 +353,13 @@ impl World {
         panic!("T6: the moves do not end");
     }
 
-    /// Every choice of R owners finds every acknowledged write.
+    /// Every choice of R replicas finds every acknowledged write.
     pub(crate) fn check_all_reads(&self) {
         for write in &self.acknowledged {
-            let owners = self.topology.placement(write.place.0, n(write.place.1)).read_set();
-            let Votes { of, r, .. } = write.votes(&self.topology, owners);
+            let replicas = self.topology.placement(write.place.0, n(write.place.1)).read_set();
+            let Votes { of, r, .. } = write.votes(&self.topology, replicas);
             let missing = of.iter().filter(|id| !self.holds(**id, *write)).count();
-            assert!(missing < r, "T2: {write:?} is missing at {missing} of {owners:?}");
+            assert!(missing < r, "T2: {write:?} is missing at {missing} of {replicas:?}");
         }
     }
 }

@@ -148,7 +148,7 @@ impl Values {
     }
 
     /// Like [`read`](Self::read), but returns the summary if there is one. A value that may be lost is read instead.
-    /// Otherwise this node's Merkle tree would equal those of the other owners, and they would not send the value again.
+    /// Otherwise this node's Merkle tree would equal those of the other replicas, and they would not send the value again.
     pub(super) fn summary(&self, row: Row, mode: IoMode) -> Result<Option<Scanned>, ReadError> {
         if let Some((reference, summary)) = Reference::of(&row)?
             && !summary.is_empty()

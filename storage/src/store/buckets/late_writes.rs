@@ -57,7 +57,7 @@ impl Buckets<'_> {
 
 impl Inner {
     /// Keeps the values of an ended object that the check for emptiness may have missed. It has missed no acknowledged
-    /// version of a register, and nothing that every owner had seen. A conversion has missed nothing. On `Err`, `done` is not called.
+    /// version of a register, and nothing that every replica had seen. A conversion has missed nothing. On `Err`, `done` is not called.
     pub(in crate::store) fn keep_late_write(
         &self,
         access: &KeyAccess<'_>,

@@ -28,7 +28,7 @@ const RECORD: u8 = b'r';
 pub(super) enum Kind {
     Write = b'w',
     Expiry = b'e',
-    /// A row that has come from another owner without its origin. Most have not changed for long, so readers skip them if they can.
+    /// A row that has come from another replica without its origin. Most have not changed for long, so readers skip them if they can.
     Copy = b'c',
     /// Rows of a partition were copied shortly before this stamp.
     Mark = b'm',

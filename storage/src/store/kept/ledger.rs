@@ -48,7 +48,7 @@ pub(super) struct LedgerState {
     pub(super) may_have_leftovers: bool,
 }
 
-/// For each bucket, the stamp up to which enough owners may have lost writes. It stays until the bucket's rule says so too.
+/// For each bucket, the stamp up to which enough replicas may have lost writes. It stays until the bucket's rule says so too.
 pub type Gaps = BTreeMap<String, u64>;
 
 /// What holds for all buckets.
@@ -58,7 +58,7 @@ pub(super) struct Stamps {
     promised: u64,
     /// Entries up to this may be lost here.
     pub(super) damaged_upto: u64,
-    /// Writes of any bucket up to this may be lost on all owners.
+    /// Writes of any bucket up to this may be lost on all replicas.
     gap_upto: u64,
 }
 
@@ -237,7 +237,7 @@ impl Inner {
         self.ledger.has_stamps.load(Ordering::SeqCst) || self.keeps_any_changes()
     }
 
-    /// Notes that owners have lost writes, if this node cannot tell yet which buckets that concerns.
+    /// Notes that replicas have lost writes, if this node cannot tell yet which buckets that concerns.
     pub(in crate::store) fn note_gap_of_unknown_buckets(self: &Arc<Self>) {
         if !self.buckets.load().are_decided && self.may_have_readers() {
             // If this fails, the next page saves it.

@@ -1,4 +1,4 @@
-//! A row that moves to a new owner takes the stamp of its last change along. So the new owner has the entries that the former
+//! A row that moves to a new replica takes the stamp of its last change along. So the new replica has the entries that the former
 //! one had, and a reader gets no row only because it has moved.
 
 use std::collections::{BTreeMap, HashMap};

@@ -31,7 +31,7 @@ pub struct KeptQuestion {
     pub floor: u64,
     /// A stamp that most members have reached, or nearly so. Unlike the floor, it counts however far it is ahead of the clock.
     pub agreed: u64,
-    /// The epoch of the topology that names the owners.
+    /// The epoch of the topology that names the replicas.
     pub planned: Epoch,
     /// The partitions whose copies are wanted too, sorted.
     pub copies: Vec<PartitionId>,
@@ -55,7 +55,7 @@ pub struct KeptChange {
 pub struct KeptPage {
     /// The disk has all its changes with a higher stamp.
     pub since: u64,
-    /// Up to this stamp, all owners of some keys may have lost writes.
+    /// Up to this stamp, all replicas of some keys may have lost writes.
     pub gap_upto: u64,
     /// The page has all changes up to this stamp. The last page can have later ones too.
     pub upto: u64,

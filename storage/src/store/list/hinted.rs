@@ -64,7 +64,7 @@ impl Hints<'_> {
         Ok(first)
     }
 
-    /// The positions that an owner's index would have for the hints of a key (X1).
+    /// The positions that a replica's index would have for the hints of a key (X1).
     fn positions_of(&self, range: &ListRange, key: &Key) -> Vec<String> {
         let Some(search) = &range.selection.search else { return vec![key.key().to_owned()] };
         let Some(object) = Store::decode(&self.stored(key).stored) else { return Vec::new() };

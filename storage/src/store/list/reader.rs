@@ -14,7 +14,7 @@ use crate::versions::Object;
 
 /// The approximate size of one version in a summary.
 const SUMMARY_BYTES: usize = 80;
-/// The maximum size of an envelope in a page. Every owner sends it, so for a larger one a read of the key is cheaper.
+/// The maximum size of an envelope in a page. Every replica sends it, so for a larger one a read of the key is cheaper.
 const ENVELOPE_BYTES_MAX: usize = 16 << 10;
 /// The number of rows that are prefetched together. A page can end early, and then more would have been read in vain.
 const PREFETCHED_ROWS: usize = 128;

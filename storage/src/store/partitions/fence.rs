@@ -1,12 +1,12 @@
 //! Fences: which plans this node still accepts for a partition, and which it accepts already (S5).
 //!
 //! A request is planned with the topology of one view, and each of its operations carries the epoch of that topology.
-//! While a partition changes hands, its owners must not carry out operations whose plan names the wrong ones. So a node
+//! While a partition changes hands, its replicas must not carry out operations whose plan names the wrong ones. So a node
 //! raises the partition's fence before it reports a topology as installed.
 //!
 //! A write is compared with the fence after it is counted as in flight, and a read after it has its value. In the
 //! opposite order, an operation could pass the fence, pause while the fence is raised and the data moves on, and then
-//! acknowledge a write that no owner keeps, or report as missing what was removed meanwhile.
+//! acknowledge a write that no replica keeps, or report as missing what was removed meanwhile.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -159,7 +159,7 @@ impl Inner {
         self.serving.get().is_none_or(|serving| serving.fences.accept_write(token, planned))
     }
 
-    /// Like [`accepts_write`](Self::accepts_write). A node that is in the table, but no owner for the key's bucket, also waits
+    /// Like [`accepts_write`](Self::accepts_write). A node that is in the table, but no replica for the key's bucket, also waits
     /// for the topology of the plan. It removes the bucket's rows before it installs that.
     pub(in crate::store) fn accepts_write_of(&self, key: &Key, planned: Epoch) -> bool {
         let may_keep = |serving: &ServingState| {

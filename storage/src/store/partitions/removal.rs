@@ -1,5 +1,5 @@
-//! Removes the rows of a partition that this node does not own (S6): what a new owner still has of an earlier time, and
-//! what an old owner has after another node has taken over.
+//! Removes the rows of a partition that this node does not own (S6): what a new replica still has of an earlier time, and
+//! what an old replica has after another node has taken over.
 //!
 //! Each row is removed under the lock of its key, like any other write. Nothing is recorded about the progress. After a
 //! crash the removal begins again, and finds what is left.
@@ -49,8 +49,8 @@ struct QueuedPage {
 }
 
 impl Partitions<'_> {
-    /// Begins to remove all rows of a partition. Call it only while the installed topology does not make this node an
-    /// owner, since a write that arrives meanwhile may be removed as well. A node that becomes an owner again removes
+    /// Begins to remove all rows of a partition. Call it only while the installed topology does not make this node a
+    /// replica, since a write that arrives meanwhile may be removed as well. A node that becomes a replica again removes
     /// its old rows before it installs the topology that says so.
     ///
     /// If this node may have coordinated writes of the partition, it goes on as another storage instance (S2).

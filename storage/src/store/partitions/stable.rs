@@ -28,7 +28,7 @@ use crate::versions::{ActorId, CausalContext, Dot, StableContext};
 const ROW: &[u8] = b"stable/";
 /// The row with the N of each bucket.
 const REPLICATION_ROW: &[u8] = b"store/replication";
-/// The place of a node that is no owner.
+/// The place of a node that is no replica.
 const NO_PLACE: u8 = u8::MAX;
 
 /// What is known of one partition.
@@ -62,7 +62,7 @@ pub struct StableMoment(u64);
 pub(in crate::store) struct StableContexts {
     count: PartitionCount,
     partitions: Box<[RwLock<Partition>]>,
-    /// This node's place among the owners of each partition, or [`NO_PLACE`]. A bucket with N owners uses the first ones.
+    /// This node's place among the replicas of each partition, or [`NO_PLACE`]. A bucket with N replicas uses the first ones.
     places: Box<[AtomicU8]>,
     /// The partitions whose dead rows have not been looked through since their context has grown.
     due: Box<[AtomicBool]>,
@@ -78,7 +78,7 @@ pub(in crate::store) struct StableContexts {
 }
 
 impl StableContexts {
-    /// Loads the contexts. Without one, nothing is lost, but a value that was deleted could come back until the owners
+    /// Loads the contexts. Without one, nothing is lost, but a value that was deleted could come back until the replicas
     /// have agreed on the next one.
     pub(in crate::store) fn load(engine: &dyn Engine, count: PartitionCount) -> Self {
         let load = |partition| {
@@ -138,9 +138,9 @@ impl StableContexts {
     /// Like [`of`](Self::of), together with the context that a copy under way will bring.
     pub(in crate::store) fn with_expected(&self, key: &Key) -> KeyContexts {
         let id = self.count.partition_of(key.token());
-        let is_owner = self.owns(id, key.bucket());
+        let is_replica = self.owns(id, key.bucket());
         let partition = self.partitions[usize::from(id.0)].read();
-        let stable = if is_owner { partition.context.clone() } else { Arc::default() };
+        let stable = if is_replica { partition.context.clone() } else { Arc::default() };
         KeyContexts { stable, expected: partition.expected.clone() }
     }
 
@@ -210,7 +210,7 @@ pub(in crate::store) fn row_of(partition: PartitionId) -> Bytes {
 }
 
 impl Stability<'_> {
-    /// Removes from a client's context what every owner of the key has seen, as far as this node knows. A read need not
+    /// Removes from a client's context what every replica of the key has seen, as far as this node knows. A read need not
     /// look for it: the row may be gone.
     #[must_use]
     pub fn unsettled(&self, key: &Key, mut context: CausalContext) -> CausalContext {
@@ -220,7 +220,7 @@ impl Stability<'_> {
         context
     }
 
-    /// What every owner of the partition has seen, as far as this node knows (S7).
+    /// What every replica of the partition has seen, as far as this node knows (S7).
     pub fn context(&self, partition: PartitionId) -> Arc<StableContext> {
         self.inner.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
     }
@@ -230,7 +230,7 @@ impl Stability<'_> {
         StableMoment(self.inner.serving.get().map_or(0, |serving| serving.stable.forgets.load(Ordering::SeqCst)))
     }
 
-    /// Prepares for the copy of a partition from an owner that has seen all of `context`. Until
+    /// Prepares for the copy of a partition from a replica that has seen all of `context`. Until
     /// [`accept_copies`](Self::accept_copies), [`merge`](crate::store::Store::merge) refuses objects that have no later write: they may
     /// have been replaced, and this node cannot tell yet.
     pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
@@ -239,7 +239,7 @@ impl Stability<'_> {
         }
     }
 
-    /// Sets this node's place among the owners that reads of each partition ask. `None` if it is no owner. Call it whenever
+    /// Sets this node's place among the replicas that reads of each partition ask. `None` if it is no replica. Call it whenever
     /// fences are raised.
     pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
         if let Some(serving) = self.inner.serving.get() {
@@ -257,7 +257,7 @@ impl Stability<'_> {
     }
 
     /// The highest counter of each storage instance in the objects of a partition, including those that were reaped. So each
-    /// agreement tells every owner all that one of them knows. `None` until the Merkle tree is built.
+    /// agreement tells every replica all that one of them knows. `None` until the Merkle tree is built.
     pub fn counters_seen(&self, partition: PartitionId) -> Option<Vec<(ActorId, u64)>> {
         let mut seen = self.context(partition).seen.clone();
         if mutant("forgets deletes when n grows") {
@@ -332,7 +332,7 @@ impl Stability<'_> {
         if serving.stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
             self.inner.removed_receipts.note_unknown(self.inner.clock.now_us());
         }
-        // Without it, the context stays empty until the owners agree again.
+        // Without it, the context stays empty until the replicas agree again.
         if let Err(error) = self.join(expected, since, Box::new(|_| ())) {
             tracing::debug!(%error, "the stable contexts of copied partitions stay empty for now");
         }
@@ -350,7 +350,7 @@ impl Stability<'_> {
         }
         let grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
         if known.keys().chain(replication.keys()).any(grows) && stable.allow_reaping() {
-            // An empty bucket is not copied, but its former owners may have reaped rows.
+            // An empty bucket is not copied, but its former replicas may have reaped rows.
             self.inner.removed_receipts.note_unknown(self.inner.clock.now_us());
         }
         if mutant("forgets deletes when n grows") && known.keys().any(grows) {

@@ -4,7 +4,7 @@
 //! Each replica does this by its own clock, but never before the members agree that the time has come. If a replica has
 //! dropped a value too early all the same, it comes back from the others.
 //!
-//! A document stays whole until the owners [agree](super::reap) on its end, because one of them may have renewed it. It only loses
+//! A document stays whole until the replicas [agree](super::reap) on its end, because one of them may have renewed it. It only loses
 //! its name and its entries in indexes, so that listings and queries do not read it. Its entry in the index of expiry times stays,
 //! and gets its size as a value.
 
@@ -75,7 +75,7 @@ impl Job for Expiry {
 
         for (expiry, size) in &expired {
             let kept = match (size.first_chunk(), Key::from_row(row_expiring(expiry))) {
-                // The entry of a damaged row outlives it. Once the owners have agreed on its expiry, the row is looked up.
+                // The entry of a damaged row outlives it. Once the replicas have agreed on its expiry, the row is looked up.
                 (Some(size), Ok(key)) if !store.is_agreed(&key, expiry) => Some(u64::from_le_bytes(*size)),
                 (_, Ok(key)) => store.drop_values(&key, expiry, until_us)?,
                 (_, Err(_)) => store.remove_entry(expiry, cursor.generation).map(|()| None)?,
@@ -102,7 +102,7 @@ impl Inner {
         self.clock.now_us().min(self.agreed_us.load(Ordering::Relaxed)).saturating_sub(KEPT_FOR_US)
     }
 
-    /// Whether all owners know that the time of this entry has passed.
+    /// Whether all replicas know that the time of this entry has passed.
     fn is_agreed(&self, key: &Key, expiry: &[u8]) -> bool {
         time_of_expiry(expiry) <= self.serving.get().map(|serving| serving.stable.of(key).expired_us)
     }
@@ -147,7 +147,7 @@ impl Inner {
         let before = IndexEntries::of(&object);
         let has_dropped = object.drop_expired(until_us);
 
-        // If this pass is behind, the owners have agreed on the row's end already. Reaping it now saves a second read and write, so
+        // If this pass is behind, the replicas have agreed on the row's end already. Reaping it now saves a second read and write, so
         // the pass catches up with clients that write at full speed.
         let is_over = object.is_dead(until_us) && !access.gate.has_ended(&object);
         if is_over && self.may_reap(&access, key, &object) && !self.keeps_settled_row(key, &object) {
@@ -156,7 +156,7 @@ impl Inner {
         }
 
         if object.is_document() && object.is_dead(until_us) {
-            // It is reaped or shrunk, once no owner can have a later lifetime for it.
+            // It is reaped or shrunk, once no replica can have a later lifetime for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
             // An earlier release would not give a renewed document its name again.
             if self.has_exact_writes.load(Ordering::Relaxed) && object.expiries_us().eq(time_of_expiry(expiry)) {

@@ -1,5 +1,5 @@
-//! Removes the rows of deleted and expired objects, once every owner has seen all that they have
-//! ([`StableContext`](crate::store::StableContext), S7). No owner waits for another: one that still offers the row, or what it
+//! Removes the rows of deleted and expired objects, once every replica has seen all that they have
+//! ([`StableContext`](crate::store::StableContext), S7). No replica waits for another: one that still offers the row, or what it
 //! had replaced, is refused. In a bucket that keeps its changes the row stays for that long, and a document shrinks to a tombstone.
 //!
 //! An index in [`Keyspace::Meta`] names the dead rows. A pass looks through those of one partition whenever the

@@ -112,7 +112,7 @@ impl RemovedReceipts {
         self.is_durable.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the row of any key may have been reaped by now without this store's knowledge, such as by its former owners.
+    /// Notes that the row of any key may have been reaped by now without this store's knowledge, such as by its former replicas.
     pub(in crate::store) fn note_unknown(&self, now_us: u64) {
         self.state.lock().reaped.raise_all(now_us);
     }

@@ -1,7 +1,7 @@
 //! Reads back engines that were moved aside. Their readable rows are merged into the store, page by page, while it
 //! serves.
 //!
-//! A damaged engine may have the only copy of a write, if the copies of the other owners are damaged too. A node
+//! A damaged engine may have the only copy of a write, if the copies of the other replicas are damaged too. A node
 //! therefore reports in its sync status ([`PartitionSyncStatus`]) whether it still has such an engine to read. Until it
 //! has read that engine, no other node treats it as a complete source.
 
@@ -96,7 +96,7 @@ impl QuarantineReader {
                 tracing::warn!(aside = %path.display(), %error, "an engine that was moved aside cannot be read completely");
                 *self = Self { pass: None, backoff: self.backoff.longer(now) };
                 if store.inner.eligibility.is_whole() {
-                    // The other owners had all writes. If this fails, it is tried again after the next pause.
+                    // The other replicas had all writes. If this fails, it is tried again after the next pause.
                     let _ = lifecycle.directory.forget_quarantined(&path);
                 }
                 Rebuild::Advanced
@@ -168,7 +168,7 @@ impl QuarantinePass {
             }
         };
         match merged {
-            // An owner that has not replaced the object sends it.
+            // A replica that has not replaced the object sends it.
             Err(StoreError::Envelope(_) | StoreError::Late) => Ok(()),
             taken => taken,
         }

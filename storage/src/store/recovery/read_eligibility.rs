@@ -1,5 +1,5 @@
 //! The partitions whose reads count. After a loss of data, the reads of a partition do not count until it has been
-//! refilled from the other owners.
+//! refilled from the other replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -116,7 +116,7 @@ impl Inner {
     }
 
     /// Reads a page of rows. `None` if the engine cannot read it. A damaged envelope is left out. The tree then differs
-    /// from those of the other owners, so anti-entropy repairs the row.
+    /// from those of the other replicas, so anti-entropy repairs the row.
     fn read_page(
         &self,
         partitions: rondo_ring::PartitionCount,

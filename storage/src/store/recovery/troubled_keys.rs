@@ -42,7 +42,7 @@ const PAUSE_SECONDS: u64 = 5;
 pub enum KeyTrouble {
     /// Its row is above [`Recovery::large_key_bytes`].
     Large,
-    /// Its row was set aside, and no other owner has sent one yet.
+    /// Its row was set aside, and no other replica has sent one yet.
     Undecodable,
 }
 

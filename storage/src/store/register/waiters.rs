@@ -64,7 +64,7 @@ impl Waiters {
         let (mut queue, now) = (queue.lock(), now());
         let takes_key = matches!((&proposal.operation, &verdict), (Operation::Prepare(_), Verdict::Write(_)));
         match starving_before(&queue, request, now) {
-            // An earlier attempt may have laid the intent on other owners, and must be completed.
+            // An earlier attempt may have laid the intent on other replicas, and must be completed.
             Some(serial) if takes_key && proposal.attempted_after.is_none() => {
                 reached("keys kept for a waiter");
                 note(&mut queue, request, serial, now);

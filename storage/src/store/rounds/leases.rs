@@ -1,6 +1,6 @@
-//! Leases: a leader answers reads from its own copy, without asking any other owner.
+//! Leases: a leader answers reads from its own copy, without asking any other replica.
 //!
-//! A majority of the owners grants the leader a lease. While it lasts, they promise no new round, so no other leader can
+//! A majority of the replicas grants the leader a lease. While it lasts, they promise no new round, so no other leader can
 //! complete a write (Gray and Cheriton, "Leases", SOSP 1989). If a node asks for a promise meanwhile, the lease is not
 //! renewed.
 //!
@@ -8,8 +8,8 @@
 //!   it, no later one is in its queue, and the lease lasted *after* the version had been read. A process can be stopped at
 //!   any point, and go on when another node leads.
 //!
-//! The leader counts the time from before it asked for the lease, and an owner from when it granted it. The leader also
-//! uses a tenth less. So its lease ends first, unless its clock is slower than that of an owner by a tenth. An owner that
+//! The leader counts the time from before it asked for the lease, and a replica from when it granted it. The leader also
+//! uses a tenth less. So its lease ends first, unless its clock is slower than that of a replica by a tenth. A replica that
 //! has started, or has taken the place of another one, does not know what was granted before. It waits as long as a lease
 //! lasts.
 
@@ -25,24 +25,24 @@ use crate::Key;
 use crate::store::{IoMode, Registers, StoreError, Stored};
 use crate::versions::{Object, Round};
 
-/// How long an owner promises no new round, after it has granted a lease.
+/// How long a replica promises no new round, after it has granted a lease.
 pub const LEASE: Duration = Duration::from_millis(200);
 /// How long the leader relies on the lease, after it has asked for it.
 const LEASE_OF_LEADER: Duration = Duration::from_millis(180);
 
-/// The leases that an owner has granted in a group.
+/// The leases that a replica has granted in a group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Granted {
     /// When the last one ends.
     until: Duration,
-    /// When the last one ends that this owner may not know.
+    /// When the last one ends that this replica may not know.
     unknown_until: Duration,
     /// Until then, a node that wants to lead waits for the end of the last lease.
     awaited_until: Duration,
 }
 
 impl Granted {
-    /// Notes that this owner may have granted leases that it does not know.
+    /// Notes that this replica may have granted leases that it does not know.
     pub(super) fn forget(&mut self, now: Duration) {
         self.unknown_until = now + LEASE;
     }
@@ -81,15 +81,15 @@ impl Registers<'_> {
     /// Grants a lease to the leader of this round.
     ///
     /// # Errors
-    /// [`StoreError::NotPromised`] or [`StoreError::Outvoted`]: this owner does not follow the leader.
+    /// [`StoreError::NotPromised`] or [`StoreError::Outvoted`]: this replica does not follow the leader.
     /// [`StoreError::Leased`]: another node waits to lead.
     pub fn grant_lease(&self, group: Group, round: Round, planned: Epoch) -> Result<(), StoreError> {
         let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
         let token = serving.rounds.token(group)?;
-        // Counted, so that a node which takes the place of this owner begins to wait after this.
+        // Counted, so that a node which takes the place of this replica begins to wait after this.
         let accepts = || self.inner.accepts_write(token, planned);
         let _entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
-        // An owner that lacks rows may have forgotten that it follows a later leader. One that does not know of leases would
+        // A replica that lacks rows may have forgotten that it follows a later leader. One that does not know of leases would
         // not wait after a restart.
         if !self.inner.eligibility.covers_bucket(token, || group.n.get()) || !self.leases.are_used(group.n) {
             return Err(StoreError::Distrusted);

@@ -25,10 +25,10 @@ pub(in crate::store) const INTENTS_END: &[u8] = b"intent0";
 /// The row in [`Keyspace::Meta`] with the [mark](crate::store::Registers::mark) of transactions.
 pub(in crate::store) const MARK_ROW: &[u8] = b"store/transactions";
 
-/// The highest counter of each storage instance in an object's context. Most objects were written by three owners at most.
+/// The highest counter of each storage instance in an object's context. Most objects were written by three replicas at most.
 pub(in crate::store) type Counters = SmallVec<(ActorId, u64), 3>;
 
-/// The counters of an object that the owners are to agree on. That of a register counts only once it has no value: an agreement
+/// The counters of an object that the replicas are to agree on. That of a register counts only once it has no value: an agreement
 /// on it can cost an election.
 pub(in crate::store) fn counters_of(object: &Object) -> impl Iterator<Item = (ActorId, u64)> {
     object
@@ -76,7 +76,7 @@ impl IndexEntries {
             marked: intent.filter(|it| it.changes_keys()).and_then(|_| Some(object.register()?.dot.counter)),
             ..Self::default()
         };
-        // Every write runs this twice on each owner, and `collect` takes several times as long for such short lists.
+        // Every write runs this twice on each replica, and `collect` takes several times as long for such short lists.
         object.expiries_us().for_each(|expires_us| entries.expiries_us.push(expires_us));
         counters_of(object).for_each(|counter| entries.counters.push(counter));
         entries

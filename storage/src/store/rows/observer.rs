@@ -12,7 +12,7 @@ use crate::store::{RowPart, Store, StoreError, Stored};
 /// The number of expiry times that are read at once.
 const PAGE_ROWS: usize = 1_024;
 
-/// Learns of all writes of objects, in the order of their publication. What is copied from another owner to fill a
+/// Learns of all writes of objects, in the order of their publication. What is copied from another replica to fill a
 /// partition, and what expires, is no write.
 pub trait WriteObserver: Send + Sync {
     /// Called on the writer's thread before the write is acknowledged, with the row of the key and the new envelope. Reads

@@ -21,13 +21,13 @@ pub(in crate::store) struct Session {
 }
 
 impl Session {
-    /// The session of an owner, which keeps everything that it wrote.
+    /// The session of a replica, which keeps everything that it wrote.
     pub(in crate::store) fn new(generation: u64, actor: ActorId) -> Self {
         Self { generation, actor, knows_after: 0 }
     }
 
-    /// The session of a fallback, which removes writes after it has delivered them to the owners. Its dots have their
-    /// own instance: this node may become an owner of the key, and an owner's dot covers all earlier writes of its
+    /// The session of a fallback, which removes writes after it has delivered them to the replicas. Its dots have their
+    /// own instance: this node may become a replica of the key, and a replica's dot covers all earlier writes of its
     /// instance.
     pub(in crate::store) fn for_fallback(self, knows_after: u64) -> Self {
         let actor = ActorId(xxh3_64_with_seed(b"standing in for the owners", self.actor.0));
@@ -127,9 +127,9 @@ fn successor(actor: ActorId, generation: u64) -> ActorId {
     ActorId(xxh3_64_with_seed(b"the storage instance after", actor.0 ^ generation.rotate_left(32)))
 }
 
-/// The instances that a process uses after `first`, for as long as no write fails: each one as an owner, then as a fallback.
+/// The instances that a process uses after `first`, for as long as no write fails: each one as a replica, then as a fallback.
 /// A process changes its instance whenever it gives up a partition that it has written to, and records only the last one.
 pub fn instances_from(first: ActorId) -> impl Iterator<Item = ActorId> {
-    let owners = std::iter::successors(Some(first), |actor| Some(successor(*actor, 0)));
-    owners.flat_map(|actor| [actor, Session::new(0, actor).for_fallback(0).actor])
+    let replicas = std::iter::successors(Some(first), |actor| Some(successor(*actor, 0)));
+    replicas.flat_map(|actor| [actor, Session::new(0, actor).for_fallback(0).actor])
 }

@@ -183,7 +183,7 @@ impl StripeGuard<'_> {
         self.stripe.forget_hint(counter);
     }
 
-    /// The hints still contain every write with a higher counter that was coordinated here for absent owners.
+    /// The hints still contain every write with a higher counter that was coordinated here for absent replicas.
     pub(in crate::store) fn hints_forgotten_upto(&self) -> u64 {
         self.stripe.hints_forgotten_upto.load(Ordering::SeqCst)
     }

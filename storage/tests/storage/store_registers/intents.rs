@@ -151,7 +151,7 @@ fn a_step_of_another_generation_leaves_an_intent_alone() {
 }
 
 #[test]
-fn a_nearly_full_owner_lays_no_intent_but_ends_those_that_it_has() {
+fn a_nearly_full_replica_lays_no_intent_but_ends_those_that_it_has() {
     let (dir, engine, pear) = (tempfile::tempdir().unwrap(), Arc::new(MemoryEngine::new()), key("pear"));
     let (store, leading) = (open(dir.path(), &engine, 0).unwrap(), leader(&TestClock::at(NOW_US), &pear));
     let pending = judged(&leading, &pear, prepare(put("new"), None));

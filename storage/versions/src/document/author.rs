@@ -20,11 +20,11 @@ pub struct Author<'a> {
     pub seen: Option<&'a CausalContext>,
     /// The id of the write, and the user's metadata.
     pub metadata: &'a Metadata,
-    /// The writes that every owner has seen.
+    /// The writes that every replica has seen.
     pub stable: &'a CausalContext,
     /// The instances that write no more.
     pub gone: &'a [ActorId],
-    /// Whether an owner is known to miss writes.
+    /// Whether a replica is known to miss writes.
     pub is_apart: bool,
 }
 
@@ -55,7 +55,7 @@ impl<'a> Author<'a> {
     }
 }
 
-/// What an [`Author`] can rely on in the other owners. The default is nothing.
+/// What an [`Author`] can rely on in the other replicas. The default is nothing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Footing {
     /// Whether they have cluster version 8. The author's head must then directly follow its dot, and the row keeps the receipts.

@@ -175,7 +175,7 @@ impl<'a> Counter<'a> {
 
     /// Whether no tally can arrive any more that needs the note.
     fn is_needless(&self, taken: &Taken<'_>, author: &Author<'_>) -> bool {
-        // Until all owners have the note, the instance may count on in the old tally. Without the note, its next increment would
+        // Until all replicas have the note, the instance may count on in the old tally. Without the note, its next increment would
         // bring back all that a client has reset.
         let has_run_ended = author.is_stable(&taken.entry) || self.is_followed(taken.run);
         let is_still_subtracted = || self.has_run(taken.run) || self.has_void_takeover(taken.run);
@@ -279,7 +279,7 @@ impl<'a> Draft<'a> {
         if part != SeenPart::All && self.sight.runs().any(|id| counter.has_receipt(id)) {
             return false;
         }
-        // Folded tallies can only go together, and another owner may be folding those that are due. If Ann has seen only some of
+        // Folded tallies can only go together, and another replica may be folding those that are due. If Ann has seen only some of
         // them, her reset would take too much or too little.
         let due = self.due_for_fold(&counter).into_iter().map(|it| it.entry);
         let has_seen_whole_fold = due.chain(counter.carries.iter().map(|it| it.entry)).all(|it| self.has_seen(&it));

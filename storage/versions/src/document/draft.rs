@@ -102,8 +102,8 @@ impl<'a> Draft<'a> {
             Action::Refresh => {}
             Action::JsonPatch(_) => return Err(DocumentError::NeedsRegister),
             Action::Delete => {
-                // Ann has read 10 increments that only a cut-off owner holds, and deletes the document here. No note can say that
-                // she has taken them. That owner's next increment would bring all of them back, and readers would get 11.
+                // Ann has read 10 increments that only a cut-off replica holds, and deletes the document here. No note can say that
+                // she has taken them. That replica's next increment would bring all of them back, and readers would get 11.
                 if self.lacks_runs() {
                     self.refuse()?;
                 }
@@ -197,7 +197,7 @@ impl<'a> Draft<'a> {
     }
 
     fn patch(&mut self, fields: &Fields) -> Result<(), DocumentError> {
-        // Ann has read 10 increments that only a cut-off owner holds, and sets the counter to 0 here. Once they arrive, readers
+        // Ann has read 10 increments that only a cut-off replica holds, and sets the counter to 0 here. Once they arrive, readers
         // would get 10.
         let sets_number = fields.0.iter().any(|field| shown::whole(field.data).is_some());
         if sets_number && self.lacks_runs() {
@@ -270,7 +270,7 @@ impl<'a> Draft<'a> {
         self.author.has_seen(entry.dot) || self.has_seen_twin_of(entry) || mutant("replaces unseen fields")
     }
 
-    /// Two owners have carried out Bob's patch, and Ann has read the first attempt. Her write must replace the second one too, or
+    /// Two replicas have carried out Bob's patch, and Ann has read the first attempt. Her write must replace the second one too, or
     /// Bob's value would stay beside hers (V11).
     fn has_seen_twin_of(&self, entry: &Entry<'_>) -> bool {
         if !self.twins.contains(entry.dot) {

@@ -60,9 +60,9 @@ impl Edit {
         }
     }
 
-    /// Whether the edit could do harm, or be refused wrongly, if the other owners have more than `held`. Expired fields may
+    /// Whether the edit could do harm, or be refused wrongly, if the other replicas have more than `held`. Expired fields may
     /// have got a longer life there.
-    pub(crate) fn needs_other_owners(&self, held: &Object, now_us: u64) -> bool {
+    pub(crate) fn needs_other_replicas(&self, held: &Object, now_us: u64) -> bool {
         let is_alive = held.live(now_us).next().is_some();
         match &self.action {
             _ if held.has_value() && !is_alive => true,

@@ -98,7 +98,7 @@ impl Document {
 impl<'a> Side<'a> {
     /// What PUTs on this side have changed in objects that the other side has removed, sorted.
     ///
-    /// Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that. Bob deletes the document at another owner. His
+    /// Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that. Bob deletes the document at another replica. His
     /// delete has not seen her entry, so by the usual rule readers would get `{"count":2}` (D5).
     fn fragments(self, other: Side<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
         let has_twin_there = |dot| {

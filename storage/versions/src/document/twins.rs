@@ -87,7 +87,7 @@ fn has_lost(side: Side<'_>, twin: &Receipt, entry: &Entry<'_>, attempt: &Receipt
 }
 
 impl Attempt<'_> {
-    /// Two owners can carry out two writes in opposite orders, so that each has replaced the other. The later one stays. Otherwise
+    /// Two replicas can carry out two writes in opposite orders, so that each has replaced the other. The later one stays. Otherwise
     /// both would go, and readers would get no value although two were acknowledged.
     fn outlasts(&self, rival: &Self) -> bool {
         let rank = |it: &Self| (it.receipt.dot.counter, it.receipt.dot.actor);
@@ -116,7 +116,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Whether an object of this attempt would only come back empty. Two owners have carried out Ann's PUT, and Bob has deleted the
+    /// Whether an object of this attempt would only come back empty. Two replicas have carried out Ann's PUT, and Bob has deleted the
     /// document at one of them. The values of the other attempt go with their twins, and readers would get `{}` instead of a 404.
     fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: Side<'_>) -> bool {
         let members = entries::at(merged, object.path).end..entries::within(merged, object.path).end;
@@ -166,7 +166,7 @@ impl Object {
                 }
                 let has_written_it = |attempts: &&[Receipt]| attempts.iter().any(|it| fields_dot(it.dot) == entry.dot);
                 match receipts.duplicates().find(has_written_it) {
-                    // It is from a request that no other owner has carried out.
+                    // It is from a request that no other replica has carried out.
                     None => true,
                     // A tally also has the earlier increments of its instance.
                     Some(_) if entry.kind == Kind::Tally => !head.follows(&receipts, is_known),

@@ -78,7 +78,7 @@ impl Object {
     /// The context for the answer to a write. `seen` has that write, and what its client had seen.
     ///
     /// Beside a field that the client has not seen, it has nothing else (V6). If it covered what that field has replaced, the
-    /// client's next write would remove it from owners that lack the field, and readers would get neither.
+    /// client's next write would remove it from replicas that lack the field, and readers would get neither.
     fn context_after(&self, seen: CausalContext, dot: Dot) -> CausalContext {
         let entries = &self.as_document().entries;
         let (life, twins) = (Life::of(entries.iter()), twins::of_seen(&seen, &self.receipts()));

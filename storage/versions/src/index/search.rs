@@ -168,7 +168,7 @@ impl Search {
 
     /// The terms in the position of a value, if it is a hit.
     fn terms_of(&self, json: &[u8], order: Order) -> Option<Vec<u8>> {
-        // Whether a key is skipped depends on all versions of its owner, who has nominated it.
+        // Whether a key is skipped depends on all versions of its replica, who has nominated it.
         if self.is_for_skipped() {
             return Some(Vec::new());
         }

@@ -1,4 +1,4 @@
-//! The answer to a write that adds no version: a repetition or a renewal. The row is still stored and sent to the other owners,
+//! The answer to a write that adds no version: a repetition or a renewal. The row is still stored and sent to the other replicas,
 //! because the client needs their acknowledgements, and they may lack the first attempt.
 
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};

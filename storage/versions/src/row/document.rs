@@ -7,7 +7,7 @@ use crate::{CausalContext, Change, Dot, Metadata, Object, Receipt, Receipts, Upd
 /// How many receipts of its increments a node without a quorum keeps until all replicas have seen them.
 const APART_MAX: usize = 384;
 
-/// Refuses an edit that needs what the other owners hold, unless the coordinator has already tried to get it.
+/// Refuses an edit that needs what the other replicas hold, unless the coordinator has already tried to get it.
 pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>) -> Result<(), Refusal> {
     let Some(edit) = &change.edit else { return Ok(()) };
     if change.findings.is_final {
@@ -19,11 +19,11 @@ pub(super) fn check_is_current(row: &Object, change: &Change, facts: &Facts<'_>)
         _ => change.context.clone().unwrap_or_default(),
     };
     facts.stable.settle(&mut missing);
-    // A client reads a field at owner A, and removes it at owner B, where it has not arrived. An edit removes only entries that
+    // A client reads a field at replica A, and removes it at replica B, where it has not arrived. An edit removes only entries that
     // are there, so the field would stay.
     let lacks_what_was_read = !row.context.covers(&missing);
-    // The document has expired here, but another owner may have renewed it. The edit would begin an empty one.
-    let may_be_stale = || !change.has_read_owners() && edit.needs_other_owners(row, facts.now_us);
+    // The document has expired here, but another replica may have renewed it. The edit would begin an empty one.
+    let may_be_stale = || !change.has_read_replicas() && edit.needs_other_replicas(row, facts.now_us);
     if lacks_what_was_read || may_be_stale() { Err(Refusal::Behind(missing)) } else { Ok(()) }
 }
 

@@ -15,9 +15,9 @@ pub struct Facts<'a> {
     pub now_us: u64,
     /// The storage instance under which the node makes dots.
     pub actor: ActorId,
-    /// The row has every write of this instance with a higher counter. 0 for an owner, which keeps all that it wrote.
+    /// The row has every write of this instance with a higher counter. 0 for a replica, which keeps all that it wrote.
     pub knows_after: u64,
-    /// What every owner of the key has seen.
+    /// What every replica of the key has seen.
     pub stable: &'a StableContext,
     /// The stable context that will hold once the node has copied the key's partition, if it is copying that.
     pub expected: Option<&'a StableContext>,
@@ -42,7 +42,7 @@ pub trait Node {
     /// A time that no member's clock has passed, if this node's shows `now_us`.
     fn fastest_us(&self, now_us: u64) -> u64;
 
-    /// Whether the node keeps a hint in the key's partition. Then an owner misses writes.
+    /// Whether the node keeps a hint in the key's partition. Then a replica misses writes.
     fn keeps_hints(&self) -> bool;
 
     /// The time before which receipts of clients may have gone with an earlier row of the key. No row with a receipt from
@@ -59,7 +59,7 @@ pub trait Node {
 }
 
 impl Facts<'_> {
-    /// Whether the row may have receipts. Another owner may have learnt of cluster version 8 first, and have sent a row in its
+    /// Whether the row may have receipts. Another replica may have learnt of cluster version 8 first, and have sent a row in its
     /// format. A write in the earlier format would then leave no receipt, and its repetition would be carried out again.
     pub(super) fn keeps_receipts(&self, row: &Object) -> bool {
         row.has_receipts() || self.has_exact_writes || row.has_lineage()
@@ -72,7 +72,7 @@ impl Facts<'_> {
         let others = row.context.actors().chain(seen.actors()).map(|(_, counter)| counter).max().unwrap_or(0);
         let above = own.max(others.min(self.now_us.saturating_add(DRIFT_US_MAX)));
         let counter = self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?;
-        // Every owner would take a write under a used dot for one that it has seen, and drop it.
+        // Every replica would take a write under a used dot for one that it has seen, and drop it.
         assert!(counter > own, "invariant: a dot is never used twice");
         Ok(Dot { actor: self.actor, counter })
     }

@@ -6,7 +6,7 @@ use rondo_simulation::mutant;
 use super::{Facts, Refusal};
 use crate::{ConcurrentDots, Object, Round, StableContext};
 
-/// What an owner has of a key.
+/// What a replica has of a key.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "one value lives on the stack of a write for a short time")]
 pub enum Row {
@@ -23,7 +23,7 @@ pub enum Row {
 pub enum Sender {
     /// A coordinator, a node with a hint, or a repair.
     Any,
-    /// The owner from which this node copies the partition.
+    /// The replica from which this node copies the partition.
     Source,
     /// The leader of a linearizable bucket's keys.
     Leader {
@@ -41,7 +41,7 @@ pub enum Sender {
 pub enum Base {
     /// Nothing is known of it.
     Unknown,
-    /// It is the row that this owner holds, and the object [includes its receipts](super::Applied::includes_old_receipts).
+    /// It is the row that this replica holds, and the object [includes its receipts](super::Applied::includes_old_receipts).
     HeldRow,
 }
 
@@ -112,7 +112,7 @@ fn replaces(incoming: &Object, held: &Object, base: Base) -> bool {
     }
 }
 
-/// Merges what the other owners have told the coordinator of a client's write. Returns whether any of it was new.
+/// Merges what the other replicas have told the coordinator of a client's write. Returns whether any of it was new.
 pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Result<bool, Refusal> {
     // The bucket has changed its mode since the read. Nothing of another generation may get into the row.
     if learnt.generation != row.generation || row.dominates(learnt) {
@@ -129,7 +129,7 @@ pub(super) fn learn(row: &mut Object, learnt: &Object, facts: &Facts<'_>) -> Res
 
 /// Whether the versions of an object may have been replaced, although this node cannot tell yet.
 ///
-/// A value is deleted, and all owners reap its row. A new owner begins to copy the partition, and gets the value from an old hint.
+/// A value is deleted, and all replicas reap its row. A new replica begins to copy the partition, and gets the value from an old hint.
 /// No tombstone will ever arrive, so clients would read the value again. If it was not replaced, the copy brings it.
 fn may_be_replaced(incoming: &Object, held: Option<&Object>, expected: Option<&StableContext>) -> bool {
     let Some(expected) = expected else { return false };
@@ -147,7 +147,7 @@ struct Lost {
 
 /// Removes the instances that write no more from both objects, and from the one that arrives what was replaced here.
 ///
-/// A value is deleted, every owner sees that, and the row is reaped. Then a hint or an old disk brings the value. The stable context
+/// A value is deleted, every replica sees that, and the row is reaped. Then a hint or an old disk brings the value. The stable context
 /// is all that is left of the delete. Without it, clients would read the value again.
 fn drop_settled(row: &mut Row, incoming: &mut Object, sender: Sender, stable: &StableContext) -> Lost {
     if mutant("takes what was replaced") {

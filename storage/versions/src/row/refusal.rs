@@ -28,7 +28,7 @@ pub enum Refusal {
     },
     /// The edit of a document is not possible.
     Document(DocumentError),
-    /// The write needs what the other owners hold, at least this context. The coordinator reads them, and tries again.
+    /// The write needs what the other replicas hold, at least this context. The coordinator reads them, and tries again.
     Behind(CausalContext),
     /// An earlier request had the same `Idempotency-Key` and another content.
     IdempotencyKeyReused,

@@ -22,7 +22,7 @@ use crate::{
 pub enum Operation {
     /// The present value.
     Read,
-    /// The present value, and let all owners that can be reached have it. For anti-entropy.
+    /// The present value, and let all replicas that can be reached have it. For anti-entropy.
     Settle,
     /// A write or a delete. Its context, if it has one, must cover the present version.
     Write(Box<Change>),

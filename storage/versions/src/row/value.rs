@@ -160,7 +160,7 @@ fn keep_cited(memory: &mut Memory, row: &Object, change: &Change, seen: &mut Cau
 
 /// Adds the expired versions that the write removes, so that they do not pile up.
 ///
-/// This node's copy alone never decides that. A client renews a value at owners A and B. Owner C misses that, and takes another
+/// This node's copy alone never decides that. A client renews a value at replicas A and B. Replica C misses that, and takes another
 /// write after the old expiry. If that write removed the value, the merge would remove it from A and B, long before its time.
 fn with_expired(
     mut replaced: CausalContext,
@@ -254,7 +254,7 @@ impl Size {
     /// Refuses the write that has made `row`, of which readers get `shown` versions, if that has grown too much.
     fn check_growth(self, row: &Object, shown: usize, change: &Change) -> Result<(), Refusal> {
         let is_too_large = row.values_bytes() > self.bytes_max.max(self.bytes).max(change.value_bytes());
-        // Clients add large siblings at each owner alone. Their merge must still fit into a row, or it could never be stored.
+        // Clients add large siblings at each replica alone. Their merge must still fit into a row, or it could never be stored.
         // So the higher limit holds only for a write that knows what the others have.
         let may_ask_quorum = !change.knows_quorum() && !change.findings.is_final;
         if is_too_large && may_ask_quorum {

@@ -20,7 +20,7 @@ impl Instance {
         Self { actor: ActorId(actor), last: Cell::new(last) }
     }
 
-    /// The facts of an owner at the highest cluster version.
+    /// The facts of a replica at the highest cluster version.
     pub(crate) fn facts<'a>(&'a self, now_us: u64, stable: &'a StableContext) -> Facts<'a> {
         Facts {
             now_us,

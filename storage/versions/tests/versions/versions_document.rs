@@ -3,8 +3,8 @@
 mod expiry;
 mod hashes;
 mod histories;
-mod owners;
 mod races;
+mod replicas;
 
 use rondo_ring::Random;
 use rondo_storage_versions::document::{Action, Author, Edit, Fields, Footing, Path};

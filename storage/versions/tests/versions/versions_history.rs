@@ -244,7 +244,7 @@ fn instances_that_write_no_more_are_forgotten_unless_they_have_a_version() {
 }
 
 #[test]
-fn a_version_that_an_owner_has_seen_and_not_kept_is_dropped() {
+fn a_version_that_a_replica_has_seen_and_not_kept_is_dropped() {
     let (mut late, mut held) = (Object::default(), Object::default());
     write(&mut late, &CausalContext::default(), dot(1, 10));
     write(&mut late, &CausalContext::default(), dot(2, 20));

@@ -8,9 +8,9 @@ use crate::rows::{Instance, SECOND, change, received};
 
 const START_US: u64 = 1_000 * SECOND;
 
-fn write(owner: &Instance, held: &Object, second: u64, change: Change) -> (Object, Updated) {
+fn write(replica: &Instance, held: &Object, second: u64, change: Change) -> (Object, Updated) {
     let (change, stable) = (Change { conflict: Conflict::Lww, ..change }, StableContext::default());
-    let applied = row::apply(held.clone(), &change, &owner.facts(START_US + second * SECOND, &stable)).unwrap();
+    let applied = row::apply(held.clone(), &change, &replica.facts(START_US + second * SECOND, &stable)).unwrap();
     (applied.row, applied.updated)
 }
 

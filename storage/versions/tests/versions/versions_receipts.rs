@@ -9,10 +9,10 @@ use rondo_storage_versions::{Change, Conflict, Findings, Object, Series, StableC
 
 use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
-/// V5, V13. If an owner dropped a receipt that the coordinator keeps, their digests would differ. The next read of the key would
+/// V5, V13. If a replica dropped a receipt that the coordinator keeps, their digests would differ. The next read of the key would
 /// take a further round trip, and a repair.
 #[test]
-fn the_other_owners_store_the_row_of_a_numbered_write_as_it_was_sent() {
+fn the_other_replicas_store_the_row_of_a_numbered_write_as_it_was_sent() {
     let (instance, stable) = (Instance::new(1, 0), StableContext::default());
     let mut held = Object::default();
     // Series 1 goes on only after series 2 has made the row forget answered requests.
@@ -27,7 +27,7 @@ fn the_other_owners_store_the_row_of_a_numbered_write_as_it_was_sent() {
     }
 }
 
-/// An owner that has the old row stores the new one without a proof. Two owners with different clocks take the writes here, so
+/// A replica that has the old row stores the new one without a proof. Two replicas with different clocks take the writes here, so
 /// the receipts of a series are not in the order of its requests, and forgotten requests come again.
 #[test]
 fn a_write_that_claims_to_include_the_old_receipts_does() {
@@ -80,7 +80,7 @@ fn an_increment_that_one_fallback_applies_twice_counts_once() {
 /// V11. The second round replaces the first on purpose, so the two are no duplicates.
 #[test]
 fn an_overwrite_stays_if_its_fallback_hands_the_first_round_over_before_the_second() {
-    let (fallback, owner, stable) = (Instance::new(1, 0), Instance::new(2, 0), StableContext::default());
+    let (fallback, replica, stable) = (Instance::new(1, 0), Instance::new(2, 0), StableContext::default());
     let mut overwrite = change(Some("new"));
     overwrite.metadata.write_id = 7;
     let first = row::apply(Object::default(), &overwrite, &fallback.facts(SECOND, &stable)).unwrap();
@@ -90,7 +90,7 @@ fn an_overwrite_stays_if_its_fallback_hands_the_first_round_over_before_the_seco
     let facts = Facts { knows_after: 2 * SECOND, ..fallback.facts(3 * SECOND, &stable) };
     let second = row::apply(Object::default(), &overwrite, &facts).unwrap();
 
-    let other = row::apply(Object::default(), &change(Some("other")), &owner.facts(SECOND, &stable)).unwrap();
+    let other = row::apply(Object::default(), &change(Some("other")), &replica.facts(SECOND, &stable)).unwrap();
     let merged = received(&received(&other.row, first.row, &stable), second.row, &stable);
     let dots = Vec::from_iter(merged.dots());
     assert_eq!(dots, [second.updated.dot, other.updated.dot]);

@@ -15,7 +15,7 @@ pub(super) struct Library {
 }
 
 impl Library {
-    /// These writes also let the client learn the owners of keys, as in an application that has run for a while.
+    /// These writes also let the client learn the replicas of keys, as in an application that has run for a while.
     pub(super) async fn prepare(endpoints: &str, schedule: Schedule) -> Result<Self> {
         let db = rondo_client::Client::new(endpoints)?;
         let keys = Keys::new(schedule)?;

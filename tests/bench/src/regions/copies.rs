@@ -73,7 +73,7 @@ pub(super) fn backup(sizes: &Sizes) -> Result<Vec<Row>> {
     result.map(|()| vec![("backup, per partition", format!("{:.2} L", trips / f64::from(partitions)), "≤ 2 L")])
 }
 
-/// Stores values on all of their owners.
+/// Stores values on all of their replicas.
 fn store(lab: &Lab, bucket: &str, keys: usize, bytes: usize) -> Result<()> {
     let value = "x".repeat(bytes);
     let put = |key| until("a write", || lab.ask(0, &format!("PUT /v1/kv/{bucket}/{key}?w=all"), "", &value) == 204);

@@ -103,7 +103,7 @@ fn an_emptied_disk_becomes_equal_to_the_others() {
 }
 
 #[test]
-fn what_only_one_owner_has_spreads_and_an_operator_can_watch_it() {
+fn what_only_one_replica_has_spreads_and_an_operator_can_watch_it() {
     // Comparisons are so rare that only the operator's request starts one.
     let mut cluster = Cluster::for_faults(3).env("RONDO_ANTI_ENTROPY__INTERVAL_MS", 3_600_000).start();
     cluster.settled(&[0, 1, 2], "healthy");
@@ -139,7 +139,7 @@ fn repaired(cluster: &Cluster, nodes: &[usize]) -> u64 {
     nodes.iter().map(|&at| number(&cluster[at], "keys_repaired")).sum()
 }
 
-/// Writes all keys to all owners. An owner that is behind with its flushes may refuse some writes, which are repeated.
+/// Writes all keys to all replicas. A replica that is behind with its flushes may refuse some writes, which are repeated.
 fn fill(cluster: &Cluster, count: usize, value: &str) {
     for from in (0..count).step_by(BATCH) {
         let mut missing: Vec<usize> = (from..count.min(from + BATCH)).collect();

@@ -357,8 +357,8 @@ fn everything_on_a_disk_is_read_and_checked_where_somebody_asks() {
     assert_eq!(scrub(&cluster[1])["last_complete"], complete["last_complete"], "the result outlives the process");
 }
 
-/// Returns an error unless every owner of the key has the value on its disk.
-fn on_all_owners(cluster: &Cluster, key: &str, value: &str) -> Result<(), String> {
+/// Returns an error unless every replica of the key has the value on its disk.
+fn on_all_replicas(cluster: &Cluster, key: &str, value: &str) -> Result<(), String> {
     let held: Vec<_> = cluster.nodes().iter().map(|node| node.local("d", key)).collect();
     let whole = |local: &&serde_json::Value| local["damaged"] == false && local["versions"][0]["text"] == value;
     holds(held.iter().filter(|local| local["owner"] == true).filter(whole).count() == 3, || format!("{key}: {held:?}"))
@@ -378,7 +378,7 @@ fn bits_flipped_on_two_of_five_nodes_lose_nothing() {
         written.insert(key, value);
     }
     for (key, value) in &written {
-        eventually(REPAIRED, "three replicas", || on_all_owners(&cluster, key, value));
+        eventually(REPAIRED, "three replicas", || on_all_replicas(&cluster, key, value));
     }
     let damaged = [&cluster[1], &cluster[3]];
     for node in damaged {
@@ -388,7 +388,7 @@ fn bits_flipped_on_two_of_five_nodes_lose_nothing() {
     // Both nodes may own the same key. Until they are repaired, such a key has only one vote.
     answers(&cluster, &written, "bits flipped on two nodes", |r, status| r == 2 && status == 503);
     for (key, value) in &written {
-        eventually(REPAIRED, "three replicas again", || on_all_owners(&cluster, key, value));
+        eventually(REPAIRED, "three replicas again", || on_all_replicas(&cluster, key, value));
     }
     for node in damaged {
         assert!(counted(node) > 0.0, "{}: no damage was noticed", node.name());

@@ -51,7 +51,7 @@ fn a_full_disk_fails_only_writes_that_need_it() {
     for asked in cluster.nodes() {
         assert_eq!(asked.object("GET", "b", "k").send().expect(200).body, b"before", "reads still work");
     }
-    // For the other nodes it counts as a failed owner.
+    // For the other nodes it counts as a failed replica.
     cluster[0].object("PUT", "b", "k").body("after").send().expect(204);
     let failed = cluster[0].object("PUT", "b", "k").w(3).body("all").send().problem(503);
     assert_eq!((&failed["required"], &failed["outcome"]), (&3.into(), &"unknown".into()), "{failed}");

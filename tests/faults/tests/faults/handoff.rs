@@ -34,7 +34,7 @@ fn has(node: &Node, key: &str, value: &str) -> Result<(), String> {
     holds(local["owner"] == true && texts == [value], || format!("{} has {local}", node.name()))
 }
 
-/// Returns the numbers of the key's owners and of its fallbacks.
+/// Returns the numbers of the key's replicas and of its fallbacks.
 fn places(node: &Node, key: &str) -> (Vec<usize>, Vec<usize>) {
     let ring = node.get(&format!("/v1/ring?bucket=h&key={key}")).expect(200).json();
     let places = |role: &str| -> Vec<usize> {
@@ -45,7 +45,7 @@ fn places(node: &Node, key: &str) -> (Vec<usize>, Vec<usize>) {
 }
 
 #[test]
-fn a_killed_owner_has_exactly_what_it_missed_soon_after_it_is_back() {
+fn a_killed_replica_has_exactly_what_it_missed_soon_after_it_is_back() {
     let mut cluster = Cluster::for_faults(3).start();
     cluster.settled(&[0, 1, 2], "healthy");
     for i in 0..40 {
@@ -89,22 +89,22 @@ fn a_killed_owner_has_exactly_what_it_missed_soon_after_it_is_back() {
     assert!(cluster[0].local("h", "k4")["hint_for"].is_null());
 }
 
-/// Two of three owners are down. A strict write fails, a sloppy one succeeds, and its value reaches the owners once
+/// Two of three replicas are down. A strict write fails, a sloppy one succeeds, and its value reaches the replicas once
 /// they are back.
 #[test]
-fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
+fn a_sloppy_write_outlives_the_loss_of_two_of_three_replicas_and_of_the_third() {
     let mut cluster = Cluster::for_faults(5).zones(&["a", "a", "b", "b", "c"]).start();
     cluster.settled(&[0, 1, 2, 3, 4], "healthy");
-    let (owners, fallbacks) = places(&cluster[0], "k");
-    assert_eq!((owners.len(), fallbacks.len()), (3, 2));
-    put(&cluster[owners[0]], "k", "old", 3);
-    cluster[owners[1]].kill();
-    cluster[owners[2]].kill();
+    let (replicas, fallbacks) = places(&cluster[0], "k");
+    assert_eq!((replicas.len(), fallbacks.len()), (3, 2));
+    put(&cluster[replicas[0]], "k", "old", 3);
+    cluster[replicas[1]].kill();
+    cluster[replicas[2]].kill();
     for known in ["not known", "known"] {
         if known == "known" {
-            cluster.settled(&[owners[0], fallbacks[0], fallbacks[1]], "unavailable");
+            cluster.settled(&[replicas[0], fallbacks[0], fallbacks[1]], "unavailable");
         }
-        for (at, entry) in [owners[0], fallbacks[0], fallbacks[1]].into_iter().enumerate() {
+        for (at, entry) in [replicas[0], fallbacks[0], fallbacks[1]].into_iter().enumerate() {
             let value = format!("{known}, {at}");
             let answer =
                 cluster[entry].object("PUT", "h", "k").w(2).header("Rondo-Quorum", "sloppy").body(value.as_bytes());
@@ -121,7 +121,7 @@ fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
     };
     assert!(keeps(&cluster) >= 1);
 
-    cluster[owners[0]].kill();
+    cluster[replicas[0]].kill();
     cluster.settled(&[fallbacks[0], fallbacks[1]], "unavailable");
     let put = cluster[fallbacks[1]].object("PUT", "h", "k").w(2).header("Rondo-Quorum", "sloppy");
     let put = put.body("without any owner").send().expect(204);
@@ -134,11 +134,11 @@ fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
 
     cluster.start_missing();
     eventually(SOON, "the value on its owners", || {
-        owners.iter().try_for_each(|&owner| {
-            let local = cluster[owner].local("h", "k");
+        replicas.iter().try_for_each(|&replica| {
+            let local = cluster[replica].local("h", "k");
             let live =
                 local["versions"].as_array().unwrap().iter().any(|version| version["text"] == "without any owner");
-            holds(live, || format!("{} has {local}", cluster[owner].name()))
+            holds(live, || format!("{} has {local}", cluster[replica].name()))
         })
     });
     eventually(SOON, "the handoff", || {
@@ -150,7 +150,7 @@ fn a_sloppy_write_outlives_the_loss_of_two_of_three_owners_and_of_the_third() {
         let get = cluster[0].object("GET", "h", "k").r(3).send();
         holds(get.status != 503, || get.text()).map(|()| get)
     });
-    // The fallback had kept the previous write for two of the owners, so this write has replaced it.
+    // The fallback had kept the previous write for two of the replicas, so this write has replaced it.
     let get = get.expect(200);
     assert_eq!((get.text().as_str(), get.header("Rondo-Quorum")), ("without any owner", Some("strict")));
 }
@@ -163,16 +163,16 @@ fn a_bucket_may_be_sloppy() {
     let set = rondo_tests::request("PUT", &cluster[0].url("/v1/buckets/h")).header("Content-Type", "application/json");
     let properties = set.body(r#"{"quorum":"sloppy"}"#).send().expect(200).json();
     assert_eq!(properties["quorum"], "sloppy");
-    let (owners, fallbacks) = places(&cluster[0], "k");
-    let all_there = cluster[owners[0]].object("PUT", "h", "k").w(3).body("v").send().expect(204);
+    let (replicas, fallbacks) = places(&cluster[0], "k");
+    let all_there = cluster[replicas[0]].object("PUT", "h", "k").w(3).body("v").send().expect(204);
     assert_eq!((all_there.header("Rondo-Quorum"), all_there.header("Rondo-Hinted")), (Some("strict"), None));
     let at = fallbacks[0];
     eventually(SOON, "the properties on every node", || {
         let there = cluster[at].get("/v1/buckets/h").expect(200).json();
         holds(there["quorum"] == "sloppy", || there.to_string())
     });
-    cluster[owners[1]].kill();
-    cluster[owners[2]].kill();
+    cluster[replicas[1]].kill();
+    cluster[replicas[2]].kill();
     let sloppy = cluster[at].object("PUT", "h", "k").w(2).body("w").send().expect(204);
     assert_eq!(sloppy.header("Rondo-Quorum"), Some("sloppy"));
     cluster[at].object("PUT", "h", "k").w(2).header("Rondo-Quorum", "strict").body("x").send().expect_any(&[503, 504]);
@@ -252,20 +252,20 @@ fn an_outage_under_load_fails_no_request_and_keeps_to_the_bound() {
 fn a_drain_waits_for_the_hint_that_is_the_only_copy_of_a_write() {
     let mut cluster = Cluster::for_faults(3).env("RONDO_N", 1).start();
     cluster.settled(&[0, 1, 2], "healthy");
-    let (owners, fallbacks) = places(&cluster[0], "k");
-    let (owner, fallback) = (owners[0], fallbacks[0]);
+    let (replicas, fallbacks) = places(&cluster[0], "k");
+    let (replica, fallback) = (replicas[0], fallbacks[0]);
     let endpoint = cluster[fallback].url("");
     let drain = |limit| rondo(["drain", "--wait", "--timeout", limit, "--endpoint", &endpoint]).run();
 
-    cluster[owner].kill();
+    cluster[replica].kill();
     cluster.settled(&fallbacks, "unavailable");
     cluster[fallback].object("PUT", "h", "k").w(1).header("Rondo-Quorum", "sloppy").body("only").send().expect(204);
 
-    drain("1s").expect(7).says(&[&format!("its hints for {}", cluster[owner].name())]);
+    drain("1s").expect(7).says(&[&format!("its hints for {}", cluster[replica].name())]);
     eventually(SOON, "the end of the drain", || holds(cluster[fallback].get("/readyz").status == 200, String::new));
 
-    cluster[owner].start();
+    cluster[replica].start();
     drain("1m").expect(0);
     cluster[fallback].kill();
-    has(&cluster[owner], "k", "only").unwrap();
+    has(&cluster[replica], "k", "only").unwrap();
 }

@@ -72,7 +72,7 @@ fn timed_a_hung_node_costs_no_failed_request_and_no_stall() {
     nothing_failed(&cluster, &load_result);
 }
 
-/// All nodes stop and resume together, as on a suspended machine. Every owner then finds that its incoming messages are
+/// All nodes stop and resume together, as on a suspended machine. Every replica then finds that its incoming messages are
 /// old, and refuses forwarded writes for a moment. The senders repeat them.
 #[test]
 fn timed_a_stall_of_all_nodes_costs_no_failed_request() {
@@ -167,7 +167,7 @@ fn combinations(cluster: &Cluster, left: &[usize], label: &str) {
 }
 
 /// Checks the answer to a request without a quorum. It is a 503, or a 504 while it is not known yet that the other
-/// owners do not answer. It has the number of acknowledgements, and the outcome of a write.
+/// replicas do not answer. It has the number of acknowledgements, and the outcome of a write.
 fn not_enough(answer: Answer, required: u8, there: u8, write: bool) {
     let (status, took) = (answer.status, answer.took);
     assert!(status == 503 || status == 504, "{answer:?}");
@@ -216,7 +216,7 @@ fn known_in_advance(node: &Node) {
     assert!(get.took < STALL_MAX, "{get:?}");
     for problem in [problem, get.problem(503)] {
         let detail = problem["detail"].as_str().unwrap();
-        assert!(["n2 is down", "n3 is down"].iter().all(|owner| detail.contains(owner)), "{detail}");
+        assert!(["n2 is down", "n3 is down"].iter().all(|replica| detail.contains(replica)), "{detail}");
     }
 }
 
@@ -226,7 +226,7 @@ fn without_hints() -> Cluster {
     Cluster::for_faults(3).env("RONDO_DISK__HINT_BYTES", 0).env("RONDO_ANTI_ENTROPY__CONFIRM_AFTER_MS", 60_000).start()
 }
 
-/// A read from all owners repairs each owner's disk.
+/// A read from all replicas repairs each replica's disk.
 fn healed(cluster: &Cluster, keys: &[&str]) {
     for key in keys {
         let lacks = cluster.nodes().iter().filter(|node| node.local("q", key)["found"] == false).count();

@@ -1,4 +1,4 @@
-//! Deleted and expired objects leave the disks of all owners, and nothing that they had replaced comes back: not from a
+//! Deleted and expired objects leave the disks of all replicas, and nothing that they had replaced comes back: not from a
 //! late hint, not from an old copy of a disk, and not from a member that was away (`docs/internals/deletes.md`).
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
@@ -10,7 +10,7 @@ use rondo_tests::{Cluster, Node, copy_directory, eventually, for_a_while, holds,
 
 /// Longest wait until a deleted object has left all disks, on a busy machine.
 const SOON: Duration = Duration::from_secs(90);
-/// Several attempts of the owners to agree.
+/// Several attempts of the replicas to agree.
 const SOME_ATTEMPTS: Duration = Duration::from_secs(5);
 
 fn start(nodes: usize) -> Cluster {
@@ -73,7 +73,7 @@ fn deleted_and_expired_objects_leave_all_disks() {
         // A write after it is a new object.
         let written = node.object("PUT", "r", "key-0").w(2).context(&deleted[0]).body(node.name()).send().expect(204);
         assert_eq!(node.object("GET", "r", "key-0").r(2).send().expect(200).text(), node.name());
-        // On all owners, because the next reads ask only one.
+        // On all replicas, because the next reads ask only one.
         node.object("DELETE", "r", "key-0").w(3).context(&written.context()).send().expect(204);
     }
     leaves_all_disks(&cluster, "short");

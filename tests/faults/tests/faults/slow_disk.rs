@@ -179,7 +179,7 @@ fn a_backup_gets_past_a_hung_disk() {
     says(&cluster[0], "the disk of n3 hangs");
 }
 
-/// Network storage pauses for all nodes at once. Every owner refuses, and is asked again. A write begins anew for only two
+/// Network storage pauses for all nodes at once. Every replica refuses, and is asked again. A write begins anew for only two
 /// seconds, so the test must end the pause in that time.
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]

@@ -67,8 +67,8 @@ fn manual_partitions_move_between_the_releases() {
         cluster.add_with(|node| node.binary(binary.as_deref())).wait_ready();
         eventually(MOVED, "a share for the new node", || {
             let members = cluster[0].get("/v1/cluster").json()["members"].as_array().unwrap().clone();
-            let owners = members.iter().filter(|member| member["owned_partitions"].as_u64() > Some(0)).count();
-            holds(owners == cluster.nodes().len(), || format!("{members:?}"))
+            let replicas = members.iter().filter(|member| member["owned_partitions"].as_u64() > Some(0)).count();
+            holds(replicas == cluster.nodes().len(), || format!("{members:?}"))
         });
         cluster.check_holders("b", KEYS);
     }

@@ -45,7 +45,7 @@ impl Judge<'_> {
         let follows = self.calls[origin].precedes(call);
         let has_seen = match (call.request.context, &call.request.operation) {
             (None, _) => follows,
-            // A PUT removes what its client has taken out. It and a patch remove only what an owner within reach has.
+            // A PUT removes what its client has taken out. It and a patch remove only what a replica within reach has.
             (Some(source), Operation::Put(_)) if self.is_document() => {
                 follows && self.knows(source, origin) && marks::shown_by(&self.calls[source]).contains(mark)
             }
@@ -71,7 +71,7 @@ impl Judge<'_> {
         !is_shown && !is_met && !context.is_some_and(inherits)
     }
 
-    /// Whether a write without a majority of all owners may have given the mark's field a value in a new document, because the
+    /// Whether a write without a majority of all replicas may have given the mark's field a value in a new document, because the
     /// old one had expired. If that was renewed elsewhere, it stays whole (docs/reference/corner-cases.md, "A missed renewal"). A read then
     /// has the old value as a conflict, and shows it only if the new one was removed.
     pub(super) fn may_write_beside(&self, write: usize, mark: &Mark, origin: usize, read: usize) -> bool {

@@ -154,7 +154,7 @@ impl World {
         self.contract.as_ref().is_none_or(|contract| contract.clients.are_idle())
     }
 
-    /// Reads every key at each of its owners, once repairs have had their time.
+    /// Reads every key at each of its replicas, once repairs have had their time.
     pub(crate) async fn survey(&mut self) {
         let is_equal = |world: &Self, key: &Key| {
             let held = world.held(key).into_iter().map(|(_, stored)| Store::decode(&stored));
@@ -162,8 +162,8 @@ impl World {
         };
         self.run_until(PATIENCE, |world| world.contract_keys().iter().all(|key| is_equal(world, key))).await;
         let Some(mut contract) = self.contract.take() else { return };
-        let owners = |history: &KeyHistory| self.held(&key_of(history)).into_iter().map(|(node, _)| node).collect();
-        let readers = contract.clients.survey(owners, self.now);
+        let replicas = |history: &KeyHistory| self.held(&key_of(history)).into_iter().map(|(node, _)| node).collect();
+        let readers = contract.clients.survey(replicas, self.now);
         self.contract = Some(contract);
         readers.into_iter().for_each(|(client, node)| self.attempt(client, Some(node)));
         self.run_until(PATIENCE, Self::is_contract_idle).await;

@@ -23,7 +23,7 @@ pub use judge::{GETS_THROUGH, NAME, NO_NEEDLESS_GAP, NO_REPLAY};
 
 /// How often a cluster at rest is asked until the follower must have caught up.
 const ATTEMPTS_MAX: usize = 10;
-/// In this time a write reaches all owners, and the ids pass its stamps, unless something fails.
+/// In this time a write reaches all replicas, and the ids pass its stamps, unless something fails.
 const SPREADING: Duration = Duration::from_secs(6);
 
 /// The values of each key, with their content types, metadata and lifetimes.

@@ -45,7 +45,7 @@ pub(crate) struct Ledger {
 struct Entry {
     sent: u64,
     acknowledged: u64,
-    /// The last number that had been sent when faults destroyed disks, and the highest one that the owners had then.
+    /// The last number that had been sent when faults destroyed disks, and the highest one that the replicas had then.
     at_loss: Option<(u64, u64)>,
     /// Whether it is a register on which two unnoticed old disks may have decided.
     is_split: bool,
@@ -129,16 +129,16 @@ impl World {
         });
     }
 
-    /// Notes what the owners still have after a loss. The leftovers of former owners do not count: they have missed deletes.
+    /// Notes what the replicas still have after a loss. The leftovers of former replicas do not count: they have missed deletes.
     pub(crate) fn note_destroyed_writes(&mut self) {
         self.ledger.has_no_witness |= self.are_only_old_disks_left();
         let are_unnoticed = self.have_old_disks_lost_their_witnesses();
-        let owners = Vec::from_iter(self.ledger.keys.keys().map(|key| self.owners(key)));
-        for ((key, entry), owners) in self.ledger.keys.iter_mut().zip(owners) {
+        let replicas = Vec::from_iter(self.ledger.keys.keys().map(|key| self.replicas(key)));
+        for ((key, entry), replicas) in self.ledger.keys.iter_mut().zip(replicas) {
             let is_on_old_disk = self.nodes.iter().any(|node| node.is_restored && number_on_disk(node, key) > 0);
             entry.is_split |= are_unnoticed && key.bucket() != EVENTUAL && is_on_old_disk;
             let left =
-                owners.into_iter().map(|owner| &self.nodes[owner]).filter(|node| node.presence != Presence::Gone);
+                replicas.into_iter().map(|replica| &self.nodes[replica]).filter(|node| node.presence != Presence::Gone);
             entry.at_loss = Some((entry.sent, left.map(|node| number_on_disk(node, key)).max().unwrap_or(0)));
         }
     }
@@ -165,8 +165,8 @@ impl World {
             if found >= entry.acknowledged || exclusions::SPLIT_REGISTER.applies_if(entry.is_split) {
                 continue;
             }
-            let is_stored = |owner: usize| number_on_disk(&self.nodes[owner], key) >= entry.acknowledged;
-            let is_hidden = found + 1 == entry.acknowledged && self.owners(key).into_iter().any(is_stored);
+            let is_stored = |replica: usize| number_on_disk(&self.nodes[replica], key) >= entry.acknowledged;
+            let is_hidden = found + 1 == entry.acknowledged && self.replicas(key).into_iter().any(is_stored);
             if exclusions::SPLIT_OVERWRITE.applies_if(entry.is_unordered && is_hidden) {
                 continue;
             }

@@ -114,7 +114,7 @@ async fn examine(service: &Service, race: usize, written: Option<Written>) -> Re
     is_there.then_some(()).ok_or_else(|| format!("{place:?} lacks what was written {written:?}"))
 }
 
-/// Leaves an empty bucket with a tombstone. An owner that is away gets a hint of it, whose generation the race then ends.
+/// Leaves an empty bucket with a tombstone. A replica that is away gets a hint of it, whose generation the race then ends.
 async fn leave_a_tombstone(service: &Service, race: usize) -> Option<()> {
     for value in [Some("value"), None] {
         write(service, key_of(race, "deleted"), value, ConsistencyLevel::Quorum).await.ok()?;

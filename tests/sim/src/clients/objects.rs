@@ -109,12 +109,12 @@ impl World {
         }
     }
 
-    /// The N with which the checkers count. If the number of owners changes, they take 1, 2 and 3 for one, a quorum and all.
+    /// The N with which the checkers count. If the number of replicas changes, they take 1, 2 and 3 for one, a quorum and all.
     fn n(&self, key: &Key) -> u8 {
         self.setup.fixed_n(key).unwrap_or(3)
     }
 
-    /// The level for this number of owners, and the number.
+    /// The level for this number of replicas, and the number.
     fn level(&self, key: &Key, count: u8) -> (ConsistencyLevel, u8) {
         let level = match count {
             _ if self.setup.fixed_n(key).is_some() => ConsistencyLevel::Count(count),
@@ -216,12 +216,12 @@ impl World {
         self.reads(client, node, key, ReadOptions { r, quorum, at_least, timeout });
     }
 
-    /// Reads every key from all owners. A damaged row is noticed and repaired only when its owner reads it, and the
+    /// Reads every key from all replicas. A damaged row is noticed and repaired only when its replica reads it, and the
     /// clients may not have read it.
     pub(crate) fn everything_is_read(&mut self) {
         for key in self.setup.keys() {
             let Some(node) = self.any_answering() else { return };
-            let are_all_up = self.owners(&key).iter().all(|&owner| self.nodes[owner].process.is_some());
+            let are_all_up = self.replicas(&key).iter().all(|&replica| self.nodes[replica].process.is_some());
             let r = self.level(&key, if are_all_up { self.n(&key) } else { self.n(&key) / 2 + 1 });
             let client = self.last_client();
             self.reads(
@@ -261,8 +261,8 @@ impl World {
         );
     }
 
-    /// How many of the R votes for a read at this node come from owners that know all that they have acknowledged. A read with
-    /// several votes learns from the others that an owner has an old disk, or was removed.
+    /// How many of the R votes for a read at this node come from replicas that know all that they have acknowledged. A read with
+    /// several votes learns from the others that a replica has an old disk, or was removed.
     fn informed_votes(&self, node: usize, r: u8) -> u8 {
         let may_be_stale = r == 1 && (self.has_unnoticed_old_disk(node) || self.counts_on_a_removed_member(node));
         if exclusions::STALE_VOTE.applies_if(may_be_stale) { 0 } else { r }

@@ -41,7 +41,7 @@ impl World {
         self.transactions.as_mut().expect("the run has clients of transactions")
     }
 
-    /// The second bucket has leases, and the N of the planned registers, so that the keys of a transaction have different owners.
+    /// The second bucket has leases, and the N of the planned registers, so that the keys of a transaction have different replicas.
     pub(crate) async fn create_transaction_buckets(&mut self) {
         let Some(plan) = self.setup.transactions else { return };
         for name in BUCKETS {

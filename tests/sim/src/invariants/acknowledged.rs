@@ -1,4 +1,4 @@
-//! No acknowledged write is lost. The owners still hold it, or another write has replaced it. A write that was
+//! No acknowledged write is lost. The replicas still hold it, or another write has replaced it. A write that was
 //! acknowledged before this one was requested does not count as its replacement.
 
 use rondo_storage::Key;
@@ -10,7 +10,7 @@ use crate::history::{Acknowledged, At, History, KeyHistory, Label};
 /// Name of the invariant.
 pub const NAME: &str = "no acknowledged write is lost";
 
-/// Checks the merged objects of all owners at the end of the run.
+/// Checks the merged objects of all replicas at the end of the run.
 pub fn in_the_end(history: &mut History, key: &Key, merged: &Object, at: At) {
     let Some(of_key) = history.keys.get(key) else { return };
     let loss = |write: &Acknowledged| is_lost(of_key, write, merged).filter(|_| !history.may_be_lost(&write.write));

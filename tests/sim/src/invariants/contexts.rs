@@ -12,7 +12,7 @@ pub fn on_read(history: &mut History, asked: &ReadRecord, object: &Object, at: A
     let Some(context) = &asked.at_least else { return };
     history.count("reads with a context");
     let Some(of_key) = history.keys.get(&asked.key) else { return };
-    // Once the owners agree on a stable context without a lost write, they cannot tell it from a deleted one.
+    // Once the replicas agree on a stable context without a lost write, they cannot tell it from a deleted one.
     let is_kept = |label| !of_key.writes.get(label).is_some_and(|write| history.may_be_lost(write));
     let mut seen = of_key.dots.iter().filter(|(dot, _)| context.contains(**dot));
     if let Some((dot, _)) = seen.find(|(dot, label)| !of_key.is_known(object, **dot) && is_kept(*label)) {

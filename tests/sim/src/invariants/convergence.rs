@@ -1,4 +1,4 @@
-//! Replicas become equal. After the healing phase all owners of a key hold the same versions and trust them. Each of
+//! Replicas become equal. After the healing phase all replicas of a key hold the same versions and trust them. Each of
 //! them removes dead rows at a time of its own.
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use crate::history::{At, History};
 /// Name of the invariant.
 pub const NAME: &str = "replicas become equal";
 
-/// Checks what each owner holds at the end of the run. `held` has the owners' indexes.
+/// Checks what each replica holds at the end of the run. `held` has the replicas' indexes.
 pub fn in_the_end(history: &mut History, key: &Key, held: &[(usize, Stored)], at: At) {
     let bytes = |stored: &Stored| match stored {
         Stored::Found(envelope) => {

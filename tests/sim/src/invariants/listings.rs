@@ -1,5 +1,5 @@
-//! A listing is complete. It contains every key that R owners cannot all lack and that no write can have removed. It is
-//! sorted, and it contains no key that was never written, or that R owners cannot all hold any more.
+//! A listing is complete. It contains every key that R replicas cannot all lack and that no write can have removed. It is
+//! sorted, and it contains no key that was never written, or that R replicas cannot all hold any more.
 
 use std::ops::Range;
 
@@ -64,7 +64,7 @@ async fn all_pages(service: &Service, mut request: ListRequest) -> Result<ListAn
     }
 }
 
-/// Whether the writes that a listing from R owners must know contradict it in having this key, or in lacking it.
+/// Whether the writes that a listing from R replicas must know contradict it in having this key, or in lacking it.
 fn is_wrong(history: &History, of_key: &KeyHistory, is_listed: bool, (r, began): (u8, At)) -> bool {
     let overlaps = |it: &&Acknowledged| it.at < began && !it.write.sloppy && it.write.w + r > it.write.n;
     let known = || of_key.acknowledged.iter().filter(overlaps);

@@ -1,4 +1,4 @@
-//! Moves end: in the end, every partition has the owners that it is to have, and every member stays. Only a partition that
+//! Moves end: in the end, every partition has the replicas that it is to have, and every member stays. Only a partition that
 //! needs a node which is down may wait.
 
 use crate::history::{At, History};

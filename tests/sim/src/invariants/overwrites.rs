@@ -1,4 +1,4 @@
-//! Plain overwrites do not conflict while all owners answer (C16). A version is hidden only if it is one, and only by another
+//! Plain overwrites do not conflict while all replicas answer (C16). A version is hidden only if it is one, and only by another
 //! one that was not acknowledged before it began.
 
 use rondo_storage::Key;
@@ -35,7 +35,7 @@ fn has_majority(of_key: &KeyHistory, version: &Sibling) -> Option<bool> {
 fn may_hide(history: &History, of_key: &KeyHistory, rival: &Sibling, version: &Sibling) -> bool {
     let acknowledged = |it: &Sibling| of_key.acknowledged.iter().find(|write| write.dot == it.dot);
     let follows = |(first, second): (&Acknowledged, &Acknowledged)| {
-        // An owner that has replaced the second cannot tell it of the first.
+        // A replica that has replaced the second cannot tell it of the first.
         first.at < second.write.began && !of_key.is_replaced(second.dot) && !history.may_be_lost(&first.write)
     };
     rival.dot != version.dot

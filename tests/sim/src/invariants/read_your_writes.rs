@@ -1,4 +1,4 @@
-//! R + W > N means read-your-writes: a read covers every write that W owners acknowledged before the read began.
+//! R + W > N means read-your-writes: a read covers every write that W replicas acknowledged before the read began.
 
 use rondo_storage::versions::{Dot, Object};
 

@@ -37,7 +37,7 @@ pub fn on_read(history: &mut History, asked: &ReadRecord, object: &Object, at: A
     found.into_iter().for_each(|what| history.violated(NAME, at, format!("{:?}: {what}", asked.key)));
 }
 
-/// Checks the merged objects of all owners at the end of the run.
+/// Checks the merged objects of all replicas at the end of the run.
 pub fn in_the_end(history: &mut History, key: &Key, merged: &Object, at: At) {
     let Some(of_key) = history.keys.get(key) else { return };
     let is_kept = |by: &Coordinated| {

@@ -81,7 +81,7 @@ impl World {
         self.cut_off(&self.in_site(1));
         self.run_for(REACTION / 2).await;
         for name in (0..PROBES).map(|at| format!("k{at}")) {
-            // Where reads ask the new owners already, the old ones cannot know whether those take writes.
+            // Where reads ask the new replicas already, the old ones cannot know whether those take writes.
             if self.has_only_the_cut()
                 && self.phase_of(Key::new("near", &name).expect("a valid key").token()) < Phase::Filled
             {

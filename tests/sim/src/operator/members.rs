@@ -68,7 +68,7 @@ impl World {
             MemberChange::TwoDamages => self.damage_twice_without(node),
             _ if !self.may_lose_a_member(node) => false,
             MemberChange::Recover => self.lose_and_recover(member),
-            // The cluster must refuse to give up the only owner of a key. So nothing is lost.
+            // The cluster must refuse to give up the only replica of a key. So nothing is lost.
             _ if self.setup.buckets.iter().any(|bucket| bucket.n == 1) => self.remove_while_away(node, member),
             MemberChange::DoubleLoss => {
                 let Some(other) = self.any_answering().filter(|&other| other != node) else { return false };
@@ -93,7 +93,7 @@ impl World {
         let away = self.random.duration(Duration::from_secs(6), Duration::from_secs(20));
         self.start_later(node, away);
         self.nodes[node].removable_until = self.now + away + REQUEST_AGE_MAX;
-        let only_here = self.history.keys.iter().filter(|(key, _)| self.owners(key) == [node]);
+        let only_here = self.history.keys.iter().filter(|(key, _)| self.replicas(key) == [node]);
         let writes = only_here.flat_map(|(_, of_key)| &of_key.acknowledged);
         self.nodes[node].only_copies = writes.map(|it| (it.write.key.clone(), it.dot)).collect();
         self.begin_request(Change::Remove(member))
@@ -115,7 +115,7 @@ impl World {
         self.topology().members().iter().filter(|member| member.role == role).map(|member| member.id).collect()
     }
 
-    /// Whether the cluster has more members than the table has owners of a partition.
+    /// Whether the cluster has more members than the table has replicas of a partition.
     fn has_spare_member(&self) -> bool {
         self.members_with(Role::Normal).len() > usize::from(self.setup.n_max())
     }

@@ -19,7 +19,7 @@ use crate::world::process::Presence;
 /// Name of the invariant that a refill waits only for its own sources.
 pub const INDEPENDENT: &str = "recoveries never wait for each other";
 
-/// Time in which damage is found and refilled, if the other owners answer.
+/// Time in which damage is found and refilled, if the other replicas answer.
 const REFILL_MAX: Duration = Duration::from_secs(6);
 /// Pause between two attempts at a recovery.
 const RETRY_AFTER: Duration = Duration::from_secs(3);
@@ -128,7 +128,7 @@ impl World {
         let Some(node) = self.any_answering().filter(|&node| node != absent) else { return false };
         let is_held = |key: &Key| matches!(self.process(node).store.stored(key), Stored::Found(_));
         let held = self.setup.keys().into_iter().filter(is_held);
-        let (shared, other): (Vec<_>, Vec<_>) = held.partition(|key| self.owners(key).contains(&absent));
+        let (shared, other): (Vec<_>, Vec<_>) = held.partition(|key| self.replicas(key).contains(&absent));
         let (Some(first), Some(second)) = (shared.first(), other.first().cloned()) else { return false };
         self.crash(absent, CrashLoss::Process);
         self.damage(node, first);

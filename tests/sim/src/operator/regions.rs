@@ -111,7 +111,7 @@ impl World {
         self.rejoin();
         self.lost_region = Some((region, self.now));
         if region == 0 {
-            // The planned bucket has its owners in the first region only.
+            // The planned bucket has its replicas in the first region only.
             let keys = Some(self.setup.keys().into_iter().collect());
             self.history.losses.push(Loss { extent: Extent::AllCopies, at: self.now, until: self.now, keys });
         }

@@ -104,7 +104,7 @@ pub fn disks(seed: u64) -> Setup {
     Setup { kind: "disks", plan, writes: 80, think: Duration::from_millis(200), ..fixed(seed) }
 }
 
-/// The only owner of a key is cut off again and again. A fallback takes its writes, delivers them, forgets them, and then takes
+/// The only replica of a key is cut off again and again. A fallback takes its writes, delivers them, forgets them, and then takes
 /// writes for the same key once more.
 #[must_use]
 pub fn fallbacks(seed: u64) -> Setup {
@@ -146,7 +146,7 @@ pub fn losing(seed: u64) -> Setup {
     Setup { kind: "losing", nodes, partitions: 8, clients: 3, n: 3, buckets, think, plan, members, ..fixed(seed) }
 }
 
-/// Partitions move all the time while many requests are late. A key has one or two owners, so that each of them counts.
+/// Partitions move all the time while many requests are late. A key has one or two replicas, so that each of them counts.
 #[must_use]
 pub fn rushed(seed: u64) -> Setup {
     let (mut random, mut drawn) = (Random::new(seed ^ 0x0d0d_ca11), fixed(seed));
@@ -308,7 +308,7 @@ pub fn querying(seed: u64) -> Setup {
 }
 
 /// Every bucket has a follower, and its properties change, in any of these kinds of run. Where only members and disks change, further
-/// buckets with other numbers of owners stand beside the usual one.
+/// buckets with other numbers of replicas stand beside the usual one.
 #[must_use]
 pub fn following(seed: u64) -> Setup {
     let kinds: [Kind; 11] =

@@ -99,11 +99,11 @@ pub struct MemberPlan {
 
 impl MemberPlan {
     /// Draws a plan. Half of the changes follow the one before within a second and a half. `has_spare` says whether one node
-    /// can stay away: others own its keys too, and the cluster has more nodes than a partition has owners.
+    /// can stay away: others own its keys too, and the cluster has more nodes than a partition has replicas.
     pub fn draw(random: &mut Random, faults: &FaultPlan, has_spare: bool) -> Self {
         let mut kinds = MemberChange::PLANNED.to_vec();
         if !faults.is_calm() {
-            // A disk that lacks writes is refilled from every other owner, so none of them may stay away.
+            // A disk that lacks writes is refilled from every other replica, so none of them may stay away.
             if has_spare && !faults.loses_disks() && random.chance(300) {
                 kinds.push(MemberChange::Absence);
             } else {

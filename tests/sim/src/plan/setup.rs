@@ -37,9 +37,9 @@ pub struct Setup {
     pub geography: Option<Geography>,
     /// N with which the cluster is founded.
     pub n: u8,
-    /// How often the owners agree on the rows that can go.
+    /// How often the replicas agree on the rows that can go.
     pub reap_interval: Duration,
-    /// How often two owners compare their data.
+    /// How often two replicas compare their data.
     pub compare_interval: Duration,
     /// The room for hints on each node, if it is not the default.
     pub hint_bytes: Option<u64>,
@@ -158,12 +158,12 @@ impl Setup {
         self.geography?.change
     }
 
-    /// Returns whether all owners always answer.
+    /// Returns whether all replicas always answer.
     pub(crate) fn is_healthy(&self) -> bool {
         self.plan.is_calm() && self.upgrade.is_none() && !self.is_moving()
     }
 
-    /// Returns whether each node always reaches a majority of the owners in time. Then no request on a register may fail.
+    /// Returns whether each node always reaches a majority of the replicas in time. Then no request on a register may fail.
     pub(crate) fn has_only_broken_links(&self) -> bool {
         matches!(self.plan.faults[..], [(Fault::BrokenLink, _)])
     }
@@ -175,7 +175,7 @@ impl Setup {
             || self.buckets.iter().any(|bucket| !bucket.resizes.is_empty())
     }
 
-    /// Returns whether any bucket ever has a single owner for each key.
+    /// Returns whether any bucket ever has a single replica for each key.
     pub(crate) fn has_only_copies(&self) -> bool {
         self.factors().any(|n| n == 1)
     }
@@ -213,7 +213,7 @@ impl Setup {
             || modelled.any(|bucket| bucket.kind == Kind::Linearizable)
     }
 
-    /// The number of owners of a key, unless that changes.
+    /// The number of replicas of a key, unless that changes.
     pub(crate) fn fixed_n(&self, key: &Key) -> Option<u8> {
         let bucket = self.bucket(key);
         let may_shrink = self.members.changes.iter().any(|(_, change)| *change == MemberChange::Recover);

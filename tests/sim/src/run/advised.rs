@@ -88,15 +88,17 @@ impl World {
         Err(format!("no advice, but {:?}", Vec::from_iter(self.running().map(|(_, it)| it.service.readiness()))))
     }
 
-    /// Whether most owners of some partition are off, or cut off from this node.
+    /// Whether most replicas of some partition are off, or cut off from this node.
     fn lacks_quorum(&self, node: usize) -> bool {
         let Some(view) = self.nodes[node].process.as_ref().and_then(|it| it.service.view()) else { return false };
         let is_away = |id: &&NodeId| {
-            let owner = self.index_of(**id);
-            !self.nodes[owner].is_answering(self.now) || self.cuts.contains(&(node, owner))
+            let replica = self.index_of(**id);
+            !self.nodes[replica].is_answering(self.now) || self.cuts.contains(&(node, replica))
         };
-        let owners = |partition| view.placement_of(PartitionId(partition), factor(self.setup.n)).read_set();
-        (0..self.setup.partitions).map(owners).any(|owners| 2 * owners.iter().filter(is_away).count() >= owners.len())
+        let replicas = |partition| view.placement_of(PartitionId(partition), factor(self.setup.n)).read_set();
+        (0..self.setup.partitions)
+            .map(replicas)
+            .any(|replicas| 2 * replicas.iter().filter(is_away).count() >= replicas.len())
     }
 
     /// A request may fail once, because the cluster changes. The promise is false if it is repeated after each of three failures.

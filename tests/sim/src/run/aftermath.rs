@@ -77,7 +77,7 @@ impl World {
         self.expect(0, add("wide", 0), 200).await;
         let view = self.process(0).service.view().expect("a node that is ready serves");
         let lost =
-            Vec::from_iter(view.owners(Token::of(b"locks", b"0"), factor(3)).iter().map(|id| self.index_of(*id)));
+            Vec::from_iter(view.replicas(Token::of(b"locks", b"0"), factor(3)).iter().map(|id| self.index_of(*id)));
         let survivors = Vec::from_iter((0..self.nodes.len()).filter(|node| !lost.contains(node)));
         let numbers = Numbers::default();
         self.count_on(numbers.clone());

@@ -216,7 +216,7 @@ impl World {
         loop {
             clients.keys_used += 1;
             let key = Key::new(BUCKET, &format!("k{}", clients.keys_used)).expect("a valid key");
-            if self.owners(&key)[0] == clients.evaluator {
+            if self.replicas(&key)[0] == clients.evaluator {
                 return key;
             }
         }

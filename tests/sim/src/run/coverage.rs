@@ -19,7 +19,7 @@ impl World {
         }
         wanted.retain(|what| self.history.times(what) == 0);
         self.violated(NAME, wanted.into_iter().map(|what| format!("the run had no {what}")));
-        exclusions::SINGLE_OWNER.applies_if(self.setup.has_only_copies() && !self.setup.plan.loses_disks());
+        exclusions::SINGLE_REPLICA.applies_if(self.setup.has_only_copies() && !self.setup.plan.loses_disks());
     }
 
     pub(crate) fn has_time_for_all_faults(&self) -> bool {

@@ -28,7 +28,7 @@ pub(super) const KIND: &str = "deaths";
 const FREED_WITHIN: Duration = Duration::from_secs(2);
 const TICK: Duration = Duration::from_millis(1);
 
-/// The last step that a majority of the owners has stored.
+/// The last step that a majority of the replicas has stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Step {
     Begun,

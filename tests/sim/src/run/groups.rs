@@ -1,4 +1,4 @@
-//! Three of seven nodes go away. Buckets of many kinds have a group for each number of owners that this takes, and every request
+//! Three of seven nodes go away. Buckets of many kinds have a group for each number of replicas that this takes, and every request
 //! within a group is compared with GETs of its keys.
 
 use std::time::Duration;
@@ -57,7 +57,7 @@ struct Room {
     bucket: String,
     name: String,
     properties: Value,
-    absent_owners: usize,
+    absent_replicas: usize,
 }
 
 /// What GETs show of a room.
@@ -83,7 +83,7 @@ impl Room {
     }
 
     fn lacks_majority(&self) -> bool {
-        2 * self.absent_owners as u64 >= self.properties["n"].as_u64().unwrap_or(3)
+        2 * self.absent_replicas as u64 >= self.properties["n"].as_u64().unwrap_or(3)
     }
 
     fn watch(&self, after: &str) -> HttpRequest {
@@ -124,14 +124,14 @@ fn lists(response: &HttpResponse, keys: &[String]) -> bool {
 
 /// With even seeds the nodes die, and with odd ones they fall silent. The seed also chooses them, and the node that is asked.
 #[must_use]
-pub fn lose_owners(seed: u64) -> Report {
+pub fn lose_replicas(seed: u64) -> Report {
     let quiet = Setup { buckets: Vec::new(), clients: 0, plan: FaultPlan::default(), ..fixed(seed) };
     let setup = Setup { kind: "scene", nodes: NODES, n: 3, zones: 1, clock_error: Duration::from_millis(10), ..quiet };
-    run_with(setup, World::live_without_owners)
+    run_with(setup, World::live_without_replicas)
 }
 
 impl World {
-    async fn live_without_owners(&mut self) {
+    async fn live_without_replicas(&mut self) {
         self.found().await;
         let mut absent = Vec::from_iter(0..NODES);
         let node = absent.swap_remove(self.random.index(NODES));
@@ -169,21 +169,21 @@ impl World {
             properties["indexes"] = json!({"by": ["group", "/by"]});
             self.set_bucket_everywhere(&bucket, properties.clone()).await;
             assert!(self.run_until(3 * SETTLING, Self::is_at_rest).await, "{bucket} does not get its owners");
-            for absent_owners in 0..=ABSENT {
+            for absent_replicas in 0..=ABSENT {
                 let fits = |name: &String| {
-                    let owners = self.owners(&Key::new(&bucket, name).expect("a valid key"));
-                    owners.iter().filter(|owner| absent.contains(owner)).count() == absent_owners
+                    let replicas = self.replicas(&Key::new(&bucket, name).expect("a valid key"));
+                    replicas.iter().filter(|replica| absent.contains(replica)).count() == absent_replicas
                 };
                 let name = (0..100).map(|number| format!("room{number}")).find(fits);
                 let (bucket, properties) = (bucket.clone(), properties.clone());
-                rooms.extend(name.map(|name| Room { bucket, name, properties, absent_owners }));
+                rooms.extend(name.map(|name| Room { bucket, name, properties, absent_replicas }));
             }
         }
         for key in ["1", "2"] {
             let puts = self.ask_each(node, &rooms, |room, _| room.object("PUT", key)).await;
             assert!(puts.iter().all(|put| put.status == 204), "{puts:?}");
         }
-        // All owners get the keys, and build the index.
+        // All replicas get the keys, and build the index.
         self.run_for(Duration::from_secs(3)).await;
         rooms
     }
@@ -229,8 +229,8 @@ impl World {
     }
 
     fn judge_room(&mut self, holds: bool, room: &Room, what: &str, response: &HttpResponse) {
-        let Room { properties, absent_owners, .. } = room;
-        self.violated(NAME, (!holds).then(|| format!("{what}, {properties} without {absent_owners}: {response:?}")));
+        let Room { properties, absent_replicas, .. } = room;
+        self.violated(NAME, (!holds).then(|| format!("{what}, {properties} without {absent_replicas}: {response:?}")));
     }
 
     /// The first form is asked before the GETs, and so while the absent nodes may still count as up.
@@ -269,7 +269,7 @@ impl World {
             for (at, events) in watches.iter().enumerate().filter(|(at, _)| shown[*at].is_some()) {
                 let (room, is_written) = (&rooms[at], puts[at].status == 204);
                 let is_told = !is_written || room.has_event(events, "4") || has(events, "gap");
-                let has_needless_gap = has(events, "gap") && room.absent_owners == 0;
+                let has_needless_gap = has(events, "gap") && room.absent_replicas == 0;
                 let has_error = events.body.contains(r#""error""#);
                 self.judge_room(
                     has(events, "end") && is_told && !has_needless_gap && !has_error,
@@ -305,7 +305,7 @@ impl World {
         }
     }
 
-    /// With all owners back, an id of kept changes from before has no gap. Any id that was given without a majority has one.
+    /// With all replicas back, an id of kept changes from before has no gap. Any id that was given without a majority has one.
     async fn judge_ids(&mut self, node: usize, rooms: &[Room], [before, meanwhile]: [&[HttpResponse]; 2]) {
         let exact = self.ask_each(node, rooms, |room, at| room.watch(&watch_id(&before[at]))).await;
         let later = self.ask_each(node, rooms, |room, at| room.watch(&watch_id(&meanwhile[at]))).await;

@@ -230,7 +230,7 @@ impl World {
 
     /// Schedules the ailments for replicas of the same key. The second one may begin before the first one is noticed, or after that.
     fn afflict_replicas(&mut self, case: Case) -> Vec<Patient> {
-        let mut replicas = self.owners(&Key::new("accounts", "0").expect("a valid key"));
+        let mut replicas = self.replicas(&Key::new("accounts", "0").expect("a valid key"));
         let mut onsets = [millis(&mut self.random, 0, 200), millis(&mut self.random, 0, 3_000)];
         onsets.rotate_left(self.random.index(2));
 

@@ -15,7 +15,7 @@ use crate::world::http::request;
 
 /// Name of the invariant that holds with any fault (V17).
 pub const YIELDS: &str = "a conditional restore neither hides a client's value nor adds a sibling to it";
-/// Name of the invariant that holds while the nodes agree on the owner that evaluates conditions.
+/// Name of the invariant that holds while the nodes agree on the replica that evaluates conditions.
 pub const UNMIXED: &str = "without a failover, a client's document gets no field from a restore";
 
 /// Each has the name of its conflict policy.

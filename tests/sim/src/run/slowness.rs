@@ -20,7 +20,7 @@ use crate::world::http::request;
 pub const SERVED: &str = "slow nodes fail no request";
 /// Name of the invariant for conditions, in both kinds of buckets.
 pub const ONE_JUDGE: &str = "slow nodes create no key twice";
-/// Name of the invariant that the first owner of a partition keeps the lead.
+/// Name of the invariant that the first replica of a partition keeps the lead.
 pub const ONE_LEADER: &str = "slow nodes depose no leader";
 /// Name of the invariant that a leader which hangs is replaced as soon as among quick nodes.
 pub const REPLACED: &str = "slow disks hide no hung leader";
@@ -109,18 +109,18 @@ impl World {
         }
     }
 
-    /// Stops the leader of a counter that has forgotten receipts, and of which no other node has heard. The next owner must ask for
+    /// Stops the leader of a counter that has forgotten receipts, and of which no other node has heard. The next replica must ask for
     /// a round in time, and count on.
     async fn hang_a_leader(&mut self) {
         let key = key_of(Kind::Linearizable, "counter");
-        let (owners, additions) = (self.owners(&key), Receipts::KEPT + 10);
-        self.call_all(owners[0], (0..additions).map(|_| add_one(&key))).await;
+        let (replicas, additions) = (self.replicas(&key), Receipts::KEPT + 10);
+        self.call_all(replicas[0], (0..additions).map(|_| add_one(&key))).await;
         let promised = |world: &Self| {
-            let registers = world.process(owners[1]).store.registers();
+            let registers = world.process(replicas[1]).store.registers();
             registers.group(key.token(), factor(3)).map(|group| registers.promised(group))
         };
         let before = promised(self);
-        self.nodes[owners[0]].paused_until = self.setup.heals_at;
+        self.nodes[replicas[0]].paused_until = self.setup.heals_at;
         let node = self.any_answering().expect("the other nodes run");
         self.send_http(node, add_one(&key), move |world, response| {
             world.history.count("requests after a hang");

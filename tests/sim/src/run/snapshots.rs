@@ -71,7 +71,7 @@ async fn total(backups: Arc<Backups>, partitions: u16) -> Result<i64, &'static s
     is_from_snapshot.then(|| pages.iter().flat_map(|page| &page.rows).map(balance).sum()).ok_or("lost snapshots")
 }
 
-/// Asks until an owner sends the page, as the command line does.
+/// Asks until a replica sends the page, as the command line does.
 async fn page(backups: &Arc<Backups>, partition: PartitionId, snapshot: u64) -> Page {
     loop {
         sleep(PAGE_PAUSE).await;

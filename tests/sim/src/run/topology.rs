@@ -64,8 +64,8 @@ impl World {
         self.violated(hints::NAME, found);
     }
 
-    /// Returns the owners that reads of a key ask at present.
-    pub(crate) fn owners(&self, key: &Key) -> Vec<usize> {
+    /// Returns the replicas that reads of a key ask at present.
+    pub(crate) fn replicas(&self, key: &Key) -> Vec<usize> {
         let partition = self.topology().current().partition_of(key.token());
         let placement = self.topology().placement(partition, self.replication(key.bucket()));
         placement.read_set().iter().map(|&id| self.index_of(id)).collect()
@@ -81,12 +81,12 @@ impl World {
     }
 
     /// Returns whether the bucket has the N that it is to have, in a table that is wide enough.
-    pub(crate) fn has_owners(&self, bucket: &BucketPlan) -> bool {
+    pub(crate) fn has_replicas(&self, bucket: &BucketPlan) -> bool {
         let n = factor(bucket.wanted_n(self.now));
         self.replication(bucket.name) == n.into() && self.topology().current().n() >= n
     }
 
-    /// Returns whether the table is to have no more owners than the buckets need.
+    /// Returns whether the table is to have no more replicas than the buckets need.
     pub(crate) fn has_narrowest_table(&self) -> bool {
         let needed = self.setup.buckets.iter().map(|bucket| bucket.wanted_n(self.now)).fold(self.setup.n, u8::max);
         // The model's buckets spread to a new region.
@@ -116,7 +116,8 @@ impl World {
         let Some(next) = self.topology().next() else { return Vec::new() };
         let is_stuck = |partition: &PartitionId| {
             let phase = self.topology().placement(*partition, self.topology().n()).phase;
-            let moves = self.topology().current().owners(*partition) != next.owners(*partition) && phase != Phase::New;
+            let moves =
+                self.topology().current().replicas(*partition) != next.replicas(*partition) && phase != Phase::New;
             let handovers = self.topology().handovers(*partition);
             let needed = handovers.iter().flat_map(|handover| handover.sources.iter().chain([&handover.receiver]));
             moves && needed.into_iter().all(|id| self.is_running(*id))
@@ -191,7 +192,7 @@ impl World {
             && self.restless().is_empty()
             && self.stuck().is_empty()
             && self.leaving().is_empty()
-            && self.setup.buckets.iter().all(|bucket| bucket.exists && self.has_owners(bucket))
+            && self.setup.buckets.iter().all(|bucket| bucket.exists && self.has_replicas(bucket))
             && self.kept_hints().is_empty()
             && !self.awaits_upgrade()
             && self.strange_rows().is_empty()
@@ -205,7 +206,7 @@ impl World {
         let describe =
             |partition| format!("{partition:?} {:?}", self.topology().placement(partition, self.topology().n()));
         let mut stuck: Vec<String> = self.stuck().into_iter().map(describe).collect();
-        let unfinished = self.setup.buckets.iter().filter(|bucket| !self.has_owners(bucket));
+        let unfinished = self.setup.buckets.iter().filter(|bucket| !self.has_replicas(bucket));
         stuck.extend(unfinished.map(|bucket| format!("{}, with {:?}", bucket.name, self.replication(bucket.name))));
         moves::in_the_end(&mut self.history, &stuck, &leaving, self.now);
         ownership::in_the_end(&mut self.history, &strange, self.now);

@@ -182,7 +182,7 @@ impl World {
     }
 
     /// Returns whether every disk is complete. Losses happen one at a time, and each is repaired before the next, so
-    /// everything that two owners have survives.
+    /// everything that two replicas have survives.
     pub(crate) fn all_disks_are_whole(&mut self) -> bool {
         for node in 0..self.nodes.len() {
             self.nodes[node].has_loss &= !self.is_refilled(node);
@@ -348,7 +348,7 @@ impl World {
     }
 
     /// Cuts the network: one node from all others, all messages from a node, one direction between two nodes, two
-    /// random halves, or the owners of a key from all other nodes. In the last case the other nodes act as fallbacks,
+    /// random halves, or the replicas of a key from all other nodes. In the last case the other nodes act as fallbacks,
     /// and deliver their hints when the network is whole again.
     fn partition(&mut self, fault: Fault) -> bool {
         if exclusions::SECOND_PARTITION.applies_if(!self.cuts.is_empty()) {
@@ -363,11 +363,11 @@ impl World {
             _ => self.random.below(6),
         };
         let key = &self.any_key();
-        let owners = self.owners(key);
+        let replicas = self.replicas(key);
         let side: Vec<bool> = match kind {
             _ if fault == Fault::Split => (0..nodes).map(|node| node == one || node == (one + 1) % nodes).collect(),
             _ if fault == Fault::SiteCut => self.nodes.iter().map(|node| node.site == self.nodes[one].site).collect(),
-            4.. => (0..nodes).map(|node| owners.contains(&node)).collect(),
+            4.. => (0..nodes).map(|node| replicas.contains(&node)).collect(),
             _ => (0..nodes).map(|_| self.random.chance(500)).collect(),
         };
         for from in 0..nodes {

@@ -64,7 +64,7 @@ pub(crate) struct Node {
     pub(crate) paused_until: At,
     /// Until this time, a request to remove the node may be carried out as soon as it is down.
     pub(crate) removable_until: At,
-    /// The acknowledged writes of which it was the only owner when its removal was requested.
+    /// The acknowledged writes of which it was the only replica when its removal was requested.
     pub(crate) only_copies: Vec<(Key, Dot)>,
     pub(crate) process: Option<Process>,
 }

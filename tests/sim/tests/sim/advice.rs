@@ -67,7 +67,7 @@ fn nodes_that_are_starting_make_no_cluster_healthy() {
     check(first(|seed| scene(seed, 3, &[(OldDisk, 0, 0), (LostDisk, 2, 0)]), 6), &["met: LostDisk + OldDisk"]);
 }
 
-/// One owner is down and another one waits for its refill, in sets of owners that only a leader needs together.
+/// One replica is down and another one waits for its refill, in sets of replicas that only a leader needs together.
 #[test]
 fn the_status_knows_what_registers_need_during_a_move() {
     let reports_the_bucket = |setup| {

@@ -17,7 +17,7 @@ pub(crate) fn far_zones(seed: u64) -> Setup {
     Setup { kind: "scene", geography: drawn.geography.map(far), workload: Some(workload), heals_at: ms(5_000), ..drawn }
 }
 
-/// Many registers share a partition, and slow messages make owners in both regions take over.
+/// Many registers share a partition, and slow messages make replicas in both regions take over.
 pub(crate) fn far_rivals(seed: u64) -> Setup {
     let drawn = kinds::regions(2 * seed);
     let far = |drawn| Geography { round_trip: ms(100), ..drawn };
@@ -28,7 +28,7 @@ pub(crate) fn far_rivals(seed: u64) -> Setup {
 }
 
 #[test]
-fn owners_that_are_far_apart_stop_deposing_each_other() {
+fn replicas_that_are_far_apart_stop_deposing_each_other() {
     run_these([first(far_rivals, 2)]).check(&["leaders", "calls that wrote"]);
 }
 

@@ -5,10 +5,10 @@
 //! because any change of the nodes can make its search much longer.
 //!
 //! A voter that forgets its votes is not here. It does harm only if two members propose at once, which they hardly ever do
-//! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the owners is tested beside
+//! in a whole cluster. `gossip/tests/gossip/decisions` finds it. A hint that is hidden from the replicas is tested beside
 //! `antientropy/src/stability.rs`. The mutants of the rules of a row need no seed: `storage/versions/tests/versions/orders.rs` finds them.
 //! Those of transactions that need a rare order are in `coordinator/tests/coordinator/transactions.rs`.
-//! An owner that follows two leaders loses a write in fewer than one run of a hundred, so `storage/tests/storage/store_registers.rs` tests L7.
+//! A replica that follows two leaders loses a write in fewer than one run of a hundred, so `storage/tests/storage/store_registers.rs` tests L7.
 
 #![allow(clippy::print_stdout, reason = "shows which seed found a mutant")]
 
@@ -115,7 +115,7 @@ scripted! {
     skips_rounds: "skips rounds", missed_writes, acknowledged::NAME;
     never_sheds: "never sheds", shrinking, ownership::NAME;
     awaits_lost_members: "awaits lost members", double_loss, moves::NAME;
-    gives_up_majorities: "gives up majorities", removal_of_an_only_owner, read_your_writes::NAME;
+    gives_up_majorities: "gives up majorities", removal_of_an_only_replica, read_your_writes::NAME;
     keeps_no_changes_of_copies: "keeps no changes of copies", followed_moves, followers::NAME;
     moves_rows_without_their_origins: "moves rows without their origins", followed_moves, followers::NO_REPLAY;
     takes_writes_of_other_modes: "takes writes of other modes", frequent_new_modes, modes::NAME;
@@ -154,22 +154,22 @@ searched! {
     mixes_up_keys: "mixes up keys", cut_off 2, phantoms::NAME;
     lists_too_little: "lists too little", cut_off 0, listings::NAME;
     counts_votes_twice: "counts votes twice", split_voters 12, successors::NAME;
-    names_no_new_owners: "names no new owners", busy_leave 5, planned::NAME;
+    names_no_new_replicas: "names no new owners", busy_leave 5, planned::NAME;
     never_removes: "never removes", join 1, ownership::NAME;
     keeps_old_contexts: "keeps old contexts", slow_join 0, acknowledged::NAME;
-    old_owners_suffice: "old owners suffice", hurried_moves_of_one_owner 7, read_your_writes::NAME;
-    serves_old_readers: "serves old readers", hurried_moves_of_one_owner 1, read_your_writes::NAME;
+    old_replicas_suffice: "old owners suffice", hurried_moves_of_one_replica 7, read_your_writes::NAME;
+    serves_old_readers: "serves old readers", hurried_moves_of_one_replica 1, read_your_writes::NAME;
     compares_the_fence_first: "compares the fence first", hurried_moves 25, read_your_writes::NAME;
     stamps_the_newest_epoch: "stamps the newest epoch", hurried_moves 3, read_your_writes::NAME;
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
-    forgets_a_wider_table: "forgets the owners of a wider table", narrower_table 0, moves::NAME;
+    forgets_a_wider_table: "forgets the replicas of a wider table", narrower_table 0, moves::NAME;
     promises_at_once: "promises at once", rival_leaders 1, registers::NAME;
     judges_alone: "judges alone", rival_leaders 0, registers::NAME;
     stretches_leases: "stretches leases", leaders_cut_off 1, registers::NAME;
     accepts_from_any_leader: "accepts from any leader", rival_leaders 11, registers::NAME;
     pledges_too_early: "pledges too early", upgrade 26, upgrades::KNOWN_BY_ALL;
-    copies_one_owner_for_a_wider_set: "copies one owner for a wider set", wider_table 15, registers::NAME;
+    copies_one_replica_for_a_wider_set: "copies one replica for a wider set", wider_table 15, registers::NAME;
     forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 12, resurrection::NAME;
     writes_below_reaped_registers: "writes below reaped registers", reaped_registers 365, registers::NAME;
     reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
@@ -209,7 +209,7 @@ searched! {
     searches_an_unfinished_index: "searches an unfinished index", queried_edits 118, queries::NAME;
     forgets_where_keys_were: "forgets where keys were", large_rankings 0, rankings::NAME;
     builds_no_index: "builds no index", queried_edits 0, queries::NAME;
-    awaits_silent_owners: "awaits silent owners when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
+    awaits_silent_replicas: "awaits silent replicas when outvoted", leaders_behind_a_broken_link 28, registers::SERVED;
     writes_pass_intents_on_lists: "writes pass intents", contended_lists 1, transactions::SERIALIZABLE;
     writes_pass_intents_on_accounts: "writes pass intents", contended_accounts 0, transactions::BALANCED;
     commits_without_its_primary_on_lists: "commits without its primary", delayed_lists 2, transactions::SERIALIZABLE;
@@ -224,7 +224,7 @@ searched! {
     leaves_intents_at_the_deadline: "leaves intents at the deadline", contended_lists 0, transactions::SERVED;
 }
 
-/// The mutant lets `remove` give up the only copies, as a recovery does. None of them is back after their owner has returned.
+/// The mutant lets `remove` give up the only copies, as a recovery does. None of them is back after their replica has returned.
 /// The real code refuses the removal, and has all of them again.
 #[test]
 fn a_member_that_was_given_up_brings_nothing_back() {
@@ -232,7 +232,7 @@ fn a_member_that_was_given_up_brings_nothing_back() {
         ["only copies on absent members", "only copies that came back"].map(|what| report.happened[what])
     };
     for seed in 0..2 {
-        let report = run(Setup { mutant: "gives up majorities", ..scenes::removal_of_an_only_owner(seed) });
+        let report = run(Setup { mutant: "gives up majorities", ..scenes::removal_of_an_only_replica(seed) });
         let lost: Vec<_> = report.violations.iter().filter(|it| it.invariant == acknowledged::NAME).collect();
         assert!(!lost.is_empty(), "{}", report.complaint());
         // Only the loss may show. A node that stayed away would violate a further invariant.
@@ -248,7 +248,7 @@ fn a_member_that_was_given_up_brings_nothing_back() {
         let [absent, back] = only_copies(&report);
         assert!(absent > 1 && back == 0, "{back} of {absent} are back");
     }
-    let [absent, back] = only_copies(&run(scenes::removal_of_an_only_owner(0)));
+    let [absent, back] = only_copies(&run(scenes::removal_of_an_only_replica(0)));
     assert!(absent > 1 && back == absent, "{back} of {absent} are back");
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn all_disks_slow(seed: u64) -> Setup {
     setup
 }
 
-/// Clients replace forwarded writes whose first owner is slow to reach the others, or is cut off.
+/// Clients replace forwarded writes whose first replica is slow to reach the others, or is cut off.
 pub(crate) fn stranded_attempts(seed: u64) -> Setup {
     let workload = Workload::new(vec![Bucket::of(Kind::Siblings)], (0, 40), ms(40));
     let workload = Some(Workload { has_sessions: true, pause_max: ms(100), ..workload });
@@ -144,7 +144,7 @@ pub(crate) fn renewals(seed: u64) -> Setup {
     Setup { workload: Some(Workload::new(vec![Bucket::of(Kind::Siblings)], (12, 2), ms(60))), ..edits(seed) }
 }
 
-/// Clients read and replace forwarded writes whose first owner is slow to reach the others.
+/// Clients read and replace forwarded writes whose first replica is slow to reach the others.
 pub(crate) fn read_attempts(seed: u64) -> Setup {
     let workload = Workload::new(vec![Bucket::of(Kind::Lww)], (0, 60), ms(10));
     let workload = Some(Workload { has_sessions: true, pause_max: ms(100), ..workload });
@@ -166,7 +166,7 @@ pub(crate) fn edits(seed: u64) -> Setup {
     with_faults(setup, &[Fault::Partition], Rates { broken: 50, ..slow_requests(50) })
 }
 
-/// Clients query documents that the owners hold in different states.
+/// Clients query documents that the replicas hold in different states.
 pub(crate) fn queried_edits(seed: u64) -> Setup {
     let workload = Some(Workload::new(vec![Bucket::of(Kind::Merge)], (6, 8), ms(300)));
     Setup { workload, has_queries: true, heals_at: Duration::from_secs(12), ..edits(seed) }
@@ -253,7 +253,7 @@ pub(crate) fn hurried_moves(seed: u64) -> Setup {
     with_faults(with_changes(setup, &[Join, Leave, Join, Leave], 2_500), &[], slow_requests(150))
 }
 
-pub(crate) fn hurried_moves_of_one_owner(seed: u64) -> Setup {
+pub(crate) fn hurried_moves_of_one_replica(seed: u64) -> Setup {
     Setup { buckets: vec![BucketPlan::new("fruit", 1, 60)], ..hurried_moves(seed) }
 }
 
@@ -332,7 +332,7 @@ pub(crate) fn double_loss(seed: u64) -> Setup {
     setup
 }
 
-pub(crate) fn removal_of_an_only_owner(seed: u64) -> Setup {
+pub(crate) fn removal_of_an_only_replica(seed: u64) -> Setup {
     with_changes(
         Setup { writes_until: Some(ms(1_000)), writes: 1_000, deletes: 0, ..quiet(seed, 4, (1, 40), 14) },
         &[Return],
@@ -432,7 +432,7 @@ pub(crate) fn writes_during_a_leave(seed: u64) -> Setup {
     setup
 }
 
-/// Members that leave are the fallbacks of keys with one owner, and are restarted before they can deliver their hints.
+/// Members that leave are the fallbacks of keys with one replica, and are restarted before they can deliver their hints.
 pub(crate) fn restarted_leavers(seed: u64) -> Setup {
     let setup = Setup { think: ms(100), writes: 900, sloppy: 1_000, deletes: 0, ..quiet(seed, 6, (1, 60), 14) };
     let mut setup = with_faults(with_changes(setup, &[Leave; 3], 2_500), &[Fault::Crash], Rates::default());

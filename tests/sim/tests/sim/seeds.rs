@@ -78,7 +78,7 @@ fn the_listings_of_groups_are_complete_and_have_the_right_values() {
 #[test]
 fn requests_within_a_group_work_whenever_gets_of_its_keys_do() {
     for Setup { seed, .. } in first(kinds::fixed, 2) {
-        let report = rondo_sim::groups::lose_owners(seed);
+        let report = rondo_sim::groups::lose_replicas(seed);
         assert!(report.violations.is_empty(), "{}", report.complaint());
         for what in ["sloppy listings", "provisional watches", "groups without a quorum"] {
             assert!(report.happened.get(what) > Some(&0), "seed {seed} has no {what}");
@@ -175,7 +175,7 @@ fn overwrites_and_new_lifetimes_conflict_with_nothing() {
 }
 
 #[test]
-fn what_an_absent_owner_holds_undoes_nothing() {
+fn what_an_absent_replica_holds_undoes_nothing() {
     let scenes = [scenes::late_writes, scenes::split_lives, scenes::stranded_attempts, scenes::read_attempts];
     run_these(scenes.map(|scene| first(scene, 1))).check(&["calls that wrote", "hints kept"]);
 }

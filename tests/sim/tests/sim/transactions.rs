@@ -113,7 +113,7 @@ fn backups_are_consistent_and_disturb_no_transaction_beside_any_sick_node() {
 
 /// C21. The node has begun an election when its disk hangs.
 #[test]
-fn a_candidate_whose_disk_hangs_lets_another_owner_lead() {
+fn a_candidate_whose_disk_hangs_lets_another_replica_lead() {
     let hung_disk = (1..).step_by(2 * AILMENTS.len()).take(10);
     let mut reports = hung_disk.map(|seed| snapshots::back_up(seed, "awaits its own promise"));
     let failed = reports.find(|report| report.violations.iter().any(|it| it.invariant == snapshots::UNDISTURBED));

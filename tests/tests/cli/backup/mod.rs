@@ -353,7 +353,7 @@ fn a_backup_under_load_survives_the_death_of_a_node_and_has_every_acknowledged_v
 }
 
 #[test]
-fn too_few_owners_are_an_error_that_names_the_others() {
+fn too_few_replicas_are_an_error_that_names_the_others() {
     let mut cluster = Cluster::for_faults(3).start();
     fill(&cluster[0], "b", 100, 10);
     let page = |cluster: &Cluster| {

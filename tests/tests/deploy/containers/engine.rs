@@ -60,7 +60,7 @@ pub(crate) struct Owned {
 }
 
 impl Owned {
-    /// Creates a volume. The command `prepare` sets its owner and mode, as Kubernetes does for a pod's group.
+    /// Creates a volume. The command `prepare` sets its replica and mode, as Kubernetes does for a pod's group.
     #[track_caller]
     pub(crate) fn volume(name: String, prepare: &str) -> Self {
         docker(&["volume", "create", &name]);

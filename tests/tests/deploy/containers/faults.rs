@@ -67,7 +67,7 @@ fn no_request_fails_while_one_of_three_pods_is_lost() {
     no_request_fails_while_one_pod_is_lost(3);
 }
 
-/// With five pods, most requests reach a pod that does not own the key, and only some keys have lost an owner.
+/// With five pods, most requests reach a pod that does not own the key, and only some keys have lost a replica.
 #[test]
 #[ignore = "needs a container engine: make containers"]
 fn no_request_fails_while_one_of_five_pods_is_lost() {

@@ -74,7 +74,7 @@ fn import(name: &str, fill: impl FnOnce(&Path)) {
     }
     fill(&root);
     let archive = directory.path().join("root.tar");
-    // A temporary directory is readable only by its owner, but every user must be able to read a root directory.
+    // A temporary directory is readable only by its replica, but every user must be able to read a root directory.
     fs::set_permissions(&root, PermissionsExt::from_mode(0o755)).unwrap();
     let mut tar = Command::new("tar");
     tar.args(["--owner=0", "--group=0", "--create", "--file"]).arg(&archive).arg("--directory").arg(&root).arg(".");

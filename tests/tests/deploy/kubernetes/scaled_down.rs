@@ -67,7 +67,7 @@ async fn a_pod_that_does_not_come_back_gives_its_data_to_the_others() {
         shows(&cluster[0], "n4", None);
         cluster.still();
 
-        // Each key has three owners, so this node cannot leave. It comes back with its data.
+        // Each key has three replicas, so this node cannot leave. It comes back with its data.
         scale(&server, 2);
         assert_eq!(cluster[2].terminate().code(), Some(0));
         assert!(cluster[2].log_text().contains("this node remains a member"), "{}", cluster[2].log_tail());

@@ -17,7 +17,7 @@ struct Board {
 
 impl Board {
     fn new(conflict: Conflict) -> Self {
-        let world = World { broken: None, ..owners(conflict) };
+        let world = World { broken: None, ..replicas(conflict) };
         world.stores.values().for_each(|store| build(store, &fields(&["/y"])));
         Self { world, conflict, scores: BTreeMap::new() }
     }

@@ -106,7 +106,7 @@ pub(super) async fn all(
 pub(super) async fn announce_overwrites(selection: &Selection, plan: &mut Plan, nodes: &Nodes<'_>) {
     let is_overwritten = |it: &BucketPlan| it.holds_keys && it.obstacle().is_none() && !it.policy.is_conditional();
     let uncompared = plan.buckets.iter().filter(|(_, bucket)| is_overwritten(bucket) && bucket.comparison.is_none());
-    // The reads must not need more owners than the writes.
+    // The reads must not need more replicas than the writes.
     let r = |bucket: &BucketPlan| match bucket.writing {
         Writing::Eventual(ConsistencyLevel::EachQuorum | ConsistencyLevel::All) => Some(ConsistencyLevel::Quorum),
         Writing::Eventual(w) => Some(w),

@@ -311,7 +311,7 @@ impl<'a> Planner<'a> {
     }
 
     fn writing(&self, bucket: &Bucket, policy: &Policy) -> Writing {
-        let owners = self.members.min(bucket.n.get().into());
+        let replicas = self.members.min(bucket.n.get().into());
         let w = match self.w {
             Some(RequestedLevel::Exact(w)) => w,
             Some(RequestedLevel::Strong) => bucket.strong_level(LevelUse::Write),
@@ -323,7 +323,7 @@ impl<'a> Planner<'a> {
                 Writing::OverRegisters
             }
             _ if bucket.is_linearizable() => Writing::NewRegisters,
-            ConsistencyLevel::Count(count) if usize::from(count) > owners => Writing::Eventual(ConsistencyLevel::All),
+            ConsistencyLevel::Count(count) if usize::from(count) > replicas => Writing::Eventual(ConsistencyLevel::All),
             w => Writing::Eventual(w),
         }
     }
@@ -337,7 +337,7 @@ impl<'a> Planner<'a> {
             return Ok((properties::parse(self.listed.properties(name), &self.defaults)?, holds_keys));
         }
         let bucket = properties::parse(&answer.successful()?.json()?, &self.defaults)?;
-        // A restore with a small W must not need more owners than that.
+        // A restore with a small W must not need more replicas than that.
         let first = format!("/v1/kv/{}?limit=1{}", encoded(name), if bucket.is_linearizable() { "" } else { "&r=1" });
         let mut path = first.clone();
         loop {

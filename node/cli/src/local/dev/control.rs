@@ -118,7 +118,7 @@ pub(super) async fn ask(path: &Path, question: Question) -> Result<Vec<(String, 
 }
 
 /// The socket of the `rondo dev` with this base port. It is not in the data directory, whose path may be too long for a
-/// socket. Only its owner can connect.
+/// socket. Only its replica can connect.
 pub(super) fn socket_path(base_port: u16) -> PathBuf {
     std::env::temp_dir().join(format!("rondo-dev-{}-{base_port}.sock", rustix::process::getuid().as_raw()))
 }
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_question_gets_its_reply_and_the_socket_ends_with_its_owner() {
+    async fn a_question_gets_its_reply_and_the_socket_ends_with_its_replica() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("s");
         // The file of a process that was killed.

@@ -44,7 +44,7 @@ pub(super) struct Shared {
     pub(super) is_relayed: bool,
     /// Number of nodes. If there is no cluster yet, they found it together.
     pub(super) nodes: usize,
-    /// Owners of each key: 3, as far as there are nodes.
+    /// Replicas of each key: 3, as far as there are nodes.
     pub(super) n: usize,
     /// Worker threads of each node. The nodes share the machine's cores.
     pub(super) worker_threads: usize,
@@ -61,7 +61,7 @@ pub(super) struct LocalNode {
     pub(super) directory: PathBuf,
     log: PathBuf,
     pub(super) arguments: Vec<String>,
-    /// Owners of each key. Only the founding of the cluster uses it.
+    /// Replicas of each key. Only the founding of the cluster uses it.
     n: usize,
     worker_threads: usize,
     child: Option<Child>,

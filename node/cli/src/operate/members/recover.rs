@@ -21,7 +21,7 @@ use crate::terminal::output::{Output, say};
 const QUESTION: &str = "This cannot be undone. Type \"yes\" to continue without the lost members:";
 /// Time limit for the recovery. The survivors have 60 s to agree.
 const PATIENCE: Duration = Duration::from_secs(70);
-/// How long the command follows the moves. They take seconds, unless a new owner has to copy all data of a partition.
+/// How long the command follows the moves. They take seconds, unless a new replica has to copy all data of a partition.
 const FOLLOWED_FOR: Duration = Duration::from_secs(20);
 /// Interval at which it asks how far they are.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,15 +57,17 @@ async fn send(args: &RecoverArgs, confirm: bool) -> Result<Answer, Failure> {
     Ok(call(&args.target.endpoint, request, PATIENCE).await?.successful()?)
 }
 
-/// Shows how many partitions have their new owners, until all do. `before` is an epoch from before the recovery. Returns false
+/// Shows how many partitions have their new replicas, until all do. `before` is an epoch from before the recovery. Returns false
 /// if the nodes do not tell, or if that takes long. The recovery goes on in any case.
 async fn follow(endpoints: &[Endpoint], before: u64) -> bool {
     let (began, mut shown) = (Instant::now(), None::<(usize, Instant)>);
     while began.elapsed() < FOLLOWED_FOR {
-        let Ok(Ring { epoch, owners, with_lost_owners: Some(left), .. }) = ring(endpoints).await else { return false };
+        let Ok(Ring { epoch, owners: replicas, with_lost_owners: Some(left), .. }) = ring(endpoints).await else {
+            return false;
+        };
         let is_due = shown.is_none_or(|(last, at)| last != left && at.elapsed() >= LINE_INTERVAL);
         if epoch > before && (left == 0 || is_due) {
-            let (total, seconds) = (owners.len(), began.elapsed().as_secs_f64());
+            let (total, seconds) = (replicas.len(), began.elapsed().as_secs_f64());
             say(&format!(
                 "{} after {seconds:.1} s",
                 share(total - left, total, "has new replicas", "have new replicas")

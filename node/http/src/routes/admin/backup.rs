@@ -102,7 +102,7 @@ pub(crate) async fn page(Call { state, parts, incoming, rest, id, .. }: Call<'_>
     waiting::respond(state, &parts.headers, id, async move { backups.page(partition, wanted).await }).await
 }
 
-/// `POST /v1/admin/backup/survey`: owners catch up in a range of partitions.
+/// `POST /v1/admin/backup/survey`: replicas catch up in a range of partitions.
 pub(crate) async fn survey(Call { state, parts, incoming, id, .. }: Call<'_>) -> Result<Response<Body>, Problem> {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     check_type(&parts.headers)?;
@@ -165,7 +165,7 @@ fn refused(error: &BackupError) -> Problem {
     let kind = match error {
         BackupError::NotServing => Kind::NotReady,
         BackupError::NoSuchPartition { .. } => Kind::BadParameter,
-        BackupError::TooFewOwners { .. } | BackupError::Interrupted { .. } | BackupError::SnapshotLost => {
+        BackupError::TooFewReplicas { .. } | BackupError::Interrupted { .. } | BackupError::SnapshotLost => {
             Kind::Unavailable
         }
     };

@@ -1,4 +1,4 @@
-//! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the owners of a partition.
+//! `/v1/admin/recover`: the cluster continues after it has lost a majority of its voters, or of the replicas of a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,7 +86,7 @@ fn losses(
     findings: &BTreeMap<NodeId, Findings>,
     properties: impl Fn(&str) -> Arc<Bucket>,
 ) -> RecoveryLosses {
-    let survives = |owner| recovery.topology.member(owner).is_some_and(|member| member.role != Role::Lost);
+    let survives = |replica| recovery.topology.member(replica).is_some_and(|member| member.role != Role::Lost);
     let survivors = recovery.topology.members().iter().filter(|member| member.role == Role::Normal);
     let mut bucket_losses = Vec::new();
     for (level, names) in &writes.buckets {
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_with_one_owner_loses_its_data_with_one_member() {
+    fn a_bucket_with_one_replica_loses_its_data_with_one_member() {
         let view = view(4);
         let recovery = view.topology().recover(&[2, 3, 4].map(NodeId).into(), 7).unwrap();
         let lost = losses(&recovery, &[NodeId(1)].into(), view.topology(), &writes(&[1, 3]), &BTreeMap::new(), |_| {

@@ -18,7 +18,7 @@ use crate::problem::{Kind, Problem};
 #[schemars(rename = "RegionsWanted")]
 #[schemars(extend("example" = {"regions": [{"name": "eu", "places": 3}, {"name": "us", "places": 3}]}))]
 pub(crate) struct Regions {
-    /// In the order of a key's owners, with 1 to 9 places together. A region that is left out gets none.
+    /// In the order of a key's replicas, with 1 to 9 places together. A region that is left out gets none.
     #[schemars(length(min = 1))]
     regions: Vec<Region>,
 }
@@ -52,10 +52,10 @@ impl ChangeBody for Regions {
 }
 
 /// Refuses fewer places if the R or W of a bucket could not be met with them.
-pub(super) fn check_buckets(service: &Service, change: &Change, owners_now: usize) -> Result<(), Problem> {
+pub(super) fn check_buckets(service: &Service, change: &Change, replicas_now: usize) -> Result<(), Problem> {
     let Change::Regions(places) = change else { return Ok(()) };
     let is_lost =
-        |level| matches!(level, ConsistencyLevel::Count(n) if (places.total() + 1..=owners_now).contains(&n.into()));
+        |level| matches!(level, ConsistencyLevel::Count(n) if (places.total() + 1..=replicas_now).contains(&n.into()));
     let (own, defaults) = (service.buckets().all(), service.buckets().defaults());
     let named = own.iter().map(|(name, bucket)| (format!("bucket {name}"), bucket));
     let mut all = named.chain([("the default settings".into(), &defaults)]);

@@ -200,7 +200,7 @@ async fn admitted(
     object: Object,
 ) -> Result<(ObjectRequest, ReadAnswer), Problem> {
     let asked = ObjectRequest::of_many(state, client, key.clone(), options).await?;
-    // The listing does not tell how many owners have it, so its context is the one that is safe for any number.
+    // The listing does not tell how many replicas have it, so its context is the one that is safe for any number.
     let (object, n, now_us) = (Box::new(object), asked.bucket.n.get(), state.service().wall_us());
     let mut read = ReadAnswer { object, acks: 0, n, sloppy: false, is_unanimous: false, store: None };
     read.withhold_expired(now_us, None);
@@ -223,7 +223,7 @@ fn add_version(line: &mut Vec<u8>, etag: &str, context: &str) {
 }
 
 /// Reads one of many keys. Waits for the limits of the bucket and the client, and tries again after a failure.
-/// The answer has the writes of `reported`, unless no owner that answers has them.
+/// The answer has the writes of `reported`, unless no replica that answers has them.
 pub(crate) async fn read(
     state: &HttpState,
     client: &Client,

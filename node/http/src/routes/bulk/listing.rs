@@ -142,7 +142,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let as_lines = accepts_lines(&parts.headers) || with_values;
     let is_watched = query.has("watch") || asked.scope.watch_id.is_some();
     let mut asked = if with_values || is_watched { asked.with_a_majority(state) } else { asked };
-    // From now on the owners note the writes, and keep them for a while after each page.
+    // From now on the replicas note the writes, and keep them for a while after each page.
     let group = asked.scope.selection.group(&asked.bucket).map(KeyGroup::token);
     let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket, group).await?) } else { None };
     // A provisional id leads to a gap. The id in a cursor may not, so its pages must be as safe as the first one was.
@@ -444,8 +444,8 @@ fn limit(text: &str) -> Result<usize, Problem> {
 fn failed(failure: &Failure, timeout: Duration) -> Problem {
     match *failure {
         Failure::Unavailable { required, acked, n, .. } => {
-            let owners = counted(required, "required replica", "required replicas");
-            let detail = format!("for some keys, only {acked} of {owners} can be reached");
+            let replicas = counted(required, "required replica", "required replicas");
+            let detail = format!("for some keys, only {acked} of {replicas} can be reached");
             Problem::new(Kind::Unavailable, detail).counting(required, acked, n)
         }
         Failure::TimedOut { required, acked, n, .. } => {

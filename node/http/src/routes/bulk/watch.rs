@@ -53,7 +53,7 @@ struct Watcher {
     /// Set while it catches up.
     running: Option<Running>,
     remembered: Option<Remembered>,
-    /// Set while the id must stand still, because an owner was away when the client caught up with kept changes. Once the
+    /// Set while the id must stand still, because a replica was away when the client caught up with kept changes. Once the
     /// ids of the subscription have passed this one, it catches up again.
     held_until: Option<u64>,
     /// When the bucket's last conversion ended, as of the beginning of this watch.
@@ -217,7 +217,7 @@ impl Watcher {
         self.place = id.filter(|_| self.held_until.is_none()).map_or(self.place, |id| self.place.with_id(id));
     }
 
-    /// Catches up again if the id stands still, and the owners are back.
+    /// Catches up again if the id stands still, and the replicas are back.
     async fn release(&mut self, events: &Subscription) -> Result<(), Stopped> {
         let is_due = |until| events.kept_id().is_none_or(|id| id > until);
         if self.held_until.is_some_and(is_due) { self.send_missed(events).await } else { Ok(()) }

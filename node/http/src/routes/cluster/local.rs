@@ -46,7 +46,7 @@ pub(crate) struct LocalCopy {
 impl LocalCopy {
     pub(crate) fn new(service: &Service, key: &Key, node: NodeId, copy: &KeyCopy) -> Self {
         let bucket = service.bucket(key.bucket());
-        let owns = |view: &View| view.owners(key.token(), service.replication(view, key.bucket())).contains(&node);
+        let owns = |view: &View| view.replicas(key.token(), service.replication(view, key.bucket())).contains(&node);
         let owner = service.view().is_some_and(|view| owns(&view));
         let hint_for = copy.hint_for.map(NodeId).map(|id| {
             let known = service.members().into_iter().find(|member| member.id == id);

@@ -1,4 +1,4 @@
-//! `/v1/partitions`: the owners of every partition, which the console draws and clients route by.
+//! `/v1/partitions`: the replicas of every partition, which the console draws and clients route by.
 
 use std::collections::BTreeMap;
 
@@ -32,20 +32,20 @@ fn partitions(view: &View, n: ReplicationFactor) -> Ring {
     let place = |node: &NodeId| topology.members().iter().position(|member| member.id == *node);
     let places = |nodes: &[NodeId]| nodes.iter().take(n.get().into()).filter_map(place).collect::<Vec<_>>();
     let all = || (0..view.partitions().get()).map(PartitionId);
-    let owners: Vec<_> = all().map(|partition| places(view.placement_of(partition, n).read_set())).collect();
-    let later = topology.next().into_iter().flat_map(|next| all().map(|partition| places(next.owners(partition))));
-    let moving = (0..).zip(later).filter(|(partition, later)| owners[usize::from(*partition)] != *later).collect();
+    let replicas: Vec<_> = all().map(|partition| places(view.placement_of(partition, n).read_set())).collect();
+    let later = topology.next().into_iter().flat_map(|next| all().map(|partition| places(next.replicas(partition))));
+    let moving = (0..).zip(later).filter(|(partition, later)| replicas[usize::from(*partition)] != *later).collect();
     let local = |partition| {
-        let owners = view.placement_of(partition, topology.n()).read_set().iter();
-        owners.filter(|owner| is_local(view, **owner)).filter_map(place).collect()
+        let replicas = view.placement_of(partition, topology.n()).read_set().iter();
+        replicas.filter(|replica| is_local(view, **replica)).filter_map(place).collect()
     };
     let local_owners = all().filter(|_| !topology.places().is_empty()).map(local).collect();
     let members = topology.members().iter().map(|member| member.name.clone()).collect();
     let (cluster_id, addresses) = Default::default();
-    let is_lost = |owner: &NodeId| topology.member(*owner).is_some_and(|member| member.role == Role::Lost);
+    let is_lost = |replica: &NodeId| topology.member(*replica).is_some_and(|member| member.role == Role::Lost);
     let has_lost = |partition: &PartitionId| view.holders(*partition, topology.n()).iter().any(is_lost);
     let (epoch, with_lost_owners) = (topology.epoch().0, Some(all().filter(has_lost).count()));
-    Ring { cluster_id, addresses, epoch, n: n.get(), members, owners, local_owners, moving, with_lost_owners }
+    Ring { cluster_id, addresses, epoch, n: n.get(), members, owners: replicas, local_owners, moving, with_lost_owners }
 }
 
 #[cfg(test)]
@@ -54,9 +54,9 @@ mod tests {
     use crate::routes::cluster::tests::view;
 
     #[test]
-    fn every_partition_has_its_owners() {
+    fn every_partition_has_its_replicas() {
         let shown = partitions(&view(3, 3, &[]), ReplicationFactor::new(2).unwrap());
         assert_eq!((shown.members.len(), shown.owners.len(), shown.moving.len()), (3, 16, 0));
-        assert!(shown.owners.iter().all(|owners| owners.len() == 2 && owners[0] != owners[1]), "{shown:?}");
+        assert!(shown.owners.iter().all(|replicas| replicas.len() == 2 && replicas[0] != replicas[1]), "{shown:?}");
     }
 }

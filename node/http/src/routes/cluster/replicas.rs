@@ -25,12 +25,12 @@ type Copies = BTreeMap<NodeId, BoundedCopy>;
 /// One element of `replicas`.
 struct Replica {
     node: NodeId,
-    is_owner: bool,
+    is_replica: bool,
     /// `None` if the node did not answer.
     copy: Option<LocalCopy>,
 }
 
-/// `GET /v1/replicas/{bucket}/{key}`: the owners in their order, then other members that hold something of the key.
+/// `GET /v1/replicas/{bucket}/{key}`: the replicas in their order, then other members that hold something of the key.
 pub(crate) async fn read(Call { state, parts, rest, .. }: Call<'_>) -> HandlerResult {
     Query::parse(parts.uri.query(), &SupportedParams::NONE)?;
     let key = path::key(rest)?;
@@ -91,20 +91,20 @@ fn check_fits_in_node(bytes: usize) -> Result<(), Problem> {
     Err(Problem::new(Kind::Refused(Reason::MemoryBudget), detail))
 }
 
-/// The owners, and then the other members that hold something. The copies are within their limit together, so each is whole.
+/// The replicas, and then the other members that hold something. The copies are within their limit together, so each is whole.
 fn in_order(service: &Service, view: &View, key: &Key, copies: Copies) -> Vec<Replica> {
     let mut copies = BTreeMap::from_iter(copies.into_iter().filter_map(|(node, copy)| Some((node, copy.whole()?))));
     let decode = |node, copy: KeyCopy| LocalCopy::new(service, key, node, &copy);
 
     let mut replicas = Vec::new();
-    for &node in view.owners(key.token(), service.replication(view, key.bucket())) {
+    for &node in view.replicas(key.token(), service.replication(view, key.bucket())) {
         let copy = copies.remove(&node).map(|copy| decode(node, copy));
-        replicas.push(Replica { node, is_owner: true, copy });
+        replicas.push(Replica { node, is_replica: true, copy });
     }
 
     for (node, copy) in copies {
         if copy.envelope.is_some() {
-            replicas.push(Replica { node, is_owner: false, copy: Some(decode(node, copy)) });
+            replicas.push(Replica { node, is_replica: false, copy: Some(decode(node, copy)) });
         }
     }
     replicas
@@ -115,7 +115,7 @@ impl Replica {
         out.push(b'{');
         push(out, "node", &name_of(self.node, view.topology()));
         out.push(b',');
-        push(out, "owner", &self.is_owner);
+        push(out, "owner", &self.is_replica);
 
         out.extend_from_slice(b",\"copy\":");
         match &self.copy {

@@ -1,4 +1,4 @@
-//! `/v1/ring`: the partition and the owners of a key.
+//! `/v1/ring`: the partition and the replicas of a key.
 
 use rondo_api::{KeyPlacement, Node};
 use rondo_gossip::NodeInfo;

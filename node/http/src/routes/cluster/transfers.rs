@@ -159,7 +159,7 @@ fn moves(topology: &Topology) -> BTreeMap<NodeId, MemberProgress> {
     let mut moves: BTreeMap<NodeId, MemberProgress> = BTreeMap::new();
     let Some(next) = topology.next() else { return moves };
     for partition in (0..next.partitions().get()).map(PartitionId) {
-        let (old, new) = (topology.current().owners(partition), next.owners(partition));
+        let (old, new) = (topology.current().replicas(partition), next.replicas(partition));
         let has_moved = usize::from(topology.placement(partition, topology.n()).phase == Phase::New);
         let receivers: Vec<NodeId> = match topology.is_resize_pending(partition) {
             true => topology.handovers(partition).iter().map(|handover| handover.receiver).collect(),

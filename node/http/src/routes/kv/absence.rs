@@ -1,4 +1,4 @@
-//! Which owners are missing, in words, for requests that get too few answers.
+//! Which replicas are missing, in words, for requests that get too few answers.
 
 use rondo_ring::{NodeId, Replication, Token, View};
 use rondo_server::health::absent;
@@ -6,8 +6,8 @@ use rondo_text::counted;
 
 use crate::request::params::RequestKind;
 
-/// Says which owners of a key are missing: `n2 is down, n3 does not answer`. Empty if this node misses none.
-pub(crate) fn of_owners(
+/// Says which replicas of a key are missing: `n2 is down, n3 does not answer`. Empty if this node misses none.
+pub(crate) fn of_replicas(
     view: &View,
     token: Token,
     n: Replication,
@@ -21,8 +21,8 @@ pub(crate) fn of_owners(
     let members = asked.iter().filter_map(|&node| view.topology().member(node));
     let mut reasons: Vec<_> = members.filter_map(|member| absent(view, member, is_failing(member.id))).collect();
     if read_set.len() < read_n.get().into() {
-        let owners = counted(read_set.len(), "replica", "replicas");
-        reasons.push(format!("n is {}, but the key has only {owners} so far", read_n.get()));
+        let replicas = counted(read_set.len(), "replica", "replicas");
+        reasons.push(format!("n is {}, but the key has only {replicas} so far", read_n.get()));
     }
     reasons.join(", ")
 }
@@ -42,9 +42,9 @@ mod tests {
     }
 
     #[test]
-    fn the_missing_owners_of_a_key_are_named() {
+    fn the_missing_replicas_of_a_key_are_named() {
         let missing =
-            |view: &View, of| of_owners(view, Token(0), n(of).into(), RequestKind::Write, |node| node == NodeId(3));
+            |view: &View, of| of_replicas(view, Token(0), n(of).into(), RequestKind::Write, |node| node == NodeId(3));
         let all = missing(&view(3, 3, &[2]), 3);
         assert!(all.contains(&format!("{} is down", name(2))), "{all}");
         assert!(all.contains(&format!("{} is not responding", name(3))) && !all.contains(&name(1)), "{all}");

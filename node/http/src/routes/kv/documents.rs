@@ -43,7 +43,7 @@ pub(crate) async fn narrow(
     Ok(())
 }
 
-/// Names an array as the cause of a failed addition. The owner keeps an array as one value, so it says only that it has found
+/// Names an array as the cause of a failed addition. The replica keeps an array as one value, so it says only that it has found
 /// no number, although a GET with the same pointer may return one.
 pub(super) async fn explain_not_a_number(
     state: &HttpState,

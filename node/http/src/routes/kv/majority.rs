@@ -1,4 +1,4 @@
-//! Explains the failure of a request that needs a majority of all owners, although its W asks for fewer. The counts of such a
+//! Explains the failure of a request that needs a majority of all replicas, although its W asks for fewer. The counts of such a
 //! failure are those of W, so they do not show the cause (docs/start/consistency.md, "Local quorums").
 
 use rondo_coordinator::sites::site;
@@ -7,7 +7,7 @@ use rondo_ring::{Liveness, NodeId};
 
 use crate::problem::{Kind, Problem};
 use crate::request::params::RequestKind;
-use crate::routes::kv::objects::{ObjectRequest, missing_owners};
+use crate::routes::kv::objects::{ObjectRequest, missing_replicas};
 use crate::state::HttpState;
 
 /// The part of a request that needs the majority.
@@ -75,14 +75,14 @@ impl Count {
     }
 }
 
-/// What a request has asked for, and what this node knows about the owners of its key.
+/// What a request has asked for, and what this node knows about the replicas of its key.
 struct Situation {
     w: ConsistencyLevel,
-    /// The reachable nodes that can stand in for owners. None in a strict quorum.
+    /// The reachable nodes that can stand in for replicas. None in a strict quorum.
     fallbacks: usize,
     conditions: Conditions,
-    owners: Count,
-    /// The owners in this node's site.
+    replicas: Count,
+    /// The replicas in this node's site.
     local: Count,
     voters: Count,
     /// Such as `n4 is down, n5 is down`.
@@ -105,10 +105,10 @@ impl Situation {
             w: asked.options.w,
             fallbacks: if asked.options.quorum == QuorumKind::Sloppy { fallbacks } else { 0 },
             conditions: asked.bucket.conditions,
-            owners: count(placement.read_set()),
+            replicas: count(placement.read_set()),
             local: count(&local),
             voters: count(topology.voters()),
-            missing: missing_owners(state, asked, RequestKind::Read).unwrap_or_default(),
+            missing: missing_replicas(state, asked, RequestKind::Read).unwrap_or_default(),
         })
     }
 
@@ -119,11 +119,11 @@ impl Situation {
             return None;
         }
         let (cause, alternative) = need.words();
-        let Count { reachable, all } = self.owners;
+        let Count { reachable, all } = self.replicas;
         let rule =
-            format!("{cause} needs {} of the key's {all} replicas even with w={}", self.owners.majority(), self.w);
-        if self.owners.has_majority() {
-            // The coordinator may miss owners that this node does not miss yet, or the cause is another one.
+            format!("{cause} needs {} of the key's {all} replicas even with w={}", self.replicas.majority(), self.w);
+        if self.replicas.has_majority() {
+            // The coordinator may miss replicas that this node does not miss yet, or the cause is another one.
             return (need == Need::Condition).then(|| format!("{plain}; {rule}, unlike a write without a condition"));
         }
         let regional = self.regional_advice(need).unwrap_or_default();
@@ -135,13 +135,13 @@ impl Situation {
 
     fn meets_w_without_majority(&self) -> bool {
         let (needed, reachable) = match self.w {
-            ConsistencyLevel::One => (1, self.owners.reachable),
-            ConsistencyLevel::Count(count) => (count.into(), self.owners.reachable + self.fallbacks),
-            ConsistencyLevel::Quorum => (self.owners.majority(), self.owners.reachable + self.fallbacks),
+            ConsistencyLevel::One => (1, self.replicas.reachable),
+            ConsistencyLevel::Count(count) => (count.into(), self.replicas.reachable + self.fallbacks),
+            ConsistencyLevel::Quorum => (self.replicas.majority(), self.replicas.reachable + self.fallbacks),
             ConsistencyLevel::LocalQuorum => (self.local.majority(), self.local.reachable),
             ConsistencyLevel::EachQuorum | ConsistencyLevel::All => return false,
         };
-        needed <= reachable && needed < self.owners.majority() + self.fallbacks
+        needed <= reachable && needed < self.replicas.majority() + self.fallbacks
     }
 
     /// How this site could check the condition by itself.
@@ -162,13 +162,13 @@ impl Situation {
 mod tests {
     use super::*;
 
-    /// Two regions with three owners each, seen from the first one while the second one is down.
+    /// Two regions with three replicas each, seen from the first one while the second one is down.
     fn outage() -> Situation {
         Situation {
             w: ConsistencyLevel::LocalQuorum,
             fallbacks: 0,
             conditions: Conditions::Global,
-            owners: Count { reachable: 3, all: 6 },
+            replicas: Count { reachable: 3, all: 6 },
             local: Count { reachable: 3, all: 3 },
             voters: Count { reachable: 3, all: 3 },
             missing: "n4 is down".into(),
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_is_not_blamed_if_a_plain_write_needs_the_same_owners() {
+    fn a_condition_is_not_blamed_if_a_plain_write_needs_the_same_replicas() {
         for situation in [
             Situation { w: ConsistencyLevel::Quorum, ..outage() },
             Situation { w: ConsistencyLevel::EachQuorum, ..outage() },
@@ -195,11 +195,11 @@ mod tests {
         let one = Count { reachable: 1, all: 3 };
         assert!(detail(outage()).ends_with("can both succeed"));
         assert!(detail(Situation { voters: one, ..outage() }).ends_with("until a majority of voters are reachable"));
-        let single_site = || Situation { w: ConsistencyLevel::One, owners: one, local: one, ..outage() };
+        let single_site = || Situation { w: ConsistencyLevel::One, replicas: one, local: one, ..outage() };
         assert!(detail(single_site()).ends_with("or write without the condition"));
         let sloppy = Situation { w: ConsistencyLevel::Quorum, fallbacks: 1, ..single_site() };
         assert!(detail(sloppy).ends_with("or write without the condition"));
-        let unnoticed = Situation { owners: Count { reachable: 6, all: 6 }, ..outage() };
+        let unnoticed = Situation { replicas: Count { reachable: 6, all: 6 }, ..outage() };
         assert!(detail(unnoticed).starts_with("too few; the condition needs 4 of the key's 6 replicas"));
     }
 }

@@ -184,7 +184,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
     };
     match failure {
         Failure::Unavailable { required, acked, n, outcome } => {
-            let why = missing_owners(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
+            let why = missing_replicas(state, asked, kind).unwrap_or_else(|| "the others cannot be reached".into());
             let detail = match acked < required {
                 true => format!("{}: {why}", answered(acked, required)),
                 false => format!(
@@ -196,7 +196,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         }
         Failure::TimedOut { required, acked, n, outcome } => {
             let shown = format_duration(asked.options.timeout);
-            let why = missing_owners(state, asked, kind).map(|why| format!(": {why}{rule}")).unwrap_or_default();
+            let why = missing_replicas(state, asked, kind).map(|why| format!(": {why}{rule}")).unwrap_or_default();
             let detail = format!("after {shown}, {}{why}", answered(acked, required));
             telling(Problem::new(Kind::TimedOut, detail).counting(required, acked, n), outcome)
         }
@@ -251,7 +251,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
             ),
             Outcome::NotApplied,
         ),
-        // Only a node that forwarded a write gets this. It asks the present owners.
+        // Only a node that forwarded a write gets this. It asks the present replicas.
         Failure::Moved(_) => telling(
             Problem::new(Kind::Unavailable, "the key has moved to other nodes; the request was not started"),
             Outcome::NotApplied,
@@ -288,11 +288,11 @@ impl From<DocumentError> for Problem {
     }
 }
 
-/// Names the owners that are missing at the moment, if this node misses any.
-pub(super) fn missing_owners(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
+/// Names the replicas that are missing at the moment, if this node misses any.
+pub(super) fn missing_replicas(state: &HttpState, asked: &ObjectRequest, kind: RequestKind) -> Option<String> {
     let (view, service) = (state.view().ok()?, state.service());
     let n = view.replication(asked.key.bucket(), asked.bucket.first_n());
-    let missing = absence::of_owners(&view, asked.key.token(), n, kind, |node| service.is_failing(node));
+    let missing = absence::of_replicas(&view, asked.key.token(), n, kind, |node| service.is_failing(node));
     (!missing.is_empty()).then_some(missing)
 }
 

@@ -242,7 +242,7 @@ fn addition(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result
     Ok((WriteKind::Add(amount, bounds), Some(content), edit))
 }
 
-/// Parses `min` and `max`. In an eventual bucket, two owners could each allow an addition, and cross a bound together.
+/// Parses `min` and `max`. In an eventual bucket, two replicas could each allow an addition, and cross a bound together.
 fn bounds(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result<Bounds, Problem> {
     let bound = |name: &str, text: Option<&str>, default: i64| {
         let Some(text) = text else { return Ok(default) };

@@ -40,7 +40,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// A successful write.
 pub(crate) struct Written {
     pub(crate) answer: WriteAnswer,
-    /// The value that was sent to the owners, if the client asked for it.
+    /// The value that was sent to the replicas, if the client asked for it.
     content: Option<Box<(Option<Bytes>, Metadata)>>,
     /// A mistake that only the write itself has shown.
     warning: Option<Warning>,
@@ -185,7 +185,7 @@ async fn attempt(
     Ok(result.map(|answer| Written { answer, content, warning }))
 }
 
-/// Whether all owners keep the extra lines of a batch from holding large values.
+/// Whether all replicas keep the extra lines of a batch from holding large values.
 pub(crate) fn has_frugal_reads(state: &HttpState) -> bool {
     state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::EXACT_BATCHES)
 }
@@ -221,7 +221,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
     let has_receipts = state.view()?.cluster_version() >= ClusterVersion::EXACT_WRITES;
     let idempotency_key = write.asked.idempotency_key.filter(|_| has_receipts);
     let mut asked = ObjectRequest { idempotency_key, ..write.asked.clone() };
-    // The write needs a majority in any case. With fewer owners, the read could miss the value.
+    // The write needs a majority in any case. With fewer replicas, the read could miss the value.
     asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, asked.options.w);
     let mut held = state.admit(Class::Upload, &asked.client)?;
     let mut has_met_another = false;
@@ -258,14 +258,14 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
             Ok(Written { answer, .. }) if !is_same => {
                 return Ok(Written { answer: WriteAnswer { expires_us: 0, ..answer }, content: None, warning: None });
             }
-            // An owner that recognises the renewal of a version that is replaced by now no longer knows its name.
+            // A replica that recognises the renewal of a version that is replaced by now no longer knows its name.
             Ok(Written { answer, content, warning }) if keeps_name => {
                 return Ok(Written { answer: WriteAnswer { dot: version.name(), ..answer }, content, warning });
             }
             Ok(written) => return Ok(written),
             Err(Failure::ConditionFailed { etag, context, .. }) => {
-                if let Some(owners_us) = time_of_judge(&asked, &read, etag.as_ref(), &context) {
-                    judge(&asked, &read, write.change.condition.as_ref(), owners_us)?;
+                if let Some(replicas_us) = time_of_judge(&asked, &read, etag.as_ref(), &context) {
+                    judge(&asked, &read, write.change.condition.as_ref(), replicas_us)?;
                 }
                 // Otherwise the next read could miss what the coordinator of the write has.
                 let mut newer = read.object.context.clone();
@@ -333,8 +333,8 @@ fn judge<'a>(
     Ok(version)
 }
 
-/// A time at which the object has the ETag that an owner has found without knowing further writes. The two clocks then disagree
-/// on an expiry. The owner's counts, or the renewal would be attempted again and again until they agree.
+/// A time at which the object has the ETag that a replica has found without knowing further writes. The two clocks then disagree
+/// on an expiry. The replica's counts, or the renewal would be attempted again and again until they agree.
 fn time_of_judge(asked: &ObjectRequest, read: &ReadAnswer, etag: Option<&ETag>, known: &CausalContext) -> Option<u64> {
     let mut times_us = read.object.expiries_us().flat_map(|expires_us| [expires_us - 1, expires_us]);
     let found = times_us.find(|time_us| read.object.etag(*time_us, asked.bucket.conflict).as_ref() == etag);

@@ -33,7 +33,7 @@ impl AntiEntropy {
         Some(new_rows)
     }
 
-    /// Lets all owners of these registers have the same version. `None` if this node has not reached one of the counters.
+    /// Lets all replicas of these registers have the same version. `None` if this node has not reached one of the counters.
     pub(in super::super) async fn settle(&self, keys: Vec<(Key, u64)>) -> Option<()> {
         let registers = self.registers.get()?;
         for some in keys.chunks(SETTLING_MAX) {
@@ -50,7 +50,7 @@ impl AntiEntropy {
     }
 
     /// Prepares partitions for trust after a refill, in the buckets with up to this N. Returns those that are ready: in the others,
-    /// an owner of a linearizable bucket's keys does not answer.
+    /// a replica of a linearizable bucket's keys does not answer.
     pub(in super::super) async fn begin_rounds(
         &self,
         partitions: &[PartitionId],

@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 pub(crate) struct Turns {
     /// Threads that read the disk for the questions of a peer.
     pub(crate) answers: PerKey<NodeId, 8>,
-    /// Complete rounds, by the node that asks and the other owner. A second one would find the same differences.
+    /// Complete rounds, by the node that asks and the other replica. A second one would find the same differences.
     pub(crate) rounds: PerKey<(NodeId, NodeId), 1>,
 }
 

@@ -18,19 +18,28 @@ pub(super) fn is_in(view: &View, regions: &[String], node: NodeId) -> bool {
     view.region(node).is_some_and(|own| regions.iter().any(|region| region == own))
 }
 
-/// The owners of a partition in buckets with this N, `without` those in some regions.
-pub(super) fn owners(view: &View, partition: PartitionId, n: ReplicationFactor, without: &[String]) -> NodeList {
-    view.placement_of(partition, n).read_set().iter().copied().filter(|owner| !is_in(view, without, *owner)).collect()
+/// The replicas of a partition in buckets with this N, `without` those in some regions.
+pub(super) fn replicas(view: &View, partition: PartitionId, n: ReplicationFactor, without: &[String]) -> NodeList {
+    view.placement_of(partition, n)
+        .read_set()
+        .iter()
+        .copied()
+        .filter(|replica| !is_in(view, without, *replica))
+        .collect()
 }
 
-/// The owners that have the rows of every bucket which has owners left. Those are the owners of the smallest such bucket.
-pub(super) fn common_owners(
+/// The replicas that have the rows of every bucket which has replicas left. Those are the replicas of the smallest such bucket.
+pub(super) fn common_replicas(
     view: &View,
     partition: PartitionId,
     factors: &BTreeSet<ReplicationFactor>,
     without: &[String],
 ) -> NodeList {
-    factors.iter().map(|n| owners(view, partition, *n, without)).find(|owners| !owners.is_empty()).unwrap_or_default()
+    factors
+        .iter()
+        .map(|n| replicas(view, partition, *n, without))
+        .find(|replicas| !replicas.is_empty())
+        .unwrap_or_default()
 }
 
 impl Backups {
@@ -53,12 +62,12 @@ impl Backups {
         view.topology().places().first()?;
         let (silent, n_max) = (self.parts.regions.silent(), self.parts.buckets.n_max());
         let is_away = |node| view.liveness(node) == Liveness::Down || is_in(view, &silent, node);
-        // Most owners in a region can acknowledge a write by themselves.
+        // Most replicas in a region can acknowledge a write by themselves.
         let is_behind = |region: &str| {
             view.partitions().all().any(|partition| {
-                let mut near = owners(view, partition, n_max, &[]);
-                near.retain(|owner| view.region(*owner) == Some(region));
-                2 * near.iter().filter(|owner| is_away(**owner)).count() > near.len()
+                let mut near = replicas(view, partition, n_max, &[]);
+                near.retain(|replica| view.region(*replica) == Some(region));
+                2 * near.iter().filter(|replica| is_away(**replica)).count() > near.len()
             })
         };
         let may_do_without = view.cluster_version() >= ClusterVersion::ABSENT_REGIONS;
@@ -74,7 +83,7 @@ impl Backups {
 
     fn with_missing_buckets(&self, view: &View, mut gaps: Gaps) -> Gaps {
         let (known, buckets, mut missing) = (self.parts.regions.data(), &self.parts.buckets, BTreeSet::new());
-        let is_absent = |owner: &NodeId| is_in(view, &gaps.absent_regions, *owner);
+        let is_absent = |replica: &NodeId| is_in(view, &gaps.absent_regions, *replica);
         let is_lost = |quorums: Quorums| {
             view.partitions().all().any(|partition| quorums.placement(view, partition).read_set().iter().all(is_absent))
         };

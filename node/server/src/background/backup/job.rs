@@ -45,7 +45,7 @@ pub enum BackupJobError {
     /// The setting is invalid.
     #[error("backup_encrypt_to: {0}")]
     Recipients(String),
-    /// The owners of a partition do not send its rows.
+    /// The replicas of a partition do not send its rows.
     #[error(transparent)]
     Page(#[from] BackupError),
     /// The target cannot be read or written.
@@ -193,7 +193,7 @@ impl Source for ThisNode<'_> {
     type Error = BackupJobError;
 
     async fn page(&self, _: usize, partition: u16, mut request: PageRequest) -> Result<Bytes, BackupJobError> {
-        /// How long to look for an owner that continues, and the pause between two attempts. There are two at least.
+        /// How long to look for a replica that continues, and the pause between two attempts. There are two at least.
         const RETRY_FOR: std::time::Duration = std::time::Duration::from_secs(60);
         const PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
         let (began, mut is_first) = (tokio::time::Instant::now(), true);

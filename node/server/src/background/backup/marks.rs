@@ -57,7 +57,7 @@ impl Backups {
         }))
     }
 
-    /// Whether the owners that do not count are too few to accept the write of any register.
+    /// Whether the replicas that do not count are too few to accept the write of any register.
     pub(super) fn meet_majorities(&self, view: &View, counts: impl Fn(NodeId) -> bool) -> bool {
         let mut registers = self.parts.buckets.by_quorums(view).into_keys().filter(|quorums| quorums.is_linearizable);
         registers.all(|quorums| {
@@ -79,9 +79,9 @@ impl Backups {
     }
 }
 
-/// Whether every majority of these owners has one that counts.
-pub(super) fn meets_every_majority(owners: &[NodeId], counts: impl Fn(NodeId) -> bool) -> bool {
-    2 * owners.iter().filter(|owner| !counts(**owner)).count() <= owners.len()
+/// Whether every majority of these replicas has one that counts.
+pub(super) fn meets_every_majority(replicas: &[NodeId], counts: impl Fn(NodeId) -> bool) -> bool {
+    2 * replicas.iter().filter(|replica| !counts(**replica)).count() <= replicas.len()
 }
 
 /// Whether no key of this node has an intent that changes keys. The rows of a partition that has moved away stay for a while.

@@ -58,7 +58,7 @@ pub(crate) struct Standing {
 /// This member's part of a snapshot.
 pub(super) struct Part {
     registers: RegisterSnapshot,
-    /// The owners at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
+    /// The replicas at the time of the snapshot. They hold its rows, wherever the partitions have moved since.
     view: Arc<View>,
     /// The [stamp](crate::Buckets::last_conversion_us) at that time. A conversion replaces all registers of its bucket.
     converted_us: Option<u64>,

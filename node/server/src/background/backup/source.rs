@@ -1,4 +1,4 @@
-//! The owner that a partition is copied from. It first fetches what the other owners have, and the hints that are kept
+//! The replica that a partition is copied from. It first fetches what the other replicas have, and the hints that are kept
 //! for them. Then any write that a majority has acknowledged before is among its rows.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ use rondo_storage::store::{Merkle, PartitionSyncStatus, Store, StoreError};
 use rondo_storage::versions::Object;
 use serde::{Deserialize, Serialize};
 
-use super::gaps::{common_owners, is_in, owners};
+use super::gaps::{common_replicas, is_in, replicas};
 use super::marks::meets_every_majority;
 use super::snapshot::Part;
 use super::{BackupError, Backups, PAGE_LIMIT, Question, interrupted, name_of, others};
@@ -74,7 +74,7 @@ impl Backups {
         page.unwrap_or_else(|| Err(interrupted(&view, partition, view.this(), "has a disk that hangs")))
     }
 
-    /// Before the first page of a partition, this node catches up with the other owners.
+    /// Before the first page of a partition, this node catches up with the other replicas.
     async fn make_page(self: &Arc<Self>, partition: PartitionId, request: PageRequest) -> Result<Bytes, BackupError> {
         let view = self.view()?;
         let Ok(_permit) = self.pages.try_acquire() else {
@@ -91,10 +91,10 @@ impl Backups {
         if request.source.is_none() {
             self.check_whole(&view, partition, without)?;
             let complete = self.catch_up(&view, &[partition], without).await?;
-            self.check_owners(&view, partition, &complete[&partition], without)?;
-            // Without some regions, the owners that suffice for other buckets may lack a write of a register.
-            let is_met = |owners: &NodeList| meets_every_majority(owners, |it| complete[&partition].contains(&it));
-            if snapshot.is_some() && !self.owners_of_registers(&view, partition).iter().all(is_met) {
+            self.check_replicas(&view, partition, &complete[&partition], without)?;
+            // Without some regions, the replicas that suffice for other buckets may lack a write of a register.
+            let is_met = |replicas: &NodeList| meets_every_majority(replicas, |it| complete[&partition].contains(&it));
+            if snapshot.is_some() && !self.replicas_of_registers(&view, partition).iter().all(is_met) {
                 return Err(BackupError::SnapshotLost);
             }
         }
@@ -137,7 +137,7 @@ impl Backups {
         let is_whole = |partition: &PartitionId| {
             partition.0 < view.partitions().get()
                 && untrusted.binary_search(partition).is_err()
-                && common_owners(&view, *partition, &factors, without).contains(&view.this())
+                && common_replicas(&view, *partition, &factors, without).contains(&view.this())
         };
         partitions.iter().copied().filter(is_whole).collect()
     }
@@ -149,7 +149,7 @@ impl Backups {
         }
     }
 
-    /// Runs one round with each other owner. Returns for each partition the owners whose writes this node has then.
+    /// Runs one round with each other replica. Returns for each partition the replicas whose writes this node has then.
     pub(super) async fn catch_up(
         &self,
         view: &View,
@@ -157,38 +157,40 @@ impl Backups {
         without: &[String],
     ) -> Result<BTreeMap<PartitionId, Vec<NodeId>>, BackupError> {
         let others = Vec::from_iter(others(view).into_iter().filter(|node| !is_in(view, without, *node)));
-        // A hint that is delivered in the meantime is among the rows of an owner, which are fetched later.
+        // A hint that is delivered in the meantime is among the rows of a replica, which are fetched later.
         for node in others.iter().copied().chain([view.this()]) {
             self.take_hints(view, node, partitions).await?;
         }
         let mut complete = BTreeMap::from_iter(partitions.iter().map(|&partition| (partition, vec![view.this()])));
         let n_max = self.parts.buckets.n_max();
-        for owner in others {
-            let is_shared = |partition: &PartitionId| view.placement_of(*partition, n_max).read_set().contains(&owner);
+        for replica in others {
+            let is_shared =
+                |partition: &PartitionId| view.placement_of(*partition, n_max).read_set().contains(&replica);
             let shared = Vec::from_iter(partitions.iter().copied().filter(is_shared));
-            // An owner that may have lost acknowledged writes says nothing about them.
+            // A replica that may have lost acknowledged writes says nothing about them.
             let has_all = |round: RoundOutcome| round.succeeded && round.sync_status == PartitionSyncStatus::Complete;
             if !shared.is_empty()
-                && self.parts.anti_entropy.round_about(owner, shared.clone()).await.is_some_and(has_all)
+                && self.parts.anti_entropy.round_about(replica, shared.clone()).await.is_some_and(has_all)
             {
-                shared.into_iter().for_each(|partition| complete.entry(partition).or_default().push(owner));
+                shared.into_iter().for_each(|partition| complete.entry(partition).or_default().push(replica));
             }
         }
         Ok(complete)
     }
 
-    /// Fails unless these owners have every write that a majority has acknowledged, in buckets of any N. `without` some regions,
+    /// Fails unless these replicas have every write that a majority has acknowledged, in buckets of any N. `without` some regions,
     /// it is enough to have those of a majority in each of the others.
-    pub(super) fn check_owners(
+    pub(super) fn check_replicas(
         &self,
         view: &View,
         partition: PartitionId,
         complete: &[NodeId],
         without: &[String],
     ) -> Result<(), BackupError> {
-        let suffice = |of: &[NodeId]| of.iter().filter(|owner| complete.contains(owner)).count() >= needed(of.len());
+        let suffice =
+            |of: &[NodeId]| of.iter().filter(|replica| complete.contains(replica)).count() >= needed(of.len());
         let lacking = self.parts.buckets.in_force().into_iter().find(|&n| {
-            let (all, left) = (view.placement_of(partition, n).read_set(), owners(view, partition, n, without));
+            let (all, left) = (view.placement_of(partition, n).read_set(), replicas(view, partition, n, without));
             let mut regions = left.chunk_by(|one, other| view.region(*one) == view.region(*other));
             !(suffice(all) || left.len() < all.len() && regions.all(suffice))
         });
@@ -202,17 +204,18 @@ impl Backups {
         n: ReplicationFactor,
         complete: &[NodeId],
     ) -> BackupError {
-        let owners = view.placement_of(partition, n).read_set();
-        let missing = owners.iter().filter(|owner| !complete.contains(owner)).map(|&owner| name_of(view, owner));
-        BackupError::TooFewOwners {
+        let replicas = view.placement_of(partition, n).read_set();
+        let missing =
+            replicas.iter().filter(|replica| !complete.contains(replica)).map(|&replica| name_of(view, replica));
+        BackupError::TooFewReplicas {
             partition: partition.0,
             n: n.get(),
-            needed: needed(owners.len()),
+            needed: needed(replicas.len()),
             missing: missing.collect(),
         }
     }
 
-    /// Merges the hints that a member keeps for the owners of these partitions. In a sloppy quorum, a hint can be the only
+    /// Merges the hints that a member keeps for the replicas of these partitions. In a sloppy quorum, a hint can be the only
     /// copy of an acknowledged write that is left.
     async fn take_hints(&self, view: &View, node: NodeId, mut partitions: &[PartitionId]) -> Result<(), BackupError> {
         let mut from = None;
@@ -270,9 +273,9 @@ pub(super) fn is_owned(buckets: &Buckets, view: &View, row: &Bytes) -> bool {
     Key::from_row(row.clone()).map_or(true, owns)
 }
 
-/// How many of a key's owners must answer, so that one of them has every write that a majority has acknowledged.
-fn needed(owners: usize) -> usize {
-    owners.div_ceil(2)
+/// How many of a key's replicas must answer, so that one of them has every write that a majority has acknowledged.
+fn needed(replicas: usize) -> usize {
+    replicas.div_ceil(2)
 }
 
 /// Reads the rows of the page that was asked for.
@@ -286,7 +289,7 @@ fn scan(store: &Store, view: &View, partition: PartitionId, request: &PageReques
     let upto = request.known_upto.map_or(last, Token).clamp(begin, last);
     let scan = store.scan_tokens((first, upto), after, ROWS_MAX, BYTES_MAX)?;
     if scan.damaged > 0 {
-        // Another owner may have these rows, and a backup without them would look complete.
+        // Another replica may have these rows, and a backup without them would look complete.
         return Err(StoreError::Damaged);
     }
     let next = match scan.last.filter(|_| !scan.complete) {

@@ -1,4 +1,4 @@
-//! A survey lets owners catch up in many partitions at once. So a backup waits for other nodes a few times, not for each
+//! A survey lets replicas catch up in many partitions at once. So a backup waits for other nodes a few times, not for each
 //! partition, and it learns which ones are empty or unchanged.
 
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ pub(super) fn has_surveys(view: &View) -> bool {
 }
 
 impl Backups {
-    /// Returns a result for each partition. Where there is none, a request for a page tries all owners, and says what is wrong.
+    /// Returns a result for each partition. Where there is none, a request for a page tries all replicas, and says what is wrong.
     pub async fn survey(self: &Arc<Self>, request: SurveyRequest) -> Result<Vec<Option<Surveyed>>, BackupError> {
         let survey = self.control.spawn(rondo_host::task(self.clone().collect_survey(request)));
         // Without a result, this node is stopping.
@@ -76,7 +76,7 @@ impl Backups {
         let converted_us = self.parts.buckets.last_conversion_us()?;
         let whole = self.whole(&partitions, without);
         let mut complete = timeout(WORK_MAX, self.catch_up(&view, &whole, without)).await.ok()?.ok()?;
-        complete.retain(|partition, owners| self.check_owners(&view, *partition, owners, without).is_ok());
+        complete.retain(|partition, replicas| self.check_replicas(&view, *partition, replicas, without).is_ok());
         let (store, source) = (self.parts.store.clone(), view.this().0);
         let mut found = spawn_blocking(move || digests(&store, &view, complete.into_keys())).await.ok()?;
         if self.parts.buckets.last_conversion_us() != Some(converted_us) {

@@ -1,6 +1,6 @@
 //! Enforces the quotas of buckets (docs/decisions/0105-quotas.md).
 //!
-//! Each store keeps the sizes of these buckets up to date. Twice a second, every node asks one owner of each partition for the sizes
+//! Each store keeps the sizes of these buckets up to date. Twice a second, every node asks one replica of each partition for the sizes
 //! that have changed, and adds them up. A write only compares that sum with the quota. Without quotas, nothing runs.
 
 mod ledger;
@@ -178,7 +178,7 @@ impl Quotas {
         }
     }
 
-    /// Returns false if other owners have to be asked.
+    /// Returns false if other replicas have to be asked.
     async fn round(&self, view: &View, ledger: &mut Ledger, peers: &Arc<PeerControl>, clock: Clock) -> bool {
         self.used.read().values().for_each(|used| used.admitted.store(0, Ordering::Relaxed));
         let mut questions = ledger.plan(view, clock.now());

@@ -18,7 +18,7 @@ struct Voter {
     answers: Vec<Option<u8>>,
 }
 
-impl Owner for Voter {
+impl HasDurableState for Voter {
     fn now(&self) -> Duration {
         Duration::ZERO
     }

@@ -91,7 +91,7 @@ impl<'a> Estimate<'a> {
             let mut received = BTreeMap::<NodeId, f64>::new();
             for (class, bytes) in &self.partition_bytes {
                 let before = self.topology.placement(partition, class.held).read_set();
-                let after = goal.owners(partition);
+                let after = goal.replicas(partition);
                 let after = &after[..after.len().min(n_of(class).get().into())];
                 for node in after.iter().filter(|node| !before.contains(node)) {
                     *received.entry(*node).or_default() += bytes;

@@ -47,7 +47,7 @@ pub(super) fn of_room<'a>(
     default_n: ReplicationFactor,
     buckets: impl Iterator<Item = (&'a str, &'a Bucket)>,
 ) -> Vec<Problem> {
-    let replicas = topology.owners_max();
+    let replicas = topology.replicas_max();
     let room = if topology.places().is_empty() { Room::Members(replicas) } else { Room::Slots(replicas) };
 
     let mut problems = Vec::new();
@@ -69,7 +69,7 @@ pub(super) fn of_room<'a>(
 fn lacks_room(topology: &Topology, bucket: &Bucket) -> bool {
     let (n, places) = (usize::from(bucket.n.get()), topology.places());
     let wanted = if bucket.is_linearizable() && !places.is_empty() { n.min(places.total()) } else { n };
-    wanted > topology.owners_max()
+    wanted > topology.replicas_max()
 }
 
 #[cfg(test)]

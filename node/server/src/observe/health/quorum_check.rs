@@ -1,4 +1,4 @@
-//! Judges every bucket by its own owners, and by its own R and W. It counts with the coordinator's [`Quorum`].
+//! Judges every bucket by its own replicas, and by its own R and W. It counts with the coordinator's [`Quorum`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use crate::observe::health::regions::Links;
 use crate::observe::health::{Findings, Observer, is_serving};
 use crate::problem::{BucketSet, Problem, Shortage};
 
-/// Buckets with the same owners and quorums. They are judged once.
+/// Buckets with the same replicas and quorums. They are judged once.
 pub(super) struct Group {
     pub(super) quorums: Quorums,
     /// Whether these are the quorums of a bucket without properties.
@@ -110,14 +110,14 @@ impl<'a> Presence<'a> {
         judgement
     }
 
-    /// Counts a partition as whole if it has all owners in every bucket, and as below its quorum if it makes the cluster
+    /// Counts a partition as whole if it has all replicas in every bucket, and as below its quorum if it makes the cluster
     /// [unavailable](Judgement::is_unavailable).
     pub(super) fn partitions(&self, groups: &[Group]) -> Partitions {
         let groups = Vec::from_iter(groups.iter().map(|group| (group, self.sites(group.quorums))));
         let is_whole = |partition| {
             groups.iter().all(|(group, _)| {
                 // Another check reports a cluster that is too small for a single bucket.
-                self.has_all_owners(group.quorums, partition)
+                self.has_all_replicas(group.quorums, partition)
                     && (!group.has_defaults || self.has_n(group.quorums, partition))
             })
         };
@@ -140,13 +140,13 @@ impl<'a> Presence<'a> {
         counted
     }
 
-    /// Whether the owners are there, have the data, can store writes, and reach each other.
-    fn has_all_owners(&self, quorums: Quorums, partition: PartitionId) -> bool {
-        let owners = quorums.placement(self.view, partition).read_set();
+    /// Whether the replicas are there, have the data, can store writes, and reach each other.
+    fn has_all_replicas(&self, quorums: Quorums, partition: PartitionId) -> bool {
+        let replicas = quorums.placement(self.view, partition).read_set();
         let reaches_all =
-            |one: &NodeId| owners.iter().all(|other| self.reaches(self.view.region(*one).unwrap_or(""), *other));
-        let is_well = |owner| !self.unwritable.contains(owner) && !self.behind.contains(owner);
-        owners.iter().all(|owner| reaches_all(owner) && is_well(owner))
+            |one: &NodeId| replicas.iter().all(|other| self.reaches(self.view.region(*one).unwrap_or(""), *other));
+        let is_well = |replica| !self.unwritable.contains(replica) && !self.behind.contains(replica);
+        replicas.iter().all(|replica| reaches_all(replica) && is_well(replica))
     }
 
     fn has_n(&self, quorums: Quorums, partition: PartitionId) -> bool {
@@ -154,9 +154,9 @@ impl<'a> Presence<'a> {
         placement.read_set().len() >= placement.n.in_phase(placement.phase).0.get().into()
     }
 
-    fn reaches(&self, site: &str, owner: NodeId) -> bool {
-        self.serving.contains_key(&owner)
-            && !self.view.region(owner).is_some_and(|region| self.links.is_broken(site, region))
+    fn reaches(&self, site: &str, replica: NodeId) -> bool {
+        self.serving.contains_key(&replica)
+            && !self.view.region(replica).is_some_and(|region| self.links.is_broken(site, region))
     }
 
     /// The sites whose clients can fare differently. A site without a member that is there has no clients.
@@ -182,16 +182,16 @@ impl<'a> Presence<'a> {
     }
 
     fn can_read(&self, quorums: Quorums, site: &str, partition: PartitionId) -> bool {
-        // Fallbacks take the writes, but only an owner has the earlier ones.
+        // Fallbacks take the writes, but only a replica has the earlier ones.
         let level = if quorums.is_sloppy { ConsistencyLevel::One } else { quorums.r };
         let quorum = self.quorum(quorums, (LevelUse::Read, level), site, partition);
-        quorum.is_met_by(|owner| self.reaches(site, owner) && self.has_data(owner, quorums, partition))
+        quorum.is_met_by(|replica| self.reaches(site, replica) && self.has_data(replica, quorums, partition))
     }
 
     /// Whether a write succeeds if these members store it. They must be serving.
     fn can_write(&self, quorums: Quorums, site: &str, partition: PartitionId, stores: impl Fn(NodeId) -> bool) -> bool {
         if quorums.is_linearizable {
-            let votes = |owner| stores(owner) && self.has_data(owner, quorums, partition);
+            let votes = |replica| stores(replica) && self.has_data(replica, quorums, partition);
             return can_have_leader(self.view, partition, quorums.n, votes);
         }
 
@@ -203,18 +203,19 @@ impl<'a> Presence<'a> {
             return false;
         }
 
-        // Each fallback that can store a hint replaces one owner whose vote counts.
+        // Each fallback that can store a hint replaces one replica whose vote counts.
         let fallbacks = self.view.fallbacks(self.view.partitions().tokens(partition).0, quorums.n);
         let spare = fallbacks.into_iter().filter(|node| stores(*node)).count();
-        let owners = self.view.holders(partition, quorums.n).into_iter();
-        let replaced = Vec::from_iter(owners.filter(|owner| !stores(*owner) && quorum.counts(*owner)).take(spare));
-        quorum.is_met_by(|owner| stores(owner) || replaced.contains(&owner))
+        let replicas = self.view.holders(partition, quorums.n).into_iter();
+        let replaced =
+            Vec::from_iter(replicas.filter(|replica| !stores(*replica) && quorum.counts(*replica)).take(spare));
+        quorum.is_met_by(|replica| stores(replica) || replaced.contains(&replica))
     }
 
-    /// Whether the reads of a serving owner count.
-    fn has_data(&self, owner: NodeId, quorums: Quorums, partition: PartitionId) -> bool {
+    /// Whether the reads of a serving replica count.
+    fn has_data(&self, replica: NodeId, quorums: Quorums, partition: PartitionId) -> bool {
         let n = quorums.n.before.max(quorums.n.after).get();
-        self.serving[&owner].is_none_or(|found| found.is_trusted(partition.0, n))
+        self.serving[&replica].is_none_or(|found| found.is_trusted(partition.0, n))
     }
 
     fn quorum(

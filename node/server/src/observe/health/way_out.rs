@@ -83,14 +83,14 @@ pub fn lost_partitions(
     let mut lost = LostPartitions { total, without_survivor: 0, without_quorum: 0 };
     for partition in 0..total {
         let placements = || levels.clone().map(|(n, w)| (topology.placement(PartitionId(partition), n), w));
-        let is_lost = |owner: &NodeId| !survives(*owner);
-        let lacks = |owner| is_lost(&owner) || findings.get(&owner).is_some_and(|it| it.may_lack(partition));
+        let is_lost = |replica: &NodeId| !survives(*replica);
+        let lacks = |replica| is_lost(&replica) || findings.get(&replica).is_some_and(|it| it.may_lack(partition));
         lost.without_survivor +=
             usize::from(placements().any(|(placement, _)| placement.read_set().iter().all(is_lost)));
         lost.without_quorum += usize::from(placements().any(|(placement, w)| {
-            // Only the owners that reads ask have the writes from before a move.
-            let votes = |owner| Quorum::of(topology, &placement, (LevelUse::Read, w), site(topology, owner));
-            placement.read_set().iter().any(|owner| is_lost(owner) && votes(*owner).is_met_by(lacks))
+            // Only the replicas that reads ask have the writes from before a move.
+            let votes = |replica| Quorum::of(topology, &placement, (LevelUse::Read, w), site(topology, replica));
+            placement.read_set().iter().any(|replica| is_lost(replica) && votes(*replica).is_met_by(lacks))
         }));
     }
     lost

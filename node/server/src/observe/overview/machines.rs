@@ -43,9 +43,9 @@ fn with_common_keys<'a>(topology: &'a Topology, nodes: &BTreeSet<NodeId>) -> Vec
     let layout = topology.goal();
     let mut names = BTreeSet::new();
     for partition in layout.partitions().all() {
-        let owners = layout.owners(partition).iter().filter(|owner| nodes.contains(owner));
-        if owners.clone().count() > 1 {
-            names.extend(owners.filter_map(|owner| topology.member(*owner)).map(|member| member.name.as_str()));
+        let replicas = layout.replicas(partition).iter().filter(|replica| nodes.contains(replica));
+        if replicas.clone().count() > 1 {
+            names.extend(replicas.filter_map(|replica| topology.member(*replica)).map(|member| member.name.as_str()));
         }
     }
     names.into_iter().collect()

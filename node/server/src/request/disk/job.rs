@@ -313,7 +313,7 @@ where
         Self { may_begin: Box::new(may_begin), ..self }
     }
 
-    /// Applies the change to the hints that are kept for the owners. Writes only hints, for each of `hint_for`.
+    /// Applies the change to the hints that are kept for the replicas. Writes only hints, for each of `hint_for`.
     pub(crate) fn hints(key: Key, change: Change, hint_for: SmallVec<NodeId, 1>, reply: F, durable: D) -> Self {
         Self { hints_only: true, ..Self::new(key, change, hint_for, reply, durable) }
     }

@@ -7,7 +7,7 @@ use rondo_coordinator::{Failure, Outcome, ReadAnswer};
 use rondo_ring::{ReplicationFactor, View};
 
 use super::Driver;
-use crate::request::register::without_owners;
+use crate::request::register::without_replicas;
 
 impl Driver {
     /// Fails a read that has overlapped a conversion. `before` is the [`readable_since`] of its bucket when it began.
@@ -23,7 +23,7 @@ impl Driver {
     ) -> Result<(), Failure> {
         let since = self.local.store().buckets().rule_of(bucket).readable_since();
         let is_valid = since.is_some() && since == before;
-        if is_valid { Ok(()) } else { Err(without_owners(n, Outcome::NotApplied)) }
+        if is_valid { Ok(()) } else { Err(without_replicas(n, Outcome::NotApplied)) }
     }
 
     /// Reads a key for the conversion of its bucket. A register is read like any other object, because it has no leader then.

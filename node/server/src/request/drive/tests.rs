@@ -30,7 +30,7 @@ impl Replicas for NoReplicas {
         false
     }
 
-    fn probe_owners(&self, _: &Key, _: NodeId, _: &[NodeId]) {}
+    fn probe_replicas(&self, _: &Key, _: NodeId, _: &[NodeId]) {}
 
     fn pace_of(&self, _: NodeId) -> Duration {
         Duration::ZERO

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rondo_coordinator::register::{RegisterMessage, RegisterReply};
-use rondo_coordinator::{MovedOwners, Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
+use rondo_coordinator::{MovedReplicas, Now, ReplicaReply, ReplicaValue, ReplyTo, Trace, Want};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 use rondo_storage::store::{Candidacy, StoreError, Stored};
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::lacks_promise;
 use crate::request::drive::Driver;
 
-/// How long a consultation waits for this owner's promise. It travels with reads, which must not wait for a slow sync. The leader
+/// How long a consultation waits for this replica's promise. It travels with reads, which must not wait for a slow sync. The leader
 /// has the promises of a majority without this one.
 const PROMISE_WAIT_MAX: Now = Now::from_millis(50);
 
@@ -158,7 +158,7 @@ impl Driver {
     ) -> ReplicaReply {
         // The N of a linearizable bucket never changes within a generation.
         match (self.view_if_moved(&result), result) {
-            (Some(view), _) => ReplicaReply::Moved(Box::new(MovedOwners::new(&view, token, planned))),
+            (Some(view), _) => ReplicaReply::Moved(Box::new(MovedReplicas::new(&view, token, planned))),
             (None, Ok(reply)) => reply,
             (None, Err(error)) => RegisterReply::refused(&error),
         }

@@ -67,7 +67,7 @@ impl Driver {
     }
 
     /// Begins new rounds of partitions that this node has refilled, for the buckets with up to this N. Until then its votes
-    /// must not count. Returns the partitions of which all owners have answered.
+    /// must not count. Returns the partitions of which all replicas have answered.
     pub(crate) async fn elect_after_refill(
         self: &Arc<Self>,
         partitions: &[PartitionId],

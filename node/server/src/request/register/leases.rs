@@ -48,7 +48,7 @@ impl Driver {
         }))
     }
 
-    /// Asks the other owners for a lease, unless that is under way. Only reads renew a lease, so a group without any costs
+    /// Asks the other replicas for a lease, unless that is under way. Only reads renew a lease, so a group without any costs
     /// nothing.
     fn renew_lease(self: &Arc<Self>, group: Group, round: Round, view: &Arc<View>) {
         if !self.elections.leases.lock().insert(group) {
@@ -65,16 +65,16 @@ impl Driver {
         let (store, asked_at) = (self.local.store(), self.local.store().clock().steady());
         let Some((mut votes, messages)) = LeaseVotes::begin(group, round, view) else { return };
         let (deadline, (replies, mut received)) = (self.clock.now() + LEASE, unbounded_channel());
-        for (owner, request) in messages {
+        for (replica, request) in messages {
             let replies = replies.clone();
-            let reply = Box::new(move |result| drop(replies.send((owner, result))));
-            self.replicas.send(owner, request, votes.planned(), None, deadline, reply);
+            let reply = Box::new(move |result| drop(replies.send((replica, result))));
+            self.replicas.send(replica, request, votes.planned(), None, deadline, reply);
         }
         drop(replies);
         while votes.decision().is_none() {
             // Every message is answered, or fails at its deadline.
-            let Some((owner, result)) = received.recv().await else { return };
-            votes.on_reply(owner, &result);
+            let Some((replica, result)) = received.recv().await else { return };
+            votes.on_reply(replica, &result);
         }
         if votes.decision() == Some(true) {
             store.registers().begin_lease(

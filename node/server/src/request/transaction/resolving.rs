@@ -17,7 +17,7 @@ use rondo_storage::versions::intent::{Action, IntentAnswer, Lock, Role};
 use rondo_traces::{Place, Span};
 
 use crate::request::drive::Driver;
-use crate::request::register::without_owners;
+use crate::request::register::without_replicas;
 use crate::request::steps::Answered;
 
 /// For whom requests are made.
@@ -133,7 +133,7 @@ impl Driver {
             }
             match (self.newest_view)() {
                 Some(view) if self.is_closed(&view, &request.key, &request.operation, errand) => {
-                    return without_owners(request.n, Outcome::NotApplied).into();
+                    return without_replicas(request.n, Outcome::NotApplied).into();
                 }
                 Some(view) => (answered, request) = self.try_register(request, view, errand.trace.clone()).await,
                 None => return Failure::Busy.into(),
@@ -194,10 +194,10 @@ impl Driver {
             let gone = RegisterAnswer::Intent(IntentAnswer::Gone);
             return Err(Box::new(if was_attempted { Err(Failure::OutcomeForgotten) } else { Ok(gone) }));
         }
-        // A node that does not know the generation yet would ask other owners, and miss the intent.
+        // A node that does not know the generation yet would ask other replicas, and miss the intent.
         let is_unknown = generation > bucket.state.generation || !bucket.is_linearizable();
         if is_unknown || self.is_closed(&view, &key, &operation, errand) {
-            return Err(Box::new(Err(without_owners(bucket.n, Outcome::NotApplied))));
+            return Err(Box::new(Err(without_replicas(bucket.n, Outcome::NotApplied))));
         }
         let (n, is_leased, deadline) = (bucket.n, bucket.lease_reads, errand.deadline);
         let origin = Origin::Client { write_id: NonZeroU64::MIN };

@@ -1,7 +1,7 @@
 //! The stored values that a transaction touches: their sizes, their memory, and how many are written at a time.
 //!
 //! Each step on a locked key replicates its whole row. Too many large rows at once overflow the queues to the other
-//! owners. The leader then starts an election and sends them all again, so the work grows much faster than the number of keys.
+//! replicas. The leader then starts an election and sends them all again, so the work grows much faster than the number of keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl Driver {
 
     /// See [`Service::measure`](crate::Service::measure).
     pub(crate) async fn measure(&self, key: &Key) -> Option<usize> {
-        // Other owners carry out the request if this disk is sick, so it must not wait for that disk.
+        // Other replicas carry out the request if this disk is sick, so it must not wait for that disk.
         let is_healthy = || (self.newest_view)().is_some_and(|view| view.can_write());
         match self.stored_bytes(key) {
             None if self.has_replica(key) && is_healthy() => self.local.size_on_disk(key.clone()).await,
@@ -126,7 +126,7 @@ impl Driver {
     fn has_replica(&self, key: &Key) -> bool {
         let Some(view) = (self.newest_view)() else { return false };
         let n = view.replication(key.bucket(), self.buckets.get(key.bucket()).first_n());
-        view.owners(key.token(), n).contains(&view.this())
+        view.replicas(key.token(), n).contains(&view.this())
     }
 
     /// What this node's own replicas tell without the disk.

@@ -1,6 +1,6 @@
 //! Turns the changes that a client has missed into events, so that each event is progress.
 //!
-//! A write is due once enough owners have reported it. But its event takes the turn of its first report. The client can then
+//! A write is due once enough replicas have reported it. But its event takes the turn of its first report. The client can then
 //! go on after that report, and never waits for an event that is behind the one at which it broke off.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -106,7 +106,7 @@ impl Backlog {
         events
     }
 
-    /// Drops what other owners have reported of this key at the same point. A client that has the event could not get past that
+    /// Drops what other replicas have reported of this key at the same point. A client that has the event could not get past that
     /// point while one of these reports stands for a later write.
     fn drop_same_reports(&mut self, before: Point, change: &Change) {
         let is_same = |(next, other): &(Point, Change)| {
@@ -180,7 +180,7 @@ mod tests {
         Change { stamp, key: key.into(), object: object.encode(), expired_us: None }
     }
 
-    /// Reads the changes after a point in pages of ten stamps, with three owners and R = 2.
+    /// Reads the changes after a point in pages of ten stamps, with three replicas and R = 2.
     fn read(all: &[(NodeId, Change)], reporting: Reporting, start: Point) -> Vec<(WatchEvent, Point)> {
         let judge = |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
         let (mut backlog, mut events) = (Backlog::new(reporting, start), Vec::new());
@@ -194,7 +194,7 @@ mod tests {
         events
     }
 
-    /// Each owner stores the writes in its own order, with the same stamps as the others. The third one misses some.
+    /// Each replica stores the writes in its own order, with the same stamps as the others. The third one misses some.
     #[test]
     fn a_client_that_breaks_off_after_each_event_gets_every_write() {
         for (seed, reporting) in (0..40).zip([Reporting::EachWrite, Reporting::LatestState].into_iter().cycle()) {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_has_one_event_although_its_owners_are_pages_apart() {
+    fn a_write_has_one_event_although_its_replicas_are_pages_apart() {
         let reports =
             |node: u64| (1..=30).map(move |key| (NodeId(node.into()), change(25 * node + key, &key.to_string(), 1)));
         let mut all = Vec::from_iter((0..3).flat_map(reports));

@@ -1,4 +1,4 @@
-//! Values that expire. Each owner finds them in its index of expiry times, and notes them in its log beside the writes.
+//! Values that expire. Each replica finds them in its index of expiry times, and notes them in its log beside the writes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::log::{BEGIN_US, Change, ChangeLog};
 
 /// Pause between two looks at the index.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Maximum number of expiries that are remembered. If an owner reports an earlier one late, watchers get it again.
+/// Maximum number of expiries that are remembered. If a replica reports an earlier one late, watchers get it again.
 const REPORTED_MAX: usize = 10_000;
 
 /// Notes the values that expire while this node has logs, for as long as the process lives.
@@ -33,7 +33,7 @@ pub(super) async fn note_expiries(log: Arc<ChangeLog>, store: Arc<Store>) {
     }
 }
 
-/// The latest expiries that had an event, by time and key. Every owner reports each of them.
+/// The latest expiries that had an event, by time and key. Every replica reports each of them.
 #[derive(Default)]
 pub(super) struct Reported(BTreeSet<(u64, String)>);
 

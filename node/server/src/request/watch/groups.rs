@@ -1,9 +1,9 @@
-//! Watches of a group, which must not fail for want of the owners of other partitions (docs/decisions/0100-groups.md).
+//! Watches of a group, which must not fail for want of the replicas of other partitions (docs/decisions/0100-groups.md).
 //!
 //! All watchers of a bucket share one subscription to its members, so that a thousand rooms cost no more than one. Only while
-//! that lacks members, a group has the subscription of its partition. What a client has missed always comes from those owners.
+//! that lacks members, a group has the subscription of its partition. What a client has missed always comes from those replicas.
 //!
-//! Kept changes need a majority of these owners. If reads need fewer, a watch goes on *provisionally* without that majority: from
+//! Kept changes need a majority of these replicas. If reads need fewer, a watch goes on *provisionally* without that majority: from
 //! the logs in memory, with their ids. An id of the other kind is a gap, so a client is told when that begins and when it ends.
 
 use std::sync::Arc;
@@ -56,12 +56,12 @@ impl Watches {
         let (placement, is_left) = (view.placement(group, n), |node: NodeId| view.liveness(node) != Liveness::Down);
         let votes = |level| Quorum::of(topology, &placement, (LevelUse::Read, level), site(topology, view.this()));
         let read = votes(bucket.r);
-        let owners = placement.read_set().iter().filter(|&&owner| is_left(owner) && read.counts(owner)).count();
+        let replicas = placement.read_set().iter().filter(|&&replica| is_left(replica) && read.counts(replica)).count();
         let fallbacks = match bucket.quorum {
             QuorumKind::Strict => 0,
             QuorumKind::Sloppy => view.fallbacks(group, n).into_iter().filter(|&node| is_left(node)).count(),
         };
-        let can_read = owners > 0 && owners + fallbacks >= read.required().into();
+        let can_read = replicas > 0 && replicas + fallbacks >= read.required().into();
         let can_follow = votes(bucket.follower_quorum()).is_met_by(is_left);
         (can_read && !can_follow).then(|| Scope::around(name, group, view.partitions()).provisional())
     }
@@ -76,11 +76,11 @@ impl Watches {
         Some(Scope::around(name, group, self.membership.now().view.as_ref()?.partitions()))
     }
 
-    /// Whether so many members seem to be away that they may be the only ones with a write, or most owners of a key.
+    /// Whether so many members seem to be away that they may be the only ones with a write, or most replicas of a key.
     fn lacks_members(&self, name: &str) -> bool {
         let Some(view) = self.membership.now().view.clone() else { return false };
         let witnesses = Witnesses::of(&view, &Scope::whole(name), &self.buckets.get(name));
-        let owners = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
-        owners.filter(|member| view.liveness(member.id) != Liveness::Up).count() >= witnesses.writes_min.min(2)
+        let replicas = view.topology().members().iter().filter(|member| witnesses.may_own_keys(member.id));
+        replicas.filter(|member| view.liveness(member.id) != Liveness::Up).count() >= witnesses.writes_min.min(2)
     }
 }

@@ -1,7 +1,7 @@
-//! Turns what the owners report of each key into events. A write gets one event, once reads show it.
+//! Turns what the replicas report of each key into events. A write gets one event, once reads show it.
 //!
-//! An owner can die before it reports a write, so an event does not wait for ever. One that is sent early is repeated for
-//! each further owner, until reads show the write. So the last event of a key never comes before its value.
+//! A replica can die before it reports a write, so an event does not wait for ever. One that is sent early is repeated for
+//! each further replica, until reads show the write. So the last event of a key never comes before its value.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::WatchEvent;
 use super::expiries::Reported;
 use super::log::Change;
 
-/// How long an event waits for further owners, in µs. By then a write with the default timeout has its answer.
+/// How long an event waits for further replicas, in µs. By then a write with the default timeout has its answer.
 const PATIENCE_US: u64 = 5_000_000;
 /// Maximum number of waiting writes of one key. Each report is compared with all of them.
 const WAITING_OF_KEY_MAX: usize = 1_024;
@@ -31,7 +31,7 @@ pub(super) struct Arrival {
     pub(super) id: u64,
 }
 
-/// The keys that were written last. If an owner reports a write of an older one late, watchers get it again.
+/// The keys that were written last. If a replica reports a write of an older one late, watchers get it again.
 #[derive(Default)]
 pub struct KeyStates {
     /// Maximum length of `order` and of `arrivals`.
@@ -211,7 +211,7 @@ impl KeyStates {
         if sent.early.is_none() && sent.object.dominates(&write.object) {
             return;
         }
-        // A new leader has written again what its predecessor had got only to some owners.
+        // A new leader has written again what its predecessor had got only to some replicas.
         let is_restated = sent.object.register().is_some() && sent.object.appearance() == write.object.appearance();
         if sent.early.is_none() && is_restated {
             return sent.object.merge(write.object.clone());
@@ -249,7 +249,7 @@ mod tests {
         object
     }
 
-    /// Reports a state of a key with three owners and R = 2. Returns the states of the events.
+    /// Reports a state of a key with three replicas and R = 2. Returns the states of the events.
     fn report(keys: &mut KeyStates, node: usize, key: &str, object: &Object, at_us: u64) -> Vec<Object> {
         let change = Change { stamp: at_us, key: key.into(), object: object.encode(), expired_us: None };
         let judge = |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
@@ -294,29 +294,30 @@ mod tests {
         assert_eq!((events, keys.events(PATIENCE_US).len()), ([0, 1, 0], 0));
     }
 
-    /// Owners write and exchange their states in any order, with pauses of any length. The client reads the worst two.
+    /// Replicas write and exchange their states in any order, with pauses of any length. The client reads the worst two.
     #[test]
     fn a_client_that_reads_after_each_event_ends_with_every_write() {
         for seed in 0..500 {
             let (mut random, mut keys) = (Random::new(seed), KeyStates::new(100));
-            let (mut owners, mut reads): ([Object; 3], [Object; 3]) = Default::default();
+            let (mut replicas, mut reads): ([Object; 3], [Object; 3]) = Default::default();
             let mut steps: Vec<_> = (0..12).map(|_| (random.index(3), random.index(3))).collect();
             steps.extend([(0, 0), (1, 0), (2, 0), (0, 1), (0, 2)]);
             let mut now_us = 0;
             for (counter, (from, to)) in (1..).zip(steps) {
-                let sent = if from == to { written(&owners[to], to as u64 + 1, counter) } else { owners[from].clone() };
-                if owners[to].dominates(&sent) {
+                let sent =
+                    if from == to { written(&replicas[to], to as u64 + 1, counter) } else { replicas[from].clone() };
+                if replicas[to].dominates(&sent) {
                     continue;
                 }
-                owners[to].merge(sent);
+                replicas[to].merge(sent);
                 now_us += seed % 2 * random.below(PATIENCE_US);
-                for event in report(&mut keys, to, "k", &owners[to], now_us) {
-                    reads = owners.clone();
-                    (0..3).for_each(|node| reads[node].merge(owners[(node + 1) % 3].clone()));
+                for event in report(&mut keys, to, "k", &replicas[to], now_us) {
+                    reads = replicas.clone();
+                    (0..3).for_each(|node| reads[node].merge(replicas[(node + 1) % 3].clone()));
                     assert!(now_us > 0 || reads.iter().all(|read| read.dominates(&event)), "seed {seed}: early");
                 }
             }
-            assert_eq!((reads, keys.arrivals.len()), (owners, 0), "seed {seed}");
+            assert_eq!((reads, keys.arrivals.len()), (replicas, 0), "seed {seed}");
         }
     }
 }

@@ -45,7 +45,7 @@ struct Reading {
 
 impl Watches {
     /// Reads what the logs of all members have after a place for the keys with a prefix, in parts. Kept changes end without
-    /// [`Missed::End`] if too few owners answer. The ids are of the same kind as those of the client's `live` subscription.
+    /// [`Missed::End`] if too few replicas answer. The ids are of the same kind as those of the client's `live` subscription.
     pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: Place) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
         let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };

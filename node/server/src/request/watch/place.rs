@@ -62,7 +62,7 @@ fn ties() -> impl Iterator<Item = (u16, u16)> {
     std::iter::once((0, 0)).chain((2..=TIED_MAX).flat_map(|tied| (1..tied).map(move |passed| (passed, tied))))
 }
 
-/// How far a client has got with the changes of certain members. While an owner is away, that is further than its id.
+/// How far a client has got with the changes of certain members. While a replica is away, that is further than its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Cursor {
     pub(super) point: Point,

@@ -11,7 +11,7 @@ pub(super) struct Scope {
     pub(super) bucket: String,
     /// The first and the last token of the partition.
     tokens: Option<(Token, Token)>,
-    /// Whether the watch does without the kept changes of the bucket, because too few owners are up. It does not travel.
+    /// Whether the watch does without the kept changes of the bucket, because too few replicas are up. It does not travel.
     pub(super) is_provisional: bool,
 }
 

@@ -88,7 +88,7 @@ impl Subscription {
         !self.bucket.state.lock().has_enough(Position::is_in_reach)
     }
 
-    /// Whether it does without the kept changes of its bucket. Its events then need not be on a majority of the owners.
+    /// Whether it does without the kept changes of its bucket. Its events then need not be on a majority of the replicas.
     pub fn is_provisional(&self) -> bool {
         self.scope.is_provisional
     }

@@ -1,6 +1,6 @@
 //! The members whose logs a watch depends on.
 //!
-//! Members of a region in which the bucket has no owners are never among them. For one partition, only its owners are.
+//! Members of a region in which the bucket has no replicas are never among them. For one partition, only its replicas are.
 //!
 //! If a bucket reads and writes with `local-quorum`, these are the members of this node's site. They also log the writes of other
 //! sites, as soon as those arrive. So the watch goes on without a gap while the site is cut off.
@@ -35,14 +35,14 @@ impl Witnesses {
     /// With regions or `local-quorum`, this looks at every partition.
     pub(super) fn of(view: &View, scope: &Scope, bucket: &Bucket) -> Self {
         let n = view.replication(&scope.bucket, bucket.first_n());
-        let owners = usize::from(n.before.min(n.after).min(bucket.n).get()).min(view.topology().members().len());
+        let replicas = usize::from(n.before.min(n.after).min(bucket.n).get()).min(view.topology().members().len());
         let places = Some(view.topology().places()).filter(|places| !places.is_empty());
-        let owners = places.map_or(owners, |places| places.total().min(owners));
+        let replicas = places.map_or(replicas, |places| places.total().min(replicas));
         let witnesses = match bucket.w {
-            ConsistencyLevel::Count(w) => Self::all(owners.min(w.into())),
+            ConsistencyLevel::Count(w) => Self::all(replicas.min(w.into())),
             ConsistencyLevel::One => Self::all(1),
             ConsistencyLevel::LocalQuorum => Self::of_local_writes(view, n, bucket),
-            _ => Self::all(owners / 2 + 1),
+            _ => Self::all(replicas / 2 + 1),
         };
         let reads_min = match bucket.quorum {
             _ if scope.is_whole() || bucket.is_linearizable() => None,
@@ -95,8 +95,8 @@ fn outsiders(view: &View, scope: &Scope, n: Replication) -> Vec<NodeId> {
     if view.topology().places().is_empty() || mutant("depends on all members") {
         return Vec::new();
     }
-    let owners = view.partitions().all().flat_map(|partition| view.holders(partition, n));
-    let regions = BTreeSet::from_iter(owners.map(|owner| view.region(owner)));
+    let replicas = view.partitions().all().flat_map(|partition| view.holders(partition, n));
+    let regions = BTreeSet::from_iter(replicas.map(|replica| view.region(replica)));
     view.topology()
         .members()
         .iter()

@@ -42,7 +42,7 @@ pub(super) enum Need {
     Nothing,
     /// The mode changes, or whether the values are documents. That is refused if the bucket has a key.
     NoKey,
-    /// The bucket gets this N, or begins or ceases to follow the default. That takes a resize if any owner has a value.
+    /// The bucket gets this N, or begins or ceases to follow the default. That takes a resize if any replica has a value.
     NothingToMove(ReplicationFactor),
 }
 
@@ -238,7 +238,7 @@ impl Change {
         }
     }
 
-    /// Below cluster version 7 there are no generations, so deleted registers stay on the owners of their time. Refuses
+    /// Below cluster version 7 there are no generations, so deleted registers stay on the replicas of their time. Refuses
     /// another N for them, and returns the field that remembers theirs.
     fn former_n(
         &self,

@@ -9,7 +9,7 @@ use crate::catalogue::quorums::Quorums;
 
 /// The number of replicas that a bucket with this N gets. It is lower than N if the cluster has too few members.
 pub(super) fn count(topology: &Topology, n: ReplicationFactor) -> usize {
-    topology.owners_max().min(n.get().into())
+    topology.replicas_max().min(n.get().into())
 }
 
 /// The regions of those replicas. Empty in a cluster without regions.

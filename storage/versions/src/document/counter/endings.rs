@@ -1,6 +1,6 @@
 //! Ends the increments of a life that was shortened (D4).
 //!
-//! An owner that has missed the shorter lifetime counts on in the same tally, which then reaches into the key's next life. So the
+//! A replica that has missed the shorter lifetime counts on in the same tally, which then reaches into the key's next life. So the
 //! write that shortens a lifetime notes the total of each tally. Once that life has ended, the note counts as **taken**.
 
 use super::{Counter, Taken, Tally};

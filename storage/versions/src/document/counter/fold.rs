@@ -1,7 +1,7 @@
 //! Folds the tallies of runs that have ended, so that crashes do not grow a counter for ever.
 //!
-//! Only tallies that all owners hold in their final state are folded. The oldest one stays, and a **carry** adds the others to it.
-//! So a concurrent write that removes the counter also ends the carry. Owners that fold at the same time go by agreements of which
+//! Only tallies that all replicas hold in their final state are folded. The oldest one stays, and a **carry** adds the others to it.
+//! So a concurrent write that removes the counter also ends the carry. Replicas that fold at the same time go by agreements of which
 //! one includes the other, so the carry with the most runs has all that the others have.
 
 use rondo_simulation::reached;
@@ -45,7 +45,7 @@ impl<'a> Counter<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// The tallies of the runs that all owners know to have ended, the oldest first, if there are too many.
+    /// The tallies of the runs that all replicas know to have ended, the oldest first, if there are too many.
     pub(super) fn due_for_fold(&self, counter: &Counter<'a>) -> Vec<Tally<'a>> {
         let has_ended = |tally: &Tally<'_>| {
             let mut later = counter.tallies.iter().map(|next| next.run).filter(|next| next.follows(tally.run));

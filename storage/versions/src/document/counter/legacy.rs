@@ -12,11 +12,11 @@ use crate::document::entries::{Entry, Kind};
 use crate::document::{Author, DocumentError};
 use crate::wire::from_zigzag;
 
-/// A receipt stays for this time in µs, and until every owner has seen it.
+/// A receipt stays for this time in µs, and until every replica has seen it.
 const RECEIPT_US: u64 = 300_000_000;
 /// The most receipts of one instance at one path. Beyond it, the oldest go early.
 pub(super) const RECEIPTS_MAX: usize = 256;
-/// The same while they are recent, or while an owner misses writes, so that it may have carried out the same requests.
+/// The same while they are recent, or while a replica misses writes, so that it may have carried out the same requests.
 const RECEIPTS_NEEDED_MAX: usize = 4_096;
 /// A client repeats a request within this time in µs, after two attempts that got no answer.
 const RECENT_US: u64 = 15_000_000;

@@ -1,4 +1,4 @@
-//! Counts an increment once although several owners have carried it out.
+//! Counts an increment once although several replicas have carried it out.
 //!
 //! The row's receipts show such twins. All attempts but the last are **void**, and the last one too if a write has removed any
 //! of them. Readers derive that from the receipts. The next write stores it as entries, before it forgets any receipt.
@@ -45,7 +45,7 @@ pub(in crate::document) fn voids(entries: &[Entry<'_>], receipts: &Receipts, dot
             let valid = all.clone().max().filter(|_| !attempts.iter().any(|attempt| counter.has_removed(attempt)));
             all.filter(move |increment| Some(*increment) != valid)
         });
-        // Another owner has carried these out before it knew that the upgrade was finished.
+        // Another replica has carried these out before it knew that the upgrade was finished.
         let of_upgrade = receipts.iter().filter(|it| counter.has_receipt(it.id)).filter_map(Increment::of_receipt);
         let is_new = |it: &Increment| counter.has(it) && !counter.voids.contains(it) && !mutant("counts twins twice");
         for Increment { counter, run, amount } in of_twins.chain(of_upgrade).filter(is_new) {

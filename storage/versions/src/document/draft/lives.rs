@@ -11,7 +11,7 @@ use crate::{CausalContext, Dot};
 
 /// How many ended lives a node keeps that cannot read a quorum. They are the oldest: only those can be known elsewhere.
 const ENDED_APART_MAX: usize = 16;
-/// How many it keeps otherwise, in case that an absent owner has renewed them. They are the latest.
+/// How many it keeps otherwise, in case that an absent replica has renewed them. They are the latest.
 const ENDED_MAX: usize = 2;
 
 impl<'a> Draft<'a> {
@@ -41,7 +41,7 @@ impl<'a> Draft<'a> {
             _ if life.has(entry) => true,
             // The other marks, and the notes of counters, go by rules of their own.
             kind if !entry.is_replaceable() && kind != Kind::FieldRemoved => true,
-            // It belongs to an ended life. If an absent owner has renewed that, readers must get the field back (D4).
+            // It belongs to an ended life. If an absent replica has renewed that, readers must get the field back (D4).
             _ if life.all_heads().any(|head| head.claims(entry.dot)) => kept_heads().any(|head| head.claims(entry.dot)),
             _ => self.may_get_a_head(entry),
         }
@@ -54,7 +54,7 @@ impl<'a> Draft<'a> {
         all_heads_name_their_writes && !self.author.is_stable(entry)
     }
 
-    /// The ended lives that another owner may have renewed.
+    /// The ended lives that another replica may have renewed.
     fn uncertain_lives(&self) -> Vec<&'a Ended> {
         let may_keep = self.footing.is_exact && !mutant("trusts its own expiry");
         let lives = self.life.ended.iter().filter(|ended| may_keep && ended.expired_us > self.footing.agreed_us);
@@ -67,7 +67,7 @@ impl<'a> Draft<'a> {
 
     /// Whether an expired value stays although the write gives its field another one.
     ///
-    /// An absent owner has renewed `{"count":1,"price":3}`. Here it has expired, and Ann patches `price` and then deletes her new
+    /// An absent replica has renewed `{"count":1,"price":3}`. Here it has expired, and Ann patches `price` and then deletes her new
     /// document. If her patch had removed the old `price`, readers would get `{"count":1}` once the renewal arrives (D5).
     pub(super) fn leaves_to_its_life(&self, entry: &Entry<'_>) -> bool {
         let fields = match &self.edit.action {
@@ -82,7 +82,7 @@ impl<'a> Draft<'a> {
         entry.kind.is_value() && fields.0.kind_at(entry.path).is_some_and(Kind::is_value)
     }
 
-    /// The expired objects of which the write would leave only what an unseen PUT has changed. An absent owner may have renewed
+    /// The expired objects of which the write would leave only what an unseen PUT has changed. An absent replica may have renewed
     /// them, so they must stay whole like any other (D5).
     pub(super) fn torn_in_expired_lives(&self) -> Vec<&'a [u8]> {
         let is_expired = |entry: &Entry<'_>| !self.life.has(entry) && self.keeps(entry);

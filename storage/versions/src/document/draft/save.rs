@@ -23,7 +23,7 @@ impl<'a> Draft<'a> {
         // only sends back must not win against his.
         let kind = if self.is_alive { Kind::Value } else { Kind::Doubtful };
         written.extend(unchanged.extract_if(.., |leaf| self.is_restored(leaf.path, &removed)).map(|leaf| (leaf, kind)));
-        // Ann has read 100 increments that only a cut-off owner holds, and the PUT would store her 100 as a plain number. Once they
+        // Ann has read 100 increments that only a cut-off replica holds, and the PUT would store her 100 as a plain number. Once they
         // arrive, readers would get 200.
         let writes_number = written.iter().any(|(leaf, _)| leaf.value.as_deref().and_then(shown::whole).is_some());
         if writes_number && self.lacks_runs() {
@@ -115,7 +115,7 @@ impl<'a> Draft<'a> {
         let is_marked_removed = |path| merge::is_marked_removed(self.held, path, is_unseen);
         let is_removed = |path| is_marked_removed(path) || self.has_lost_object(path) || !self.has_seen_any(path);
         objects.retain(|path| has_rest(path) && is_removed(path));
-        // Ann has read an object from an owner that is cut off now. Here it looks removed, but it has only yet to arrive. Her
+        // Ann has read an object from a replica that is cut off now. Here it looks removed, but it has only yet to arrive. Her
         // unchanged members would undo what Bob has written there since. A document that has expired here has arrived.
         let has_expired = || !self.is_alive && !self.life.ended.is_empty();
         if self.is_behind && !objects.is_empty() && !has_expired() {
@@ -140,7 +140,7 @@ impl<'a> Draft<'a> {
 
     /// Whether the client may have changed one member of an object and left another, neither of which has arrived here.
     ///
-    /// Ann has read `{"count":1,"price":3}` from an owner that is cut off now, and changes `count`. Only that would be written, so
+    /// Ann has read `{"count":1,"price":3}` from a replica that is cut off now, and changes `count`. Only that would be written, so
     /// readers here would get a count without a price (D5).
     fn would_tear(&self, changed: &[&[u8]], unchanged: &[&Node<'_>]) -> bool {
         let may_lack_members = self.is_behind && self.is_alive;

@@ -124,9 +124,9 @@ fn an_object_is_whole_or_gone() {
     }
 }
 
-/// D4: an owner takes the document for expired, and a client makes a new one there. No client removes the price.
+/// D4: a replica takes the document for expired, and a client makes a new one there. No client removes the price.
 #[test]
-fn an_owner_that_has_missed_a_renewal_erases_no_field() {
+fn a_replica_that_has_missed_a_renewal_erases_no_field() {
     Scenario::after(Bucket::DOCUMENTS, &[set("/price", "5").until(10)])
         .client(&[step(Op::Renew).blind().until(1_000), wait(20), set("/new", "1").cut_off()])
         .promising(|shown, known| !known.contains(&Op::Renew) || shown.json["price"] == "5")
@@ -170,7 +170,7 @@ fn a_document_that_has_shrunk_passes_nothing_on() {
         .check();
 }
 
-/// D4: the renewal reaches the other owners only after the document has expired there.
+/// D4: the renewal reaches the other replicas only after the document has expired there.
 #[test]
 fn a_document_does_not_shrink_while_a_renewal_is_on_its_way() {
     let renewal = step(Op::Renew).blind().until(1_000).cut_off();

@@ -1,12 +1,12 @@
 //! What a write with an `Idempotency-Key` must do before it stores a version (docs/decisions/0080-receipts.md).
 //!
 //! The search takes each attempt apart: its read, its write and the arrival of its row can be any time apart, and a first attempt
-//! can come after its repetition. A request is acknowledged once two owners have an attempt that is answered, and its client then
+//! can come after its repetition. A request is acknowledged once two replicas have an attempt that is answered, and its client then
 //! goes on. In every state, the merge of all rows must keep the scenario's promise for the acknowledged requests.
 
 use std::collections::{HashSet, VecDeque};
 
-use super::owners::{Moment, OWNERS, Owners, RowId, Sent, TokenId};
+use super::replicas::{Moment, REPLICAS, Replicas, RowId, Sent, TokenId};
 use super::scenario::{Bucket, Op, Scenario, Shown, Step, step};
 
 const ATTEMPTS_MAX: usize = 4;
@@ -14,11 +14,11 @@ const ATTEMPTS_MAX: usize = 4;
 /// What the coordinator does with an attempt that is not marked as a repetition. A marked one always reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
-    /// It reads one other owner, whichever that is. This is what nodes do.
+    /// It reads one other replica, whichever that is. This is what nodes do.
     Reads,
     /// It writes on its own copy.
     Trusts,
-    /// It makes the new row, and offers it. An owner stores that if it has the row on which it was built, and the coordinator
+    /// It makes the new row, and offers it. A replica stores that if it has the row on which it was built, and the coordinator
     /// once one of them has.
     Offers(Care),
 }
@@ -45,12 +45,12 @@ enum Progress {
     #[default]
     OnItsWay,
     HasRead {
-        owner: usize,
+        replica: usize,
         learnt: RowId,
     },
     /// The offer can still arrive after its coordinator has given up.
     Offered {
-        owner: usize,
+        replica: usize,
         base: RowId,
         offer: Replica,
         is_awaited: bool,
@@ -60,10 +60,10 @@ enum Progress {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
-    replicas: [Replica; OWNERS],
+    replicas: [Replica; REPLICAS],
     progress: [Progress; ATTEMPTS_MAX],
-    /// How many storage instances of each owner have ended.
-    restarts: [u8; OWNERS],
+    /// How many storage instances of each replica have ended.
+    restarts: [u8; REPLICAS],
 }
 
 impl State {
@@ -80,12 +80,12 @@ impl State {
 struct Search<'a> {
     scenario: &'a Scenario,
     rule: Rule,
-    owners: Owners<'a>,
+    replicas: Replicas<'a>,
 }
 
 /// Returns what a reader gets in the nearest state that breaks the promise.
 fn violation(scenario: &Scenario, rule: Rule) -> Option<Shown> {
-    let mut search = Search { scenario, rule, owners: Owners::new(scenario) };
+    let mut search = Search { scenario, rule, replicas: Replicas::new(scenario) };
     let (mut open, mut known) = (VecDeque::from([State::default()]), HashSet::new());
     let (mut judged, promise) = (HashSet::new(), scenario.promise.unwrap());
     while let Some(state) = open.pop_front() {
@@ -93,7 +93,7 @@ fn violation(scenario: &Scenario, rule: Rule) -> Option<Shown> {
         let acknowledged = Vec::from_iter((0..scenario.steps.len()).map(|it| search.is_acknowledged(&state, it)));
         if judged.insert((healed.row, acknowledged.clone())) {
             let ops = scenario.steps.iter().zip(acknowledged).filter(|(_, is_done)| *is_done).map(|(step, _)| step.op);
-            let shown = search.owners.shown(healed.row, Moment::default());
+            let shown = search.replicas.shown(healed.row, Moment::default());
             if !promise(&shown, &Vec::from_iter(ops)) {
                 return Some(shown);
             }
@@ -120,26 +120,27 @@ impl Search<'_> {
 
     fn successors(&mut self, state: State) -> Vec<State> {
         let mut next = Vec::new();
-        for to in 0..OWNERS {
+        for to in 0..REPLICAS {
             next.extend(state.replicas.map(|other| self.receive(state, to, other)));
         }
         for place in 0..self.scenario.steps.len() {
             match state.progress[place] {
                 Progress::OnItsWay if self.is_sent(&state, place) => {
-                    // The owners are alike, so the first attempt needs only one of them.
-                    let coordinators = if place == 0 { 0..1 } else { 0..OWNERS };
-                    coordinators.for_each(|owner| next.extend(self.begin(state, place, owner)));
+                    // The replicas are alike, so the first attempt needs only one of them.
+                    let coordinators = if place == 0 { 0..1 } else { 0..REPLICAS };
+                    coordinators.for_each(|replica| next.extend(self.begin(state, place, replica)));
                 }
-                Progress::HasRead { owner, learnt } => next.extend(self.store(state, place, owner, learnt)),
-                Progress::Offered { owner, base, offer, is_awaited } => {
-                    let agreeing = (0..OWNERS).filter(|&to| to != owner && state.replicas[to].row == base);
+                Progress::HasRead { replica, learnt } => next.extend(self.store(state, place, replica, learnt)),
+                Progress::Offered { replica, base, offer, is_awaited } => {
+                    let agreeing = (0..REPLICAS).filter(|&to| to != replica && state.replicas[to].row == base);
                     next.extend(agreeing.map(|to| self.receive(state, to, offer)));
                     if is_awaited && state.copies_of(place) > 0 {
-                        next.push(self.receive(state, owner, offer).with(place, Progress::Stored));
+                        next.push(self.receive(state, replica, offer).with(place, Progress::Stored));
                     }
                     if is_awaited {
-                        let mut after = state.with(place, Progress::Offered { owner, base, offer, is_awaited: false });
-                        after.restarts[owner] += u8::from(self.rule == Rule::Offers(Care::HoldsKeyAndEndsInstance));
+                        let mut after =
+                            state.with(place, Progress::Offered { replica, base, offer, is_awaited: false });
+                        after.restarts[replica] += u8::from(self.rule == Rule::Offers(Care::HoldsKeyAndEndsInstance));
                         next.push(after);
                     }
                 }
@@ -149,37 +150,37 @@ impl Search<'_> {
         next
     }
 
-    fn begin(&mut self, state: State, place: usize, owner: usize) -> Vec<State> {
-        let base = state.replicas[owner].row;
+    fn begin(&mut self, state: State, place: usize, replica: usize) -> Vec<State> {
+        let base = state.replicas[replica].row;
         match if self.scenario.steps[place].is_repeated { Rule::Reads } else { self.rule } {
             Rule::Reads => {
-                let others = (0..OWNERS).filter(|&other| other != owner).map(|other| state.replicas[other].row);
-                others.map(|learnt| state.with(place, Progress::HasRead { owner, learnt })).collect()
+                let others = (0..REPLICAS).filter(|&other| other != replica).map(|other| state.replicas[other].row);
+                others.map(|learnt| state.with(place, Progress::HasRead { replica, learnt })).collect()
             }
-            Rule::Trusts => Vec::from_iter(self.store(state, place, owner, base)),
+            Rule::Trusts => Vec::from_iter(self.store(state, place, replica, base)),
             Rule::Offers(_) => {
-                let offered = |offer| state.with(place, Progress::Offered { owner, base, offer, is_awaited: true });
-                Vec::from_iter(self.write(&state, place, owner, base).map(offered))
+                let offered = |offer| state.with(place, Progress::Offered { replica, base, offer, is_awaited: true });
+                Vec::from_iter(self.write(&state, place, replica, base).map(offered))
             }
         }
     }
 
-    fn store(&mut self, mut state: State, place: usize, owner: usize, learnt: RowId) -> Option<State> {
-        state.replicas[owner] = self.write(&state, place, owner, learnt)?;
+    fn store(&mut self, mut state: State, place: usize, replica: usize, learnt: RowId) -> Option<State> {
+        state.replicas[replica] = self.write(&state, place, replica, learnt)?;
         Some(state.with(place, Progress::Stored))
     }
 
     /// What the attempt makes of its coordinator's row. `None` while it has to wait for an offer.
-    fn write(&mut self, state: &State, place: usize, owner: usize, learnt: RowId) -> Option<Replica> {
+    fn write(&mut self, state: &State, place: usize, replica: usize, learnt: RowId) -> Option<Replica> {
         let is_open =
-            |it: &Progress| matches!(it, Progress::Offered { owner: its, is_awaited: true, .. } if *its == owner);
+            |it: &Progress| matches!(it, Progress::Offered { replica: its, is_awaited: true, .. } if *its == replica);
         if matches!(self.rule, Rule::Offers(care) if care >= Care::HoldsKey) && state.progress.iter().any(is_open) {
             return None;
         }
-        let Replica { row, attempts } = state.replicas[owner];
-        let moment = Moment { restarts: state.restarts[owner], ..Moment::default() };
-        let sent = Sent { place, owner, row, learnt: Some(learnt), token: TokenId::default(), moment };
-        Some(Replica { row: self.owners.write(sent).unwrap().0, attempts: attempts | 1 << place })
+        let Replica { row, attempts } = state.replicas[replica];
+        let moment = Moment { restarts: state.restarts[replica], ..Moment::default() };
+        let sent = Sent { place, replica, row, learnt: Some(learnt), token: TokenId::default(), moment };
+        Some(Replica { row: self.replicas.write(sent).unwrap().0, attempts: attempts | 1 << place })
     }
 
     fn receive(&mut self, mut state: State, to: usize, incoming: Replica) -> State {
@@ -188,7 +189,7 @@ impl Search<'_> {
     }
 
     fn merged(&mut self, held: Replica, incoming: Replica) -> Replica {
-        let row = self.owners.merge(held.row, incoming.row, Moment::default());
+        let row = self.replicas.merge(held.row, incoming.row, Moment::default());
         Replica { row, attempts: held.attempts | incoming.attempts }
     }
 }
@@ -218,7 +219,7 @@ fn increments(repeat: Repeat) -> Scenario {
 
 /// V10, V11.
 #[test]
-fn a_read_of_any_one_other_owner_is_enough() {
+fn a_read_of_any_one_other_replica_is_enough() {
     for scenario in REPEATS.into_iter().flat_map(|repeat| [overwrites(repeat), increments(repeat)]) {
         let broken = violation(&scenario, Rule::Reads);
         assert!(broken.is_none(), "{broken:?} after {:?}", scenario.steps);

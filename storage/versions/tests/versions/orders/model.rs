@@ -1,7 +1,7 @@
 //! What a reader must get, from the requests alone. The model knows no dot, context or receipt.
 //!
 //! A request replaces the requests that its client has seen, as far as they have written the same place. A reader gets the values
-//! of all others that have reached its owner, each once. So no acknowledged value is lost (V3, D1), none comes back or stays as a
+//! of all others that have reached its replica, each once. So no acknowledged value is lost (V3, D1), none comes back or stays as a
 //! false sibling (V4), and a request counts once however often it is attempted (V10, V11, D2).
 
 use rondo_storage_versions::{BlindPut, Conflict};
@@ -11,10 +11,10 @@ use super::scenario::{COUNTER, Expects, Op, Scenario, Shown};
 /// A set of requests. Each is the bit of its first attempt's place in the scenario.
 pub(super) type Requests = u16;
 
-/// What has reached an owner.
+/// What has reached a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
-    /// The requests that it has carried out or got from other owners, and those that these have replaced.
+    /// The requests that it has carried out or got from other replicas, and those that these have replaced.
     pub known: Requests,
     replaced: Requests,
 }
@@ -40,7 +40,7 @@ pub(super) struct Told {
 pub(super) struct Model<'a>(pub &'a Scenario);
 
 impl Model<'_> {
-    /// The history of an owner that has accepted a request, and what its answer tells the client.
+    /// The history of a replica that has accepted a request, and what its answer tells the client.
     pub(super) fn write(&self, mut history: History, place: usize, told: Told) -> (History, Told) {
         let (step, own) = (self.0.steps[place], 1 << self.0.first_attempt(place));
         let mut seen = if step.is_blind { 0 } else { told.seen };
@@ -60,7 +60,7 @@ impl Model<'_> {
         (history, Told { seen, named: if step.op == Op::Renew { told.named } else { own } })
     }
 
-    /// What a request replaces at this owner although its client may not have seen it.
+    /// What a request replaces at this replica although its client may not have seen it.
     fn counts_as_seen(&self, history: History, place: usize) -> Requests {
         let (step, bucket) = (self.0.steps[place], self.0.bucket);
         let adds_sibling = bucket.blind == BlindPut::Sibling && step.op != Op::Delete;
@@ -73,7 +73,7 @@ impl Model<'_> {
         }
     }
 
-    /// What a GET at this owner tells a client. It has not seen a value that has expired there, unless it had before.
+    /// What a GET at this replica tells a client. It has not seen a value that has expired there, unless it had before.
     pub(super) fn read(&self, history: History, second: u64, earlier: Told) -> Told {
         let live = self.live(history, second);
         let expired = history.remaining() & self.all(|op| value(op).is_some()) & !live;
@@ -81,7 +81,7 @@ impl Model<'_> {
         Told { seen, named: live }
     }
 
-    /// Whether the owner must accept a request with a condition. It also accepts one that it has carried out before.
+    /// Whether the replica must accept a request with a condition. It also accepts one that it has carried out before.
     pub(super) fn condition_holds(&self, history: History, place: usize, told: Told, second: u64) -> bool {
         let holds = match self.0.steps[place].expects {
             Expects::Anything => true,
@@ -91,7 +91,7 @@ impl Model<'_> {
         holds || history.known & 1 << self.0.first_attempt(place) != 0
     }
 
-    /// Compares what a reader gets with the history of its owner.
+    /// Compares what a reader gets with the history of its replica.
     pub(super) fn judge(&self, shown: &Shown, history: History, second: u64) -> Result<(), String> {
         if let Some(promise) = self.0.promise {
             let known = Vec::from_iter(self.ops(history.known));

@@ -28,13 +28,13 @@ pub(super) enum Op {
     Add(i64),
     /// A merge patch that sets the counter.
     Reset(i64),
-    /// A GET at one owner.
+    /// A GET at one replica.
     Read,
     /// This many seconds pass.
     Wait(u64),
-    /// The owners exchange their rows and agree on a stable context. A scenario has this at most once.
+    /// The replicas exchange their rows and agree on a stable context. A scenario has this at most once.
     Agree,
-    /// Every owner goes on as another storage instance.
+    /// Every replica goes on as another storage instance.
     Restart,
 }
 
@@ -129,12 +129,12 @@ impl Step {
         Self { is_repeated: true, ..self }
     }
 
-    /// Its coordinator cannot read the other owners, even if the rules ask for that.
+    /// Its coordinator cannot read the other replicas, even if the rules ask for that.
     pub(super) fn cut_off(self) -> Self {
         Self { reaches_others: false, ..self }
     }
 
-    /// The scenario's one fallback takes it, and hands it over to an owner. It has forgotten its earlier writes.
+    /// The scenario's one fallback takes it, and hands it over to a replica. It has forgotten its earlier writes.
     pub(super) fn at_fallback(self) -> Self {
         Self { is_at_fallback: true, ..self.cut_off() }
     }
@@ -182,7 +182,7 @@ impl Bucket {
     }
 }
 
-/// What a reader gets at one owner.
+/// What a reader gets at one replica.
 #[derive(Debug)]
 pub(super) struct Shown {
     /// The plain values. For a document its strings, also those of its conflicts. Sorted.
@@ -191,7 +191,7 @@ pub(super) struct Shown {
     pub json: Value,
 }
 
-/// Judges what a reader gets. The second argument has the requests that have reached the reader's owner.
+/// Judges what a reader gets. The second argument has the requests that have reached the reader's replica.
 pub(super) type Promise = fn(&Shown, &[Op]) -> bool;
 
 /// A few clients of one key.
@@ -211,7 +211,7 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    /// All owners have these writes at the beginning, and all clients have read them. An old hint with them can arrive at any time.
+    /// All replicas have these writes at the beginning, and all clients have read them. An old hint with them can arrive at any time.
     pub(super) fn after(bucket: Bucket, writes: &[Step]) -> Self {
         let steps = Vec::from_iter(writes.iter().map(|write| write.blind()));
         Self { bucket, first_steps: steps.len(), steps, clients: Vec::new(), promise: None, has_circles: false }

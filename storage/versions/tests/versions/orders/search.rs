@@ -1,4 +1,4 @@
-//! Visits every state that the clients and the owners of a scenario can reach, the nearest first.
+//! Visits every state that the clients and the replicas of a scenario can reach, the nearest first.
 
 use std::collections::HashSet;
 
@@ -6,7 +6,7 @@ use rondo_storage_versions::document::DocumentError;
 use rondo_storage_versions::row::Refusal;
 
 use super::model::{History, Model, Told};
-use super::owners::{Moment, OWNERS, Owners, RowId, Sent, TokenId};
+use super::replicas::{Moment, REPLICAS, Replicas, RowId, Sent, TokenId};
 use super::scenario::{CROWD_SECONDS, Expects, Op, Scenario};
 
 const CLIENTS_MAX: usize = 3;
@@ -30,10 +30,10 @@ struct Client {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct State {
-    replicas: [Replica; OWNERS],
+    replicas: [Replica; REPLICAS],
     clients: [Client; CLIENTS_MAX],
     moment: Moment,
-    /// The number of owners that have coordinated a write. The others are alike, so only the first of them is tried.
+    /// The number of replicas that have coordinated a write. The others are alike, so only the first of them is tried.
     coordinators: u8,
 }
 
@@ -43,7 +43,7 @@ enum Move {
     Step {
         client: usize,
         place: usize,
-        owner: usize,
+        replica: usize,
     },
     Merge {
         from: usize,
@@ -53,16 +53,16 @@ enum Move {
     OldHint {
         to: usize,
     },
-    /// The owner drops expired values, and reaps its row if it may.
+    /// The replica drops expired values, and reaps its row if it may.
     Tidy {
-        owner: usize,
+        replica: usize,
     },
 }
 
 /// Returns the number of states, or the shortest way to a violation.
 pub(super) fn every_order(scenario: &Scenario) -> Result<usize, String> {
-    let (owners, model, judged) = (Owners::new(scenario), Model(scenario), HashSet::new());
-    let mut search = Search { scenario, owners, model, judged, first: Replica::default(), accepted: 0 };
+    let (replicas, model, judged) = (Replicas::new(scenario), Model(scenario), HashSet::new());
+    let mut search = Search { scenario, replicas, model, judged, first: Replica::default(), accepted: 0 };
     let first = search.first_state()?;
     // Each state has the one before it, and the move between them.
     let (mut states, mut known) = (vec![(first, None)], HashSet::from([first]));
@@ -87,9 +87,9 @@ pub(super) fn every_order(scenario: &Scenario) -> Result<usize, String> {
 
 struct Search<'a> {
     scenario: &'a Scenario,
-    owners: Owners<'a>,
+    replicas: Replicas<'a>,
     model: Model<'a>,
-    /// What all owners had at the beginning.
+    /// What all replicas had at the beginning.
     first: Replica,
     judged: HashSet<(Replica, u64)>,
     /// The requests that some order has accepted.
@@ -104,24 +104,24 @@ impl Search<'_> {
         }
         self.first = state.replicas[0];
         self.read(&state, &mut client, 0);
-        Ok(State { replicas: [self.first; OWNERS], clients: [client; CLIENTS_MAX], ..state })
+        Ok(State { replicas: [self.first; REPLICAS], clients: [client; CLIENTS_MAX], ..state })
     }
 
     fn moves(&self, state: &State) -> Vec<Move> {
         let mut moves = Vec::new();
         for (client, places) in self.scenario.clients.iter().enumerate() {
             let Some(place) = places.clone().nth(state.clients[client].steps.into()) else { continue };
-            let owners = match self.scenario.steps[place].op {
+            let replicas = match self.scenario.steps[place].op {
                 Op::Wait(_) | Op::Agree | Op::Restart => 1,
-                Op::Read => OWNERS,
-                _ => OWNERS.min(usize::from(state.coordinators) + 1),
+                Op::Read => REPLICAS,
+                _ => REPLICAS.min(usize::from(state.coordinators) + 1),
             };
-            moves.extend((0..owners).map(|owner| Move::Step { client, place, owner }));
+            moves.extend((0..replicas).map(|replica| Move::Step { client, place, replica }));
         }
-        for to in 0..OWNERS {
-            let others = (0..OWNERS).filter(|from| state.replicas[*from] != state.replicas[to]);
+        for to in 0..REPLICAS {
+            let others = (0..REPLICAS).filter(|from| state.replicas[*from] != state.replicas[to]);
             moves.extend(others.map(|from| Move::Merge { from, to }));
-            moves.extend([Move::OldHint { to }, Move::Tidy { owner: to }]);
+            moves.extend([Move::OldHint { to }, Move::Tidy { replica: to }]);
         }
         moves
     }
@@ -131,10 +131,10 @@ impl Search<'_> {
         match next {
             Move::Merge { from, to } => replicas[to] = self.merged(replicas[to], replicas[from], moment),
             Move::OldHint { to } => replicas[to] = self.merged(replicas[to], self.first, moment),
-            Move::Tidy { owner } => replicas[owner].row = self.owners.tidy(replicas[owner].row, moment),
-            Move::Step { client: number, place, owner } => {
+            Move::Tidy { replica } => replicas[replica].row = self.replicas.tidy(replicas[replica].row, moment),
+            Move::Step { client: number, place, replica } => {
                 let mut client = state.clients[number];
-                self.take_step(&mut state, &mut client, place, owner)?;
+                self.take_step(&mut state, &mut client, place, replica)?;
                 client.steps += 1;
                 // What a client knows at its end makes no difference.
                 let has_ended = place + 1 == self.scenario.clients[number].end;
@@ -145,9 +145,15 @@ impl Search<'_> {
         Ok(state)
     }
 
-    fn take_step(&mut self, state: &mut State, client: &mut Client, place: usize, owner: usize) -> Result<(), String> {
+    fn take_step(
+        &mut self,
+        state: &mut State,
+        client: &mut Client,
+        place: usize,
+        replica: usize,
+    ) -> Result<(), String> {
         match self.scenario.steps[place].op {
-            Op::Read => self.read(state, client, owner),
+            Op::Read => self.read(state, client, replica),
             Op::Wait(seconds) => state.moment.second += seconds,
             Op::Restart => state.moment.restarts += 1,
             Op::Agree => {
@@ -155,29 +161,30 @@ impl Search<'_> {
                 state.replicas = self.healed(state, [0, 1, 2]);
                 state.moment.agreement = Some((state.replicas[0].row, state.moment.second, state.moment.restarts));
             }
-            Op::Save(..) if !self.owners.has_document(client.token) => {}
-            _ => self.send(state, client, place, owner)?,
+            Op::Save(..) if !self.replicas.has_document(client.token) => {}
+            _ => self.send(state, client, place, replica)?,
         }
         Ok(())
     }
 
-    fn read(&mut self, state: &State, client: &mut Client, owner: usize) {
-        let Replica { row, history } = state.replicas[owner];
-        client.token = self.owners.read(row, client.token, state.moment);
+    fn read(&mut self, state: &State, client: &mut Client, replica: usize) {
+        let Replica { row, history } = state.replicas[replica];
+        client.token = self.replicas.read(row, client.token, state.moment);
         client.told = self.model.read(history, state.moment.second, client.told);
     }
 
-    /// Like a coordinator, it reads the other owners before it judges a condition, or if the rules ask for that.
-    fn send(&mut self, state: &mut State, client: &mut Client, place: usize, owner: usize) -> Result<(), String> {
+    /// Like a coordinator, it reads the other replicas before it judges a condition, or if the rules ask for that.
+    fn send(&mut self, state: &mut State, client: &mut Client, place: usize, replica: usize) -> Result<(), String> {
         let (step, moment) = (self.scenario.steps[place], state.moment);
-        let Replica { row, mut history } = if step.is_at_fallback { Replica::default() } else { state.replicas[owner] };
-        let sent = Sent { place, owner, row, learnt: None, token: client.token, moment };
-        let alone = (step.expects == Expects::Anything).then(|| self.owners.write(sent));
+        let Replica { row, mut history } =
+            if step.is_at_fallback { Replica::default() } else { state.replicas[replica] };
+        let sent = Sent { place, replica, row, learnt: None, token: client.token, moment };
+        let alone = (step.expects == Expects::Anything).then(|| self.replicas.write(sent));
         let outcome = match alone {
             None | Some(Err(Refusal::Behind(_))) => {
                 let all = self.healed(state, [0, 1, 2])[0];
                 history = history.joined(all.history);
-                self.owners.write(Sent { learnt: Some(all.row), ..sent })
+                self.replicas.write(Sent { learnt: Some(all.row), ..sent })
             }
             Some(outcome) => outcome,
         };
@@ -187,12 +194,12 @@ impl Search<'_> {
             Ok((row, token)) => {
                 let (history, told) = self.model.write(history, place, client.told);
                 let written = Replica { row, history };
-                state.replicas[owner] =
-                    if step.is_at_fallback { self.merged(state.replicas[owner], written, moment) } else { written };
+                state.replicas[replica] =
+                    if step.is_at_fallback { self.merged(state.replicas[replica], written, moment) } else { written };
                 if step.is_crowd {
                     state.moment.second += CROWD_SECONDS;
                 }
-                state.coordinators = state.coordinators.max(owner as u8 + 1);
+                state.coordinators = state.coordinators.max(replica as u8 + 1);
                 self.accepted |= 1 << self.scenario.first_attempt(place);
                 if step.is_answered {
                     (client.token, client.told) = (token, told);
@@ -212,20 +219,20 @@ impl Search<'_> {
 
     fn merged(&mut self, held: Replica, incoming: Replica, moment: Moment) -> Replica {
         Replica {
-            row: self.owners.merge(held.row, incoming.row, moment),
+            row: self.replicas.merge(held.row, incoming.row, moment),
             history: held.history.joined(incoming.history),
         }
     }
 
-    /// The replicas after anti-entropy: the first owner gets the rows of the two others in this order, and they get the result.
-    fn healed(&mut self, state: &State, [first, second, third]: [usize; OWNERS]) -> [Replica; OWNERS] {
+    /// The replicas after anti-entropy: the first replica gets the rows of the two others in this order, and they get the result.
+    fn healed(&mut self, state: &State, [first, second, third]: [usize; REPLICAS]) -> [Replica; REPLICAS] {
         let mut replicas = state.replicas;
         let round = [(second, first), (third, first), (first, second), (first, third)];
-        // An owner that has reaped its row gets the context of the others only once they have dropped the dead versions.
+        // A replica that has reaped its row gets the context of the others only once they have dropped the dead versions.
         let rounds = if state.moment.agreement.is_some() { 2 } else { 1 };
         for (from, to) in std::iter::repeat_n(round, rounds).flatten() {
             let (held, theirs) = (replicas[to], replicas[from]);
-            let row = self.owners.repair(held.row, theirs.row, state.moment);
+            let row = self.replicas.repair(held.row, theirs.row, state.moment);
             replicas[to] = Replica { row, history: held.history.joined(theirs.history) };
         }
         replicas
@@ -233,18 +240,18 @@ impl Search<'_> {
 
     fn judge(&mut self, state: &State) -> Result<(), String> {
         let Moment { second, .. } = state.moment;
-        for (owner, replica) in state.replicas.into_iter().enumerate() {
-            if self.judged.insert((replica, second)) {
-                let shown = self.owners.shown(replica.row, state.moment);
-                let verdict = self.model.judge(&shown, replica.history, second);
+        for (replica, held) in state.replicas.into_iter().enumerate() {
+            if self.judged.insert((held, second)) {
+                let shown = self.replicas.shown(held.row, state.moment);
+                let verdict = self.model.judge(&shown, held.history, second);
                 verdict.map_err(|violation| {
-                    format!("{violation}; owner {owner} shows {:?} in {}", shown.values, shown.json)
+                    format!("{violation}; owner {replica} shows {:?} in {}", shown.values, shown.json)
                 })?;
             }
         }
         let [one, other] = [[0, 1, 2], [2, 1, 0]]
-            .map(|order| self.healed(state, order).map(|replica| self.owners.tidy(replica.row, state.moment)));
-        if one != [one[0]; OWNERS] || other != [other[0]; OWNERS] {
+            .map(|order| self.healed(state, order).map(|held| self.replicas.tidy(held.row, state.moment)));
+        if one != [one[0]; REPLICAS] || other != [other[0]; REPLICAS] {
             return Err("the owners do not converge to the same bytes (V5)".into());
         }
         // After an agreement, a merge also forgets instances. That leaves no trace for a reader.
@@ -266,17 +273,17 @@ impl Search<'_> {
         let mut moves = Vec::from_iter(last.into_iter().chain(before));
         moves.reverse();
         let line = |made: &Move| match *made {
-            Move::Step { client, place, owner } => {
+            Move::Step { client, place, replica } => {
                 let step = self.scenario.steps[place];
                 format!(
-                    "client {client}: {:?}{} at owner {owner}",
+                    "client {client}: {:?}{} at owner {replica}",
                     step.op,
                     if step.is_repeated { " again" } else { "" }
                 )
             }
             Move::Merge { from, to } => format!("owner {to} merges the row of owner {from}"),
             Move::OldHint { to } => format!("owner {to} gets an old hint"),
-            Move::Tidy { owner } => format!("owner {owner} drops expired values or reaps its row"),
+            Move::Tidy { replica } => format!("owner {replica} drops expired values or reaps its row"),
         };
         format!("{:?}\n{}\n{violation}", self.scenario.bucket, Vec::from_iter(moves.iter().map(line)).join("\n"))
     }

@@ -128,7 +128,7 @@ fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
 
 /// V9.
 #[test]
-fn a_renewal_makes_no_version_and_reaches_every_owner() {
+fn a_renewal_makes_no_version_and_reaches_every_replica() {
     for bucket in [Bucket::DEFAULT, Bucket::DEFAULT.at_version_7()] {
         Scenario::after(bucket, &[put("old").until(10)])
             .client(&[renew(1_000), wait(20)])
@@ -160,9 +160,9 @@ fn the_removal_of_a_lifetime_wins_over_a_concurrent_renewal() {
     }
 }
 
-/// V9: the owner may have dropped the value already, and may need room for a sibling.
+/// V9: the replica may have dropped the value already, and may need room for a sibling.
 #[test]
-fn an_owner_that_has_missed_a_renewal_erases_nothing() {
+fn a_replica_that_has_missed_a_renewal_erases_nothing() {
     for (siblings_max, write) in [(100, put("a")), (1, put("a")), (1, put("a").cut_off())] {
         Scenario::after(Bucket { siblings_max, ..Bucket::SIBLINGS }, &[put("old").until(10)])
             .client(&[renew(1_000)])

@@ -5,7 +5,7 @@ use rondo_storage_versions::document::{Action, Fields};
 use rondo_storage_versions::{CausalContext, ContextTokens, Key, Metadata};
 use serde_json::{Value, json};
 
-use super::owners::{Owners, SECOND, Token, add, patch, put, request};
+use super::replicas::{Replicas, SECOND, Token, add, patch, put, request};
 
 /// At the field `balance`, the hashes of these two numbers are equal in their lower 32 bits.
 const OLD: u64 = 102_278;
@@ -28,44 +28,44 @@ fn account(further: usize, balance: u64) -> Value {
 }
 
 /// What a GET gives a client in a cluster of this version.
-fn read(owners: &Owners, version: ClusterVersion) -> Token {
-    let seen = owners.copies[0].seen().into_owned();
-    let sight = owners.copies[0].sight_at(version, &seen);
+fn read(replicas: &Replicas, version: ClusterVersion) -> Token {
+    let seen = replicas.copies[0].seen().into_owned();
+    let sight = replicas.copies[0].sight_at(version, &seen);
     (seen, sight)
 }
 
 #[test]
 fn the_stored_value_shows_a_change_that_a_short_hash_hides() {
-    let [old, new] = [OLD, NEW].map(|balance| read(&Owners::after(&put(account(1, balance))), VERSIONS[0]).1);
+    let [old, new] = [OLD, NEW].map(|balance| read(&Replicas::after(&put(account(1, balance))), VERSIONS[0]).1);
     assert_eq!(old, new, "the short hashes are equal");
     for (version, further) in VERSIONS.into_iter().flat_map(|version| SIZES.map(|size| (version, size))) {
-        let mut owners = Owners::after(&put(account(further, OLD)));
-        owners.write(0, &put(account(further, NEW)).having(&read(&owners, version)));
-        assert_eq!(owners.json(0)["balance"], NEW, "version {version}, {further} further values");
+        let mut replicas = Replicas::after(&put(account(further, OLD)));
+        replicas.write(0, &put(account(further, NEW)).having(&read(&replicas, version)));
+        assert_eq!(replicas.json(0)["balance"], NEW, "version {version}, {further} further values");
     }
 }
 
 #[test]
 fn it_does_so_after_all_other_values_have_changed() {
     for (version, further) in VERSIONS.into_iter().flat_map(|version| SIZES.map(|size| (version, size))) {
-        let mut owners = Owners::after(&put(account(further, OLD)));
-        let token = read(&owners, version);
+        let mut replicas = Replicas::after(&put(account(further, OLD)));
+        let token = read(&replicas, version);
         let others = Value::from_iter((0..further).map(|item| (format!("item{item}"), 2)));
-        owners.write(0, &patch(&others));
-        owners.write(0, &put(account(further, NEW)).having(&token));
-        assert!(owners.json(0) == with(others, "balance", NEW), "version {version}, {further} further values");
+        replicas.write(0, &patch(&others));
+        replicas.write(0, &put(account(further, NEW)).having(&token));
+        assert!(replicas.json(0) == with(others, "balance", NEW), "version {version}, {further} further values");
     }
 }
 
 #[test]
 fn it_does_so_after_the_document_has_expired() {
     for version in VERSIONS {
-        let mut owners = Owners::after(&put(account(0, OLD)).lasting(10));
-        let token = read(&owners, version);
-        owners.now_us += 20 * SECOND;
-        owners.write(0, &patch(json!({"note": 1})));
-        owners.write(0, &put(account(0, NEW)).having(&token));
-        assert_eq!(owners.json(0), json!({"balance": NEW, "note": 1}), "version {version}");
+        let mut replicas = Replicas::after(&put(account(0, OLD)).lasting(10));
+        let token = read(&replicas, version);
+        replicas.now_us += 20 * SECOND;
+        replicas.write(0, &patch(json!({"note": 1})));
+        replicas.write(0, &put(account(0, NEW)).having(&token));
+        assert_eq!(replicas.json(0), json!({"balance": NEW, "note": 1}), "version {version}");
     }
 }
 
@@ -75,9 +75,9 @@ fn the_hash_of_one_field_says_nothing_about_another() {
     const TOTAL: u64 = 19_881_404;
     for version in VERSIONS {
         for before in [items(200), with(items(200), "total", 5)] {
-            let mut owners = Owners::after(&put(&before));
-            owners.write(0, &put(with(before, "total", TOTAL)).having(&read(&owners, version)));
-            assert_eq!(owners.json(0)["total"], TOTAL, "version {version}");
+            let mut replicas = Replicas::after(&put(&before));
+            replicas.write(0, &put(with(before, "total", TOTAL)).having(&read(&replicas, version)));
+            assert_eq!(replicas.json(0)["total"], TOTAL, "version {version}");
         }
     }
 }
@@ -85,33 +85,33 @@ fn the_hash_of_one_field_says_nothing_about_another() {
 #[test]
 fn a_long_hash_shows_a_change_of_a_value_that_is_gone() {
     for concurrent in [patch(json!({"balance": 0})), patch(json!({"balance": null})), request(Action::Delete)] {
-        let mut owners = Owners::after(&put(account(1, OLD)));
-        let token = read(&owners, ClusterVersion::LONG_HASHES);
-        owners.write(0, &concurrent);
-        owners.write(0, &put(account(1, NEW)).having(&token));
-        assert_eq!(owners.json(0), account(1, NEW), "{concurrent:?}");
+        let mut replicas = Replicas::after(&put(account(1, OLD)));
+        let token = read(&replicas, ClusterVersion::LONG_HASHES);
+        replicas.write(0, &concurrent);
+        replicas.write(0, &put(account(1, NEW)).having(&token));
+        assert_eq!(replicas.json(0), account(1, NEW), "{concurrent:?}");
     }
 }
 
 #[test]
 fn hashes_of_both_lengths_leave_a_concurrent_change_alone() {
     for (version, further) in VERSIONS.into_iter().flat_map(|version| SIZES.map(|size| (version, size))) {
-        let mut owners = Owners::after(&put(account(further, OLD)));
-        let token = read(&owners, version);
-        owners.write(0, &patch(json!({"balance": 0})));
-        owners.write(0, &put(with(account(further, OLD), "item0", 2)).having(&token));
-        let shown = owners.json(0);
+        let mut replicas = Replicas::after(&put(account(further, OLD)));
+        let token = read(&replicas, version);
+        replicas.write(0, &patch(json!({"balance": 0})));
+        replicas.write(0, &put(with(account(further, OLD), "item0", 2)).having(&token));
+        let shown = replicas.json(0);
         assert_eq!([&shown["balance"], &shown["item0"]], [0, 2], "version {version}, {further} further values");
     }
 }
 
 #[test]
 fn two_clients_can_change_the_same_field_among_256() {
-    let mut owners = Owners::after(&put(account(255, OLD)));
-    let token = read(&owners, ClusterVersion::LONG_HASHES);
-    owners.write(0, &patch(json!({"balance": 0})));
-    owners.write(0, &put(account(255, NEW)).having(&token));
-    assert_eq!((&owners.json(0)["balance"], owners.copies[0].conflicts().count()), (&json!(NEW), 1));
+    let mut replicas = Replicas::after(&put(account(255, OLD)));
+    let token = read(&replicas, ClusterVersion::LONG_HASHES);
+    replicas.write(0, &patch(json!({"balance": 0})));
+    replicas.write(0, &put(account(255, NEW)).having(&token));
+    assert_eq!((&replicas.json(0)["balance"], replicas.copies[0].conflicts().count()), (&json!(NEW), 1));
 }
 
 /// Release 0.3.0 reads a count, that many hashes of 4 bytes, and notes.
@@ -129,14 +129,14 @@ fn a_context_leaves_room_for_the_other_headers() {
     for (values, counters, metadata) in [(256, 0, 0), (9_000, 0, 0), (9_000, 0, 2_000), (1, 120, 0), (200, 120, 500)] {
         let mut write = put(items(values));
         write.metadata.user.push(("note".into(), vec![b'x'; metadata].into()));
-        let mut owners = Owners::after(&write);
+        let mut replicas = Replicas::after(&write);
         for counter in 0..counters {
-            owners.write(0, &add(&format!("n{counter}"), 1 << 40));
+            replicas.write(0, &add(&format!("n{counter}"), 1 << 40));
             if counter % 10 == 0 {
-                owners.crash(0);
+                replicas.crash(0);
             }
         }
-        let (seen, sight) = read(&owners, ClusterVersion::LONG_HASHES);
+        let (seen, sight) = read(&replicas, ClusterVersion::LONG_HASHES);
         let token = tokens.seal_with_sight(&key, &seen, &sight);
         assert_eq!(tokens.open_with_sight(&key, &token), Ok((seen, sight.into())));
         assert!(token.len() + metadata <= 4_096 - 700, "{} characters for {values} and {counters}", token.len());

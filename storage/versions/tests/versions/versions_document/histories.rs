@@ -1,4 +1,4 @@
-//! Random histories of several owners, against oracles that know only requests and answers. `FROM` and `SEEDS` choose them.
+//! Random histories of several replicas, against oracles that know only requests and answers. `FROM` and `SEEDS` choose them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use rondo_storage_versions::Conflict;
 use rondo_storage_versions::document::{Action, DocumentError};
 use serde_json::{Value, json};
 
-use super::owners::{Owners, Request, SECOND, Token, add, patch, put, request};
+use super::replicas::{Replicas, Request, SECOND, Token, add, patch, put, request};
 
 fn seeds() -> std::ops::Range<u64> {
     let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
@@ -42,13 +42,13 @@ fn any_write(random: &mut Random, copy: &Value, turn: u64) -> (Request, Value) {
     }
 }
 
-/// D1 to D4 and V11. An attempt that fails stays on its owner, and the two others carry out the request again.
+/// D1 to D4 and V11. An attempt that fails stays on its replica, and the two others carry out the request again.
 #[test]
 fn one_client_at_a_majority_sees_a_single_copy() {
     for seed in seeds() {
-        let (mut random, mut owners, mut log) = (Random::new(seed), Owners::new(), format!("seed {seed}"));
+        let (mut random, mut replicas, mut log) = (Random::new(seed), Replicas::new(), format!("seed {seed}"));
         let (mut copy, mut expires, mut token) = (Value::Null, false, Token::default());
-        owners.has_quorum = true;
+        replicas.has_quorum = true;
         for turn in 1..40 {
             let (mut write, after) = any_write(&mut random, &copy, turn);
             write = if random.chance(200) { write.lasting(100) } else { write }.keyed(turn);
@@ -61,32 +61,32 @@ fn one_client_at_a_majority_sees_a_single_copy() {
             log +=
                 &format!("\n{kind:?} at {at}, twin {has_twin}, context {has_context}, ttl {:?}: {copy}", write.ttl_s);
             for at in has_twin.then_some(absent).into_iter().chain([at]) {
-                owners.send(other, at);
-                token = owners.try_write(at, &write).expect(&log);
+                replicas.send(other, at);
+                token = replicas.try_write(at, &write).expect(&log);
             }
-            owners.send(at, other);
-            let etag = owners.copies[at].etag(owners.now_us, Conflict::Merge);
+            replicas.send(at, other);
+            let etag = replicas.copies[at].etag(replicas.now_us, Conflict::Merge);
             match random.below(12) {
-                0 => owners.agree(),
-                1 => owners.crash(at),
+                0 => replicas.agree(),
+                1 => replicas.crash(at),
                 2 => {
-                    owners.now_us += 400 * SECOND;
+                    replicas.now_us += 400 * SECOND;
                     copy = if expires { Value::Null } else { copy };
                     log += "; a pause";
                 }
                 3..6 => {
-                    owners.send(absent, other);
+                    replicas.send(absent, other);
                     log += "; all meet";
                 }
-                6..9 => token = owners.token(at),
+                6..9 => token = replicas.token(at),
                 _ => {}
             }
-            let read = &owners.copies[other];
-            assert_eq!((&owners.json(other), read.conflicts().count()), (&copy, 0), "{log}");
+            let read = &replicas.copies[other];
+            assert_eq!((&replicas.json(other), read.conflicts().count()), (&copy, 0), "{log}");
             if !copy.is_null() {
                 assert_eq!(read.expiries_us().next().is_some(), expires, "{log}");
                 assert!(
-                    Condition::AnyOf(etag.into_iter().collect()).holds(read, owners.now_us, Conflict::Merge),
+                    Condition::AnyOf(etag.into_iter().collect()).holds(read, replicas.now_us, Conflict::Merge),
                     "{log}"
                 );
             }
@@ -94,7 +94,7 @@ fn one_client_at_a_majority_sees_a_single_copy() {
     }
 }
 
-/// The increments that an owner has heard of, with their amounts, and those that were removed.
+/// The increments that a replica has heard of, with their amounts, and those that were removed.
 #[derive(Clone, Default)]
 struct Known {
     added: BTreeMap<u64, i64>,
@@ -107,12 +107,12 @@ fn tell(known: &mut [Known; 3], from: usize, to: usize) {
     known[to].removed.extend(removed);
 }
 
-/// D2. No write waits for another owner.
+/// D2. No write waits for another replica.
 #[test]
-fn every_owner_counts_each_increment_once_until_it_is_removed() {
+fn every_replica_counts_each_increment_once_until_it_is_removed() {
     let (mut resets, mut refusals) = (0, 0);
     for seed in seeds() {
-        let (mut random, mut owners, mut known) = (Random::new(seed), Owners::new(), <[Known; 3]>::default());
+        let (mut random, mut replicas, mut known) = (Random::new(seed), Replicas::new(), <[Known; 3]>::default());
         let (mut read, mut log) = (None, format!("seed {seed}"));
         for turn in 1..120 {
             let (at, other, step) = (random.index(3), random.index(3), random.below(20));
@@ -120,27 +120,27 @@ fn every_owner_counts_each_increment_once_until_it_is_removed() {
             match step {
                 0..8 => {
                     for at in [at, if step < 2 { other } else { at }] {
-                        owners.write(at, &add("n", turn as i64).keyed(turn));
+                        replicas.write(at, &add("n", turn as i64).keyed(turn));
                         known[at].added.insert(turn, turn as i64);
                     }
                 }
                 8..12 => {
-                    owners.send(at, other);
+                    replicas.send(at, other);
                     tell(&mut known, at, other);
                 }
-                12..16 => owners.crash(at),
+                12..16 => replicas.crash(at),
                 16 => {
-                    owners.agree();
-                    owners.now_us += 10 * SECOND;
+                    replicas.agree();
+                    replicas.now_us += 10 * SECOND;
                     [(0, 1), (1, 2), (2, 0), (2, 1)].into_iter().for_each(|(from, to)| tell(&mut known, from, to));
                 }
-                17 => read = Some((at, owners.token(at), known[at].clone())),
+                17 => read = Some((at, replicas.token(at), known[at].clone())),
                 // Half of the histories leave time for folds.
                 _ if seed % 2 == 0 && turn < 80 => {}
                 _ => {
-                    let (at, token, seen) = read.take().unwrap_or_else(|| (at, owners.token(at), known[at].clone()));
+                    let (at, token, seen) = read.take().unwrap_or_else(|| (at, replicas.token(at), known[at].clone()));
                     resets += 1;
-                    match owners.try_write(at, &patch(json!({"n": 0})).having(&token)) {
+                    match replicas.try_write(at, &patch(json!({"n": 0})).having(&token)) {
                         Ok(_) => known[at].removed.extend(seen.added.keys()),
                         Err(DocumentError::ContextTooOld) => refusals += 1,
                         Err(error) => panic!("{error}: {log}"),
@@ -149,7 +149,7 @@ fn every_owner_counts_each_increment_once_until_it_is_removed() {
             }
             for (at, Known { added, removed }) in known.iter().enumerate() {
                 let sum: i64 = added.iter().filter(|(key, _)| !removed.contains(key)).map(|(_, amount)| amount).sum();
-                assert_eq!(owners.json(at)["n"].as_i64().unwrap_or(0), sum, "owner {at}, {log}");
+                assert_eq!(replicas.json(at)["n"].as_i64().unwrap_or(0), sum, "owner {at}, {log}");
             }
         }
     }
@@ -158,10 +158,10 @@ fn every_owner_counts_each_increment_once_until_it_is_removed() {
 
 /// D5. Clients write a count only beside a price.
 #[test]
-fn no_owner_shows_a_fragment() {
-    // In the further ones, a delete covers only writes that its owner lacks, and a PUT comes long after a removal.
+fn no_replica_shows_a_fragment() {
+    // In the further ones, a delete covers only writes that its replica lacks, and a PUT comes long after a removal.
     for seed in seeds().chain([2_992, 4_369]) {
-        let (mut random, mut owners, mut log) = (Random::new(seed), Owners::new(), format!("seed {seed}"));
+        let (mut random, mut replicas, mut log) = (Random::new(seed), Replicas::new(), format!("seed {seed}"));
         let mut read = (Value::Null, Token::default());
         for turn in 1..60 {
             let (at, other, step) = (random.index(3), random.index(3), random.below(16));
@@ -179,13 +179,13 @@ fn no_owner_shows_a_fragment() {
             };
             match (write, step) {
                 (Some(write), _) => {
-                    assert!(matches!(owners.try_write(at, &write), Ok(_) | Err(DocumentError::ContextTooOld)))
+                    assert!(matches!(replicas.try_write(at, &write), Ok(_) | Err(DocumentError::ContextTooOld)))
                 }
-                (None, 9) => owners.agree(),
-                (None, ..12) => read = (owners.json(at), owners.token(at)),
-                (None, _) => owners.send(other, at),
+                (None, 9) => replicas.agree(),
+                (None, ..12) => read = (replicas.json(at), replicas.token(at)),
+                (None, _) => replicas.send(other, at),
             }
-            let shown = owners.json(at);
+            let shown = replicas.json(at);
             log += &format!("\n{turn}: step {step} at {at} from {other}: {shown}");
             assert!([&shown, &shown["line"]].iter().all(|it| it["count"].is_null() || !it["price"].is_null()), "{log}");
         }

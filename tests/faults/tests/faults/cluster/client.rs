@@ -82,7 +82,7 @@ impl Client {
         self.writes += 1;
         let label = Bytes::from(format!("text/c{}-{}", self.number, self.writes));
         let last_seen = self.seen.get(&key).cloned().filter(|_| self.random.chance(700));
-        // A delete without a context replaces what its owner holds. The test would not know what that was if there is
+        // A delete without a context replaces what its replica holds. The test would not know what that was if there is
         // no answer.
         let deletes = !stays(&key) && last_seen.is_some() && self.random.chance(250);
         let asked = WriteRecord {

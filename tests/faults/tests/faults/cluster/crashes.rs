@@ -13,7 +13,7 @@ fn nodes_killed_one_after_the_other_cost_nothing() {
     world.judge(&["kills", "hinted acknowledgements"]).is_good();
 }
 
-/// There are more nodes than owners. So fallbacks take writes, and forwarded writes may be carried out twice.
+/// There are more nodes than replicas. So fallbacks take writes, and forwarded writes may be carried out twice.
 #[test]
 fn two_of_five_killed_at_a_time_lose_nothing() {
     let mut world = World::start(5);

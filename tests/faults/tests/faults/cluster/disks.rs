@@ -23,7 +23,7 @@ fn a_node_whose_disk_is_wiped_comes_back_and_nothing_is_lost() {
     world.judge(&["wipes"]).is_good();
 }
 
-/// A node with a full disk refuses writes. To the other nodes it is an owner that has failed.
+/// A node with a full disk refuses writes. To the other nodes it is a replica that has failed.
 #[test]
 fn a_node_whose_disk_is_full_costs_the_others_nothing() {
     let mut world = World::start(3);

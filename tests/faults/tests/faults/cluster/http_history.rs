@@ -28,7 +28,7 @@ pub(crate) fn written(tokens: &ContextTokens, key: &Key, answer: &Answer) -> Res
         return Err(failure(answer));
     }
     let context = opened(tokens, key, &answer.context());
-    // The answer to a delete has no ETag. The delete's dot is above everything that its owner and its client knew.
+    // The answer to a delete has no ETag. The delete's dot is above everything that its replica and its client knew.
     let highest = || context.actors().max_by_key(|(_, counter)| *counter);
     let of_delete = || highest().map(|(actor, counter)| Dot { actor, counter });
     let dot = answer.header("ETag").and_then(|etag| dot(etag.trim_matches('"'))).or_else(of_delete);

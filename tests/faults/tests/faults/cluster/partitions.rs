@@ -20,7 +20,7 @@ fn a_node_that_is_cut_off_costs_the_others_nothing() {
     world.judge(&["partitions", "hinted acknowledgements"]).is_good();
 }
 
-/// Each key has one owner in each zone, so a quorum is left. A request that has asked the lost zone must notice that and ask another
+/// Each key has one replica in each zone, so a quorum is left. A request that has asked the lost zone must notice that and ask another
 /// one within its timeout, which six nodes cannot do if other tests take the cores.
 #[test]
 fn timed_a_zone_that_is_cut_off_costs_the_others_nothing() {

@@ -84,7 +84,7 @@ fn a_zone_that_is_cut_off_serves_its_clients_and_a_recovery_names_their_writes()
 }
 
 #[test]
-fn a_drain_and_the_status_tell_that_a_zone_loses_its_only_owner() {
+fn a_drain_and_the_status_tell_that_a_zone_loses_its_only_replica() {
     let mut cluster = Cluster::for_faults(4).zones(&["a", "a", "b", "c"]).start();
     cluster.settled(&[0, 1, 2, 3], "healthy");
     let harm = |name| admin(&cluster[0], "drain", &json!({"node": name}))["if_stopped"]["below_quorum"].clone();

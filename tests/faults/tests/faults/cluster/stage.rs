@@ -119,7 +119,7 @@ impl Stage {
     }
 
     /// Records the dots of an object's values. Each value carries the label of its write. This is the only source for a
-    /// write that got no answer, and for the second dot of a write that two owners carried out.
+    /// write that got no answer, and for the second dot of a write that two replicas carried out.
     pub(crate) fn learn(&self, history: &mut History, key: &Key, object: &Object) {
         for sibling in object.siblings.iter().filter(|sibling| sibling.value.is_some()) {
             self.has_dot(history, key, (&sibling.metadata.content_type, false), sibling.dot);
@@ -200,8 +200,8 @@ fn failure(asked: &ClientRequest, answer: &Answer) -> Option<String> {
     };
     let is_uncertain = matches!(failure, Unavailable { outcome: Outcome::Unknown, .. });
     let could = match asked {
-        // If the first owner did not answer, it may have carried out the write. The condition then fails at the second
-        // owner.
+        // If the first replica did not answer, it may have carried out the write. The condition then fails at the second
+        // replica.
         ClientRequest::Write(WriteRecord { conditional: true, .. }) if is_uncertain => false,
         ClientRequest::Write(WriteRecord { w, n, .. }) => *w <= *n / 2 + 1,
         // The versions that the context names may be on nodes that cannot be reached.

@@ -215,7 +215,7 @@ impl World {
         nodes.filter(|(_, node)| node.has_process()).flat_map(of_node).collect()
     }
 
-    /// Returns what the owners' disks hold.
+    /// Returns what the replicas' disks hold.
     fn held(&self) -> Vec<(Key, Vec<(usize, Stored)>)> {
         let of_key = |key: &Key| {
             let nodes = self.cluster.nodes().iter().enumerate().filter(|(_, node)| node.has_process());
@@ -225,7 +225,7 @@ impl World {
         self.stage.keys.iter().map(of_key).collect()
     }
 
-    /// Returns what a node's disk holds of a key, or `None` if the node is not an owner.
+    /// Returns what a node's disk holds of a key, or `None` if the node is not a replica.
     fn held_by(&self, node: &Node, key: &Key) -> Option<Stored> {
         let local = node.local(key.bucket(), key.key());
         if local["owner"] != true {

@@ -25,7 +25,7 @@ use samples::Samples;
 const CALM: Duration = Duration::from_secs(20);
 
 /// The events of months follow each other within minutes here, so the nodes' own cycles are shortened too. With the default
-/// sizes, caches and levels fill for hours, and that hides a leak. And the owners need an interval without an event to
+/// sizes, caches and levels fill for hours, and that hides a leak. And the replicas need an interval without an event to
 /// agree on what they can reap.
 const SETTINGS: [(&str, u64); 7] = [
     ("RONDO_STORAGE__MEMTABLE_BYTES", 4 << 20),

@@ -189,7 +189,7 @@ fn no_damage_of_the_old_files_loses_a_row_silently() {
 }
 
 #[test]
-fn a_damaged_block_costs_only_its_rows_and_the_other_owners_bring_them_back() {
+fn a_damaged_block_costs_only_its_rows_and_the_other_replicas_bring_them_back() {
     let fixture = Fixture::unpack(FIRST, "killed");
     let whole = count(&migrated_rows(&fresh(&fixture)), Keyspace::Objects, "");
     files_in(&fixture.path("n1/engine/objects/tables")).iter().for_each(|table| flip(table, 0));

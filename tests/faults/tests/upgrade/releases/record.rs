@@ -110,7 +110,7 @@ fn write_with_copies(cluster: &Cluster, binary: &Path, dir: &Path) -> Value {
     seen
 }
 
-/// Writes an archive without owners and times. The files must name no directory of this machine.
+/// Writes an archive without replicas and times. The files must name no directory of this machine.
 fn pack(dir: &Path, archive: &Path) {
     for file in files_in(dir) {
         let text = String::from_utf8_lossy(&fs::read(&file).unwrap()).into_owned();

@@ -114,7 +114,7 @@ const MADE_ANEW_LATER: &str = r#"
     n2 GET docs/anew => 200 {"a":2,"b":2}
 "#;
 
-/// An overwrite that only the owners of one site have acknowledged names that site.
+/// An overwrite that only the replicas of one site have acknowledged names that site.
 const LOCAL_WRITES: &str = "
     n1 PUT near/key?w=all first
     n1 PUT near/key second
@@ -193,18 +193,18 @@ fn hits(node: &Node, parameters: &str) -> String {
     Vec::from_iter(page["items"].as_array().unwrap().iter().map(|item| item["key"].as_str().unwrap())).join(" ")
 }
 
-/// The places of the regions, the region of each member, and the owners of some keys.
+/// The places of the regions, the region of each member, and the replicas of some keys.
 fn placement(node: &Node) -> Value {
     let each =
         |list: &Value, shown: fn(&Value) -> Value| Vec::from_iter(list.as_array().into_iter().flatten().map(shown));
-    let owners =
+    let replicas =
         |key| each(&node.get(&format!("/v1/ring?bucket=plain&key={key}")).json()["owners"], |it| it["name"].clone());
     let cluster = node.get("/v1/cluster").json();
     let members = cluster["members"].as_array().unwrap().iter();
     json!({
         "places": each(&cluster["regions"], |region| json!([region["name"], region["places"]])),
         "regions": Value::from_iter(members.map(|member| (member["name"].as_str().unwrap(), member["region"].clone()))),
-        "owners": Vec::from_iter((0..16).map(owners)),
+        "owners": Vec::from_iter((0..16).map(replicas)),
     })
 }
 

@@ -91,7 +91,7 @@ pub(super) fn write(cluster: &Cluster, seen: &mut Value) {
     note_answers(node, &[GROUPS, PARCELS, PERSISTED, AFTER_TRANSFER].concat(), seen);
     check_content(node);
     seen["group_cursor"] = page(node, &format!("{ROOM}&limit=1"))["next"].take();
-    seen["group_owners"] = owners_of_groups(node);
+    seen["group_owners"] = replicas_of_groups(node);
 }
 
 fn buckets() -> [(&'static str, Value); 4] {
@@ -145,8 +145,8 @@ fn keys(node: &Node, listing: &str) -> String {
     Vec::from_iter(page["items"].as_array().unwrap().iter().map(|item| item["key"].as_str().unwrap())).join(" ")
 }
 
-/// The first owner of each of some groups.
-fn owners_of_groups(node: &Node) -> Value {
+/// The first replica of each of some groups.
+fn replicas_of_groups(node: &Node) -> Value {
     let ring = |group| node.get(&format!("/v1/ring?bucket=chat~grouped&key={group}/1")).expect(200).json();
     (0..8).map(|group| ring(group)["owners"][0]["name"].take()).collect()
 }
@@ -160,7 +160,7 @@ pub(super) fn check_content(node: &Node) {
 pub(super) fn check_cluster(cluster: &Cluster, seen: &Value) {
     let node = &cluster[1];
     check_content(node);
-    assert_eq!(owners_of_groups(node), seen["group_owners"]);
+    assert_eq!(replicas_of_groups(node), seen["group_owners"]);
     let cursor = seen["group_cursor"].as_str().unwrap();
     assert_eq!(keys(node, &format!("{ROOM}&cursor={cursor}")), "room/2 room/3");
     assert_eq!(node.get("/v1/buckets/unused").json()["r"], 2, "the default");

@@ -21,7 +21,7 @@ pub const NO_REPLAY: &str = "a follower gets no key because it has moved";
 /// Name of the invariant about cuts between regions.
 pub const GETS_THROUGH: &str = "a follower needs only the region that has its bucket";
 
-/// By then every owner has noted a value that has expired, whatever its clock.
+/// By then every replica has noted a value that has expired, whatever its clock.
 const NOTING: Duration = Duration::from_secs(4);
 
 /// The longest catch-up within a region. A question to a member that is cut off takes longer.
@@ -35,7 +35,7 @@ pub(super) struct Asked {
     pub(super) has_copy: bool,
     /// The acknowledged writes that a majority has.
     writes: Vec<WriteRecord>,
-    /// Whether all owners of the bucket are in the node's region, and nothing fails there.
+    /// Whether all replicas of the bucket are in the node's region, and nothing fails there.
     is_at_home: bool,
 }
 
@@ -83,7 +83,7 @@ impl World {
         let has_needless_gap = received.has_gap
             && !self.may_have_gap(follower)
             && !exclusions::PROVISIONAL_GAP.applies_if(follower.has_weak_reads && received.is_provisional);
-        // A change of the properties may have reached only some of the owners.
+        // A change of the properties may have reached only some of the replicas.
         let is_prompt = received.has_end && self.now < asked.at + AT_HOME_MAX;
         let is_stuck = asked.is_at_home && !is_prompt && !follower.has_other_conflict;
         let bucket = follower.bucket.clone();
@@ -99,10 +99,10 @@ impl World {
             |loss: &Loss| loss.keys.as_ref().is_none_or(|keys| keys.iter().any(|it| it.bucket() == follower.bucket));
         let losses = |extent| self.history.losses.iter().filter(move |loss| loss.extent == extent);
         let plan = self.plan_of(follower);
-        let has_one_owner = plan.map_or(self.setup.n == 1, |it| it.n == 1 || it.resizes.iter().any(|(_, n)| *n == 1));
-        // The model's buckets have owners in each region, and local quorums.
+        let has_one_replica = plan.map_or(self.setup.n == 1, |it| it.n == 1 || it.resizes.iter().any(|(_, n)| *n == 1));
+        // The model's buckets have replicas in each region, and local quorums.
         let has_lost_quorum = losses(Extent::AllCopies).any(is_in_bucket)
-            || has_one_owner && losses(Extent::OneDisk).next().is_some()
+            || has_one_replica && losses(Extent::OneDisk).next().is_some()
             || plan.is_none() && self.lost_region.is_some();
         follower.has_other_conflict
             || exclusions::KEPT_GAP.applies_if(has_lost_quorum)

@@ -16,14 +16,14 @@ fn followed_later(setup: Setup) -> Setup {
     followed(Setup { writes_until: Some(ms(2_000)), ..setup }, 60_000)
 }
 
-/// The only owner of some keys leaves long after their last writes.
+/// The only replica of some keys leaves long after their last writes.
 pub(crate) fn followed_moves(seed: u64) -> Setup {
     let mut setup = followed_later(Setup { reap_interval: ms(4_000), ..quiet(seed, 4, (1, 12), 20) });
     setup.members.changes = vec![(ms(15_000), Leave)];
     setup
 }
 
-/// A cluster doubles, and shrinks again. One of its buckets also gets more owners.
+/// A cluster doubles, and shrinks again. One of its buckets also gets more replicas.
 pub(crate) fn followed_growth(seed: u64) -> Setup {
     let mut setup = quiet(seed, 3, (3, 24), 40);
     setup.buckets.push(BucketPlan::new("nuts", 1, 12));
@@ -50,7 +50,7 @@ pub(crate) fn followed_refills(seed: u64) -> Setup {
     setup
 }
 
-/// Disks are put back, which sets back a bucket with one owner, and not the one beside it.
+/// Disks are put back, which sets back a bucket with one replica, and not the one beside it.
 pub(crate) fn followed_old_disks(seed: u64) -> Setup {
     let mut setup =
         with_faults(Setup { writes: 100, ..quiet(seed, 3, (3, 6), 30) }, &[Fault::OldDisk], Rates::default());

@@ -25,8 +25,8 @@ impl Demo<'_> {
             .show(0, &json(cart(Method::PUT), r#"{"items":{"tea":1,"jam":1}}"#).header("Rondo-W", "all"), 204)
             .await?;
 
-        let owners = self.owners_of_cart().await?;
-        for (&node, patch) in owners.iter().zip([r#"{"items":{"tea":null}}"#, r#"{"items":{"egg":6}}"#]) {
+        let replicas = self.replicas_of_cart().await?;
+        for (&node, patch) in replicas.iter().zip([r#"{"items":{"tea":null}}"#, r#"{"items":{"egg":6}}"#]) {
             step(&format!(
                 "Change the cart on {} while all other nodes are frozen (SIGSTOP)",
                 self.cluster.nodes[node].name
@@ -58,13 +58,13 @@ impl Demo<'_> {
         Err(Failure::Failed(format!("{} did not detect that the other nodes are down", self.cluster.nodes[node].name)))
     }
 
-    async fn owners_of_cart(&mut self) -> Result<Vec<usize>, Failure> {
-        let mut owners = Vec::new();
+    async fn replicas_of_cart(&mut self) -> Result<Vec<usize>, Failure> {
+        let mut replicas = Vec::new();
         for node in 0..self.cluster.nodes.len() {
             let copy = self.curl.check(node, &Request::get("/v1/local/carts/c1"), 200).await?.answer;
-            owners.extend((copy.json::<serde_json::Value>()?["owner"] == true).then_some(node));
+            replicas.extend((copy.json::<serde_json::Value>()?["owner"] == true).then_some(node));
         }
-        Ok(owners)
+        Ok(replicas)
     }
 }
 

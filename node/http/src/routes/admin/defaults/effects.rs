@@ -39,17 +39,17 @@ impl Effects<'_> {
         let changed = self.after.applied_to(bucket.clone());
         let (before, after) = (copies(bucket, self.topology.places()), copies(&changed, self.places));
         let gained = match self.places.is_empty() {
-            true => self.owners(&after).saturating_sub(self.owners(&before)),
+            true => self.replicas(&after).saturating_sub(self.replicas(&before)),
             false => after.regions.iter().map(|it| it.copies.saturating_sub(copies_in(&before, &it.name))).sum(),
         };
         let note = note(name, &changed, &after);
         AffectedBucket { name: name.into(), before, after, bytes_copied: bytes * u64::from(gained), note }
     }
 
-    /// The number of owners that a key really gets.
-    fn owners(&self, copies: &Copies) -> u8 {
+    /// The number of replicas that a key really gets.
+    fn replicas(&self, copies: &Copies) -> u8 {
         match self.places.is_empty() {
-            true => self.topology.owners_max().min(copies.n.into()) as u8,
+            true => self.topology.replicas_max().min(copies.n.into()) as u8,
             false => copies.regions.iter().map(|region| region.copies).sum(),
         }
     }
@@ -107,8 +107,8 @@ impl Effects<'_> {
             n.get()
         );
         warn(is_spread && n != self.before.bucket().n, &text);
-        let text = format!("The cluster has room for only {} of the {} replicas.", self.owners(after), n.get());
-        warn(self.owners(after) < n.get(), &text);
+        let text = format!("The cluster has room for only {} of the {} replicas.", self.replicas(after), n.get());
+        warn(self.replicas(after) < n.get(), &text);
         warnings
     }
 
@@ -141,7 +141,7 @@ impl Effects<'_> {
     }
 
     fn of_fewer_copies(&self, before: &Copies, after: &Copies) -> Option<String> {
-        let (now, then) = (self.owners(before), self.owners(after));
+        let (now, then) = (self.replicas(before), self.replicas(after));
         (then < now)
             .then(|| format!("Buckets with the default N keep {then} of their {now} replicas. The others are removed."))
     }

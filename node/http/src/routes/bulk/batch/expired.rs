@@ -51,7 +51,7 @@ impl ExpiredPuts {
             return Ok(Reply::default());
         }
         let may_create = !names_version && matches!(condition, None | Some(Condition::Absent));
-        // This never holds. The owner says whether the key has a value, or recognises a write that has succeeded in time.
+        // This never holds. The replica says whether the key has a value, or recognises a write that has succeeded in time.
         let never = Condition::AnyOf([].into());
         match write::answer(state, Write::of_body(state, asked, put, Some(never)).await?, timing).await {
             Err(problem) if problem.kind() == Kind::ConditionFailed => {

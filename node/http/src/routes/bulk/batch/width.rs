@@ -18,7 +18,7 @@ use crate::state::HttpState;
 
 /// This many lines of any kind may be in progress.
 pub(super) const USUAL_LINES: usize = 32;
-/// Maximum number of light lines in progress. One exchange with an owner takes them all.
+/// Maximum number of light lines in progress. One exchange with a replica takes them all.
 const LIGHT_LINES_MAX: usize = 512;
 /// The lines in progress are the work of this time at most.
 const WORK_MAX: Duration = Duration::from_secs(1);

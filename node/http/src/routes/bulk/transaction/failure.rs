@@ -70,7 +70,7 @@ pub(super) fn held() -> Problem {
     Problem::new(Kind::TransactionsHeld, detail).outcome(Outcome::NotApplied)
 }
 
-/// What the backlog learns from an answer: whether the owners have carried out or judged the request.
+/// What the backlog learns from an answer: whether the replicas have carried out or judged the request.
 pub(super) fn for_backlog(answer: &Result<TransactionAnswer, TransactionFailure>) -> Result<(), Failure> {
     match answer {
         Ok(_) => Ok(()),

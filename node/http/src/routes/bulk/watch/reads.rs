@@ -1,5 +1,5 @@
 //! Events for which their key is read: those with a value, because the logs have none, and those of an expiry or a kept
-//! change, because the owner that reports it may have missed a later write.
+//! change, because the replica that reports it may have missed a later write.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -175,7 +175,7 @@ impl Reader {
     }
 }
 
-/// The writes of a key that owners have reported. A read must find them, because kept entries do not come again,
+/// The writes of a key that replicas have reported. A read must find them, because kept entries do not come again,
 /// and a read within a group may lack a majority.
 fn reported_of(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
     let mut all = CausalContext::default();
@@ -183,7 +183,7 @@ fn reported_of(key: &str, events: &[Arc<WatchEvent>]) -> CausalContext {
     all
 }
 
-/// Whether readers lose a value at this time, as one owner has `reported`.
+/// Whether readers lose a value at this time, as one replica has `reported`.
 fn has_expired(reported: &Object, read: &Object, at_us: u64, conflict: Conflict) -> bool {
     let was_shown = reported.etag(at_us.saturating_sub(1), conflict) != reported.etag(at_us, conflict);
     let is_still_there = read.siblings.iter().any(|sibling| sibling.metadata.expires_us == at_us);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_has_missed_a_write_reports_no_expiry() {
+    fn a_replica_that_has_missed_a_write_reports_no_expiry() {
         let nothing = CausalContext::default();
         let old = written(Object::default(), &nothing, 1, Some("old"), 10);
         let later = |value, expires_us| written(old.clone(), &old.context, 2, value, expires_us);

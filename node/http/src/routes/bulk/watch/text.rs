@@ -39,7 +39,7 @@ pub(super) enum Extra<'a> {
 /// The text of an event that shows this state of its key.
 pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object: &Object, extra: &Extra<'_>) -> Bytes {
     let service = state.service();
-    // The clock of the owner may be ahead.
+    // The clock of the replica may be ahead.
     let now_us = service.wall_us().max(event.expired_us.unwrap_or_default());
     let conflict = service.bucket(bucket).conflict;
     let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());

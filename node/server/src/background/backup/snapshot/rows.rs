@@ -1,8 +1,8 @@
 //! Replaces the registers in a page by their versions in a snapshot (B9).
 //!
-//! The owner that sends the page has caught up with the others since the snapshot was taken. So if one of its rows is still the
+//! The replica that sends the page has caught up with the others since the snapshot was taken. So if one of its rows is still the
 //! one in its own part of the snapshot, no majority had a later version. For any other row, its part may have lagged behind, and
-//! it asks the other owners for theirs.
+//! it asks the other replicas for theirs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::background::backup::source::{BYTES_MAX, Scanned};
 use crate::background::backup::{BackupError, Backups, Question, interrupted};
 use crate::catalogue::buckets::Buckets;
 
-/// Time limit for the rows of another owner, which may have to be read from disk.
+/// Time limit for the rows of another replica, which may have to be read from disk.
 const ROWS_LIMIT: Duration = Duration::from_secs(10);
 
 /// A row key, and the digest of the version that the asking member has in its part of the snapshot.
@@ -45,7 +45,7 @@ struct Changed {
 struct Changes {
     rows: Vec<Changed>,
     /// One list for each N among their buckets.
-    owners: BTreeSet<NodeList>,
+    replicas: BTreeSet<NodeList>,
 }
 
 impl Backups {
@@ -56,14 +56,14 @@ impl Backups {
             return None;
         }
 
-        // A later owner may have copied the partition from a member that has reaped some of its keys.
-        let was_owner = |owners: NodeList| owners.contains(&part.view.this());
-        let can_send = self.owners_of_registers(&part.view, partition).into_iter().any(was_owner);
+        // A later replica may have copied the partition from a member that has reaped some of its keys.
+        let was_replica = |replicas: NodeList| replicas.contains(&part.view.this());
+        let can_send = self.replicas_of_registers(&part.view, partition).into_iter().any(was_replica);
         can_send.then_some(part)
     }
 
-    /// The owners of a partition, for each N that a linearizable bucket has.
-    pub(in crate::background::backup) fn owners_of_registers(
+    /// The replicas of a partition, for each N that a linearizable bucket has.
+    pub(in crate::background::backup) fn replicas_of_registers(
         &self,
         view: &View,
         partition: PartitionId,
@@ -82,11 +82,11 @@ impl Backups {
         let (view, buckets) = (self.view()?, self.parts.buckets.clone());
         let comparing = spawn_blocking(move || Ok((part.changes(&buckets, &mut scanned)?, scanned)));
         let compared: Result<_, StoreError> = comparing.await.map_err(|_| BackupError::NotServing)?;
-        let (Changes { mut rows, owners }, mut scanned) = compared.map_err(|_| BackupError::SnapshotLost)?;
+        let (Changes { mut rows, replicas }, mut scanned) = compared.map_err(|_| BackupError::SnapshotLost)?;
 
         let digest = |changed: &Changed| changed.before.as_ref().and_then(|envelope| Object::digest(envelope));
         let wanted = rows.iter().map(|changed| (scanned.rows[changed.place].0.clone(), digest(changed))).collect();
-        for differing in self.ask_owners(&view, partition, &owners, Question::SnapshotRows(id, wanted)).await? {
+        for differing in self.ask_replicas(&view, partition, &replicas, Question::SnapshotRows(id, wanted)).await? {
             if let Some(unanswered) = rows.get(differing.len()) {
                 scanned.end_before(unanswered.place);
                 rows.truncate(differing.len());
@@ -99,24 +99,24 @@ impl Backups {
         Ok(scanned)
     }
 
-    /// Returns answers until they come from enough owners that one of them has each version of a majority.
-    async fn ask_owners(
+    /// Returns answers until they come from enough replicas that one of them has each version of a majority.
+    async fn ask_replicas(
         self: &Arc<Self>,
         view: &View,
         partition: PartitionId,
-        owners: &BTreeSet<NodeList>,
+        replicas: &BTreeSet<NodeList>,
         question: Question,
     ) -> Result<Vec<Differing>, BackupError> {
         let (mut asked, question) = (JoinSet::new(), Arc::new(question));
         let is_asked = |node: &NodeId| *node != view.this() && view.liveness(*node) != Liveness::Down;
-        for node in BTreeSet::from_iter(owners.iter().flatten().copied().filter(is_asked)) {
+        for node in BTreeSet::from_iter(replicas.iter().flatten().copied().filter(is_asked)) {
             let (backups, question) = (self.clone(), question.clone());
             asked.spawn(rondo_host::task(async move {
                 (node, backups.ask::<Option<Differing>>(node, &question, ROWS_LIMIT).await)
             }));
         }
         let (mut answered, mut answers, mut failure) = (vec![view.this()], Vec::new(), BackupError::SnapshotLost);
-        while !owners.iter().all(|owners| meets_every_majority(owners, |node| answered.contains(&node))) {
+        while !replicas.iter().all(|replicas| meets_every_majority(replicas, |node| answered.contains(&node))) {
             match asked.join_next().await {
                 Some(Ok((node, Some(Some(differing))))) if !differing.is_empty() => {
                     answered.push(node);
@@ -159,7 +159,7 @@ impl Part {
             if before.as_ref() != Some(current) {
                 bytes += before.as_ref().map_or(0, Bytes::len);
                 let n = buckets.quorums(&self.view, key.bucket()).n;
-                changes.owners.insert(self.view.placement(key.token(), n).read_set().into());
+                changes.replicas.insert(self.view.placement(key.token(), n).read_set().into());
                 changes.rows.push(Changed { place, before });
             }
         }

@@ -151,7 +151,7 @@ impl Attempt {
         others(&self.view).into_iter().chain([self.view.this()]).collect()
     }
 
-    /// Returns the answers of those members that agree with this one on the owners.
+    /// Returns the answers of those members that agree with this one on the replicas.
     async fn round(&self, members: impl IntoIterator<Item = NodeId>, step: Step) -> Answers {
         let mut asked = JoinSet::new();
         for node in members {

@@ -1,4 +1,4 @@
-//! Tests of the pages that an owner sends, and of those with hints.
+//! Tests of the pages that a replica sends, and of those with hints.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Decides which member reports on which partitions, and adds up the reports. It does no I/O.
 //!
-//! Each partition is given to one of its owners, so it counts once, whatever the N of a bucket is and also during a move.
+//! Each partition is given to one of its replicas, so it counts once, whatever the N of a bucket is and also during a move.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use rondo_storage::store::SizeReport;
 
 use super::{Answer, Question};
 
-/// For this long, other owners are asked in place of a member with a [`Fault`].
+/// For this long, other replicas are asked in place of a member with a [`Fault`].
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
 
-/// Why another owner is preferred. The lesser evil comes first.
+/// Why another replica is preferred. The lesser evil comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
     Incomplete,
@@ -32,7 +32,7 @@ struct Share {
 #[derive(Clone, Copy, Debug, Default)]
 struct Total {
     bytes: u64,
-    /// The part of `bytes` that was in partitions whose owners in this bucket are all away now.
+    /// The part of `bytes` that was in partitions whose replicas in this bucket are all away now.
     unseen: u64,
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Ledger {
     shares: BTreeMap<NodeId, Share>,
     /// With the time until which the member is avoided.
     faults: BTreeMap<NodeId, (Fault, Now)>,
-    /// The most owners of one partition that were passed over. A bucket whose N is no greater has keys that no member reports.
+    /// The most replicas of one partition that were passed over. A bucket whose N is no greater has keys that no member reports.
     passed_over: u8,
     totals: BTreeMap<String, Total>,
     /// What has happened since the totals were computed.
@@ -56,15 +56,15 @@ impl Ledger {
         self.faults.retain(|_, (_, until)| now < *until);
         let (mut assigned, mut passed_over) = (BTreeMap::new(), 0);
         for partition in view.partitions().all() {
-            // The first owners are the same for every N.
-            let owners = view.placement_of(partition, view.topology().n()).read_set();
-            let ranked = owners.iter().zip(0..).map(|(owner, place)| (self.fault(view, *owner), place, *owner));
-            let Some((_, place, owner)) = ranked.min().filter(|(fault, ..)| *fault != Some(Fault::Silent)) else {
+            // The first replicas are the same for every N.
+            let replicas = view.placement_of(partition, view.topology().n()).read_set();
+            let ranked = replicas.iter().zip(0..).map(|(replica, place)| (self.fault(view, *replica), place, *replica));
+            let Some((_, place, replica)) = ranked.min().filter(|(fault, ..)| *fault != Some(Fault::Silent)) else {
                 passed_over = u8::MAX;
                 continue;
             };
             passed_over = passed_over.max(place);
-            assigned.entry(owner).or_insert_with(|| PartitionSet::empty(view.partitions())).insert(partition);
+            assigned.entry(replica).or_insert_with(|| PartitionSet::empty(view.partitions())).insert(partition);
         }
         let before = self.shares.len();
         self.shares.retain(|node, share| assigned.get(node) == Some(&share.partitions));
@@ -82,7 +82,7 @@ impl Ledger {
         if is_away { Some(Fault::Silent) } else { self.faults.get(&node).map(|(fault, _)| *fault) }
     }
 
-    /// Takes the answers of a round, and returns the totals that have changed. `None` if other owners have to be asked first.
+    /// Takes the answers of a round, and returns the totals that have changed. `None` if other replicas have to be asked first.
     /// `n_of` returns the N of a bucket.
     pub(super) fn add_up(
         &mut self,

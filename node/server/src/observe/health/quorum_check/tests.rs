@@ -1,4 +1,4 @@
-//! Tests of what the status finds in buckets with different owners.
+//! Tests of what the status finds in buckets with different replicas.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn judged(view: &View, findings: &BTreeMap<NodeId, Findings>, groups: &[Group]) 
 }
 
 #[test]
-fn an_owner_that_waits_for_its_refill_is_no_reader() {
+fn a_replica_that_waits_for_its_refill_is_no_reader() {
     let with = |untrusted: &[u16], partly: &[(u16, u8)]| {
         let reach = Some(Reach { partly_trusted: partly.iter().copied().collect(), ..Reach::default() });
         let findings = [(NodeId(2), Findings { untrusted: untrusted.into(), reach, ..Findings::default() })];
@@ -116,7 +116,7 @@ fn full_disks_fail_the_local_quorums_of_their_own_region() {
 }
 
 #[test]
-fn owners_beyond_the_default_n_are_missed_by_their_buckets() {
+fn replicas_beyond_the_default_n_are_missed_by_their_buckets() {
     let (view, none) = (regions(1, 6, &[4, 5, 6]), BTreeMap::new());
     assert_eq!(judged(&view, &none, &[defaults(3)]), (vec![], false, [4, 0]));
     assert_eq!(judged(&view, &none, &[defaults(3), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));

@@ -11,7 +11,7 @@ use super::super::place::{Cursor, Place, Point};
 use super::super::{FAILED_PAUSE, Missed, Scope, WatchEvent, Watches};
 use super::reading::{Reading, Round};
 
-/// How often in a row too few owners may answer before a client is sent away. A node's view of a move can lag.
+/// How often in a row too few replicas may answer before a client is sent away. A node's view of a move can lag.
 const FAILURES_MAX: usize = 10;
 
 impl Watches {
@@ -41,7 +41,7 @@ impl Watches {
                     rest.add(&changes, &self.judge(&scope));
                     drop(changes);
                     let (read_upto, place_of) = (reading.read_upto(), self.places(&reading));
-                    // At the end all events are due. If reads do not show a write yet, further owners will get entries for it.
+                    // At the end all events are due. If reads do not show a write yet, further replicas will get entries for it.
                     let due = rest.events(if has_more { read_upto } else { u64::MAX }, read_upto);
                     let events = Vec::from_iter(due.into_iter().map(|(event, point)| {
                         let place = place_of(point);
@@ -67,7 +67,7 @@ impl Watches {
         let (began_us, members) = (reading.progress().began_us, reading.answered());
         let (first_stamp, lag) = (reading.first_stamp(), reading.lag());
         move |point| {
-            // While an owner is away, each id stays as far behind its point as the reading does.
+            // While a replica is away, each id stays as far behind its point as the reading does.
             let whole = Point::after(point.stamp.saturating_sub(lag).max(first_stamp));
             let id = if has_exact_places && lag == 0 { point } else { whole }.id(began_us);
             let is_beyond_id = has_exact_places && Point::of_id(id, began_us) < Some(point);

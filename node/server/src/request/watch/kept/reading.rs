@@ -38,7 +38,7 @@ pub(super) enum Round {
     Gap,
 }
 
-/// All calls that ask the members return `None` if too few owners answer, and can be repeated.
+/// All calls that ask the members return `None` if too few replicas answer, and can be repeated.
 pub(super) struct Reading {
     watches: Arc<Watches>,
     scope: Scope,
@@ -114,7 +114,7 @@ impl Reading {
         self.read_upto.max(self.stamp)
     }
 
-    /// How far the id stays behind that, because an owner is away.
+    /// How far the id stays behind that, because a replica is away.
     pub(super) fn lag(&self) -> u64 {
         self.read_upto() - self.stamp
     }
@@ -134,7 +134,7 @@ impl Reading {
         let coverage = self.coverage(&view, &pages, floor);
         self.check(&coverage)?;
         let lost = pages.values().map(|page| page.since.max(page.gap_upto)).max().unwrap_or(floor);
-        let lag = if coverage.lacks_owner { write_span_us(keep) } else { 0 };
+        let lag = if coverage.lacks_replica { write_span_us(keep) } else { 0 };
         self.stamp = floor.saturating_sub(lag).max(lost).min(floor);
         let position = |node| pages.get(&node).map_or(floor, |page| floor.max(page.gap_upto));
         self.positions = view.topology().members().iter().map(|member| (member.id, position(member.id))).collect();
@@ -224,12 +224,12 @@ impl Reading {
     fn coverage(&self, view: &View, pages: &Pages, stamp: u64) -> Coverage {
         let (scope, bucket) = (&self.scope, self.watches.buckets.get(&self.scope.bucket));
         let n = view.replication(&scope.bucket, bucket.first_n());
-        let owners = |partition| (partition, view.owners(view.partitions().tokens(partition).0, n));
+        let replicas = |partition| (partition, view.replicas(view.partitions().tokens(partition).0, n));
         let writes_min = Witnesses::writes_min_anywhere(view, scope, &bucket);
         let quorums = Quorums { near: Witnesses::of(view, scope, &bucket), writes_min };
         let only = scope.partition(view.partitions());
         let partitions = view.partitions().all().filter(|partition| only.is_none_or(|only| only == *partition));
-        Coverage::of(partitions.map(owners), &quorums, pages, stamp)
+        Coverage::of(partitions.map(replicas), &quorums, pages, stamp)
     }
 
     /// The members that may own keys of the bucket, and the others.
@@ -281,8 +281,8 @@ impl Reading {
 
     /// Asks all members that may own keys of the bucket.
     async fn ask(&mut self, view: &View, after: impl Fn(NodeId) -> u64) -> Pages {
-        let ((owners, _), mut pages) = (self.members(view), Pages::new());
-        for (node, page) in self.questions(view, &owners, after).join_all().await {
+        let ((replicas, _), mut pages) = (self.members(view), Pages::new());
+        for (node, page) in self.questions(view, &replicas, after).join_all().await {
             match page {
                 Some(page) => drop(pages.insert(node, page)),
                 None => drop(self.silent.insert(node)),
@@ -293,7 +293,7 @@ impl Reading {
         let median = stamps.get(stamps.len().saturating_sub(1) / 2).copied().unwrap_or_default();
         let highest = stamps.into_iter().filter(|stamp| *stamp <= median + DRIFT_US_MAX / 2).fold(0, u64::max);
         self.floor = self.floor.max(highest);
-        self.agreed = if 2 * pages.len() > owners.len() { highest } else { 0 };
+        self.agreed = if 2 * pages.len() > replicas.len() { highest } else { 0 };
         pages
     }
 }

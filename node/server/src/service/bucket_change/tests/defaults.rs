@@ -1,4 +1,4 @@
-//! Which buckets follow the defaults, and which owners they have meanwhile.
+//! Which buckets follow the defaults, and which replicas they have meanwhile.
 
 use rondo_ring::{FirstN, Places, ReplicationFactor};
 
@@ -80,7 +80,7 @@ fn an_entry_of_an_earlier_release_has_set_what_differs_from_its_defaults() {
     }
 }
 
-/// T9: nothing but a resize gives a bucket with data other owners.
+/// T9: nothing but a resize gives a bucket with data other replicas.
 #[test]
 fn the_first_n_of_a_bucket_with_data_never_changes() {
     let changes =

@@ -30,7 +30,7 @@ pub(super) async fn write(
         let partly = |problem: Problem| if index > 0 { problem.outcome(Outcome::Unknown) } else { problem };
         let write = line.write(state, asked, index).await.map_err(partly)?;
         let mut written = carry_out(state, write, timing).await.map_err(partly)?.answer;
-        // An owner may have recognised an attempt that the read has missed. Then this write has replaced nothing that was found.
+        // A replica may have recognised an attempt that the read has missed. Then this write has replaced nothing that was found.
         if line.name.is_some() && !is_repeated && !asked.can_edit() {
             object.siblings.iter().for_each(|version| object.withhold(version.dot, &mut written.context));
         }

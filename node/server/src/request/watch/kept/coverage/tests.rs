@@ -1,4 +1,4 @@
-//! A model of the rule: one partition, whose owners store writes, are away, and are replaced. A client reads now and then,
+//! A model of the rule: one partition, whose replicas store writes, are away, and are replaced. A client reads now and then,
 //! and remembers nothing but its id.
 
 use std::collections::BTreeSet;
@@ -8,25 +8,25 @@ use rondo_ring::Random;
 use super::*;
 
 const PARTITION: PartitionId = PartitionId(0);
-/// The second owner stores a write at most this many steps after the first.
+/// The second replica stores a write at most this many steps after the first.
 const SPAN: u64 = 4;
 
 /// A disk: its entries as stamp, write, and whether it is a copy.
 type Disk = Vec<(u64, u64, bool)>;
 
-fn coverage(owners: &[NodeId], pages: &BTreeMap<NodeId, KeptPage>, stamp: u64) -> Coverage {
+fn coverage(replicas: &[NodeId], pages: &BTreeMap<NodeId, KeptPage>, stamp: u64) -> Coverage {
     let quorums = Quorums { near: Witnesses::all(2), writes_min: 2 };
-    Coverage::of([(PARTITION, owners)].into_iter(), &quorums, pages, stamp)
+    Coverage::of([(PARTITION, replicas)].into_iter(), &quorums, pages, stamp)
 }
 
 /// Returns whether the client, whenever it has caught up, has every acknowledged write. No repair ever helps it.
 fn is_exact(seed: u64, span: u64, reads_copies: bool) -> bool {
     let (mut random, mut disks) = (Random::new(seed), <[Disk; 3]>::default());
     let (mut pending, mut acknowledged, mut got) = (None, BTreeSet::new(), BTreeSet::new());
-    let (owners, mut id) = ([0, 1, 2].map(NodeId), 0);
+    let (replicas, mut id) = ([0, 1, 2].map(NodeId), 0);
     for now in 1..60 {
-        if let Some((_, owner, write)) = pending.take_if(|(at, _, _)| *at == now) {
-            Vec::push(&mut disks[owner as usize], (now, write, false));
+        if let Some((_, replica, write)) = pending.take_if(|(at, _, _)| *at == now) {
+            Vec::push(&mut disks[replica as usize], (now, write, false));
             acknowledged.insert(write);
         }
         let node = random.index(3);
@@ -51,9 +51,9 @@ fn is_exact(seed: u64, span: u64, reads_copies: bool) -> bool {
                 let after = |node: usize| disks[node].iter().filter(move |(stamp, _, _)| *stamp > id);
                 let page = |node| {
                     let copied = Vec::from_iter(after(node).any(|(_, _, is_copy)| *is_copy).then_some(PARTITION));
-                    (owners[node], KeptPage { upto: now, copied, ..KeptPage::default() })
+                    (replicas[node], KeptPage { upto: now, copied, ..KeptPage::default() })
                 };
-                let coverage = coverage(&owners, &present().map(page).collect(), id);
+                let coverage = coverage(&replicas, &present().map(page).collect(), id);
                 let with_copies = reads_copies && !coverage.copies.is_empty();
                 got.extend(present().flat_map(after).filter(|it| with_copies || !it.2).map(|(_, write, _)| *write));
                 id = id.max(coverage.reported_upto(now, span));
@@ -76,13 +76,14 @@ fn a_client_that_has_caught_up_has_every_acknowledged_write() {
 }
 
 #[test]
-fn one_owner_that_cannot_vouch_costs_nothing_and_two_are_never_passed_over() {
+fn one_replica_that_cannot_vouch_costs_nothing_and_two_are_never_passed_over() {
     let whole = KeptPage { upto: 20, ..KeptPage::default() };
     let lost = KeptPage { since: 11, ..whole.clone() };
     let refilling = KeptPage { untrusted: vec![PARTITION], ..whole.clone() };
     let new = KeptPage { copied: vec![PARTITION], ..whole.clone() };
-    let owners = [0, 1, 2].map(NodeId);
-    let of = |pages: [&KeptPage; 3]| coverage(&owners, &owners.into_iter().zip(pages.map(Clone::clone)).collect(), 10);
+    let replicas = [0, 1, 2].map(NodeId);
+    let of =
+        |pages: [&KeptPage; 3]| coverage(&replicas, &replicas.into_iter().zip(pages.map(Clone::clone)).collect(), 10);
     for one in [&lost, &refilling, &new] {
         assert_eq!(of([one, &whole, &whole]), Coverage::default());
     }

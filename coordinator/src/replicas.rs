@@ -1,21 +1,21 @@
-//! The owners that a replica names when it refuses an operation.
+//! The replicas that a replica names when it refuses an operation.
 
 use rondo_ring::{Epoch, FirstN, NodeId, Phase, Replication, ReplicationFactor, Token, View};
 use rondo_storage::Key;
 
-/// The present owners of a partition. A replica sends them if it refuses an operation because the partition has changed
+/// The present replicas of a partition. A replica sends them if it refuses an operation because the partition has changed
 /// hands, or because it does not know yet that it will.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MovedOwners {
+pub struct MovedReplicas {
     /// The epoch with which the refused operation was planned.
     pub refused: Epoch,
     /// The epoch that last changed who serves the partition. Operations that are planned with it are accepted.
     pub since: Epoch,
     /// How far the partition has moved.
     pub phase: Phase,
-    /// The owners that reads ask, in the order of the table. Buckets with a smaller N use the first ones.
+    /// The replicas that reads ask, in the order of the table. Buckets with a smaller N use the first ones.
     pub read_set: Vec<ZonedNode>,
-    /// The owners whose acknowledgements a write needs as well, in the order of the table. Empty unless the partition
+    /// The replicas whose acknowledgements a write needs as well, in the order of the table. Empty unless the partition
     /// moves.
     pub other_set: Vec<ZonedNode>,
     /// The N of the bucket in this partition. `None` if it still has the N with which it began.
@@ -31,8 +31,8 @@ pub struct ZonedNode {
     pub zone: String,
 }
 
-impl MovedOwners {
-    /// Returns the present owners of the token's partition, for the sender of an operation that was planned with the
+impl MovedReplicas {
+    /// Returns the present replicas of the token's partition, for the sender of an operation that was planned with the
     /// epoch `refused`. The list serves buckets of every N.
     pub fn new(view: &View, token: Token, refused: Epoch) -> Self {
         let n = ReplicationFactor::new(ReplicationFactor::MAX).expect("the maximum is allowed");
@@ -43,7 +43,7 @@ impl MovedOwners {
             since: placement.since,
             phase: placement.phase,
             read_set: placement.read_set().iter().map(zoned).collect(),
-            other_set: placement.other_owners().iter().map(zoned).collect(),
+            other_set: placement.other_replicas().iter().map(zoned).collect(),
             n: None,
         }
     }

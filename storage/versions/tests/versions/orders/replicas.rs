@@ -1,4 +1,4 @@
-//! What an owner does with a request, a merge and a read, by the real rules.
+//! What a replica does with a request, a merge and a read, by the real rules.
 //!
 //! Many orders lead to the same rows. So each row and each token gets a number, and each result is computed once.
 
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::scenario::{COUNTER, CROWD_SECONDS, Expects, Op, Scenario, Shown, Step};
 use crate::rows::{Instance, SECOND, change, id_of_key, received};
 
-pub(super) const OWNERS: usize = 3;
+pub(super) const REPLICAS: usize = 3;
 const FALLBACK: u64 = 100;
 const START_US: u64 = 1 << 50;
 
@@ -41,12 +41,12 @@ struct Token {
     document: Value,
 }
 
-/// What is the same for all owners.
+/// What is the same for all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Moment {
     pub second: u64,
     pub restarts: u8,
-    /// The row that all owners had when they agreed, and the second and the restarts at that time.
+    /// The row that all replicas had when they agreed, and the second and the restarts at that time.
     pub agreement: Option<(RowId, u64, u8)>,
 }
 
@@ -66,9 +66,9 @@ impl Moment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Sent {
     pub place: usize,
-    pub owner: usize,
+    pub replica: usize,
     pub row: RowId,
-    /// What the coordinator has read from the other owners.
+    /// What the coordinator has read from the other replicas.
     pub learnt: Option<RowId>,
     pub token: TokenId,
     pub moment: Moment,
@@ -93,7 +93,7 @@ impl<T: Clone + Default + Eq + Hash> Table<T> {
     }
 }
 
-pub(super) struct Owners<'a> {
+pub(super) struct Replicas<'a> {
     scenario: &'a Scenario,
     envelopes: Table<Bytes>,
     tokens: Table<Token>,
@@ -104,7 +104,7 @@ pub(super) struct Owners<'a> {
     tidied: HashMap<(RowId, Moment), RowId>,
 }
 
-impl<'a> Owners<'a> {
+impl<'a> Replicas<'a> {
     pub(super) fn new(scenario: &'a Scenario) -> Self {
         let (writes, merges, repairs, reads, tidied) = Default::default();
         Self { scenario, envelopes: Table::new(), tokens: Table::new(), writes, merges, repairs, reads, tidied }
@@ -123,7 +123,7 @@ impl<'a> Owners<'a> {
     fn carry_out(&mut self, sent: Sent) -> Result<(RowId, TokenId), Refusal> {
         let (mut change, stable) = (self.change(sent), self.stable(sent.moment));
         let (step, mut now_us) = (self.scenario.steps[sent.place], sent.moment.clock_us(sent.place));
-        let actor = if step.is_at_fallback { FALLBACK } else { actor(sent.owner, sent.moment.restarts) };
+        let actor = if step.is_at_fallback { FALLBACK } else { actor(sent.replica, sent.moment.restarts) };
         let mut instance = Instance::new(actor, 0);
         // Its counters go on above those of a row that was reaped.
         *instance.last.get_mut() = stable.seen.highest(instance.actor);
@@ -146,7 +146,7 @@ impl<'a> Owners<'a> {
         let mut notes = match change.edit.as_ref().map(|edit| &edit.action) {
             Some(Action::Replace(fields)) => fields.sight(),
             Some(_) => Vec::new(),
-            // No other owner has acknowledged the write, so the answer also cites what the request has cited.
+            // No other replica has acknowledged the write, so the answer also cites what the request has cited.
             None => updated.citations.with(&change.attempt.citations).0.into(),
         };
         if updated.has_counters {
@@ -214,7 +214,7 @@ impl<'a> Owners<'a> {
         merged
     }
 
-    /// Like [`merge`](Self::merge), for anti-entropy. It also removes the versions that the other owner has reaped.
+    /// Like [`merge`](Self::merge), for anti-entropy. It also removes the versions that the other replica has reaped.
     pub(super) fn repair(&mut self, held: RowId, theirs: RowId, moment: Moment) -> RowId {
         if moment.agreement.is_none() {
             return self.merge(held, theirs, moment);
@@ -235,7 +235,7 @@ impl<'a> Owners<'a> {
         !self.tokens.values[token.0 as usize].document.is_null()
     }
 
-    /// The row after its owner has dropped expired values, and has reaped or shrunk it if it may.
+    /// The row after its replica has dropped expired values, and has reaped or shrunk it if it may.
     pub(super) fn tidy(&mut self, row: RowId, moment: Moment) -> RowId {
         if let Some(known) = self.tidied.get(&(row, moment)) {
             return *known;
@@ -253,7 +253,7 @@ impl<'a> Owners<'a> {
         tidied
     }
 
-    /// The token of a GET that only this owner answers. The client sends its `earlier` one.
+    /// The token of a GET that only this replica answers. The client sends its `earlier` one.
     pub(super) fn read(&mut self, row: RowId, earlier: TokenId, moment: Moment) -> TokenId {
         if let Some(known) = self.reads.get(&(row, earlier, moment)) {
             return *known;
@@ -261,7 +261,7 @@ impl<'a> Owners<'a> {
         let (object, now_us) = (self.object(row), moment.now_us());
         let seen = context_of(&self.tokens.values[earlier.0 as usize]);
         let mut context = object.seen_after(Some(&seen)).into_owned();
-        // Another owner may have renewed what has expired here.
+        // Another replica may have renewed what has expired here.
         for expired in object.siblings.iter().filter(|version| version.has_expired(now_us)) {
             object.withhold(expired.dot, &mut context);
             context.join(&seen);
@@ -312,8 +312,8 @@ impl<'a> Owners<'a> {
     }
 }
 
-fn actor(owner: usize, restarts: u8) -> u64 {
-    (1 + owner + OWNERS * usize::from(restarts)) as u64
+fn actor(replica: usize, restarts: u8) -> u64 {
+    (1 + replica + REPLICAS * usize::from(restarts)) as u64
 }
 
 /// A store drops a value a minute after it has expired.

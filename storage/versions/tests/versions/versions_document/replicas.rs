@@ -1,4 +1,4 @@
-//! Three owners of one document, with clocks of their own. A test decides what each of them learns, and when.
+//! Three replicas of one document, with clocks of their own. A test decides what each of them learns, and when.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ impl Request {
     }
 }
 
-pub(super) struct Owners {
+pub(super) struct Replicas {
     pub copies: [Object; 3],
     pub now_us: u64,
     /// The cluster version is 8.
@@ -69,8 +69,8 @@ pub(super) struct Owners {
     stable: StableContext,
 }
 
-impl Owners {
-    /// The clocks are some milliseconds apart. That of the first owner was once a day ahead, and its counters still are.
+impl Replicas {
+    /// The clocks are some milliseconds apart. That of the first replica was once a day ahead, and its counters still are.
     pub(super) fn new() -> Self {
         let now_us = 1 << 50;
         let instances = [Instance::new(1, now_us + 86_400 * SECOND), Instance::new(2, 0), Instance::new(3, 0)];
@@ -84,15 +84,15 @@ impl Owners {
         }
     }
 
-    /// Owners that all have this write.
+    /// Replicas that all have this write.
     pub(super) fn after(request: &Request) -> Self {
-        let mut owners = Self::new();
-        owners.write(0, request);
-        owners.heal();
-        owners
+        let mut replicas = Self::new();
+        replicas.write(0, request);
+        replicas.heal();
+        replicas
     }
 
-    /// Carries out a request at one owner, with what that holds.
+    /// Carries out a request at one replica, with what that holds.
     pub(super) fn try_write(&mut self, at: usize, request: &Request) -> Result<Token, DocumentError> {
         self.now_us += 10_000;
         let change = Change {
@@ -138,7 +138,7 @@ impl Owners {
         assert!(self.copies.iter().all(|copy| *copy == self.copies[0]));
     }
 
-    /// Lets the owners agree on what they have seen.
+    /// Lets the replicas agree on what they have seen.
     pub(super) fn agree(&mut self) {
         self.heal();
         let seen = self.copies[0].context.clone();
@@ -147,12 +147,12 @@ impl Owners {
         self.stable.join(&StableContext { gone: gone.collect(), seen, expired_us: self.now_us });
     }
 
-    /// Gives an owner a new storage instance.
+    /// Gives a replica a new storage instance.
     pub(super) fn crash(&mut self, at: usize) {
         self.instances[at].actor.0 += 3;
     }
 
-    /// The document at an owner, or `null`.
+    /// The document at a replica, or `null`.
     pub(super) fn json(&self, at: usize) -> Value {
         let text = super::text(&self.copies[at], self.now_us);
         if text.is_empty() { Value::Null } else { serde_json::from_str(&text).unwrap() }
@@ -163,7 +163,7 @@ impl Owners {
         self.json(0)
     }
 
-    /// What a GET at this owner gives a client beside the document.
+    /// What a GET at this replica gives a client beside the document.
     pub(super) fn token(&self, at: usize) -> Token {
         self.token_after(at, None)
     }
