@@ -86,7 +86,7 @@ pub struct Bucket {
     /// When a write counts as durable.
     #[serde(deserialize_with = "durability_word::deserialize")]
     pub durability: Durability,
-    /// Lifetime of a value whose PUT does not set one. In JSON a number of seconds, or null.
+    /// TTL of a value whose PUT does not set one. In JSON a number of seconds, or null.
     pub ttl: Option<Ttl>,
     /// The maximum number of live versions of a key, 1 to 1,000. A write that would leave more is refused.
     pub max_siblings: u16,

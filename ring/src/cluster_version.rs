@@ -23,7 +23,7 @@ impl ClusterVersion {
     pub const CATALOGUE: Self = Self(7);
     /// Release 0.2.0: writes can edit JSON. Buckets of documents need the catalogue.
     pub const DOCUMENTS: Self = Self(7);
-    /// Release 0.2.0: versions say whether they are plain overwrites, and can get a new lifetime.
+    /// Release 0.2.0: versions say whether they are plain overwrites, and can get a new TTL.
     pub const OVERWRITES: Self = Self(7);
     /// Release 0.2.0: replicas list folders, ranges and in reverse, and report values that expire.
     pub const SELECTIONS: Self = Self(7);
@@ -31,7 +31,7 @@ impl ClusterVersion {
     pub const BACKUP_SCOPE: Self = Self(7);
     /// Release 0.2.0: the storage engine keeps large values apart from their keys.
     pub const VALUE_TABLES: Self = Self(7);
-    /// Release 0.3.0: the formats that keep repeated writes, lifetimes and documents exact.
+    /// Release 0.3.0: the formats that keep repeated writes, TTLs and documents exact.
     pub const EXACT_WRITES: Self = Self(8);
     /// Release 0.3.0: registers take additions with bounds, and JSON Patches.
     pub const GUARDED_EDITS: Self = Self(8);
@@ -90,7 +90,7 @@ impl ClusterVersion {
     pub const RESTORED_VERSIONS: Self = Self(10);
     /// Release 0.5.0: members tell each other whether the last backup is consistent.
     pub const BACKUP_CONSISTENCY: Self = Self(10);
-    /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a lifetime.
+    /// Release 0.4.0: a JSON Patch can compute numbers, a condition can test fields, and a renewal can remove a TTL.
     pub const RICH_UPDATES: Self = Self(9);
     /// Release 0.4.0: a key can have nine replicas, and the regions nine places.
     pub const NINE_COPIES: Self = Self(9);

@@ -98,7 +98,7 @@ pub use status::StoreStatus;
 
 pub use crate::versions::row::register::{Judgement, Operation};
 pub use crate::versions::{
-    Attempt, BlindPut, Change, Condition, Findings, LARGE_ROW_BYTES, Lifetime, MergeOutcome, StableContext, Ttl,
+    Attempt, BlindPut, Change, Condition, Expiration, Findings, LARGE_ROW_BYTES, MergeOutcome, StableContext, Ttl,
     TtlError, Updated, siblings_bytes_max,
 };
 

@@ -12,7 +12,7 @@ mod register;
 use bytes::Bytes;
 use rondo_ring::{NodeId, ReplicationFactor};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, Lifetime, Ttl};
+use rondo_storage::store::{BlindPut, Change, Expiration, Ttl};
 use rondo_storage::versions::{CausalContext, Concurrent, Conflict, Metadata};
 use smallvec::SmallVec;
 
@@ -350,9 +350,9 @@ fn put_forward(out: &mut Vec<u8>, write: &ForwardedWrite) {
 
 /// Writes the parts of a change whose length varies.
 fn put_content(out: &mut Vec<u8>, change: &Change) {
-    // An earlier release ignores the fixed time and counts the lifetime from the write.
+    // An earlier release ignores the fixed time and counts the TTL from the write.
     put_metadata(out, &change.metadata, change.ttl.map_or(0, |ttl| ttl.until_us));
-    change.ttl.iter().for_each(|lifetime| out.extend_from_slice(&lifetime.ttl.seconds().to_le_bytes()));
+    change.ttl.iter().for_each(|expiration| out.extend_from_slice(&expiration.ttl.seconds().to_le_bytes()));
     change.condition.iter().for_each(|condition| put_condition(out, condition));
     change.context.iter().for_each(|context| put_context(out, context));
     change.value.iter().for_each(|value| put_bytes(out, value));
@@ -389,7 +389,7 @@ fn take_content(input: &mut Bytes, flags: u8, second: u8, siblings_max: u16) -> 
     let mut metadata = take_metadata(input)?;
     let until_us = std::mem::take(&mut metadata.expires_us);
     let ttl = (flags & HAS_TTL != 0).then(|| take_ttl(input)).transpose()?;
-    let ttl = ttl.map(|ttl| Lifetime { ttl, until_us });
+    let ttl = ttl.map(|ttl| Expiration { ttl, until_us });
     let condition = (flags & HAS_CONDITION != 0).then(|| take_condition(input)).transpose()?;
     let context = (flags & HAS_CONTEXT != 0).then(|| take_context(input)).transpose()?;
     let value = (flags & HAS_VALUE != 0).then(|| take_bytes(input, "value", OBJECT_BYTES_MAX)).transpose()?;

@@ -161,7 +161,7 @@ impl Mark {
 
 /// Whether the result of the write depends on what other replicas hold.
 fn wants_read(request: &WriteRequest, identity: &Identity) -> bool {
-    // An edit writes what it finds: the fields to replace, the lifetime, a sum.
+    // An edit writes what it finds: the fields to replace, the TTL, a sum.
     may_have_twin(request.origin, identity) || request.change.edit.is_some() && !mutant("edits without reading")
 }
 
@@ -189,7 +189,7 @@ fn may_have_twin(origin: Origin, identity: &Identity) -> bool {
 fn is_stopped_by_receipt(change: &Change) -> bool {
     match change.request_id() {
         None => false,
-        // A client renews a lock, gets its answer from a second replica, and shortens the lifetime. If the first replica began only
+        // A client renews a lock, gets its answer from a second replica, and shortens the TTL. If the first replica began only
         // now, it would renew again in spite of the receipt, and undo that.
         Some(_) if change.may_renew_again() => false,
         Some(id) => Metadata::is_chosen_by_client(id) || change.edit.is_some(),

@@ -33,7 +33,7 @@ impl Locality {
 }
 
 impl WriteRequest {
-    /// Whether the write asks only the client's site. A new lifetime conflicts with no other, so it needs no common judge.
+    /// Whether the write asks only the client's site. A new TTL conflicts with no other, so it needs no common judge.
     pub(super) fn stays_in_site(&self) -> bool {
         let may_stay = self.change.condition.is_none()
             || self.change.renews() && !mutant("renews at the common judge")

@@ -4,7 +4,7 @@
 //!   whatever a refusal has reported.
 //! - **A write that may have a twin** finds the receipt of every attempt that was acknowledged (C17). And a node that is cut off
 //!   stores nothing that could surface later.
-//! - **An edit** finds the fields to replace, the lifetime, or a sum.
+//! - **An edit** finds the fields to replace, the TTL, or a sum.
 //! - **The store** asks for a read if it cannot do with its own copy: it lacks what the client has seen of a document, or a key is
 //!   so full that only a quorum can say what may go.
 //!

@@ -18,7 +18,7 @@ use rondo_storage::Key;
 use rondo_storage::engine::{Durability, Order};
 use rondo_storage::index::Search;
 use rondo_storage::store::{
-    Attempt, BlindPut, Change, Condition, Group, IndexState, Lifetime, ListPage, ListRange, Listed, Operation,
+    Attempt, BlindPut, Change, Condition, Expiration, Group, IndexState, ListPage, ListRange, Listed, Operation,
     Selection, Ttl,
 };
 use rondo_storage::versions::document::FieldTest;
@@ -112,7 +112,7 @@ fn one_version() -> impl Strategy<Value = Change> {
     let value = proptest::option::of(bytes(200));
     let conflict = prop_oneof![Just(Conflict::Siblings), Just(Conflict::Lww)];
     let ttl = (0..=u64::from(Ttl::SECONDS_MAX), prop_oneof![Just(0), any::<u64>()])
-        .prop_map(|(seconds, until_us)| Ttl::new(seconds).ok().map(|ttl| Lifetime { ttl, until_us }));
+        .prop_map(|(seconds, until_us)| Ttl::new(seconds).ok().map(|ttl| Expiration { ttl, until_us }));
     let options = (blind, conflict, proptest::option::of(condition()), ttl, attempt());
     (proptest::option::of(context()), options, value, metadata(), any::<u16>(), durability())
         .prop_map(|(context, (blind, conflict, condition, ttl, attempt), value, metadata, siblings_max, durability)| {

@@ -12,7 +12,7 @@ use crate::Source;
 
 /// The time between two attempts, in seconds. It grows, because each attempt that fails may have paused transactions.
 const RETRY_AFTER_SECONDS: [u64; 6] = [1, 2, 4, 8, 15, 30];
-/// The time between two renewals. Several fit into [`Snapshot::LIFETIME`].
+/// The time between two renewals. Several fit into [`Snapshot::TTL`].
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns `None`, and tells the operator why, if the cluster cannot take a snapshot.

@@ -22,7 +22,7 @@ pub struct Value {
     pub content_encoding: Option<Bytes>,
     /// The `Rondo-Meta-…` headers, by the rest of their names in lower case.
     pub meta: BTreeMap<String, Bytes>,
-    /// When it expires. A write without this and without a `ttl` gets the lifetime of its bucket.
+    /// When it expires. A write without this and without a `ttl` gets the TTL of its bucket.
     pub expires: Option<Timestamp>,
 }
 

@@ -312,7 +312,7 @@ impl Line {
         })
     }
 
-    /// Reads a level or a lifetime. `2`, `2.0` and `"2"` give the same text.
+    /// Reads a level or a TTL. `2`, `2.0` and `"2"` give the same text.
     fn word_or_number(&self, name: &'static str) -> Result<Option<String>, LineError> {
         let Some(json) = self.fields.get(name).filter(|json| !json.raw().starts_with(b"\"")) else {
             return self.fields.text(name);
@@ -360,7 +360,7 @@ pub fn check_put(line: &[u8], now_us: u64) -> Result<Vec<CheckedValue>, LineErro
     let check = |Content { value, expiry, .. }| {
         let has_expired = expiry.has_passed(now_us);
         if !has_expired {
-            expiry.lifetime(None, now_us)?;
+            expiry.expiration(None, now_us)?;
         }
         Ok(CheckedValue { bytes: value.len() as u64, has_expired })
     };

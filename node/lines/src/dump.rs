@@ -110,7 +110,7 @@ pub fn push_version(out: &mut Vec<u8>, version: &Sibling, spelling: Spelling) {
         out.push(b',');
         push(out, "meta", &fields);
     }
-    // Without the field, the version would get the lifetime of the bucket into which it is loaded.
+    // Without the field, the version would get the TTL of the bucket into which it is loaded.
     out.push(b',');
     push(out, "expires", &(*expires_us != 0).then(|| rfc3339(*expires_us)));
 }

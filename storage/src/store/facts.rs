@@ -71,7 +71,7 @@ impl Node for Knowledge<'_> {
         self.store.dots.next(above, now_us)
     }
 
-    fn lifetime_begins_us(&self, now_us: u64) -> u64 {
+    fn ttl_begins_us(&self, now_us: u64) -> u64 {
         self.store.clock.latest_us(now_us)
     }
 

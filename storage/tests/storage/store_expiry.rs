@@ -108,9 +108,9 @@ fn a_wrong_clock_destroys_no_value() {
     assert_eq!(engines.each_ref().map(|engine| (expiries(engine), names(engine).len())), [(0, 0), (0, 0)]);
 }
 
-/// A cache writes the same keys all the time. Only the present lifetimes are remembered.
+/// A cache writes the same keys all the time. Only the present TTLs are remembered.
 #[test]
-fn a_replaced_lifetime_leaves_nothing_behind() {
+fn a_replaced_ttl_leaves_nothing_behind() {
     let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
     let store = store_at(&engine, &clock, 1);
     for second in 0..50 {
@@ -152,7 +152,7 @@ fn document(seconds: u64) -> Change {
     let edit = Edit::new(Action::Patch(Fields::of_patch(br#"{"a":1}"#).unwrap()));
     let findings = Findings { learnt: Some(Arc::default()), ..Findings::default() };
     Change {
-        edit: Some(Box::new(Edit { keeps_lifetime: false, ..edit })),
+        edit: Some(Box::new(Edit { keeps_ttl: false, ..edit })),
         conflict: Conflict::Merge,
         findings,
         ..lasting("{}", seconds)

@@ -103,8 +103,8 @@ fn an_expired_value_goes_when_the_slowest_clock_says_so() {
     let (engine, clock) = (Arc::new(MemoryEngine::new()), TestClock::at(NOW_US));
     let store = store_at(&engine, &clock, 1);
     let key = key("a");
-    let lifetime: Ttl = "10s".parse().unwrap();
-    let updated = write(&store, &key, Change { ttl: Some(lifetime.into()), ..put("short") });
+    let expiration: Ttl = "10s".parse().unwrap();
+    let updated = write(&store, &key, Change { ttl: Some(expiration.into()), ..put("short") });
     clock.set(NOW_US + 100_000_000);
     settle(&store, &key, updated.expires_us - 1, &[]);
     seconds(&store, 30);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rondo_simulation::mutant;
 
-use super::{Condition, Lifetime};
+use super::{Condition, Expiration};
 use crate::document::{Action, Edit};
 use crate::{CausalContext, Citations, Conflict, Dot, LinePosition, Metadata, Object, Series};
 use rondo_storage_engine::Durability;
@@ -39,14 +39,14 @@ pub struct Change {
     pub value: Option<Bytes>,
     /// The metadata of the value. The store sets `modified_us` and `expires_us`.
     pub metadata: Metadata,
-    /// The lifetime of the value. `None` if it never expires. A tombstone never expires.
-    pub ttl: Option<Lifetime>,
+    /// The TTL of the value. `None` if it never expires. A tombstone never expires.
+    pub ttl: Option<Expiration>,
     /// The maximum number of siblings. A write that would exceed it and add a sibling is refused.
     pub siblings_max: u16,
     /// What the write does to a document, or to the JSON in a register. `value` then is the text of the request.
     pub edit: Option<Box<Edit>>,
     /// Set if the write replaces all that the replica has, and all that its context covers. It then stores these versions beside its
-    /// own, in the same step. Of each, only the value, the metadata, the lifetime, the edit and the fingerprint count. Only from
+    /// own, in the same step. Of each, only the value, the metadata, the TTL, the edit and the fingerprint count. Only from
     /// cluster version 9 on.
     pub beside: Option<Box<[Change]>>,
     /// The durability of the write when it is acknowledged.
@@ -119,7 +119,7 @@ impl Change {
             && !self.attempt.is_repeated
     }
 
-    /// Whether the write only gives a version a new lifetime.
+    /// Whether the write only gives a version a new TTL.
     pub fn renews(&self) -> bool {
         matches!(self.condition, Some(Condition::Renewing(_))) && !mutant("renews as a new version")
     }
@@ -144,8 +144,8 @@ impl Change {
         })
     }
 
-    /// The lifetime of the version that the write makes. A tombstone has none.
-    pub(crate) fn lifetime(&self) -> Option<Lifetime> {
+    /// The TTL of the version that the write makes. A tombstone has none.
+    pub(crate) fn expiration(&self) -> Option<Expiration> {
         self.ttl.filter(|_| self.value.is_some())
     }
 

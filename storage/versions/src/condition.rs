@@ -14,7 +14,7 @@ pub enum Condition {
     Present,
     /// `If-Match: "…", "…"`: the current versions have one of these ETags. Never true for a key without a value.
     AnyOf(Box<[ETag]>),
-    /// The key shows only the version with this ETag, and the write only gives it a new lifetime (V9).
+    /// The key shows only the version with this ETag, and the write only gives it a new TTL (V9).
     Renewing(ETag),
     /// The key has a JSON value whose fields pass all these tests. Only for registers, from cluster version 9 on.
     Fields(Box<[FieldTest]>),

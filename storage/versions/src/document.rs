@@ -6,7 +6,7 @@
 //! - **D1** A write replaces only entries that its client has seen: at its paths, below them, and plain values above them.
 //! - **D2** Every increment counts once, until a write that has seen it sets or removes the counter.
 //! - **D3** A PUT with a context does not write what its client has left unchanged.
-//! - **D4** A document has one lifetime. Expiry only hides it, and a key that is made anew inherits nothing.
+//! - **D4** A document has one TTL. Expiry only hides it, and a key that is made anew inherits nothing.
 //! - **D5** If a PUT changes an object that another write removes, the object is whole or gone.
 //!
 //! Other code sees a document as an object with one sibling, which follows from the entries. Its value is empty until
@@ -36,8 +36,8 @@
 //! | **life** | The writes from the creation of a document to its expiry. Readers get only the last life; the others have **ended**. | `life.rs` |
 //! | **span** | When a life began and when it expires, according to one head. | `head.rs` |
 //! | **lineage** | The part of a head that names the writes of its life. Heads from before cluster version 8 have none. | `head.rs` |
-//! | **lifetime mark** | The entry that keeps a lifetime in force. A write that sets another one, or deletes the document, removes it. | `entries.rs` |
-//! | **orphan** | A head whose lifetime mark a concurrent write has removed. It counts as having created the document. | `head.rs` |
+//! | **TTL mark** | The entry that keeps a TTL in force. A write that sets another one, or deletes the document, removes it. | `entries.rs` |
+//! | **orphan** | A head whose TTL mark a concurrent write has removed. It counts as having created the document. | `head.rs` |
 //! | **trace** | The part of a receipt that says how much its attempt has written. | `twins.rs` |
 //! | **run** | The increments that one storage instance has added to one tally. | `counter.rs` |
 //!
@@ -288,7 +288,7 @@ impl Object {
         self.document = (!document.entries.is_empty()).then(|| Box::new(document));
     }
 
-    /// Keeps what listings and watches need of a document: its heads and lifetime marks, and the length of the JSON.
+    /// Keeps what listings and watches need of a document: its heads and TTL marks, and the length of the JSON.
     pub(crate) fn summarize_document(&mut self) {
         let Some(document) = self.document.as_ref().filter(|document| document.summarized.is_none()) else { return };
         let (mut length, redundant) =
@@ -299,7 +299,7 @@ impl Object {
         self.set_document(Document { entries, summarized: Some(u32::try_from(length.0).unwrap_or(u32::MAX)) });
     }
 
-    /// Leaves of a dead document only a tombstone: its heads and lifetime marks. Returns whether it had more.
+    /// Leaves of a dead document only a tombstone: its heads and TTL marks. Returns whether it had more.
     pub(crate) fn shrink_document(&mut self) -> bool {
         let (held, has_expired) = (&self.as_document().entries, self.has_value());
         // The head of a concurrent delete would make an expired document look deleted.

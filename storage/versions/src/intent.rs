@@ -58,7 +58,7 @@ pub enum Effect {
     Nothing,
     /// It gets this version, which is named then.
     Write(Sibling),
-    /// It gets this version, which is the present one with another lifetime.
+    /// It gets this version, which is the present one with another TTL.
     Renewal(Sibling),
 }
 

@@ -16,7 +16,7 @@
 //!   and expired versions. It does not depend on the order of merges.
 //! - **V8** Of plain overwrites that race each other, readers get only the latest. It hides no other kind of write,
 //!   and none whose majority was that of another site.
-//! - **V9** A new lifetime makes no version. So whatever replaces the version replaces it with any lifetime.
+//! - **V9** A new TTL makes no version. So whatever replaces the version replaces it with any TTL.
 //! - **V17** A conditional restore ranks below a write that races it, in case two replicas have each accepted one of them. In a
 //!   document this decides between the values of a field; an object still wins against any value.
 //!
@@ -68,4 +68,4 @@ pub use sibling::{Metadata, Sibling};
 pub use size::{COUNTED_SIBLINGS_BYTES, LARGE_ROW_BYTES, counted_siblings_bytes, siblings_bytes_max};
 pub use stable::StableContext;
 pub use token::{ContextTokens, TokenError};
-pub use ttl::{Lifetime, Ttl, TtlError};
+pub use ttl::{Expiration, Ttl, TtlError};

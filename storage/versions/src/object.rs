@@ -111,7 +111,7 @@ impl Object {
         self.set_twins_apart();
     }
 
-    /// Gives a version another lifetime (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
+    /// Gives a version another TTL (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
     /// has all writes of its instance. Only the context gets the dot, so that it tells this state from the one before.
     pub fn renew(
         &mut self,

@@ -44,7 +44,7 @@ pub struct Metadata {
     pub is_restored: bool,
     /// The [mark](Self::mark_of) of a site, if the majority of an overwrite is only that of its site.
     pub site: Option<NonZeroU32>,
-    /// Rises with each new lifetime of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
+    /// Rises with each new TTL of the version. 0 if it has its first (V9). Before cluster version 8 it is a time.
     pub renewed_us: u64,
     /// For an overwrite that was written again in its second round: the counter of its first dot. Otherwise 0.
     pub first_counter: u64,
@@ -106,7 +106,7 @@ impl Sibling {
         self.value.is_none() && self.metadata.expires_us == 0
     }
 
-    /// Whether the lifetime of the version has ended at this time (µs since 1970).
+    /// Whether the TTL of the version has ended at this time (µs since 1970).
     pub fn has_expired(&self, now_us: u64) -> bool {
         (1..=now_us).contains(&self.metadata.expires_us)
     }
@@ -129,12 +129,12 @@ impl Sibling {
         self.metadata.intent = self.metadata.intent.as_ref().map(|intent| Arc::new(intent.summary()));
     }
 
-    /// Whether this is the same version, with a later lifetime, or else with the value that the other one has dropped.
+    /// Whether this is the same version, with a later TTL, or else with the value that the other one has dropped.
     pub(crate) fn has_more_than(&self, other: &Self) -> bool {
-        // Of two renewals that race each other, the longer lifetime counts. None at all is the longest.
+        // Of two renewals that race each other, the longer TTL counts. None at all is the longest.
         let end_us = |it: &Self| if it.metadata.expires_us == 0 { u64::MAX } else { it.metadata.expires_us };
         let state = |it: &Self| (it.metadata.renewed_us, end_us(it), it.value.is_some());
-        self.dot == other.dot && state(self) > state(other) && !mutant("merges no lifetimes")
+        self.dot == other.dot && state(self) > state(other) && !mutant("merges no TTLs")
     }
 
     /// Whether both have raced each other, and readers do not get the other one (V8, V17).

@@ -1,4 +1,4 @@
-//! Lifetimes of values.
+//! TTLs of values.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A lifetime in whole seconds, 1 to [`SECONDS_MAX`](Self::SECONDS_MAX). Only the coordinating replica converts it into
+/// A TTL in whole seconds, 1 to [`SECONDS_MAX`](Self::SECONDS_MAX). Only the coordinating replica converts it into
 /// an expiry time, once. If each replica used its own clock, they would differ permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
@@ -15,16 +15,16 @@ pub struct Ttl(NonZeroU32);
 
 /// When a value expires: some time after its write, or at a fixed time if it is restored from a dump.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Lifetime {
-    /// The lifetime, counted from the write.
+pub struct Expiration {
+    /// The TTL, counted from the write.
     pub ttl: Ttl,
     /// The fixed time, in µs since 1970. 0 if only `ttl` counts.
     pub until_us: u64,
 }
 
-impl Lifetime {
-    /// Creates a lifetime that ends at a fixed time. Both times are in µs since 1970. Fails if the time has passed, or
-    /// if it is further away than the longest lifetime.
+impl Expiration {
+    /// Creates a TTL that ends at a fixed time. Both times are in µs since 1970. Fails if the time has passed, or
+    /// if it is further away than the longest TTL.
     pub fn until(until_us: u64, now_us: u64) -> Result<Self, TtlError> {
         let seconds = until_us.saturating_sub(now_us).div_ceil(1_000_000);
         Ok(Self { ttl: Ttl::new(seconds)?, until_us })
@@ -36,28 +36,28 @@ impl Lifetime {
     }
 }
 
-impl From<Ttl> for Lifetime {
+impl From<Ttl> for Expiration {
     fn from(ttl: Ttl) -> Self {
         Self { ttl, until_us: 0 }
     }
 }
 
-/// The lifetime is invalid. Nothing was written.
+/// The TTL is invalid. Nothing was written.
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 #[error("1 to {} seconds, as a plain number or with a unit, such as 90s, 15m, 1h or 7d", Ttl::SECONDS_MAX)]
 pub struct TtlError;
 
 impl Ttl {
-    /// Ten years of 365 days. A value that must live longer needs no lifetime.
+    /// Ten years of 365 days. A value that must live longer needs no TTL.
     pub const SECONDS_MAX: u32 = 3_650 * 24 * 60 * 60;
 
-    /// Creates a lifetime from a number of seconds.
+    /// Creates a TTL from a number of seconds.
     pub fn new(seconds: u64) -> Result<Self, TtlError> {
         let seconds = u32::try_from(seconds).ok().filter(|seconds| *seconds <= Self::SECONDS_MAX);
         seconds.and_then(NonZeroU32::new).map(Self).ok_or(TtlError)
     }
 
-    /// The lifetime in seconds.
+    /// The TTL in seconds.
     pub fn seconds(self) -> u32 {
         self.0.get()
     }
@@ -73,8 +73,8 @@ impl FromStr for Ttl {
     type Err = TtlError;
 
     fn from_str(text: &str) -> Result<Self, TtlError> {
-        let lifetime = rondo_text::duration_in(text, Duration::from_secs(1));
-        Self::new(lifetime.filter(|lifetime| lifetime.subsec_nanos() == 0).ok_or(TtlError)?.as_secs())
+        let expiration = rondo_text::duration_in(text, Duration::from_secs(1));
+        Self::new(expiration.filter(|expiration| expiration.subsec_nanos() == 0).ok_or(TtlError)?.as_secs())
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_lifetime_is_refused() {
+    fn what_is_no_ttl_is_refused() {
         for text in
             ["", "0", "0s", "s", "+1", "-1", "1.5s", "1h30", "1M", "250ms", "1y", "3651d", "99999999999999999999d"]
         {
@@ -123,21 +123,21 @@ mod tests {
     }
 
     #[test]
-    fn a_lifetime_becomes_a_time_in_microseconds() {
+    fn a_ttl_becomes_a_time_in_microseconds() {
         let hour: Ttl = "1h".parse().unwrap();
         assert_eq!((hour.after(5), hour.after(u64::MAX)), (3_600_000_005, u64::MAX));
-        assert_eq!(Lifetime::from(hour).after(5), 3_600_000_005);
+        assert_eq!(Expiration::from(hour).after(5), 3_600_000_005);
     }
 
     #[test]
     fn a_fixed_time_stays_whenever_the_write_happens() {
-        let restored = Lifetime::until(5_000_001, 1).unwrap();
+        let restored = Expiration::until(5_000_001, 1).unwrap();
         assert_eq!((restored.after(1), restored.after(4_000_000), restored.ttl.seconds()), (5_000_001, 5_000_001, 5));
-        assert_eq!(Lifetime::until(2, 1).unwrap().ttl.seconds(), 1, "a part of a second counts as a whole one");
+        assert_eq!(Expiration::until(2, 1).unwrap().ttl.seconds(), 1, "a part of a second counts as a whole one");
         let longest = u64::from(Ttl::SECONDS_MAX) * 1_000_000;
-        assert!(Lifetime::until(longest, 0).is_ok());
+        assert!(Expiration::until(longest, 0).is_ok());
         for (until_us, now_us) in [(0, 0), (7, 7), (7, 8), (longest + 1, 0), (u64::MAX, 0)] {
-            assert_eq!(Lifetime::until(until_us, now_us), Err(TtlError), "{until_us} at {now_us}");
+            assert_eq!(Expiration::until(until_us, now_us), Err(TtlError), "{until_us} at {now_us}");
         }
     }
 }

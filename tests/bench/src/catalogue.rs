@@ -39,7 +39,7 @@ fn create(cluster: &Cluster, buckets: usize) -> Result<()> {
     })
 }
 
-/// Gives a bucket a lifetime. Returns how long that took, in ms.
+/// Gives a bucket a TTL. Returns how long that took, in ms.
 fn set(cluster: &Cluster, bucket: &str, ttl: usize) -> Result<f64> {
     let began = Instant::now();
     let answer = request(cluster.clients[0], "PUT", &format!("/v1/buckets/{bucket}"), &format!(r#"{{"ttl":{ttl}}}"#));

@@ -11,7 +11,7 @@ use rondo_ring::{Epoch, NodeId, PartitionId, PartitionSet};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
 use rondo_storage::store::{
-    Change, Condition, Group, Lifetime, ListPage, ListRange, Listed, Operation, Selection, Ttl,
+    Change, Condition, Expiration, Group, ListPage, ListRange, Listed, Operation, Selection, Ttl,
 };
 use rondo_storage::versions::document::{Action, DocumentError, Edit, JsonPatch, Mismatch};
 use rondo_storage::versions::register::Bounds;
@@ -31,7 +31,7 @@ fn forwarded(key: Key) -> ForwardedWrite {
     change.metadata = Metadata { write_id: 7, content_type: Bytes::from_static(b"text/plain"), ..Metadata::default() };
     change.condition = Some(Condition::Present);
     change.context = Some(sample_objects()[0].context.clone());
-    change.ttl = Ttl::new(60).ok().map(Lifetime::from);
+    change.ttl = Ttl::new(60).ok().map(Expiration::from);
     let (w, quorum) = (ConsistencyLevel::Quorum, QuorumKind::Strict);
     ForwardedWrite {
         key,

@@ -36,7 +36,7 @@ pub struct Workload {
     pub pause_max: Duration,
     /// Whether clients always send their last context, and only their writes remove values.
     pub has_sessions: bool,
-    /// Whether a key gets a short lifetime at first, and clients renew it for good just in time.
+    /// Whether a key gets a short TTL at first, and clients renew it for good just in time.
     pub renews: bool,
     /// Whether clients of linearizable buckets send bounds and JSON Patches, which need cluster version 8.
     pub has_guards: bool,

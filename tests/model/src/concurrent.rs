@@ -1,11 +1,11 @@
 //! What holds for several clients in an eventual bucket.
 //!
 //! A read must know a write if their quorums overlap, or if its context comes from an answer that knew the write. It then has
-//! what that write stored, unless another write or a lifetime has removed that. And it lacks what that write removed.
+//! what that write stored, unless another write or a TTL has removed that. And it lacks what that write removed.
 
-mod lifetimes;
 mod marks;
 mod removals;
+mod ttls;
 
 use serde_json::Value;
 

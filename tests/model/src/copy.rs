@@ -35,8 +35,8 @@ impl Expiry {
     }
 }
 
-/// Whether a write leaves the lifetime of an existing value alone. This is the table in docs/reference/api-objects.md, "Values that expire".
-pub(crate) fn keeps_lifetime(request: &Request, kind: Kind) -> bool {
+/// Whether a write leaves the TTL of an existing value alone. This is the table in docs/reference/api-objects.md, "Values that expire".
+pub(crate) fn keeps_ttl(request: &Request, kind: Kind) -> bool {
     match &request.operation {
         Operation::Put(_) | Operation::Refresh | Operation::Delete => false,
         Operation::Add(field, _) if field.is_empty() && kind == Kind::Linearizable => request.keeps_ttl,
@@ -120,7 +120,7 @@ impl SingleCopy {
             Operation::Refresh => (Some(before?), if history.bucket.kind == Kind::Merge { 0 } else { self.current }),
             Operation::Delete => (None, 0),
         };
-        let keeps = self.value.is_some() && keeps_lifetime(&call.request, history.bucket.kind);
+        let keeps = self.value.is_some() && keeps_ttl(&call.request, history.bucket.kind);
         let expiry = if keeps { self.expiry } else { Expiry::set_by(call, history.bucket, clock_error) };
         Some(Self { value, expiry, current: current | 1 << index })
     }

@@ -96,7 +96,7 @@ pub enum Operation {
     JsonPatch(Vec<Value>),
     /// Adds to the number at a JSON Pointer.
     Add(String, i64),
-    /// A PATCH without a body, which sets only the lifetime.
+    /// A PATCH without a body, which sets only the TTL.
     Refresh,
     /// Removes the value.
     Delete,
@@ -302,8 +302,8 @@ impl KeyHistory {
         known
     }
 
-    /// Whether any value of the key has had a lifetime.
-    pub fn has_lifetimes(&self) -> bool {
+    /// Whether any value of the key has had a TTL.
+    pub fn has_ttls(&self) -> bool {
         self.bucket.ttl.is_some() || self.calls.iter().any(|call| call.request.ttl.is_some())
     }
 

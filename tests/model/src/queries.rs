@@ -132,7 +132,7 @@ impl Query {
         let end = self.call.ended + 2 * circumstances.clock_error;
         let least = found().any(|version| version.expires.is_none_or(|at| at > end)) && !self.may_miss(history);
         // A value may have expired between the query and the GET.
-        let most = found().next().is_some() || is_asked && history.has_lifetimes();
+        let most = found().next().is_some() || is_asked && history.has_ttls();
         let times = self.hits.iter().filter(|key| **key == history.key).count();
         if (usize::from(least)..=usize::from(most)).contains(&times) {
             return Ok(true);

@@ -74,7 +74,7 @@ fn only_a_write_that_was_given_up_may_appear_after_a_delete() {
 }
 
 #[test]
-fn a_patch_keeps_a_lifetime_but_inherits_none_from_a_deleted_document() {
+fn a_patch_keeps_a_ttl_but_inherits_none_from_a_deleted_document() {
     let cart = || Script::new(Kind::Merge, Usage::Alone).then(Put(json!({ "a": "x" }))).ttl(2);
     let patch = || Patch(json!({ "a": "y" }));
     cart().then(Delete).then(patch()).then(Get).check(json!([{ "a": "y" }]), json!([]), SINGLE_COPY);

@@ -51,11 +51,11 @@ pub(crate) const STALE_VOTE: Exclusion = Exclusion("excused: R=1 at an old disk 
 pub(crate) const HAS_LEFT: Exclusion = Exclusion("excused: a node that had left refused a request");
 /// A node that cannot write a file of its directory does not start (docs/internals/reliability.md, "File call faults").
 pub(crate) const FAILED_START: Exclusion = Exclusion("excused: a start failed at a blocked file");
-/// Keys with lifetimes, and those of `lww` buckets, are judged only until half of the members have wrong clocks, or until a node
+/// Keys with TTLs, and those of `lww` buckets, are judged only until half of the members have wrong clocks, or until a node
 /// serves without a confirmed time while one has (docs/reference/corner-cases.md, "Wrong clocks").
 pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of the clocks was right");
 /// Of a key that was written below cluster version 8, the model checks only that its replicas converge, if it has met
-/// a fault of the earlier releases: with documents, lifetimes, repetitions, or versions that return (docs/guides/upgrading.md).
+/// a fault of the earlier releases: with documents, TTLs, repetitions, or versions that return (docs/guides/upgrading.md).
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/reference/api-watches.md).
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");

@@ -223,7 +223,7 @@ fn a_repeated_patch_gets_its_first_answer_and_undoes_nothing() {
 }
 
 #[test]
-fn edits_keep_the_lifetime_and_the_metadata() {
+fn edits_keep_the_ttl_and_the_metadata() {
     let cluster = cluster();
     for bucket in ["docs", "exact"] {
         let send = |node: usize, method, query: &str| at(&cluster[node], method, &format!("{bucket}/window{query}"));

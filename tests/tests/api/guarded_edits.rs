@@ -80,7 +80,7 @@ fn a_sum_out_of_bounds_changes_nothing_and_a_repetition_gets_its_first_answer() 
 }
 
 #[test]
-fn one_worker_claims_a_job_which_keeps_its_lifetime_and_metadata() {
+fn one_worker_claims_a_job_which_keeps_its_ttl_and_metadata() {
     let (cluster, path) = (cluster(), "exact/job");
     let job = r#"{"price":1.10,"state":"waiting","workers":[]}"#;
     at(&cluster[0], "PUT", "exact/job?ttl=1h").header("Rondo-Meta-Of", "ann").body(job).send().expect(204);

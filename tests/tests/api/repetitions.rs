@@ -8,7 +8,7 @@ use serde_json::json;
 use super::documents::at;
 
 #[test]
-fn a_late_attempt_changes_neither_a_later_value_nor_its_lifetime() {
+fn a_late_attempt_changes_neither_a_later_value_nor_its_ttl() {
     let cluster = Cluster::start(1);
     cluster.make_linearizable("registers");
     for bucket in ["siblings", "lww", "merge", "registers"] {
@@ -43,7 +43,7 @@ fn a_late_attempt_changes_neither_a_later_value_nor_its_lifetime() {
     }
 }
 
-/// The first attempt may have set a short lifetime, and the expired key may have been reaped with its receipts.
+/// The first attempt may have set a short TTL, and the expired key may have been reaped with its receipts.
 #[test]
 fn an_old_repetition_of_a_renewal_is_not_told_that_the_key_had_no_value() {
     let cluster = Cluster::start(1);

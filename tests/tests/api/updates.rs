@@ -1,4 +1,4 @@
-//! Updates that need no read: numbers in a JSON Patch, conditions on fields, and the removal of a lifetime.
+//! Updates that need no read: numbers in a JSON Patch, conditions on fields, and the removal of a TTL.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -93,7 +93,7 @@ fn a_condition_on_fields_is_never_ignored() {
 }
 
 #[test]
-fn a_lifetime_can_be_removed_in_every_kind_of_bucket() {
+fn a_ttl_can_be_removed_in_every_kind_of_bucket() {
     let cluster = cluster();
     let expires = |path: &str| get(&cluster[3], path).header("Rondo-Expires").is_some();
     let check = |path: &str, removal: &dyn Fn()| {

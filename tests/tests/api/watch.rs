@@ -277,7 +277,7 @@ fn a_watch_goes_on_from_a_listing_with_values_and_expiries() {
 }
 
 #[test]
-fn a_watch_shows_documents_and_new_lifetimes() {
+fn a_watch_shows_documents_and_new_ttls() {
     let cluster = Cluster::start(3);
     cluster[0].set_bucket("docs", &json!({"conflict": "merge"})).expect(200);
     for bucket in ["docs", "plain"] {

@@ -1,4 +1,4 @@
-//! Options of a write: conditions, the value in the answer, and a lifetime. Also buckets with `conflict: lww`.
+//! Options of a write: conditions, the value in the answer, and a TTL. Also buckets with `conflict: lww`.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -9,7 +9,7 @@ use rondo_tests::{Answer, Cluster, Node, Request, Shared, eventually, holds, req
 use serde_json::{Value, json};
 
 static CLUSTER: Shared = Shared::new();
-/// Longest wait for the end of a one-second lifetime, on a busy machine.
+/// Longest wait for the end of a one-second TTL, on a busy machine.
 const EXPIRED: Duration = Duration::from_secs(30);
 
 fn cluster() -> Arc<Cluster> {
@@ -103,7 +103,7 @@ fn a_repeated_conditional_write_recognises_itself() {
 }
 
 #[test]
-fn bad_conditions_and_lifetimes_are_named_and_write_nothing() {
+fn bad_conditions_and_ttls_are_named_and_write_nothing() {
     let cluster = cluster();
     let node = &cluster[0];
     let named = |answer: Answer, name: &str| {
@@ -168,7 +168,7 @@ fn values_expire_at_the_same_time_everywhere() {
     put(&cluster[1], "long", "v").send().expect(204);
     assert_eq!(cluster[2].object("GET", "w", "long").r(3).send().expect(200).header("Rondo-Expires"), None);
 
-    // One value without a lifetime, and a concurrent one with a short lifetime.
+    // One value without a TTL, and a concurrent one with a short TTL.
     let seen = put(&cluster[0], "short", "old").send().expect(204).context();
     put(&cluster[0], "short", "lasting").context(&seen).send().expect(204);
     put(&cluster[1], "short", "short").context(&seen).header("Rondo-Ttl", 1).send().expect(204);
@@ -189,7 +189,7 @@ fn values_expire_at_the_same_time_everywhere() {
 }
 
 #[test]
-fn a_buckets_lifetime_is_that_of_values_which_name_none() {
+fn a_buckets_ttl_is_that_of_values_which_name_none() {
     let cluster = cluster();
     set(&cluster, "cache", &json!({"ttl": "1h"}));
     assert_eq!(cluster[2].get("/v1/buckets/cache").json()["ttl"], 3_600);

@@ -5,7 +5,7 @@
 use super::shell::{Machine, Shell};
 
 #[test]
-fn an_update_keeps_type_metadata_and_lifetime() {
+fn an_update_keeps_type_metadata_and_ttl() {
     let shell = Shell::shared();
     for bucket in ["settings", "eventual"] {
         shell.run(&format!("rondo put {bucket}/kept '[1]' --content-type application/json --ttl 1h --meta by=ann"));

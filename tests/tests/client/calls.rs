@@ -160,7 +160,7 @@ fn concurrent_writes_are_kept_until_an_update_merges_them() {
 }
 
 #[test]
-fn updates_lose_nothing_and_keep_type_metadata_and_lifetime() {
+fn updates_lose_nothing_and_keep_type_metadata_and_ttl() {
     let (_cluster, db) = shared();
     for (bucket, workers) in [("eventual", 1), ("counters", 4)] {
         ok(db.put(bucket, "updated", Value::new("0", "text/x-count").with_meta("a", "b")).ttl(HOUR));
@@ -173,7 +173,7 @@ fn updates_lose_nothing_and_keep_type_metadata_and_lifetime() {
 }
 
 #[test]
-fn an_update_keeps_odd_metadata_and_the_lack_of_a_lifetime() {
+fn an_update_keeps_odd_metadata_and_the_lack_of_a_ttl() {
     let (cluster, db) = shared();
     let mut value = Value::new("1", "a/b").with_meta("latin", &b"Zo\xeb"[..]).with_meta("utf", "Zoë");
     ok(db.put("lasting", "k", value.clone()));

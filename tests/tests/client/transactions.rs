@@ -1,4 +1,4 @@
-//! Transactions in Rust and on the command line, with the conditions and lifetimes that their calls can have.
+//! Transactions in Rust and on the command line, with the conditions and TTLs that their calls can have.
 
 use std::thread::scope;
 use std::time::Duration;

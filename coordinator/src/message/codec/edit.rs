@@ -55,7 +55,7 @@ pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
         Action::Delete => out.push(4),
         Action::JsonPatch(_) => out.push(5),
     }
-    out.push(u8::from(edit.keeps_lifetime));
+    out.push(u8::from(edit.keeps_ttl));
     out.extend_from_slice(&edit.bytes_max.to_le_bytes());
     put_bytes(out, &edit.sight);
 }
@@ -75,8 +75,8 @@ pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireErr
         _ => None,
     };
     let action = action.ok_or(WireError::Value("edit"))?;
-    let (keeps_lifetime, bytes_max) = (take_u8(input)? != 0, take_u32(input)?);
-    Ok(Edit { action, keeps_lifetime, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)? })
+    let (keeps_ttl, bytes_max) = (take_u8(input)? != 0, take_u32(input)?);
+    Ok(Edit { action, keeps_ttl, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)? })
 }
 
 pub(super) fn put_error(out: &mut Vec<u8>, error: &DocumentError) {

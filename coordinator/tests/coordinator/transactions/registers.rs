@@ -159,7 +159,7 @@ impl Node for Leader {
         None
     }
 
-    fn lifetime_begins_us(&self, now_us: u64) -> u64 {
+    fn ttl_begins_us(&self, now_us: u64) -> u64 {
         now_us
     }
 

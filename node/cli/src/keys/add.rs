@@ -21,8 +21,8 @@ pub(crate) struct AddArgs {
     #[arg(value_name = "AMOUNT", allow_negative_numbers = true)]
     third: Option<String>,
     /// TTL of the counter: seconds, a duration such as 90s, 15m, 1h or 7d, or none [default: the bucket's TTL]
-    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
-    ttl: Option<Lifetime>,
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    ttl: Option<TtlArgument>,
     /// Apply --ttl only if the key is new. An existing key keeps its TTL
     #[arg(long)]
     keep_ttl: bool,
@@ -48,18 +48,18 @@ pub(crate) struct AddArgs {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Lifetime {
+enum TtlArgument {
     Of(Duration),
     Unlimited,
 }
 
 /// The node checks the range.
-fn lifetime(text: &str) -> Result<Lifetime, &'static str> {
+fn parse_ttl(text: &str) -> Result<TtlArgument, &'static str> {
     if rondo_text::is_word(text, "none") {
-        return Ok(Lifetime::Unlimited);
+        return Ok(TtlArgument::Unlimited);
     }
-    let lifetime = rondo_text::duration_in(text, Duration::from_secs(1)).filter(|time| time.subsec_nanos() == 0);
-    lifetime.map(Lifetime::Of).ok_or("expected whole seconds, such as 90, 15m or 7d, or none")
+    let ttl = rondo_text::duration_in(text, Duration::from_secs(1)).filter(|time| time.subsec_nanos() == 0);
+    ttl.map(TtlArgument::Of).ok_or("expected whole seconds, such as 90, 15m or 7d, or none")
 }
 
 pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
@@ -79,8 +79,8 @@ pub(crate) async fn run(args: &AddArgs) -> Result<(), Failure> {
     let add = args.condition.if_field.iter().fold(add, |add, test| add.if_field(&test.pointer, &test.value));
     let add = add.field(args.field.as_deref().unwrap_or_default());
     let add = match args.ttl {
-        Some(Lifetime::Of(time)) => add.ttl(time),
-        Some(Lifetime::Unlimited) => add.no_ttl(),
+        Some(TtlArgument::Of(time)) => add.ttl(time),
+        Some(TtlArgument::Unlimited) => add.no_ttl(),
         None => add,
     };
     let add = args.w.iter().fold(add, |add, w| add.w(w));

@@ -98,7 +98,7 @@ fn value_to_put(
 pub(crate) async fn patch(args: &PatchArgs) -> Result<(), Failure> {
     let (name, patch) = args.object.name_and(args.third.as_deref())?;
     let (patch, _) = read(name, patch, None)?;
-    // Without a body, the request would only change the lifetime.
+    // Without a body, the request would only change the TTL.
     if patch.is_empty() {
         return Err(Failure::Usage("the patch is empty".into()));
     }

@@ -21,7 +21,7 @@ use crate::keys::object::name::not_empty;
 use crate::terminal::failure::Failure;
 use crate::terminal::typed;
 
-/// The time between SIGTERM and SIGKILL is this part of the lock's lifetime.
+/// The time between SIGTERM and SIGKILL is this part of the lock's TTL.
 const GRACES_PER_TTL: u32 = 6;
 /// The wait that stands for `forever`.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);

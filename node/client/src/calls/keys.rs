@@ -85,13 +85,13 @@ impl Client {
         self.call(Verb::Patch, bucket, key, patching(steps, '[', "a JSON Patch must be an array"))
     }
 
-    /// Gives a value a new lifetime, counted from now and rounded up to whole seconds. Returns `None` if the key has no
+    /// Gives a value a new TTL, counted from now and rounded up to whole seconds. Returns `None` if the key has no
     /// value. A batch cannot have this call.
-    pub fn renew(&self, bucket: &str, key: &str, lifetime: Duration) -> Call<Renew> {
-        self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(seconds(lifetime)), ..Operation::default() }))
+    pub fn renew(&self, bucket: &str, key: &str, duration: Duration) -> Call<Renew> {
+        self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(seconds(duration)), ..Operation::default() }))
     }
 
-    /// Removes the lifetime of a value, and is otherwise like [`renew`](Self::renew).
+    /// Removes the TTL of a value, and is otherwise like [`renew`](Self::renew).
     pub fn persist(&self, bucket: &str, key: &str) -> Call<Renew> {
         self.call(Verb::Renew, bucket, key, Ok(Operation { ttl: Some(NO_TTL.into()), ..Operation::default() }))
     }
@@ -116,8 +116,8 @@ fn patching(patch: impl Serialize, first: char, otherwise: &str) -> Result<Opera
     Ok(Operation { patch: Some(patch.ok_or_else(|| Error::invalid(otherwise))?), ..Operation::default() })
 }
 
-fn seconds(lifetime: Duration) -> String {
-    lifetime.as_nanos().div_ceil(1_000_000_000).to_string()
+fn seconds(duration: Duration) -> String {
+    duration.as_nanos().div_ceil(1_000_000_000).to_string()
 }
 
 impl<K> Call<K> {
@@ -234,19 +234,19 @@ impl<K: kinds::MayNeedAbsence> Call<K> {
 }
 
 impl<K: Stores> Call<K> {
-    /// Sets the lifetime of the value. It is rounded up to whole seconds.
-    pub fn ttl(self, lifetime: Duration) -> Self {
-        self.set(|operation| operation.ttl = Some(seconds(lifetime)))
+    /// Sets the TTL of the value. It is rounded up to whole seconds.
+    pub fn ttl(self, duration: Duration) -> Self {
+        self.set(|operation| operation.ttl = Some(seconds(duration)))
     }
 
-    /// Lets the value stay for good, whatever lifetime it has had or its bucket gives.
+    /// Lets the value stay for good, whatever TTL it has had or its bucket gives.
     pub fn no_ttl(self) -> Self {
         self.set(|operation| operation.ttl = Some(NO_TTL.into()))
     }
 }
 
 impl<K: Edits> Call<K> {
-    /// Gives the `ttl` only to a new key. An existing one keeps its lifetime.
+    /// Gives the `ttl` only to a new key. An existing one keeps its TTL.
     pub fn keep_ttl(self) -> Self {
         self.set(|operation| operation.keep_ttl = true)
     }

@@ -1,4 +1,4 @@
-//! A lock in a linearizable bucket: a key with a lifetime, and a counter under `fences/` for its holders.
+//! A lock in a linearizable bucket: a key with a TTL, and a counter under `fences/` for its holders.
 
 mod queue;
 mod tickets;

@@ -52,7 +52,7 @@ pub(crate) struct Operation {
     pub(crate) known: Option<Entry>,
     #[serde(skip)]
     pub(crate) value: Option<Value>,
-    /// Whether a value without a time of expiry stays for good, whatever lifetime its bucket has.
+    /// Whether a value without a time of expiry stays for good, whatever TTL its bucket has.
     #[serde(skip)]
     pub(crate) is_expiry_exact: bool,
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use http::header::HeaderName;
 use http::{HeaderMap, HeaderValue};
 use rondo_coordinator::{Bucket, ConsistencyLevel, LevelUse, QuorumKind, RequestedLevel};
-use rondo_storage::store::{Lifetime, Ttl, TtlError};
+use rondo_storage::store::{Expiration, Ttl, TtlError};
 
 use crate::problem::{Kind, Problem};
 use crate::request::query::Query;
 use rondo_config::HttpLimits;
 
-/// The `ttl` of a value that is not to expire, whatever lifetime it has had or its bucket gives.
+/// The `ttl` of a value that is not to expire, whatever TTL it has had or its bucket gives.
 pub(crate) const NO_TTL: &str = "none";
 
 /// The `Rondo-…` headers of a request, without `Rondo-Meta-…`, or the fields of a batch line that stand for them. An
@@ -38,8 +38,8 @@ pub(crate) struct RequestOptions {
     pub(crate) w: ConsistencyLevel,
     pub(crate) quorum: QuorumKind,
     pub(crate) timeout: Duration,
-    /// The lifetime of the value that the request stores.
-    pub(crate) ttl: Option<Lifetime>,
+    /// The TTL of the value that the request stores.
+    pub(crate) ttl: Option<Expiration>,
     /// Whether a read waits for its repairs, as those of a follower do.
     pub(crate) is_settled: bool,
 }
@@ -153,7 +153,7 @@ impl<'a> RondoHeaders<'a> {
         let bounded = |text: &str| timeout(text, limits.timeout_max_ms);
         let timeout =
             either(("Rondo-Timeout", self.timeout), ("timeout", query.get("timeout")), bounded, PartialEq::eq)?;
-        let ttl = either(("Rondo-Ttl", self.ttl), ("ttl", query.get("ttl")), lifetime, PartialEq::eq)?;
+        let ttl = either(("Rondo-Ttl", self.ttl), ("ttl", query.get("ttl")), parse_ttl, PartialEq::eq)?;
         Ok(RequestOptions {
             is_settled: false,
             preferred_r: None,
@@ -161,7 +161,7 @@ impl<'a> RondoHeaders<'a> {
             w: w.level,
             quorum,
             timeout: timeout.map_or(Duration::from_millis(limits.timeout_default_ms), |(_, timeout)| timeout),
-            ttl: ttl.map_or(bucket.ttl, |(_, ttl)| ttl).map(Lifetime::from),
+            ttl: ttl.map_or(bucket.ttl, |(_, ttl)| ttl).map(Expiration::from),
         })
     }
 
@@ -202,7 +202,7 @@ fn level(
     })
 }
 
-fn lifetime(text: &str) -> Result<Option<Ttl>, String> {
+fn parse_ttl(text: &str) -> Result<Option<Ttl>, String> {
     if rondo_text::is_word(text, NO_TTL) {
         return Ok(None);
     }
@@ -324,7 +324,7 @@ mod tests {
                 .request_options(&query, &bucket, &HttpLimits::default())
                 .unwrap()
                 .ttl
-                .map(|lifetime| lifetime.ttl.seconds())
+                .map(|expiration| expiration.ttl.seconds())
         };
         assert_eq!((with(""), with("ttl=1h"), with("ttl=1")), (Some(60), Some(3_600), Some(1)));
         assert_eq!(with("ttl=none"), None);

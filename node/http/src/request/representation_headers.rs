@@ -45,7 +45,7 @@ pub(crate) fn describe(headers: &mut HeaderMap, sibling: &Sibling) {
     add_times(headers, sibling);
 }
 
-/// Adds when the version was written and, if it has a lifetime, when it expires.
+/// Adds when the version was written and, if it has a TTL, when it expires.
 pub(crate) fn add_times(headers: &mut HeaderMap, sibling: &Sibling) {
     let metadata = &sibling.metadata;
     headers.insert(LAST_MODIFIED, http_date(metadata.modified_us));

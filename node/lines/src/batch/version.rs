@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue};
 use jiff::Timestamp;
-use rondo_storage::store::{Lifetime, Ttl};
+use rondo_storage::store::{Expiration, Ttl};
 use rondo_storage::versions::Metadata;
 
 use super::LineError;
@@ -163,15 +163,15 @@ impl Expiry {
         matches!(self, Self::At(at) if at <= now_us)
     }
 
-    /// The lifetime to store. `of_request` is that of the line or the bucket.
-    pub fn lifetime(self, of_request: Option<Lifetime>, now_us: u64) -> Result<Option<Lifetime>, LineError> {
+    /// The TTL to store. `of_request` is that of the line or the bucket.
+    pub fn expiration(self, of_request: Option<Expiration>, now_us: u64) -> Result<Option<Expiration>, LineError> {
         match self {
             Self::Unset => Ok(of_request),
             Self::Never => Ok(None),
             Self::At(at) => {
                 let allowed = || format!("at most {} days from now", Ttl::SECONDS_MAX / 86_400);
                 let refused = |_| LineError::field("expires", &rfc3339(at), allowed());
-                Lifetime::until(at, now_us).map(Some).map_err(refused)
+                Expiration::until(at, now_us).map(Some).map_err(refused)
             }
         }
     }
@@ -243,12 +243,12 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_time_counts_before_any_lifetime() {
-        let hour = Some(Lifetime::from("1h".parse::<Ttl>().unwrap()));
-        assert_eq!(Expiry::Unset.lifetime(hour, 5).unwrap(), hour);
-        assert_eq!(Expiry::Never.lifetime(hour, 5).unwrap(), None);
-        assert_eq!(Expiry::At(9).lifetime(hour, 5).unwrap().map(|lifetime| lifetime.after(6)), Some(9));
+    fn a_fixed_time_counts_before_any_ttl() {
+        let hour = Some(Expiration::from("1h".parse::<Ttl>().unwrap()));
+        assert_eq!(Expiry::Unset.expiration(hour, 5).unwrap(), hour);
+        assert_eq!(Expiry::Never.expiration(hour, 5).unwrap(), None);
+        assert_eq!(Expiry::At(9).expiration(hour, 5).unwrap().map(|expiration| expiration.after(6)), Some(9));
         assert!(Expiry::At(5).has_passed(5) && !Expiry::At(6).has_passed(5) && !Expiry::Never.has_passed(u64::MAX));
-        assert!(Expiry::At(u64::MAX / 2).lifetime(hour, 5).is_err());
+        assert!(Expiry::At(u64::MAX / 2).expiration(hour, 5).is_err());
     }
 }

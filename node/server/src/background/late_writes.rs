@@ -10,7 +10,7 @@ use rondo_coordinator::put::WriteRequest;
 use rondo_coordinator::{Bucket, ConsistencyLevel, Origin, QuorumKind};
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{BlindPut, Change, LateWrite, Lifetime};
+use rondo_storage::store::{BlindPut, Change, Expiration, LateWrite};
 use rondo_storage::versions::{Conflict, Metadata, Sibling};
 use rondo_text::counted;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -91,7 +91,7 @@ async fn move_one(driver: &Arc<Driver>, late: &LateWrite) -> Option<()> {
 fn request(driver: &Driver, key: Key, version: &Sibling, now_us: u64) -> WriteRequest {
     let write_id = NonZeroU64::MIN | xxh3_64_with_seed(&version.dot.counter.to_le_bytes(), version.dot.actor.0) >> 1;
     let bucket = driver.buckets.get(LATE_WRITES_BUCKET);
-    let lifetimes = Lifetime::until(version.metadata.expires_us, now_us).into_iter().chain(bucket.ttl.map(Into::into));
+    let ttls = Expiration::until(version.metadata.expires_us, now_us).into_iter().chain(bucket.ttl.map(Into::into));
     let change = Change {
         context: None,
         blind: BlindPut::Sibling,
@@ -99,7 +99,7 @@ fn request(driver: &Driver, key: Key, version: &Sibling, now_us: u64) -> WriteRe
         condition: None,
         value: version.value.clone(),
         metadata: Metadata { write_id: write_id.get(), ..version.metadata.clone() },
-        ttl: lifetimes.min_by_key(|lifetime| lifetime.after(now_us)),
+        ttl: ttls.min_by_key(|expiration| expiration.after(now_us)),
         siblings_max: Bucket::SIBLINGS_MAX,
         edit: None,
         attempt: Default::default(),

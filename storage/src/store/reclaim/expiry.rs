@@ -156,7 +156,7 @@ impl Inner {
         }
 
         if object.is_document() && object.is_dead(until_us) {
-            // It is reaped or shrunk, once no replica can have a later lifetime for it.
+            // It is reaped or shrunk, once no replica can have a later TTL for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
             // An earlier release would not give a renewed document its name again.
             if self.has_exact_writes.load(Ordering::Relaxed) && object.expiries_us().eq(time_of_expiry(expiry)) {

@@ -26,7 +26,7 @@ pub enum ClusterTime {
     Own,
     /// No other member has told its clock.
     Unknown,
-    /// No majority has agreed on a time. Lifetimes end by the earliest clock and begin by the latest, so none is too short.
+    /// No majority has agreed on a time. TTLs end by the earliest clock and begin by the latest, so none is too short.
     Between(u64, u64),
     /// The clocks of a majority have agreed on this time.
     Confirmed(u64),
@@ -61,7 +61,7 @@ impl ClusterClock {
             ClusterTime::Confirmed(time_us) => (time_us, 0),
         };
         let steady_us = self.steady().as_micros() as u64;
-        // The latest time rises first and falls last, so that a concurrent write gets no lifetime that is too short.
+        // The latest time rises first and falls last, so that a concurrent write gets no TTL that is too short.
         self.latest_origin_us.fetch_max(latest_us.saturating_sub(steady_us), Ordering::Release);
         self.origin_us.store(followed_us.saturating_sub(steady_us), Ordering::Release);
         self.latest_origin_us.store(latest_us.saturating_sub(steady_us), Ordering::Release);
@@ -78,7 +78,7 @@ impl ClusterClock {
         self.is_unknown.load(Ordering::Acquire)
     }
 
-    /// The time from which the lifetime of a write at `now_us` counts.
+    /// The time from which the TTL of a write at `now_us` counts.
     pub(in crate::store) fn latest_us(&self, now_us: u64) -> u64 {
         let origin_us = Some(self.latest_origin_us.load(Ordering::Acquire)).filter(|origin_us| *origin_us != 0);
         let latest_us = origin_us.map(|origin_us| origin_us.saturating_add(self.steady().as_micros() as u64));
@@ -129,7 +129,7 @@ impl ClusterClock {
 }
 
 impl crate::store::Store {
-    /// The clock by which this store judges lifetimes.
+    /// The clock by which this store judges TTLs.
     pub fn clock(&self) -> &ClusterClock {
         &self.inner.clock
     }

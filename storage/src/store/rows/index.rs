@@ -98,7 +98,7 @@ impl IndexChange {
         self.before = self.before.take().filter(|_| old_row_counts);
     }
 
-    /// Whether the name is written or removed. A document loses its name when it has expired, so another lifetime must bring it back.
+    /// Whether the name is written or removed. A document loses its name when it has expired, so another TTL must bring it back.
     fn changes_name(&self) -> bool {
         self.before.as_ref().is_none_or(|before| {
             let may_lack_name = before.is_document && !before.expiries_us.is_empty();

@@ -115,7 +115,7 @@ fn a_row_is_not_reaped_while_it_has_an_intent() {
 }
 
 #[test]
-fn conditions_are_judged_and_lifetimes_begin_at_the_prepare() {
+fn conditions_are_judged_and_ttls_begin_at_the_prepare() {
     let (clock, pear) = (TestClock::at(NOW_US), key("pear"));
     let (store, ttl) = (leader(&clock, &pear), |seconds| Ttl::new(seconds).ok().map(Into::into));
     judged(&store, &pear, Operation::Write(named(1, Change { ttl: ttl(1), ..put("lock") })));

@@ -29,7 +29,7 @@ pub struct Author<'a> {
 }
 
 impl<'a> Author<'a> {
-    /// The author of a blind write without a lifetime, at the time of its dot.
+    /// The author of a blind write without a TTL, at the time of its dot.
     pub fn new(dot: Dot, metadata: &'a Metadata, stable: &'a CausalContext) -> Self {
         let (head, now_us) = (Dot { counter: dot.counter + 1, ..dot }, dot.counter);
         Self {
@@ -62,6 +62,6 @@ pub struct Footing {
     pub is_exact: bool,
     /// Whether the object has all that a quorum of them held.
     pub has_quorum: bool,
-    /// All of them have seen every lifetime that was set before this time, in µs since 1970.
+    /// All of them have seen every TTL that was set before this time, in µs since 1970.
     pub agreed_us: u64,
 }

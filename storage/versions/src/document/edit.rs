@@ -25,7 +25,7 @@ pub enum Action {
     JsonPatch(JsonPatch),
     /// Adds to the whole number at a path. A missing field counts as 0.
     Add(Path, i64),
-    /// Changes only its lifetime.
+    /// Changes only its TTL.
     Refresh,
     /// Removes it.
     Delete,
@@ -36,8 +36,8 @@ pub enum Action {
 pub struct Edit {
     /// What to do.
     pub action: Action,
-    /// Whether the lifetime of the write counts only if it creates the document.
-    pub keeps_lifetime: bool,
+    /// Whether the TTL of the write counts only if it creates the document.
+    pub keeps_ttl: bool,
     /// The most bytes to which the document may grow.
     pub bytes_max: u32,
     /// The [sight](Object::sight) that came with the client's context. Empty if there was none.
@@ -45,10 +45,10 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// An edit without a limit, of which only a replacement and a refresh set the lifetime.
+    /// An edit without a limit, of which only a replacement and a refresh set the TTL.
     pub fn new(action: Action) -> Self {
-        let keeps_lifetime = !matches!(action, Action::Replace(_) | Action::Refresh);
-        Self { action, keeps_lifetime, bytes_max: u32::MAX, sight: Bytes::new() }
+        let keeps_ttl = !matches!(action, Action::Replace(_) | Action::Refresh);
+        Self { action, keeps_ttl, bytes_max: u32::MAX, sight: Bytes::new() }
     }
 
     /// Whether it takes something away and puts nothing in its place.
@@ -89,9 +89,9 @@ impl Edit {
         let own_set_at = written.entries().iter().find_map(|entry| set_at(&entry));
         let mut targets = self.action.targets(&entries).into_iter().flatten().map(|place| &entries[place]);
         let has_missed_field = targets.any(|entry| entry.is_replaceable() && is_unseen(entry));
-        // A node with a faster clock has set a lifetime before this write began. That would win against the one of this write.
-        let has_missed_lifetime = || entries.iter().any(|entry| set_at(entry) > own_set_at && is_unseen(entry));
-        has_missed_field || !self.keeps_lifetime && has_missed_lifetime()
+        // A node with a faster clock has set a TTL before this write began. That would win against the one of this write.
+        let has_missed_ttl = || entries.iter().any(|entry| set_at(entry) > own_set_at && is_unseen(entry));
+        has_missed_field || !self.keeps_ttl && has_missed_ttl()
     }
 
     /// Applies the edit to JSON text instead of a document. Returns the new text, and the sum after an increment.

@@ -13,12 +13,12 @@ use crate::{ActorId, CausalContext, Dot, EnvelopeError, envelope};
 /// What an entry says. The entries of a path are in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
-    /// A write that no other one has seen, with the lifetime ([`head`](super::head)).
+    /// A write that no other one has seen, with the TTL ([`head`](super::head)).
     Head,
     /// The same for a write that has left no field.
     Deletion,
-    /// Keeps a lifetime in force. A write that sets another one, or deletes the document, removes it.
-    LifetimeMark,
+    /// Keeps a TTL in force. A write that sets another one, or deletes the document, removes it.
+    TtlMark,
     /// Marks a PUT that has written only what its client had changed.
     PartialPut,
     /// Marks the last write that has removed a field.
@@ -58,7 +58,7 @@ impl Kind {
         Self::Tally,
         Self::Taken,
         Self::Receipt,
-        Self::LifetimeMark,
+        Self::TtlMark,
         Self::PartialPut,
         Self::FieldRemoved,
         Self::Void,
@@ -74,7 +74,7 @@ impl Kind {
 
     /// Whether a summary has it.
     pub(super) fn is_summarized(self) -> bool {
-        self <= Self::LifetimeMark
+        self <= Self::TtlMark
     }
 
     pub(super) fn is_value(self) -> bool {
@@ -127,7 +127,7 @@ impl Entry<'_> {
             Kind::Value | Kind::Doubtful | Kind::Removal => return Ok(()),
             Kind::Meta => return envelope::decode_user(self.data).map(drop),
             Kind::Head | Kind::Deletion => return Head::read(*self).map(drop),
-            Kind::Object | Kind::LifetimeMark | Kind::PartialPut | Kind::FieldRemoved | Kind::ObjectRemoved => 0,
+            Kind::Object | Kind::TtlMark | Kind::PartialPut | Kind::FieldRemoved | Kind::ObjectRemoved => 0,
             Kind::Tally | Kind::Receipt | Kind::Overruled => 2,
             Kind::Taken | Kind::Void | Kind::Ending => 4,
             Kind::Carry => 5,

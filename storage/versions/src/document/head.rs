@@ -1,6 +1,6 @@
 //! Heads. Every write leaves one, which replaces those that its coordinator held of the document's present life.
 //!
-//! A head repeats the lifetime and says when that was set. So a patch does not undo a concurrent refresh. And a refresh
+//! A head repeats the TTL and says when that was set. So a patch does not undo a concurrent refresh. And a refresh
 //! writes no field, so it does not undo a delete.
 
 use std::cmp::Reverse;
@@ -20,8 +20,8 @@ pub(super) struct Span {
     pub(super) set_at: u64,
     /// 0 means never.
     pub(super) expires_us: u64,
-    /// The counter of the [`Kind::LifetimeMark`] that keeps this expiry in force, or 0.
-    pub(super) lifetime_mark: u64,
+    /// The counter of the [`Kind::TtlMark`] that keeps this expiry in force, or 0.
+    pub(super) ttl_mark: u64,
 }
 
 impl Span {
@@ -38,7 +38,7 @@ pub(super) struct Head {
     /// See [`Metadata::write_id`](crate::Metadata::write_id).
     pub(super) write_id: u64,
     pub(super) span: Span,
-    /// Whether a concurrent write has replaced or deleted the lifetime that this one has repeated. It is not stored.
+    /// Whether a concurrent write has replaced or deleted the TTL that this one has repeated. It is not stored.
     pub(super) is_orphan: bool,
     /// `None` before cluster version 8.
     pub(super) lineage: Option<Lineage>,
@@ -67,10 +67,10 @@ impl Head {
         let mut reader = Reader::new(entry.data);
         let [modified_us, write_id, since, set_at, expires_us] = five_numbers(&mut reader)?;
         let (mut span, mut lineage) =
-            (Span { born_us: since.min(modified_us), since, set_at, expires_us, lifetime_mark: 0 }, None);
+            (Span { born_us: since.min(modified_us), since, set_at, expires_us, ttl_mark: 0 }, None);
         if reader.remaining() > 0 {
-            let [born_us, lifetime_mark, previous, own_expires_us, agreed_us] = five_numbers(&mut reader)?;
-            span = Span { born_us, lifetime_mark, ..span };
+            let [born_us, ttl_mark, previous, own_expires_us, agreed_us] = five_numbers(&mut reader)?;
+            span = Span { born_us, ttl_mark, ..span };
             lineage = Some(Lineage { writes: wire::read_context(&mut reader)?, previous, own_expires_us, agreed_us });
         }
         reader.end()?;
@@ -79,13 +79,10 @@ impl Head {
     }
 
     pub(super) fn data(&self) -> Vec<u8> {
-        let (Span { born_us, since, set_at, expires_us, lifetime_mark }, mut data) =
-            (self.span, Vec::with_capacity(160));
+        let (Span { born_us, since, set_at, expires_us, ttl_mark }, mut data) = (self.span, Vec::with_capacity(160));
         [self.modified_us, self.write_id, since, set_at, expires_us].into_iter().for_each(|it| data.put_varint(it));
         if let Some(Lineage { writes, previous, own_expires_us, agreed_us }) = &self.lineage {
-            [born_us, lifetime_mark, *previous, *own_expires_us, *agreed_us]
-                .into_iter()
-                .for_each(|it| data.put_varint(it));
+            [born_us, ttl_mark, *previous, *own_expires_us, *agreed_us].into_iter().for_each(|it| data.put_varint(it));
             writes.encode_into(&mut data);
         }
         data
@@ -106,7 +103,7 @@ impl Head {
 
     /// The expiry that was set last counts, or else that of the first creation.
     pub(super) fn precedence(&self) -> impl Ord + use<> {
-        (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.lifetime_mark)
+        (self.span.set_at, !self.is_orphan, Reverse(self.span.since), self.span.expires_us, self.span.ttl_mark)
     }
 
     /// Whether the write with this dot belongs to the head's life.

@@ -67,7 +67,7 @@ impl Life {
         };
         let mut writes = lineage.writes.clone();
         if head.is_orphan {
-            // Ann has shortened the lifetime, and the document has expired. Bob's replica has missed that, so his patch names the old
+            // Ann has shortened the TTL, and the document has expired. Bob's replica has missed that, so his patch names the old
             // writes as its own life. Readers would get the expired fields back (D4).
             let ended = self.ended.iter().flat_map(|ended| &ended.heads).filter_map(|head| head.lineage.as_ref());
             ended.for_each(|ended| writes.subtract(&ended.writes));
@@ -127,12 +127,9 @@ fn heads<'a>(entries: impl Iterator<Item = Entry<'a>> + Clone) -> Vec<Head> {
     let entries = entries.take_while(|entry| entry.kind.is_summarized());
     let mut heads: Vec<_> = entries.clone().filter(|entry| entry.kind.is_head()).flat_map(Head::read).collect();
     let agreed_us = heads.iter().filter_map(|head| Some(head.lineage.as_ref()?.agreed_us)).max().unwrap_or(0);
-    // After an agreed expiry, a lifetime mark may be missing only because another replica has reaped it.
-    for head in heads.iter_mut().filter(|head| head.span.lifetime_mark != 0 && !head.span.has_ended(agreed_us)) {
-        if !entries
-            .clone()
-            .any(|entry| entry.kind == Kind::LifetimeMark && entry.dot.counter == head.span.lifetime_mark)
-        {
+    // After an agreed expiry, a TTL mark may be missing only because another replica has reaped it.
+    for head in heads.iter_mut().filter(|head| head.span.ttl_mark != 0 && !head.span.has_ended(agreed_us)) {
+        if !entries.clone().any(|entry| entry.kind == Kind::TtlMark && entry.dot.counter == head.span.ttl_mark) {
             head.orphan();
         }
     }
@@ -150,7 +147,7 @@ fn deciding_head(heads: &[Head]) -> Option<&Head> {
 
 /// A write after the end of this span that has continued its document.
 ///
-/// Ann sets a lifetime of a minute. Bob sets one of an hour at a replica that is cut off, and patches the document two minutes later.
+/// Ann sets a TTL of a minute. Bob sets one of an hour at a replica that is cut off, and patches the document two minutes later.
 /// If his patch began another life, that would have the old fields except for those that Ann's side has replaced (D5).
 fn outlasting_head(heads: &[Head], span: Span) -> Option<&Head> {
     let is_later = |head: &&Head| span.has_ended(head.written_us());

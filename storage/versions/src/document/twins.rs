@@ -18,16 +18,16 @@ use crate::{CausalContext, Dot, Object, Receipt, Receipts};
 pub(super) struct Trace {
     /// The number of its values. For an increment: the distance from the first counter of its run.
     pub(super) extent: u64,
-    pub(super) has_lifetime_mark: bool,
+    pub(super) has_ttl_mark: bool,
 }
 
 impl Trace {
     pub(super) fn of(receipt: &Receipt) -> Self {
-        Self { extent: receipt.trace >> 1, has_lifetime_mark: receipt.trace & 1 == 1 }
+        Self { extent: receipt.trace >> 1, has_ttl_mark: receipt.trace & 1 == 1 }
     }
 
     pub(super) fn encode(self) -> u64 {
-        self.extent << 1 | u64::from(self.has_lifetime_mark)
+        self.extent << 1 | u64::from(self.has_ttl_mark)
     }
 }
 
@@ -36,7 +36,7 @@ struct Attempt<'a> {
     receipt: Receipt,
     /// The attempts of its request that the other side has seen.
     twins: Vec<Receipt>,
-    /// Its values, metadata and lifetime mark, as far as the other side has replaced those of a twin. Sorted.
+    /// Its values, metadata and TTL mark, as far as the other side has replaced those of a twin. Sorted.
     replaced: Vec<Entry<'a>>,
 }
 
@@ -77,7 +77,7 @@ fn attempts<'a>(side: Side<'a>, other: Side<'_>, receipts: &Receipts) -> Vec<Att
 /// Whether `twin` has written the counterpart of an entry of `attempt`, and this side has it no longer.
 fn has_lost(side: Side<'_>, twin: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
     let was_written = match entry.kind {
-        Kind::LifetimeMark => Trace::of(twin).has_lifetime_mark,
+        Kind::TtlMark => Trace::of(twin).has_ttl_mark,
         Kind::Meta => true,
         kind => kind.is_value() && Trace::of(twin).extent >= Trace::of(attempt).extent,
     };
@@ -159,7 +159,7 @@ impl Object {
                 heads.iter().copied().filter(|it| it.dot != head.dot && !redundant.contains(&it.dot)).collect();
             let is_known = |dot| others.iter().any(|other| other.claims(dot));
             let is_news = |entry: Entry<'_>| {
-                let is_change = entry.kind.is_field() || (Kind::LifetimeMark..=Kind::Meta).contains(&entry.kind);
+                let is_change = entry.kind.is_field() || (Kind::TtlMark..=Kind::Meta).contains(&entry.kind);
                 let is_only_of_this_head = || head.claims(entry.dot) && !is_known(entry.dot);
                 if !is_change || !is_only_of_this_head() {
                     return false;

@@ -5,7 +5,7 @@ use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
 
 /// The answer to a request that has this receipt. A later write may have replaced its version.
 pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_us: u64) -> Updated {
-    let (modified_us, expires_us) = (earlier.at_us, change.lifetime().map_or(0, |it| it.after(earlier.at_us)));
+    let (modified_us, expires_us) = (earlier.at_us, change.expiration().map_or(0, |it| it.after(earlier.at_us)));
     let metadata = Metadata { modified_us, expires_us, ..Metadata::default() };
     let replaced = Sibling { dot: earlier.dot, value: None, metadata };
     if change.beside.is_some() {
@@ -13,7 +13,7 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
         return Updated { context, ..of_version(row, change, &replaced, now_us) };
     }
     if row.is_document() {
-        // The version of a document may stand for concurrent writes too, and its lifetime is that of all of them.
+        // The version of a document may stand for concurrent writes too, and its TTL is that of all of them.
         let context = row.context_of_repetition(change.context.as_ref(), earlier);
         let expires_us = row.expiries_us().next().unwrap_or(0);
         return Updated { context, expires_us, ..of_version(row, change, &replaced, now_us) };

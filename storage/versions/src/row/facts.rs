@@ -1,7 +1,7 @@
 //! What the rules know beside the row and the write.
 
 use super::Refusal;
-use crate::{ActorId, CausalContext, Dot, Lifetime, Object, StableContext};
+use crate::{ActorId, CausalContext, Dot, Expiration, Object, StableContext};
 
 /// The maximum distance, in µs, by which new counters follow the counters of other instances ahead of the local wall
 /// clock. With clocks that agree to a minute, a write that follows another has the higher counter. A wrong clock does
@@ -36,8 +36,8 @@ pub trait Node {
     /// A counter for a new dot: above `above` and all earlier ones, and near `now_us` if that is higher. `None` if none is left.
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64>;
 
-    /// The time from which the lifetime of a write at `now_us` counts. It is later while the members disagree on the time.
-    fn lifetime_begins_us(&self, now_us: u64) -> u64;
+    /// The time from which the TTL of a write at `now_us` counts. It is later while the members disagree on the time.
+    fn ttl_begins_us(&self, now_us: u64) -> u64;
 
     /// A time that no member's clock has passed, if this node's shows `now_us`.
     fn fastest_us(&self, now_us: u64) -> u64;
@@ -88,8 +88,8 @@ impl Facts<'_> {
         Ok(Dot { counter: self.node.next_counter(above, self.now_us).ok_or(Refusal::NoDotLeft)?, ..first })
     }
 
-    /// When a value with this lifetime expires if it is written now, in µs since 1970. 0 means never.
-    pub(super) fn expires_us(&self, lifetime: Option<Lifetime>) -> u64 {
-        lifetime.map_or(0, |lifetime| lifetime.after(self.node.lifetime_begins_us(self.now_us)))
+    /// When a value with this TTL expires if it is written now, in µs since 1970. 0 means never.
+    pub(super) fn expires_us(&self, expiration: Option<Expiration>) -> u64 {
+        expiration.map_or(0, |expiration| expiration.after(self.node.ttl_begins_us(self.now_us)))
     }
 }

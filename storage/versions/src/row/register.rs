@@ -164,7 +164,7 @@ pub struct NextVersion<'a> {
 enum Origin<'a> {
     /// It is the value of this write.
     Write(&'a Change),
-    /// It is the present version with the lifetime of this renewal. It keeps its name.
+    /// It is the present version with the TTL of this renewal. It keeps its name.
     Renewal(&'a Change, Judgement),
     /// It is the present version, in another round or with other receipts. It keeps its name.
     Present(Judgement),
@@ -289,7 +289,7 @@ fn judge_anew<'a>(
         return keep(Judgement::Read, memory);
     }
     if let Some(mut version) = current.register().filter(|_| change.renews()).cloned() {
-        version.metadata.expires_us = facts.expires_us(change.lifetime());
+        version.metadata.expires_us = facts.expires_us(change.expiration());
         let judgement = Judgement::Written { dot: version.name(), sum: None };
         return write(version, Origin::Renewal(change, judgement), memory);
     }
@@ -407,7 +407,7 @@ fn new_version(NewValue { value, sum }: NewValue, change: &Change, current: &Obj
     // An edit changes a part of the value, so the rest of the version stays.
     if let (Some(edit), Some(before)) = (&change.edit, current.live(now_us).next()) {
         metadata.user.clone_from(&before.metadata.user);
-        metadata.expires_us = if edit.keeps_lifetime { before.metadata.expires_us } else { expires_us };
+        metadata.expires_us = if edit.keeps_ttl { before.metadata.expires_us } else { expires_us };
     }
     // A sum is text. But a number that was JSON stays so, or listings and watches would suddenly show it as a string.
     let is_json = |before: &&Sibling| std::str::from_utf8(&before.metadata.content_type).is_ok_and(rondo_text::is_json);

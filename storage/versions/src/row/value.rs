@@ -1,4 +1,4 @@
-//! A client's write of a plain value: a PUT, a DELETE, or a new lifetime.
+//! A client's write of a plain value: a PUT, a DELETE, or a new TTL.
 
 use rondo_simulation::{mutant, reached};
 
@@ -11,7 +11,7 @@ use crate::{
 /// How many expired versions a row keeps beyond its siblings, while no quorum can confirm that they have expired.
 const EXPIRED_MAX: usize = 100;
 
-/// Adds the version of a write to the row, or gives a version its new lifetime.
+/// Adds the version of a write to the row, or gives a version its new TTL.
 pub(super) fn write(
     row: &mut Object,
     change: &Change,
@@ -25,7 +25,7 @@ pub(super) fn write(
     }
     let replaced = with_expired(seen.clone(), row, change, facts)?;
     let dot = facts.fresh_dot_after(change.beside.as_deref().map_or(0, <[_]>::len), row, &seen)?;
-    let expires_us = facts.expires_us(change.lifetime());
+    let expires_us = facts.expires_us(change.expiration());
     if change.renews() {
         let renewed = renew(row, change, dot, expires_us, facts);
         leave_receipt(row, change, dot, &mut memory);
@@ -65,7 +65,7 @@ pub(super) fn write(
 fn write_beside(row: &mut Object, change: &Change, last: Dot, memory: &mut Option<Memory>, facts: &Facts<'_>) {
     let (mut versions, count) = (Vec::new(), change.beside.as_deref().map_or(0, <[_]>::len));
     for (write, counter) in change.writes_beside().zip(last.counter - count as u64..) {
-        let (dot, expires_us) = (Dot { counter, ..last }, facts.expires_us(write.lifetime()));
+        let (dot, expires_us) = (Dot { counter, ..last }, facts.expires_us(write.expiration()));
         memory.iter_mut().for_each(|memory| memory.note(&write, dot, None));
         let metadata = Metadata { modified_us: facts.now_us, expires_us, ..write.metadata };
         versions.push(Sibling { dot, value: write.value, metadata });
@@ -185,7 +185,7 @@ fn with_expired(
     Ok(replaced)
 }
 
-/// Gives the version that readers get a new lifetime (V9), and returns it.
+/// Gives the version that readers get a new TTL (V9), and returns it.
 fn renew(row: &mut Object, change: &Change, dot: Dot, expires_us: u64, facts: &Facts<'_>) -> Sibling {
     // A renewal has read a quorum, so counting orders it after all that were acknowledged. By the clock, an attempt that
     // failed could win over a later renewal.

@@ -42,7 +42,7 @@ impl Node for Instance {
         Some(self.last.get())
     }
 
-    fn lifetime_begins_us(&self, now_us: u64) -> u64 {
+    fn ttl_begins_us(&self, now_us: u64) -> u64 {
         now_us
     }
 

@@ -1,4 +1,4 @@
-//! Documents without a store: the laws of the merge, lifetimes, and the size after many writes.
+//! Documents without a store: the laws of the merge, TTLs, and the size after many writes.
 
 mod expiry;
 mod hashes;

@@ -1,4 +1,4 @@
-//! Plain overwrites that race each other (V8), and new lifetimes (V9).
+//! Plain overwrites that race each other (V8), and new TTLs (V9).
 
 use rondo_ring::Random;
 use rondo_storage_versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Sibling};
@@ -89,7 +89,7 @@ fn an_overwrite_that_has_expired_reveals_nothing() {
 }
 
 #[test]
-fn a_new_lifetime_conflicts_with_no_write_and_outlives_no_delete() {
+fn a_new_ttl_conflicts_with_no_write_and_outlives_no_delete() {
     let session = first(1, 10, false);
     let longer = renewed(session.clone(), dot(2, 50), 900);
     assert_eq!(longer.etag(500, Conflict::Siblings), session.etag(0, Conflict::Siblings));
@@ -103,7 +103,7 @@ fn a_new_lifetime_conflicts_with_no_write_and_outlives_no_delete() {
 
 /// V1 and V5.
 #[test]
-fn lifetimes_merge_in_any_order() {
+fn ttls_merge_in_any_order() {
     let (mut random, mut replicas) = (Random::new(1), [(); 3].map(|()| first(9, 1, true)));
     for time in 2..1_000 {
         let (at, other) = (random.index(3), random.index(3));

@@ -23,7 +23,7 @@ fn create(node: &Node, set: &str, status: u16) {
 }
 
 /// Stops these nodes, and starts all but n2 again, n3 with a wrong clock. `meanwhile` runs before n2 is back.
-fn no_lifetime_ends_early(stopped: &[usize], shift_s: i64, meanwhile: impl Fn(&Node)) {
+fn no_ttl_ends_early(stopped: &[usize], shift_s: i64, meanwhile: impl Fn(&Node)) {
     let mut cluster = Cluster::for_faults(3).start();
     cluster.make_linearizable("locks");
     cluster[0].set_bucket("carts", &serde_json::json!({"conflict": "merge"})).expect(200);
@@ -44,13 +44,13 @@ fn no_lifetime_ends_early(stopped: &[usize], shift_s: i64, meanwhile: impl Fn(&N
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
 fn a_clock_that_has_just_started_follows_the_confirmed_time() {
-    no_lifetime_ends_early(&[1, 2], -3_600, |node| says(node, "s behind the other members"));
+    no_ttl_ends_early(&[1, 2], -3_600, |node| says(node, "s behind the other members"));
 }
 
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs Linux on x86-64")]
-fn without_a_confirmed_time_no_lifetime_ends_early() {
+fn without_a_confirmed_time_no_ttl_ends_early() {
     for shift_s in [-3_600, 3_600] {
-        no_lifetime_ends_early(&[0, 1, 2], shift_s, |node| says(node, "the clock of"));
+        no_ttl_ends_early(&[0, 1, 2], shift_s, |node| says(node, "the clock of"));
     }
 }

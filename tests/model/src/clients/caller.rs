@@ -10,7 +10,7 @@ use super::http::{Codec, Reply, line};
 use super::requests::Habits;
 use crate::history::{Answer, Bucket, Call, Condition, KeyHistory, NEVER, Request, Time, Usage};
 
-/// A shorter lifetime could end while a library waits for a node, and would explain the loss of any write.
+/// A shorter TTL could end while a library waits for a node, and would explain the loss of any write.
 const TTL_MIN: Duration = Duration::from_secs(3_600);
 const DRAWS_MAX: usize = 100_000;
 

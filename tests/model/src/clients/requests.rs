@@ -25,7 +25,7 @@ pub(super) struct Habits {
     contexts: u64,
     conditions: u64,
     deletes: u64,
-    lifetimes: u64,
+    ttls: u64,
     keys: u64,
     other_quorums: u64,
     /// Writes with `each-quorum`, if `local-quorum` takes the place of a majority.
@@ -48,7 +48,7 @@ impl Habits {
         contexts: 500,
         conditions: 400,
         deletes: 200,
-        lifetimes: 400,
+        ttls: 400,
         keys: 1_000,
         other_quorums: 0,
         each_quorums: None,
@@ -70,7 +70,7 @@ impl Habits {
             contexts: one_of(&[0, 600, 600, 1_000, 1_000]),
             conditions: if workload.is_conditional { 1_000 } else { one_of(&[0, 0, 200]) },
             deletes: one_of(&[0, 0, 100, 300]),
-            lifetimes: one_of(&[0, 0, 200, 600]),
+            ttls: one_of(&[0, 0, 200, 600]),
             keys: if workload.is_conditional { 1_000 } else { one_of(&[0, 500, 1_000]) },
             other_quorums: one_of(&[0, 400]) * u64::from(may_be_weak),
             increments: one_of(&[0, 400, 900]),
@@ -82,8 +82,8 @@ impl Habits {
         };
         match history.usage {
             Usage::Counter => Self { calls_max: usize::MAX, lost_answers: 2, long_pauses: 0, ..habits },
-            _ if workload.renews => Self { calls_max: 16, conditions: 0, deletes: 0, lifetimes: 0, ..habits },
-            _ if workload.has_sessions => Self { contexts: 1_000, conditions: 0, deletes: 0, lifetimes: 0, ..habits },
+            _ if workload.renews => Self { calls_max: 16, conditions: 0, deletes: 0, ttls: 0, ..habits },
+            _ if workload.has_sessions => Self { contexts: 1_000, conditions: 0, deletes: 0, ttls: 0, ..habits },
             _ => habits,
         }
     }
@@ -142,8 +142,7 @@ impl Habits {
             operation => (operation, None, None),
         };
         let (is_read, is_refresh) = (operation == Operation::Get, operation == Operation::Refresh);
-        let has_ttl =
-            is_refresh || (is_edit || matches!(operation, Operation::Put(_))) && random.chance(self.lifetimes);
+        let has_ttl = is_refresh || (is_edit || matches!(operation, Operation::Put(_))) && random.chance(self.ttls);
         let condition = match (random.below(3), last.filter(|&call| history.calls[call].etag.is_some())) {
             (0, _) if !is_refresh && operation != Operation::Delete => Condition::Absent,
             (1, _) | (_, None) => Condition::Present,
@@ -157,7 +156,7 @@ impl Habits {
             context,
             condition: (!is_read && random.chance(self.conditions)).then_some(condition),
             ttl: has_ttl.then(|| Duration::from_secs([1, 2, 3, 5, 40_000, 50_000, 60_000][random.index(7)])),
-            keeps_ttl: is_edit && random.chance(self.lifetimes / 2),
+            keeps_ttl: is_edit && random.chance(self.ttls / 2),
             quorum: if random.chance(self.other_quorums) { other_quorum } else { Quorum::Majority },
             has_key: !is_read && random.chance(self.keys),
             is_batched: has_line && random.chance(self.batches),
@@ -174,7 +173,7 @@ impl Habits {
             Operation::Get
         } else if random.chance(self.deletes) {
             Operation::Delete
-        } else if random.chance(self.lifetimes / 2) {
+        } else if random.chance(self.ttls / 2) {
             Operation::Refresh
         } else if matches!(history.bucket.kind, Kind::Siblings | Kind::Lww) {
             Operation::Put(text(name))

@@ -43,7 +43,7 @@ fn is_earlier_fault(history: &KeyHistory, violation: &Violation) -> bool {
         _ if history.usage == Usage::Counter => false,
         Kind::Merge => true,
         Kind::Linearizable => is_repeated,
-        Kind::Siblings | Kind::Lww => is_repeated || history.has_lifetimes() || !is_plain(&violation.promise),
+        Kind::Siblings | Kind::Lww => is_repeated || history.has_ttls() || !is_plain(&violation.promise),
     }
 }
 
@@ -238,7 +238,7 @@ impl World {
         let verdict = judge(history, &circumstances);
         let holds_until = |end: Option<At>| end.is_some_and(|end| judge(&history.until(end), &circumstances).is_ok());
         let double_loss = self.history.losses_of(&key, began, Extent::AllCopies).map(|loss| loss.at).min();
-        let needs_clocks = history.has_lifetimes() || history.bucket.kind == Kind::Lww;
+        let needs_clocks = history.has_ttls() || history.bucket.kind == Kind::Lww;
         let converges = || rondo_model::nodes_agree(history, &circumstances).is_ok();
         let is_outdated = Some(began) <= outdated_at && verdict.as_ref().is_err_and(|it| is_earlier_fault(history, it));
         let is_excused = exclusions::ONLY_COPY.applies_if(verdict.is_ok())

@@ -26,7 +26,7 @@ const ATTEMPTS_MAX: usize = 10;
 /// In this time a write reaches all replicas, and the ids pass its stamps, unless something fails.
 const SPREADING: Duration = Duration::from_secs(6);
 
-/// The values of each key, with their content types, metadata and lifetimes.
+/// The values of each key, with their content types, metadata and TTLs.
 type Values = BTreeMap<String, Map<String, Value>>;
 
 #[derive(Default)]

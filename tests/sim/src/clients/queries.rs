@@ -91,7 +91,7 @@ impl World {
         // GETs differ from each other in the same cases.
         let began = history.calls[0].began;
         let is_excused = exclusions::WRONG_CLOCKS
-            .applies_if(history.has_lifetimes() && self.clocks_are_wrong_from.is_some())
+            .applies_if(history.has_ttls() && self.clocks_are_wrong_from.is_some())
             || exclusions::DOUBLE_LOSS
                 .applies_if(self.history.losses_of(key, began, Extent::AllCopies).next().is_some())
             || exclusions::LOST_REGION.applies_if(self.lost_region.is_some_and(|(_, at)| began <= at))

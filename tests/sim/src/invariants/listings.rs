@@ -113,7 +113,7 @@ pub fn on_list(history: &mut History, asked: &ListRecord, list: &ListAnswer, tim
     }
     for (item, envelope) in list.items.iter().filter_map(|item| Some((item, list.envelopes.get(&item.key)?))) {
         history.count("values in listings");
-        // The planned buckets have no lifetimes, so any time will do.
+        // The planned buckets have no TTLs, so any time will do.
         let object = Object::decode(envelope).unwrap_or_default();
         if ETag::of(object.shown(0, Conflict::Siblings).map(|sibling| sibling.name())).as_ref() != Some(&item.etag) {
             bad.push(format!("has the values of other versions of {}", item.key));

@@ -260,7 +260,7 @@ pub(super) fn some_buckets(random: &mut Random) -> Vec<Bucket> {
     [vec![strict], buckets].concat()
 }
 
-/// Gives nearly all of a run's work to the clients of the reference model. With good clocks, it can judge short lifetimes.
+/// Gives nearly all of a run's work to the clients of the reference model. With good clocks, it can judge short TTLs.
 pub(super) fn with_workload(kind: &'static str, workload: Workload, drawn: Setup) -> Setup {
     let (buckets, think) = (vec![BucketPlan::new("fruit", drawn.n, 3)], drawn.heals_at / 30);
     let (workload, clock_error) =

@@ -169,7 +169,7 @@ fn nothing_comes_back_after_its_row_is_gone() {
 }
 
 #[test]
-fn overwrites_and_new_lifetimes_conflict_with_nothing() {
+fn overwrites_and_new_ttls_conflict_with_nothing() {
     run_these([first(scenes::hot_key, 2), first(scenes::late_overwrites, 1), first(scenes::renewals, 1)])
         .check(&["overwrites hidden", "calls that wrote"]);
 }

@@ -43,7 +43,7 @@ fn a_dry_run_shows_the_plan_and_an_odd_bucket_stops_no_other() {
 fn a_dry_run_counts_expired_keys_as_the_restore_does() {
     let (cluster, folder) = single();
     put(&cluster, "b/lasting", "v");
-    // A backup leaves out what has expired before it, so a slow one is repeated with a longer lifetime.
+    // A backup leaves out what has expired before it, so a slow one is repeated with a longer TTL.
     let is_saved = [2, 8, 32].into_iter().any(|seconds| {
         cluster[0].object("PUT", "b", "brief").header("Rondo-Ttl", format!("{seconds}s")).body("v").send().expect(204);
         backup(&cluster, &folder, &[]).expect(0);

@@ -51,7 +51,7 @@ pub(crate) struct Wanted {
     /// Names of buckets. `*` at the end stands for any text. Default: all.
     #[schemars(length(min = 1, max = 32), inner(pattern(r"^([A-Za-z0-9_-][A-Za-z0-9._-]{0,200}(~grouped)?\*?|\*)$")))]
     buckets: Option<Vec<String>>,
-    /// Lifetime, as in `Rondo-Ttl`.
+    /// TTL, as in `Rondo-Ttl`.
     expires: Option<Value>,
     #[serde(default)]
     limits: Value,
@@ -221,13 +221,13 @@ impl Wanted {
                 "* with the scope backup, because a backup copies every bucket",
             ));
         }
-        let lifetime = |value: Value| {
+        let expiration = |value: Value| {
             let ttl = value.as_str().map_or_else(|| value.as_u64().map(Ttl::new), |text| Some(text.parse()));
             let refused =
                 || Problem::parameter("expires", &value.to_string(), "a TTL such as 90d, or null for no expiry");
             ttl.and_then(Result::ok).ok_or_else(refused)
         };
-        let expires = expires.filter(|value| !value.is_null()).map(lifetime).transpose()?;
+        let expires = expires.filter(|value| !value.is_null()).map(expiration).transpose()?;
         let limits = TrafficLimits::default().changed(&limits);
         let limits = limits.map_err(|allowed| Problem::parameter("limits", "", allowed))?;
         let expires_s = expires.map(|ttl| now_s + u64::from(ttl.seconds()));
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_has_scopes_buckets_and_a_lifetime() {
+    fn a_token_has_scopes_buckets_and_a_ttl() {
         let (name, grant) = checked(r#"{"name":"ci","scopes":["write","read","read"],"expires":"1m"}"#).unwrap();
         assert_eq!((&*name, &grant.scopes[..]), ("ci", &[Scope::Read, Scope::Write][..]));
         assert_eq!((&grant.buckets[..], grant.expires_s), (&["*".to_owned()][..], Some(1_060)));

@@ -80,7 +80,7 @@ pub(crate) fn check(
             if expiry.has_passed(now_us) {
                 Task::ExpiredPut(put)
             } else {
-                checked.asked.options.ttl = expiry.lifetime(checked.asked.options.ttl, now_us)?;
+                checked.asked.options.ttl = expiry.expiration(checked.asked.options.ttl, now_us)?;
                 Task::Write(put)
             }
         }

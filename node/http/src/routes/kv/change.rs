@@ -138,7 +138,7 @@ fn store(checked: Checked, call: Call<'_>) -> Result<impl Future<Output = Handle
 }
 
 /// `PATCH /v1/kv/{bucket}/{key...}`. With a body, it is a merge patch or a JSON Patch. Without one, the
-/// value gets a new lifetime.
+/// value gets a new TTL.
 pub(crate) async fn patch(call: Call<'_>) -> HandlerResult {
     let Call { state, parts, rest, .. } = call;
     let key = path::key(rest)?;
@@ -210,10 +210,10 @@ fn body_limits(state: &HttpState, asked: &ObjectRequest) -> BodyLimits {
 /// Refuses what only a PATCH with a body can have.
 fn check_refresh(asked: &ObjectRequest, sent: &Preconditions<'_>) -> Result<(), Problem> {
     sent.of_change()?;
-    if asked.document.keeps_lifetime {
+    if asked.document.keeps_ttl {
         return Err(Problem::parameter("keep_ttl", "true", "keep_ttl on a PATCH with a body"));
     }
-    if !asked.document.sets_lifetime {
+    if !asked.document.sets_ttl {
         let problem =
             Problem::new(Kind::BadParameter, "Rondo-Ttl is missing; a PATCH without a body changes a value's TTL");
         return Err(problem.naming("Rondo-Ttl", "").allowing(TtlError.to_string()));

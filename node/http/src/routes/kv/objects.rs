@@ -160,10 +160,10 @@ impl ObjectRequest {
 pub(crate) struct DocumentOptions {
     /// What came with the context. See [`Object::sight`](rondo_storage::versions::Object::sight).
     pub(crate) sight: Bytes,
-    /// Whether the request sets the lifetime of a key that exists.
-    pub(crate) sets_lifetime: bool,
+    /// Whether the request sets the TTL of a key that exists.
+    pub(crate) sets_ttl: bool,
     /// Whether it has asked to keep that.
-    pub(crate) keeps_lifetime: bool,
+    pub(crate) keeps_ttl: bool,
     /// The names that lead to the field. None for the whole value.
     pub(crate) field: Vec<String>,
     pub(crate) wants_conflicts: bool,

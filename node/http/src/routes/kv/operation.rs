@@ -31,7 +31,7 @@ pub(crate) enum Operation {
     JsonPatch(Bytes),
     /// Adds to a number.
     Add(Addition),
-    /// Gives the value a new lifetime.
+    /// Gives the value a new TTL.
     Renew,
     Delete,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Write<'a> {
     /// The key, the quorums, the deadline and the `Idempotency-Key`.
     pub(super) asked: &'a ObjectRequest,
     pub(crate) kind: WriteKind,
-    /// The value or the edit, with the context, the condition and the lifetime.
+    /// The value or the edit, with the context, the condition and the TTL.
     pub(crate) change: Box<Change>,
     pub(super) preferred: PreferredReturn,
 }
@@ -237,7 +237,7 @@ fn addition(state: &HttpState, asked: &ObjectRequest, sent: &Addition) -> Result
     let content =
         (format!("{text}{range}{}", path.pointer()).into(), of_type(if is_whole { "text/plain" } else { JSON }));
     // A register adds to its whole value without an edit, so that works at every cluster version.
-    let needs_edit = !asked.bucket.is_linearizable() || !is_whole || asked.document.keeps_lifetime;
+    let needs_edit = !asked.bucket.is_linearizable() || !is_whole || asked.document.keeps_ttl;
     let edit = needs_edit.then(|| partial_edit(state, asked, || Ok(Action::Add(path, amount)))).transpose()?;
     Ok((WriteKind::Add(amount, bounds), Some(content), edit))
 }
@@ -269,7 +269,7 @@ fn whole_number(name: &str, text: &str) -> Result<i64, Problem> {
     text.parse().map_err(|_| Problem::parameter(name, text, format!("an integer from {} to {}", i64::MIN, i64::MAX)))
 }
 
-/// An edit that builds on the stored value. The value keeps its lifetime unless the request sets one.
+/// An edit that builds on the stored value. The value keeps its TTL unless the request sets one.
 fn partial_edit(
     state: &HttpState,
     asked: &ObjectRequest,
@@ -285,8 +285,8 @@ fn partial_edit(
         let detail = "patches, field and keep_ttl work once the upgrade of the cluster is finished";
         return Err(Problem::new(Kind::BadRequest, detail));
     }
-    let keeps_lifetime = asked.document.keeps_lifetime || !asked.document.sets_lifetime;
-    Ok(Edit { keeps_lifetime, ..Edit::new(action().map_err(not_applied)?) })
+    let keeps_ttl = asked.document.keeps_ttl || !asked.document.sets_ttl;
+    Ok(Edit { keeps_ttl, ..Edit::new(action().map_err(not_applied)?) })
 }
 
 /// The end of an error for an operation that only another kind of bucket has.

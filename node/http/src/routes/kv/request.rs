@@ -184,7 +184,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         let tokens = node.context_tokens()?;
         let (context, sight) = self.options.context.map(|token| opened(&tokens, &self.key, token)).transpose()?.unzip();
         let document = self.document_options(sight.unwrap_or_default())?;
-        let removes_ttl = document.sets_lifetime && options.ttl.is_none();
+        let removes_ttl = document.sets_ttl && options.ttl.is_none();
         if removes_ttl && node.cluster_version()? < ClusterVersion::RICH_UPDATES {
             let name = if self.query.has("ttl") { "ttl" } else { "Rondo-Ttl" };
             return Err(Problem::parameter(name, NO_TTL, "none once the upgrade of the cluster is finished"));
@@ -227,8 +227,8 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         let names = |pointer| Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed));
         Ok(DocumentOptions {
             sight,
-            sets_lifetime: self.options.ttl.is_some() || self.query.has("ttl"),
-            keeps_lifetime: self.keeps_ttl,
+            sets_ttl: self.options.ttl.is_some() || self.query.has("ttl"),
+            keeps_ttl: self.keeps_ttl,
             field: self.field.map(names).transpose()?.unwrap_or_default(),
             wants_conflicts,
             ..DocumentOptions::default()

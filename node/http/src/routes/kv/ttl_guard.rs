@@ -21,7 +21,7 @@ pub(crate) fn is_needed(state: &HttpState, asked: &ObjectRequest, kind: WriteKin
     // With `field` or `keep_ttl`, an increment is an edit, which keeps the TTL.
     let is_plain_increment = matches!(kind, WriteKind::Add(..)) && change.edit.is_none();
     // The bucket's TTL replaces that of the key, and `ttl=none` is a choice.
-    let removes_ttl = change.ttl.is_none() && !asked.document.sets_lifetime;
+    let removes_ttl = change.ttl.is_none() && !asked.document.sets_ttl;
 
     is_plain_increment
         && removes_ttl

@@ -254,7 +254,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
         // The value of a later write is not what the first attempt has renewed.
         let is_same = earlier.is_none_or(|earlier| earlier.follows(version));
         match attempt(state, Write { asked: &asked, change, ..write }, timing).await? {
-            // The lifetime that the first attempt has set is gone with its version.
+            // The TTL that the first attempt has set is gone with its version.
             Ok(Written { answer, .. }) if !is_same => {
                 return Ok(Written { answer: WriteAnswer { expires_us: 0, ..answer }, content: None, warning: None });
             }
@@ -280,7 +280,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
 }
 
 /// The first answer to a renewal that would be refused now, if it is a repetition of one that has succeeded. An error if the key
-/// may have forgotten that (V12): the first attempt itself may have ended the value, by setting a short lifetime.
+/// may have forgotten that (V12): the first attempt itself may have ended the value, by setting a short TTL.
 fn recall_renewal(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer) -> Result<Option<Written>, Problem> {
     let repetition = keyed_attempt(state, asked).filter(|attempt| attempt.is_repeated);
     let Some((name, Attempt { since_us, .. })) = asked.idempotency_key.zip(repetition) else { return Ok(None) };
@@ -316,7 +316,7 @@ fn renewed_before(read: &ReadAnswer, earlier: &Receipt) -> Written {
     Written { answer, content: None, warning: None }
 }
 
-/// Returns the version that gets the new lifetime.
+/// Returns the version that gets the new TTL.
 fn judge<'a>(
     asked: &ObjectRequest,
     read: &'a ReadAnswer,

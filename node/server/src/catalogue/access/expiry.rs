@@ -8,8 +8,8 @@ use crate::problem::Problem;
 const DAY_S: u64 = 86_400;
 /// The warning begins this long before the expiry at most.
 const WARNING_S_MAX: u64 = 14 * DAY_S;
-/// It covers only the last quarter of a lifetime, or short tokens that are rotated in time would raise it all day.
-const LIFETIME_SHARE: u64 = 4;
+/// It covers only the last quarter of a TTL, or short tokens that are rotated in time would raise it all day.
+const TTL_SHARE: u64 = 4;
 /// A token counts as in use for the length of its warning, but within these bounds.
 const IN_USE_S_MIN: u64 = 300;
 const IN_USE_S_MAX: u64 = DAY_S;
@@ -28,7 +28,7 @@ impl Sender {
     /// When the token expires, if that deserves a warning.
     fn urgent_expiry_s(&self, now_s: u64) -> Option<u64> {
         let (expires_s, used_s) = (self.grant.expires_s?, self.used_s.load(Ordering::Relaxed));
-        let warning_s = WARNING_S_MAX.min(expires_s.saturating_sub(self.grant.created_s) / LIFETIME_SHARE);
+        let warning_s = WARNING_S_MAX.min(expires_s.saturating_sub(self.grant.created_s) / TTL_SHARE);
         let is_in_use = now_s.saturating_sub(used_s) <= warning_s.clamp(IN_USE_S_MIN, IN_USE_S_MAX);
         (is_in_use && used_s >= expires_s - warning_s).then_some(expires_s)
     }
@@ -61,8 +61,8 @@ mod tests {
     const CREATED_S: u64 = 1_800_000_000;
 
     /// All times count from the creation of the token.
-    fn warns(lifetime_s: Option<u64>, used_s: Option<u64>, now_s: u64) -> bool {
-        let expires_s = lifetime_s.map(|lifetime_s| CREATED_S + lifetime_s);
+    fn warns(ttl_s: Option<u64>, used_s: Option<u64>, now_s: u64) -> bool {
+        let expires_s = ttl_s.map(|ttl_s| CREATED_S + ttl_s);
         let grant = json!({"scopes": [], "buckets": [], "created_s": CREATED_S, "expires_s": expires_s});
         let sender = Sender::new("app".into(), serde_json::from_value(grant).unwrap(), [0; 32]);
         used_s.into_iter().for_each(|used_s| sender.note_use(CREATED_S + used_s));

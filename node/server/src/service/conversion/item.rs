@@ -9,7 +9,7 @@ use rondo_coordinator::{Bucket, ConsistencyLevel, Failure, Holdup, Origin, Quoru
 use rondo_simulation::mutant;
 use rondo_storage::Key;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Attempt, BlindPut, Change, Lifetime, Operation, Ttl};
+use rondo_storage::store::{Attempt, BlindPut, Change, Expiration, Operation, Ttl};
 use rondo_storage::versions::document::{Action, Edit, Fields};
 use rondo_storage::versions::{CausalContext, Conflict, Metadata, Sibling};
 use serde::{Deserialize, Serialize};
@@ -102,9 +102,9 @@ impl Value {
 
         // By the slowest clock, the longest TTL can seem too long. Only the fixed time counts.
         let longest = Ttl::new(Ttl::SECONDS_MAX.into()).expect("invariant: the maximum is in range");
-        let lifetime =
-            Lifetime::until(self.expires_us, now_us).unwrap_or(Lifetime { ttl: longest, until_us: self.expires_us });
-        let ttl = (self.expires_us != 0).then_some(lifetime);
+        let expiration = Expiration::until(self.expires_us, now_us)
+            .unwrap_or(Expiration { ttl: longest, until_us: self.expires_us });
+        let ttl = (self.expires_us != 0).then_some(expiration);
 
         Ok(Change { metadata, ttl, edit, ..plain_change(Some(self.bytes.clone())) })
     }

@@ -1,7 +1,7 @@
 //! Ends the increments of a life that was shortened (D4).
 //!
-//! A replica that has missed the shorter lifetime counts on in the same tally, which then reaches into the key's next life. So the
-//! write that shortens a lifetime notes the total of each tally. Once that life has ended, the note counts as **taken**.
+//! A replica that has missed the shorter TTL counts on in the same tally, which then reaches into the key's next life. So the
+//! write that shortens a TTL notes the total of each tally. Once that life has ended, the note counts as **taken**.
 
 use super::{Counter, Taken, Tally};
 use crate::document::draft::Draft;
@@ -21,7 +21,7 @@ pub(in crate::document) fn ended<'a>(entries: &[Entry<'a>]) -> Vec<Entry<'a>> {
 }
 
 impl Draft<'_> {
-    /// Notes the tallies of other instances if the write shortens the lifetime, and removes the notes that have served.
+    /// Notes the tallies of other instances if the write shortens the TTL, and removes the notes that have served.
     pub(in crate::document) fn update_endings(&mut self, is_shortened: bool) {
         for entry in self.held {
             if entry.kind == Kind::Ending {

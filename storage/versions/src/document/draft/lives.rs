@@ -31,10 +31,10 @@ impl<'a> Draft<'a> {
         match entry.kind {
             // The new head stands for those of the present life. Only its own heads say which writes an ended life has.
             Kind::Head | Kind::Deletion => kept_heads().any(|head| head.dot == entry.dot),
-            // A head without its mark is an orphan, and loses its lifetime.
-            Kind::LifetimeMark => kept_heads()
-                .map(|head| head.span.lifetime_mark)
-                .chain([life.span.lifetime_mark])
+            // A head without its mark is an orphan, and loses its TTL.
+            Kind::TtlMark => kept_heads()
+                .map(|head| head.span.ttl_mark)
+                .chain([life.span.ttl_mark])
                 .any(|it| it == entry.dot.counter),
             // Ann's delete has left the metadata of a concurrent write, but no field. The next document must not show it (D4).
             Kind::Meta | Kind::FieldRemoved if life.has(entry) => self.is_alive,
@@ -101,12 +101,12 @@ impl<'a> Draft<'a> {
         let mut span = if is_deletion { self.span_of_deletion() } else { self.span() };
         let is_shortened = span.expires_us != 0 && !self.life.span.has_ended(span.expires_us);
         self.update_endings(is_exact && is_shortened);
-        let sets_lifetime = span.lifetime_mark == 0;
-        if sets_lifetime && is_exact {
-            self.discard_lifetime_mark();
+        let sets_ttl = span.ttl_mark == 0;
+        if sets_ttl && is_exact {
+            self.discard_ttl_mark();
             if !is_deletion {
-                self.add(&[], Kind::LifetimeMark, &[]);
-                (span.lifetime_mark, self.trace.has_lifetime_mark) = (author.dot.counter, true);
+                self.add(&[], Kind::TtlMark, &[]);
+                (span.ttl_mark, self.trace.has_ttl_mark) = (author.dot.counter, true);
             }
         }
         let lineage = is_exact.then(|| {
@@ -123,11 +123,10 @@ impl<'a> Draft<'a> {
         });
     }
 
-    /// Ends the present lifetime. A concurrent patch repeats it in its head, and would otherwise keep it in force: a key that Ann has
+    /// Ends the present TTL. A concurrent patch repeats it in its head, and would otherwise keep it in force: a key that Ann has
     /// deleted and Bob's patch has made anew would expire with the old document (D4).
-    fn discard_lifetime_mark(&mut self) {
-        let is_present =
-            |it: &&Entry<'_>| it.kind == Kind::LifetimeMark && it.dot.counter == self.life.span.lifetime_mark;
+    fn discard_ttl_mark(&mut self) {
+        let is_present = |it: &&Entry<'_>| it.kind == Kind::TtlMark && it.dot.counter == self.life.span.ttl_mark;
         self.held.iter().find(is_present).into_iter().for_each(|mark| self.discard(mark));
     }
 
@@ -149,18 +148,18 @@ impl<'a> Draft<'a> {
         let (author, mut span) = (self.author, self.life.span);
         if !self.is_alive {
             let (born_us, set_at) = (author.now_us.max(self.life.earliest_us()), self.last_set_at());
-            span = Span { born_us, since: u64::MAX, set_at, expires_us: author.expires_us, lifetime_mark: 0 };
+            span = Span { born_us, since: u64::MAX, set_at, expires_us: author.expires_us, ttl_mark: 0 };
         }
         // The clock of the creator may have been far ahead.
         span.since = span.since.min(author.dot.counter);
-        if self.edit.keeps_lifetime {
+        if self.edit.keeps_ttl {
             return span;
         }
         let set_at = author.now_us.max(span.set_at.max(self.last_set_at()).saturating_add(1));
-        Span { set_at, expires_us: author.expires_us, lifetime_mark: 0, ..span }
+        Span { set_at, expires_us: author.expires_us, ttl_mark: 0, ..span }
     }
 
-    /// A delete passes its time on to the next life, so that no lifetime from before it counts there.
+    /// A delete passes its time on to the next life, so that no TTL from before it counts there.
     fn span_of_deletion(&self) -> Span {
         let last = self.last_set_at();
         let set_at = if self.is_alive { self.author.now_us.max(last.saturating_add(1)) } else { last };

@@ -135,8 +135,8 @@ impl Model<'_> {
         let steps = &self.0.steps;
         let last_renewal = self.places(history.known).filter(|place| steps[*place].op == Op::Renew).last();
         let is_live = |place: &usize| {
-            let lifetime = last_renewal.filter(|_| *place == 0).unwrap_or(*place);
-            value(steps[*place].op).is_some() && steps[lifetime].until_s.is_none_or(|until_s| until_s > second)
+            let ttl = last_renewal.filter(|_| *place == 0).unwrap_or(*place);
+            value(steps[*place].op).is_some() && steps[ttl].until_s.is_none_or(|until_s| until_s > second)
         };
         self.places(history.remaining()).filter(is_live).map(|place| 1 << place).sum()
     }

@@ -6,7 +6,7 @@ use rondo_storage_versions::document::{Action, Edit, JsonPatch};
 use rondo_storage_versions::register::Bounds;
 use rondo_storage_versions::row::Facts;
 use rondo_storage_versions::row::register::{Judgement, Operation, Verdict, judge};
-use rondo_storage_versions::{Change, Condition, ETag, Lifetime, Object, Round, StableContext};
+use rondo_storage_versions::{Change, Condition, ETag, Expiration, Object, Round, StableContext};
 
 use crate::rows::{Instance, SECOND, change, check_and_catch, id_of_key};
 
@@ -22,14 +22,14 @@ enum Request {
     Add(i64),
     /// A JSON Patch that tests for the first number, and writes the second.
     Swap(i64, i64),
-    /// Gives the first version this lifetime in seconds.
+    /// Gives the first version this TTL in seconds.
     Renew(u64),
 }
 
 /// What a client is told: the sum of an addition, or `Err` if nothing was written.
 type Answer = Result<Option<i64>, ()>;
 
-/// The number, and its lifetime in seconds.
+/// The number, and its TTL in seconds.
 type Content = Option<(i64, Option<u64>)>;
 
 #[derive(Clone, Default)]
@@ -45,13 +45,13 @@ impl SingleCopy {
         if let Some(first) = self.answers.get(&request) {
             return Ok(*first);
         }
-        let (number, lifetime) = self.content.unzip();
+        let (number, expiration) = self.content.unzip();
         let sum = if let Request::Add(amount) = request { Some(number.unwrap_or(0) + amount) } else { None };
         self.content = match request {
             Request::Put(new) => Some((new, None)),
             Request::Delete => None,
             Request::Add(_) if sum <= Some(SUM_MAX) => sum.map(|sum| (sum, None)),
-            Request::Swap(old, new) if number == Some(old) => Some((new, lifetime.flatten())),
+            Request::Swap(old, new) if number == Some(old) => Some((new, expiration.flatten())),
             Request::Renew(seconds) if self.versions == 1 => number.map(|number| (number, Some(seconds))),
             Request::Add(_) | Request::Swap(..) | Request::Renew(_) => return Err(()),
         };
@@ -100,7 +100,7 @@ impl Leader {
             }
             Request::Renew(seconds) => {
                 let condition = ETag::of([Round(1).dot(1)]).map(Condition::Renewing);
-                Change { condition, ttl: Lifetime::until(NOW_US + seconds * SECOND, NOW_US).ok(), ..change(Some("")) }
+                Change { condition, ttl: Expiration::until(NOW_US + seconds * SECOND, NOW_US).ok(), ..change(Some("")) }
             }
         };
         change.metadata.write_id = id_of_key(1 + self.sent.iter().position(|it| *it == request).unwrap() as u64);

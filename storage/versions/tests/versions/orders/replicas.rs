@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rondo_storage_versions::document::{Action, Edit, Fields, Path, note_counters};
 use rondo_storage_versions::row::{self, Applied, Facts, Refusal};
 use rondo_storage_versions::{
-    Attempt, CausalContext, Change, Citations, Condition, Dot, ETag, Findings, Lifetime, Metadata, Object,
+    Attempt, CausalContext, Change, Citations, Condition, Dot, ETag, Expiration, Findings, Metadata, Object,
     StableContext,
 };
 use serde_json::{Value, json};
@@ -186,14 +186,14 @@ impl<'a> Replicas<'a> {
             is_final: learnt.is_some() || !step.reaches_others,
             ..Findings::default()
         };
-        let lifetime = |second| Lifetime::until(Moment { second, ..moment }.now_us(), START_US).unwrap();
+        let expiration = |second| Expiration::until(Moment { second, ..moment }.now_us(), START_US).unwrap();
         Change {
             context: (!step.is_blind).then(|| context_of(token)),
             blind: bucket.blind,
             conflict: bucket.conflict,
             condition,
             metadata: Metadata { write_id: step.id, is_overwrite: step.is_overwrite, ..Metadata::default() },
-            ttl: step.until_s.map(lifetime),
+            ttl: step.until_s.map(expiration),
             siblings_max: bucket.siblings_max,
             edit,
             attempt,
@@ -344,7 +344,7 @@ fn edit(step: Step, token: &Token) -> Edit {
         other => panic!("{other:?} is no edit"),
     };
     let edit = Edit::new(action);
-    Edit { keeps_lifetime: edit.keeps_lifetime && step.until_s.is_none(), sight: token.notes.clone(), ..edit }
+    Edit { keeps_ttl: edit.keeps_ttl && step.until_s.is_none(), sight: token.notes.clone(), ..edit }
 }
 
 fn with_field(mut document: Value, field: &str, value: Value) -> Value {

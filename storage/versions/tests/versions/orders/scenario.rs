@@ -17,7 +17,7 @@ pub(super) const CROWD_SECONDS: u64 = 2;
 pub(super) enum Op {
     Put(&'static str),
     Delete,
-    /// Gives the scenario's first value, or the document, another lifetime.
+    /// Gives the scenario's first value, or the document, another TTL.
     Renew,
     /// A merge patch that sets one field.
     Set(&'static str, &'static str),

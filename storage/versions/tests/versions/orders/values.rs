@@ -137,13 +137,13 @@ fn a_renewal_makes_no_version_and_reaches_every_replica() {
         Scenario::after(Bucket { blind: BlindPut::Sibling, ..bucket }, &[put("old").until(10)])
             .client(&[renew(1_000), wait(20)])
             .client(&[put("a").blind()])
-            .check_and_catch(&["merges no lifetimes"]);
+            .check_and_catch(&["merges no TTLs"]);
     }
 }
 
-/// V9: no lifetime is the longest one.
+/// V9: no TTL is the longest one.
 #[test]
-fn the_removal_of_a_lifetime_wins_over_a_concurrent_renewal() {
+fn the_removal_of_a_ttl_wins_over_a_concurrent_renewal() {
     let removal = step(Op::Renew).expecting(Expects::WhatWasRead);
     Scenario::after(Bucket::DEFAULT, &[put("old").until(10)]).client(&[removal, wait(20)]).check();
     let mut row = Object::default();

@@ -29,7 +29,7 @@ fn a_removal_at_a_replica_that_has_missed_a_renewal_tears_no_object() {
 
 /// D5.
 #[test]
-fn a_document_that_outlasts_a_concurrent_lifetime_has_the_writes_of_both_sides() {
+fn a_document_that_outlasts_a_concurrent_ttl_has_the_writes_of_both_sides() {
     let mut replicas = Replicas::after(&put(json!({"count": 1, "price": 5})));
     replicas.write(2, &request(Action::Refresh).lasting(1_000));
     replicas.write(0, &patch(json!({"price": 6})).lasting(2));
@@ -192,7 +192,7 @@ fn an_object_that_was_removed_in_a_later_life_does_not_return_in_part() {
 
 /// D4. The other replica has missed the sale, and writes before it or after it, even once the seat has expired there.
 #[test]
-fn a_removed_lifetime_stays_removed_until_a_later_write_sets_one() {
+fn a_removed_ttl_stays_removed_until_a_later_write_sets_one() {
     let (sale, renewal) = (patch(json!({"status": "sold"})).for_good(), request(Action::Refresh).lasting(30));
     let noted = json!({"status": "sold", "note": 1});
     for (rival, seconds_after_sale, expected) in [

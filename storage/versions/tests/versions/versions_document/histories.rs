@@ -53,7 +53,7 @@ fn one_client_at_a_majority_sees_a_single_copy() {
             let (mut write, after) = any_write(&mut random, &copy, turn);
             write = if random.chance(200) { write.lasting(100) } else { write }.keyed(turn);
             write = if random.chance(500) { write.having(&token) } else { write };
-            expires = write.ttl_s.is_some() || expires && write.edit.keeps_lifetime && !copy.is_null();
+            expires = write.ttl_s.is_some() || expires && write.edit.keeps_ttl && !copy.is_null();
             copy = after;
             let (first, has_twin) = (random.index(3), random.chance(200));
             let [absent, at, other] = [first, (first + 1) % 3, (first + 2) % 3];

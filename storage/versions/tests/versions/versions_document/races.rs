@@ -23,9 +23,9 @@ fn a_replica_that_has_missed_a_renewal_erases_nothing() {
     }
 }
 
-/// D4. The third replica may have renewed the document later than the first one has shortened its lifetime.
+/// D4. The third replica may have renewed the document later than the first one has shortened its TTL.
 #[test]
-fn a_replica_that_has_missed_a_shorter_lifetime_brings_no_increments_back() {
+fn a_replica_that_has_missed_a_shorter_ttl_brings_no_increments_back() {
     for (old, is_renewed) in [(add("n", 20), false), (add("n", 20).lasting(500), false), (add("n", 20), true)] {
         let mut replicas = Replicas::after(&old);
         replicas.write(2, &add("n", 100));

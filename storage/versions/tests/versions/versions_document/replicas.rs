@@ -49,12 +49,12 @@ impl Request {
     }
 
     pub(super) fn for_good(mut self) -> Self {
-        (self.ttl_s, self.edit.keeps_lifetime) = (None, false);
+        (self.ttl_s, self.edit.keeps_ttl) = (None, false);
         self
     }
 
     pub(super) fn lasting(mut self, seconds: u64) -> Self {
-        (self.ttl_s, self.edit.keeps_lifetime) = (Some(seconds), false);
+        (self.ttl_s, self.edit.keeps_ttl) = (Some(seconds), false);
         self
     }
 }

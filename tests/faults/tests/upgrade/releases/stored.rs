@@ -68,7 +68,7 @@ fn data_directories_open(ending: &str) {
     for release in releases() {
         let fixture = Fixture::unpack(&release, ending);
         sample::check_cluster(&mut start(&fixture), &fixture.seen);
-        // A running node drops hints and lifetimes that are as old as these, so they are looked for in its engine.
+        // A running node drops hints and TTLs that are as old as these, so they are looked for in its engine.
         let rows = migration::migrated_rows(&fixture.path("n1"));
         assert_eq!(migration::count(&rows, Keyspace::Hints, ""), sample::hints(&fixture.seen));
         let expiries = rows.keys().filter(|(space, key)| *space == Keyspace::Meta && key.starts_with(b"expiry/"));
@@ -100,7 +100,7 @@ fn finish_upgrade(cluster: &Cluster) {
 
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs the shim for clocks")]
-fn requests_lifetimes_and_changes_of_a_release_are_remembered_before_and_after_the_version_rises() {
+fn requests_ttls_and_changes_of_a_release_are_remembered_before_and_after_the_version_rises() {
     for (ending, finishes) in [("clean", false), ("killed", true)] {
         for fixture in with_version_7(ending) {
             let cluster = start_after(&fixture, 2);
@@ -130,7 +130,7 @@ fn requests_lifetimes_and_changes_of_a_release_are_remembered_before_and_after_t
 
 #[test]
 #[cfg_attr(not(has = "shims"), ignore = "needs the shim for clocks")]
-fn days_later_and_in_the_new_version_only_the_values_with_lifetimes_are_gone() {
+fn days_later_and_in_the_new_version_only_the_values_with_ttls_are_gone() {
     for fixture in with_version_7("clean") {
         let mut cluster = start_after(&fixture, 3 * 86_400);
         finish_upgrade(&cluster);

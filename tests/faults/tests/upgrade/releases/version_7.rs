@@ -164,7 +164,7 @@ const REPETITIONS: &str = r#"
 "#;
 
 /// Each of these keys ends after one or two days.
-const LIFETIMES: &str = r#"
+const TTLS: &str = r#"
     n1 PUT both/renewed?ttl=1h&w=all value
     n2 PATCH both/renewed?ttl=2d&w=all
     n1 PUT docs/session?ttl=1d&w=all {"a":1}
@@ -186,10 +186,10 @@ pub(super) fn write(cluster: &Cluster, seen: &mut Value) {
     let node = &cluster[0];
     write_catalogue(node, seen);
     let lasting = [VALUES, CONTEXTS, REQUESTS].concat();
-    play(cluster, &[LIFETIMES, &lasting].concat(), &mut seen["contexts"]);
+    play(cluster, &[TTLS, &lasting].concat(), &mut seen["contexts"]);
     node.object("PUT", "docs", "meta").header("Rondo-Meta-Owner", "me").w("all").body("{}").send().expect(204);
     note_answers(node, &(lasting + "n1 GET docs/meta"), seen);
-    seen["lifetimes"] = lifetimes(node);
+    seen["lifetimes"] = ttls(node);
 }
 
 fn write_catalogue(node: &Node, seen: &mut Value) {
@@ -231,23 +231,23 @@ pub(super) fn split(cluster: &mut Cluster, end: impl Fn(&mut Node)) {
     play(cluster, MISSED, &mut Value::Null);
 }
 
-fn lifetimes(node: &Node) -> Value {
+fn ttls(node: &Node) -> Value {
     let shown = |path: &str| {
         let answer = node.get(path).expect(200);
         json!([answer.text(), answer.header("Rondo-Expires").unwrap()])
     };
-    paths(LIFETIMES).map(|path| (path.clone(), shown(&path))).collect()
+    paths(TTLS).map(|path| (path.clone(), shown(&path))).collect()
 }
 
 /// Checks what holds only for some minutes after the writes: values are alive, and requests are remembered.
 pub(super) fn check_soon(cluster: &Cluster, seen: &Value) {
-    assert_eq!(lifetimes(&cluster[2]), seen["lifetimes"]);
+    assert_eq!(ttls(&cluster[2]), seen["lifetimes"]);
     play(cluster, REPETITIONS, &mut seen["contexts"].clone());
 }
 
 /// Checks the sample three days after it was written.
 pub(super) fn check_expired(node: &Node) {
-    paths(LIFETIMES).for_each(|path| assert_eq!(node.get(&path).status, 404, "{path}"));
+    paths(TTLS).for_each(|path| assert_eq!(node.get(&path).status, 404, "{path}"));
 }
 
 /// Checks what holds at any date. This changes the sample.

@@ -99,7 +99,7 @@ const EQUAL_HASHES: &str = r#"
 "#;
 
 /// The first document ends while the sample is written, and the second one after a day.
-const LIFETIMES: &str = r#"
+const TTLS: &str = r#"
     n1 PUT docs/anew?ttl=1s&w=all {"old":1}
     n1 POST docs/shortened?add=5&field=/n&ttl=9d&w=all
     n2 PATCH docs/shortened?ttl=1d&w=all
@@ -167,7 +167,7 @@ pub(super) fn write(cluster: &Cluster, release: &Path, seen: &mut Value) {
         seen["properties"][bucket] = properties;
     }
     let lasting = [REQUESTS, CONTEXTS, LOCAL_WRITES, ORDERS].concat();
-    play(cluster, &[LIFETIMES, &lasting].concat(), &mut seen["contexts"]);
+    play(cluster, &[TTLS, &lasting].concat(), &mut seen["contexts"]);
     eventually(PATIENCE, "the end of a lifetime", || holds(node.get("/v1/kv/docs/anew").status == 404, String::new));
     play(cluster, MADE_ANEW, &mut seen["contexts"]);
 

@@ -139,8 +139,8 @@ impl World {
         let copy = copy.as_ref().expect("a follower that has caught up has a copy");
         let keys =
             BTreeSet::from_iter(copy.keys().chain(after.keys()).filter(|key| before.get(*key) == after.get(*key)));
-        let has_lifetimes = self.plan_of(&self.followers[index]).is_none();
-        let is_excused = || exclusions::WRONG_CLOCKS.applies_if(has_lifetimes && self.clocks_are_wrong_from.is_some());
+        let has_ttls = self.plan_of(&self.followers[index]).is_none();
+        let is_excused = || exclusions::WRONG_CLOCKS.applies_if(has_ttls && self.clocks_are_wrong_from.is_some());
         let wrong = keys.iter().filter(|key| copy.get(**key) != after.get(**key) && !is_excused());
         let wrong =
             wrong.map(|key| format!("{bucket}/{key} is {:?}, but the copy has {:?}", after.get(*key), copy.get(*key)));
@@ -149,7 +149,7 @@ impl World {
         self.history.add("keys of followers compared", compared);
     }
 
-    /// A follower without values has only the ETags. Planned buckets have no lifetimes, so these stay as they are.
+    /// A follower without values has only the ETags. Planned buckets have no TTLs, so these stay as they are.
     async fn compare_etags(&mut self, index: usize) {
         let (Some(plan), Some(node)) = (self.plan_of(&self.followers[index]).cloned(), self.any_answering()) else {
             return;

@@ -150,7 +150,7 @@ impl<'v> Line<'v> {
             name = name.map(|name| name.with_detail(name.of(Some(&value), &metadata).fingerprint.get()));
             match expiry {
                 Expiry::At(at_us) if expiry.has_passed(now_us) => last_expired = last_expired.max((at_us, place)),
-                _ => live.push(expiry.lifetime(None, now_us).map(|_| (place, version))?),
+                _ => live.push(expiry.expiration(None, now_us).map(|_| (place, version))?),
             }
         }
         if live.len() > 1 && asked.bucket.is_linearizable() {
@@ -160,7 +160,7 @@ impl<'v> Line<'v> {
         Ok(Self { live, longest_lived: last_expired.1, name, now_us })
     }
 
-    /// The write of one version. Gives `asked` the name and the lifetime of that version.
+    /// The write of one version. Gives `asked` the name and the TTL of that version.
     async fn write<'a>(
         &self,
         state: &HttpState,
@@ -170,7 +170,7 @@ impl<'v> Line<'v> {
         let (place, version) = &self.live[index];
         let content = version.content(asked.value_bytes_max(state))?;
         asked.idempotency_key = self.name.map(|name| name.of_line(*place));
-        asked.options.ttl = content.expiry.lifetime(None, self.now_us)?;
+        asked.options.ttl = content.expiry.expiration(None, self.now_us)?;
         Write::of_body(state, asked, put(asked, content), None).await
     }
 }

@@ -1,7 +1,7 @@
-//! When a lifetime explains that a value is missing, and when it must have ended the value.
+//! When a TTL explains that a value is missing, and when it must have ended the value.
 
 use super::Judge;
-use crate::copy::{Expiry, keeps_lifetime};
+use crate::copy::{Expiry, keeps_ttl};
 use crate::history::Operation;
 
 impl Judge<'_> {
@@ -9,7 +9,7 @@ impl Judge<'_> {
         Expiry::set_by(&self.calls[write], self.bucket, self.circumstances.clock_error)
     }
 
-    /// The writes that may have set the lifetime of what `origin` wrote, by the end of a read. A document has one lifetime for
+    /// The writes that may have set the TTL of what `origin` wrote, by the end of a read. A document has one TTL for
     /// all fields. A plain version has its own.
     fn setters(&self, origin: usize, read: usize) -> impl Iterator<Item = usize> {
         self.writes_until(read).filter(move |&write| {
@@ -18,8 +18,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether a lifetime that has ended may hide what `origin` wrote. One that was replaced in time may not, whatever a stale
-    /// node has done meanwhile. Nor may the lifetime of an earlier life of the key.
+    /// Whether a TTL that has ended may hide what `origin` wrote. One that was replaced in time may not, whatever a stale
+    /// node has done meanwhile. Nor may the TTL of an earlier life of the key.
     pub(super) fn may_have_expired(&self, origin: usize, read: usize) -> bool {
         let calls = self.calls;
         self.setters(origin, read).any(|setter| {
@@ -30,7 +30,7 @@ impl Judge<'_> {
                 let is_in_time = !expiry.may_have_passed(calls[later].ended);
                 calls[setter].precedes(&calls[later])
                     && self.knows(read, later)
-                    && !(keeps_lifetime(request, self.bucket.kind) || may_leave_fields)
+                    && !(keeps_ttl(request, self.bucket.kind) || may_leave_fields)
                     && if self.is_document() {
                         is_in_time || later == origin || calls[later].precedes(&calls[origin])
                     } else {
@@ -43,7 +43,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether every lifetime that it may have had has ended.
+    /// Whether every TTL that it may have had has ended.
     pub(super) fn has_expired(&self, origin: usize, read: usize) -> bool {
         let has_passed = |setter| self.expiry(setter).is_some_and(|expiry| expiry.has_passed(self.calls[read].began));
         self.setters(origin, read).all(has_passed)

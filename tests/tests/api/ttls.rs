@@ -1,4 +1,4 @@
-//! `PATCH` on an object: a new lifetime for a value that stays as it is.
+//! `PATCH` on an object: a new TTL for a value that stays as it is.
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
@@ -10,7 +10,7 @@ use rondo_tests::{Answer, Cluster, Node, Request, Shared, eventually, holds, req
 use serde_json::{Value, json};
 
 static CLUSTER: Shared = Shared::new();
-/// Longest wait for the end of a one-second lifetime, on a busy machine.
+/// Longest wait for the end of a one-second TTL, on a busy machine.
 const EXPIRED: Duration = Duration::from_secs(30);
 
 fn cluster() -> Arc<Cluster> {
@@ -30,7 +30,7 @@ fn get(node: &Node, key: &str) -> Answer {
 }
 
 #[test]
-fn a_value_gets_another_lifetime_and_stays_as_it_is() {
+fn a_value_gets_another_ttl_and_stays_as_it_is() {
     let cluster = cluster();
     let stored = put(&cluster[0], "all", b"\xff\0 bytes").header("Content-Type", "image/x").header("Rondo-Ttl", "7d");
     let stored = stored.header("Content-Encoding", "br").header("Rondo-Meta-Color", "red").send().expect(204);
@@ -62,7 +62,7 @@ fn a_value_gets_another_lifetime_and_stays_as_it_is() {
 }
 
 #[test]
-fn a_new_lifetime_is_no_new_value() {
+fn a_new_ttl_is_no_new_value() {
     let cluster = cluster();
     cluster.make_linearizable("exact");
     cluster[0].set_bucket("last", &json!({"conflict": "lww"})).expect(200);
@@ -94,7 +94,7 @@ fn a_new_lifetime_is_no_new_value() {
 }
 
 #[test]
-fn what_cannot_get_a_lifetime_says_why() {
+fn what_cannot_get_a_ttl_says_why() {
     let cluster = cluster();
     let node = &cluster[0];
     assert_eq!(patch(node, "never", "1h").send().problem(404)["type"], "urn:rondo:problem:no-such-key");
