@@ -40,7 +40,7 @@
 //! - **C16** Blind PUTs at a majority do not conflict while all replicas answer. One that succeeds is never hidden by a version
 //!   that was acknowledged before it began.
 //! - **C17** With W above 1, a write that may have been attempted before reads a quorum first. A node that has sent a write to
-//!   several replicas reports success only after an attempt that was marked as a repetition (V12).
+//!   several replicas reports success only after an attempt that was marked as a retry (V12).
 //! - **C18** A sloppy request passes over several silent nodes within a second, with the default settings, even if they are
 //!   believed to be up. The limit of C9 does not hold it back.
 //! - **C19** `local-quorum` counts in the [site](sites) of the node that the client asked, whichever replica coordinates. For the

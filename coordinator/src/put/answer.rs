@@ -68,7 +68,7 @@ impl Write {
         has_idempotency_key && is_only_attempt && is_understood
     }
 
-    /// The total after an increment. A repetition gets that of the attempt which was carried out.
+    /// The total after an increment. A retry gets that of the attempt which was carried out.
     fn sum(&self, version: &Updated) -> Option<i64> {
         let written = Object::decode_verified(&version.object).ok()?;
         let told = Some(self.identity.write_id).filter(|&id| id != 0).and_then(|id| written.receipts().of(id)?.sum);

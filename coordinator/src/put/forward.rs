@@ -3,7 +3,7 @@
 //! A replica that could not be reached, or that refused, has not begun the write, so the next one is asked at once (C1).
 //! A silent replica may have begun it. If the client had to wait for it, one hung node would stall its clients. So after
 //! a short time another replica is asked to carry out the same request under the same `write_id`. That attempt is marked
-//! as a repetition, and if both are carried out, they count as one write (V10 to V12).
+//! as a retry, and if both are carried out, they count as one write (V10 to V12).
 //!
 //! A replica must not begin the write after the client has its answer, because it would replace what the client has
 //! written since. So a replica begins within a short time or refuses, and the client is answered only once no other
@@ -61,7 +61,7 @@ impl Write {
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
         forwarding.nodes.seeks_common_node = self.goes_to_judge();
         forwarding.nodes.votes = self.votes_of_coordinator();
-        forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_repetitions();
+        forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_retries();
         self.phase = Phase::Forwarding(forwarding);
         self.advance_forwarding(now, actions, Forwarding::ask_next);
     }
@@ -136,7 +136,7 @@ impl Write {
         actions: &mut Actions,
         decide: impl FnOnce(&mut Forwarding, &Context<'_>) -> Next,
     ) {
-        let is_first_unmarked = self.marks_repetitions() && !self.identity.is_repeated;
+        let is_first_unmarked = self.marks_retries() && !self.identity.is_repeated;
         let (Phase::Forwarding(forwarding), false) = (&mut self.phase, self.is_answered) else { return };
         let context = Context {
             plan: &self.plan,
@@ -178,7 +178,7 @@ impl Write {
         let mut write =
             Box::new(ForwardedWrite { key, change, n, w, quorum, remaining_ms, start_within_ms, is_first, is_local });
         self.identity.give_to(&mut write.change);
-        write.change.attempt.is_repeated |= !is_first && self.marks_repetitions();
+        write.change.attempt.is_repeated |= !is_first && self.marks_retries();
         write.change.attempt.is_extra &= is_first;
         let step = self.steps.open(to, Task::Forward);
         actions.push(Action::Send { step, to, request: ReplicaRequest::Forward(write), deadline });
@@ -191,7 +191,7 @@ impl Write {
         };
         self.fallbacks.exclude(&forwarding.nodes.asked);
         self.elsewhere = forwarding.outcome();
-        self.identity.is_repeated |= self.elsewhere == Outcome::Unknown && self.marks_repetitions();
+        self.identity.is_repeated |= self.elsewhere == Outcome::Unknown && self.marks_retries();
         self.earlier_attempts = Some(EarlierAttempts { forwarding, replies: Vec::new() });
         self.decide_kind();
         if self.plan.owns() {
@@ -217,8 +217,8 @@ impl Write {
         }
     }
 
-    /// Whether the replicas understand the mark of a repetition.
-    fn marks_repetitions(&self) -> bool {
+    /// Whether the replicas understand the mark of a retry.
+    fn marks_retries(&self) -> bool {
         self.plan.scope.view.cluster_version() >= ClusterVersion::EXACT_WRITES
     }
 }

@@ -164,7 +164,7 @@ impl Write {
             FirstRead::ForCondition => false,
         };
         // An earlier attempt is not carried out again, and it may have had no read.
-        let is_repetition = |learnt: &Arc<Object>| learnt.receipts().of(self.identity.write_id).is_some();
-        has_tried && findings.learnt.as_ref().is_none_or(is_repetition)
+        let is_retry = |learnt: &Arc<Object>| learnt.receipts().of(self.identity.write_id).is_some();
+        has_tried && findings.learnt.as_ref().is_none_or(is_retry)
     }
 }

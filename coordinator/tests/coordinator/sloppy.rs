@@ -215,7 +215,7 @@ impl World {
     }
 
     fn put(&self, node: NodeId, w: u8, quorum: QuorumKind, value: &str) -> Result<WriteAnswer, Failure> {
-        // Each request has an id of its own, as on a node. A store would take the second one for a repetition of the first.
+        // Each request has an id of its own, as on a node. A store would take the second one for a retry of the first.
         self.puts.set(self.puts.get() + 1);
         let origin = Origin::Client { write_id: NonZeroU64::new(self.puts.get() << 32).unwrap() };
         self.run_write(node, WriteRequest { origin, ..request(w, quorum, change(Some(value))) })

@@ -1,4 +1,4 @@
-//! The name that a caller gives a write, and the headers by which a node recognises a repetition.
+//! The name that a caller gives a write, and the headers by which a node recognises a retry.
 
 use std::borrow::Cow;
 use std::time::{Duration, Instant};
@@ -24,7 +24,7 @@ impl IdempotencyKey {
         Self { text: text.into(), age: None }
     }
 
-    /// Marks the call as the repetition of one that began this long ago. If the nodes may have forgotten that one, the call
+    /// Marks the call as the retry of one that began this long ago. If the nodes may have forgotten that one, the call
     /// fails instead of counting twice.
     #[must_use]
     pub fn age(self, since_first_call: Duration) -> Self {
@@ -72,7 +72,7 @@ impl Request {
     }
 }
 
-/// Whether this is one of the headers about repetitions.
+/// Whether this is one of the headers about retries.
 pub(crate) fn is_mark(header: &str) -> bool {
     [KEY, AGE, SERIES].iter().any(|mark| mark.eq_ignore_ascii_case(header))
 }

@@ -53,7 +53,7 @@ fn heal(stores: &[&Store]) -> Vec<String> {
 }
 
 #[test]
-fn a_repetition_gets_the_first_answer_and_undoes_nothing() {
+fn a_retry_gets_the_first_answer_and_undoes_nothing() {
     let cases = [(put("first"), put("later")), (put("first"), delete()), (delete(), put("later"))];
     for (first, later) in cases {
         let ([a, b, stale], _) = replicas();
@@ -147,7 +147,7 @@ fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
 }
 
 #[test]
-fn a_forwarded_overwrite_that_a_repetition_has_finished_is_not_written_again() {
+fn a_forwarded_overwrite_that_a_retry_has_finished_is_not_written_again() {
     let ([a, b, _], _) = replicas();
     let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("first") };
     write(&b, &key("a"), put("rival"));
@@ -177,7 +177,7 @@ fn an_attempt_on_an_absent_replica_stays_replaced_after_a_day_and_thousands_of_w
 }
 
 #[test]
-fn a_repetition_is_refused_only_if_its_first_attempt_may_be_forgotten() {
+fn a_retry_is_refused_only_if_its_first_attempt_may_be_forgotten() {
     let ([a, ..], clock) = replicas();
     let last = Receipts::KEPT as u64;
     for request in 0..=last {
@@ -235,29 +235,29 @@ fn a_series_keeps_the_receipt_of_a_request_that_a_node_has_repeated() {
 }
 
 #[test]
-fn repetitions_that_wait_for_a_replica_are_limited() {
+fn retries_that_wait_for_a_replica_are_limited() {
     let ([a, ..], clock) = replicas();
-    let repetition = |request: u64| {
+    let retry = |request: u64| {
         clock.set(NOW_US + request * 1_000);
         marked(NOW_US + request * 1_000, keyed(request, put("v")))
     };
-    write(&a, &key("a"), repetition(0));
+    write(&a, &key("a"), retry(0));
     // All but the last retry arrive in one merge, which is much quicker.
     let (mut row, last) = (held(&a), Receipts::RETRIED_MAX as u64 - 1);
     let mut receipts = row.receipts();
     let first = *receipts.iter().next().unwrap();
-    (1..last).for_each(|request| receipts.add(Receipt { id: repetition(request).metadata.write_id, ..first }));
+    (1..last).for_each(|request| receipts.add(Receipt { id: retry(request).metadata.write_id, ..first }));
     row.set_receipts(&receipts);
     merge(&a, &key("a"), &row.encode());
-    write(&a, &key("a"), repetition(last));
-    assert_eq!(refused(&a, &key("a"), repetition(5_000)), StoreError::OutcomeForgotten);
+    write(&a, &key("a"), retry(last));
+    assert_eq!(refused(&a, &key("a"), retry(5_000)), StoreError::OutcomeForgotten);
     write(&a, &key("a"), keyed(5_001, put("first attempts go on")));
     settle(&a, &key("a"), NOW_US + 5 * SECOND_US, &[]);
-    write(&a, &key("a"), repetition(6_000));
+    write(&a, &key("a"), retry(6_000));
 }
 
 #[test]
-fn a_deleted_row_stays_for_the_window_and_a_later_repetition_is_refused() {
+fn a_deleted_row_stays_for_the_window_and_a_later_retry_is_refused() {
     let ([a, ..], clock) = replicas();
     write(&a, &key("a"), keyed(1, put("old")));
     write(&a, &key("a"), delete());
@@ -283,7 +283,7 @@ fn blind_writes_in_opposite_orders_leave_the_last_one() {
 }
 
 #[test]
-fn a_repetition_across_a_partition_does_not_win_against_the_write_that_has_replaced_it() {
+fn a_retry_across_a_partition_does_not_win_against_the_write_that_has_replaced_it() {
     let ([a, b, _], clock) = replicas();
     let lww = |change| Change { conflict: Conflict::Lww, ..change };
     let first = write(&a, &key("a"), keyed(1, lww(put("old"))));
@@ -340,7 +340,7 @@ fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
 }
 
 #[test]
-fn a_repetition_is_recognised_after_its_value_was_dropped() {
+fn a_retry_is_recognised_after_its_value_was_dropped() {
     let ([a, ..], clock) = replicas();
     let first = keyed(1, Change { ttl: Some(Ttl::new(1).unwrap().into()), ..put("brief") });
     let answer = write(&a, &key("a"), first.clone());

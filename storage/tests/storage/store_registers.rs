@@ -228,7 +228,7 @@ fn a_renewal_whose_answer_was_lost_is_neither_repeated_nor_refused() {
 }
 
 #[test]
-fn a_refused_repetition_changes_no_context() {
+fn a_refused_retry_changes_no_context() {
     let (value, deleted) = ([Round(1).dot(7)], [Round(1).dot(8), NO_VALUE]);
     for (name, nothing) in [("never written", CausalContext::default()), ("reaped", deleted.into_iter().collect())] {
         let (store, key, round) = (store_over(&Arc::default(), 1), key(name), 2);

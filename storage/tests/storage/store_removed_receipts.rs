@@ -1,4 +1,4 @@
-//! V12: a repetition is refused if its receipt may have gone with a row, and otherwise accepted at any age.
+//! V12: a retry is refused if its receipt may have gone with a row, and otherwise accepted at any age.
 
 #![allow(clippy::unwrap_used, reason = "a helper's panic fails its test")]
 
@@ -47,7 +47,7 @@ fn begin_next_generation(store: &Store) {
 }
 
 #[test]
-fn only_a_key_whose_row_was_reaped_refuses_an_old_repetition() {
+fn only_a_key_whose_row_was_reaped_refuses_an_old_retry() {
     let clock = TestClock::at(NOW_US);
     let store = store_at(&Arc::default(), &clock, 1);
     reap(&store, &clock);

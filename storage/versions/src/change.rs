@@ -111,7 +111,7 @@ impl Change {
     }
 
     /// Whether a receipt may not keep this attempt from being carried out. That holds for a renewal that is not marked as a
-    /// repetition: earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
+    /// retry: earlier releases ignored its `Idempotency-Key`, so a script may use one key for all its renewals.
     pub fn may_renew_again(&self) -> bool {
         let refreshes = self.edit.as_ref().is_some_and(|edit| matches!(edit.action, Action::Refresh));
         (refreshes || self.renews())

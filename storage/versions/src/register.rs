@@ -48,7 +48,7 @@ impl Bounds {
     }
 }
 
-/// A write that a register remembers, so that a repetition of the request gets the first outcome.
+/// A write that a register remembers, so that a retry of the request gets the first outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PastWrite {
     /// The id of the request. Never 0. If the client chose it, it has the form of
@@ -63,7 +63,7 @@ pub struct PastWrite {
 }
 
 impl PastWrite {
-    /// How many writes a register remembers, however old they are. After as many later writes, a repetition can count as a
+    /// How many writes a register remembers, however old they are. After as many later writes, a retry can count as a
     /// new request.
     pub const KEPT: usize = 16;
     /// How many writes it remembers if they are not older than [`RECENT_MS`](Self::RECENT_MS). When a leader fails, this

@@ -82,8 +82,8 @@ struct Client {
     team: Option<usize>,
     /// Its present call, or the lines of its present batch.
     open: Vec<OpenCall>,
-    /// The number of its repetitions. Each ends its series.
-    repetitions: usize,
+    /// The number of its retries. Each ends its series.
+    retries: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +131,7 @@ impl Clients {
         for (team, usage) in all.workload.usages.clone().into_iter().enumerate() {
             let (key, size) = (all.new_key(usage), if usage == Usage::Alone { 1 } else { TEAM });
             all.keys.push(key);
-            all.clients.extend((0..size).map(|_| Client { team: Some(team), open: Vec::new(), repetitions: 0 }));
+            all.clients.extend((0..size).map(|_| Client { team: Some(team), open: Vec::new(), retries: 0 }));
         }
         all
     }
@@ -172,7 +172,7 @@ impl Clients {
             let quorum = if is_linearizable { Quorum::Majority } else { Quorum::One };
             for node in nodes(&self.histories[key]) {
                 let client = self.clients.len();
-                self.clients.push(Client { team: None, open: Vec::new(), repetitions: 0 });
+                self.clients.push(Client { team: None, open: Vec::new(), retries: 0 });
                 self.begin(client, key, Request { quorum, ..Request::default() }, now).survey = Some(self.surveys);
                 readers.push((client, node));
             }
@@ -196,9 +196,9 @@ impl Clients {
         let (mut http, age) = (self.codec.request(history, calls), now - history.calls[call].began);
         http.headers.extend(may_be_applied.then(|| ("Idempotency-Age", age.as_millis().to_string())));
         if may_be_applied {
-            self.clients[client].repetitions += 1;
+            self.clients[client].retries += 1;
         } else if (client + key) % TEAM < self.workload.numbering {
-            let series = format!("{client}-{key}-{}:{}", self.clients[client].repetitions, call + 1);
+            let series = format!("{client}-{key}-{}:{}", self.clients[client].retries, call + 1);
             http.headers.push(("Idempotency-Series", series));
         }
         Some((node, http))

@@ -55,7 +55,7 @@ pub(crate) const FAILED_START: Exclusion = Exclusion("excused: a start failed at
 /// serves without a confirmed time while one has (docs/reference/corner-cases.md, "Wrong clocks").
 pub(crate) const WRONG_CLOCKS: Exclusion = Exclusion("excused: no majority of the clocks was right");
 /// Of a key that was written below cluster version 8, the model checks only that its replicas converge, if it has met
-/// a fault of the earlier releases: with documents, TTLs, repetitions, or versions that return (docs/guides/upgrading.md).
+/// a fault of the earlier releases: with documents, TTLs, retries, or versions that return (docs/guides/upgrading.md).
 pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was written during an upgrade");
 /// A watcher may lack the writes before a `gap` (docs/reference/api-watches.md).
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");

@@ -343,7 +343,7 @@ fn a_line_with_siblings_that_its_bucket_cannot_keep_writes_nothing() {
     }
 }
 
-/// An earlier `expires` in the repetition stands for the time that has passed.
+/// An earlier `expires` in the retry stands for the time that has passed.
 #[test]
 fn a_line_with_siblings_is_recognised_after_one_of_its_versions_has_expired() {
     let cluster = cluster();

@@ -52,9 +52,9 @@ fn it_succeeds_only_if_its_condition_holds_and_no_value_remains() {
     }
 }
 
-/// An earlier `expires` in the repetition stands for the time that has passed.
+/// An earlier `expires` in the retry stands for the time that has passed.
 #[test]
-fn a_repetition_gets_the_answer_of_its_first_attempt() {
+fn a_retry_gets_the_answer_of_its_first_attempt() {
     let cluster = cluster();
     let future = format!("{}-01-01T00:00:00Z", 1972 + UNIX_EPOCH.elapsed().unwrap().as_secs() / (365 * 24 * 60 * 60));
     for bucket in BUCKETS {

@@ -56,7 +56,7 @@ fn sixteen_buyers_get_each_of_a_hundred_items_once() {
 }
 
 #[test]
-fn a_sum_out_of_bounds_changes_nothing_and_a_repetition_gets_its_first_answer() {
+fn a_sum_out_of_bounds_changes_nothing_and_a_retry_gets_its_first_answer() {
     let cluster = cluster();
     for (path, field) in [("exact/seats", ""), ("exact/hall", "&field=/seats")] {
         let add = |node, query: &str| at(node, "POST", &format!("{path}?add={query}{field}"));

@@ -44,7 +44,7 @@ impl Follower {
         events
     }
 
-    /// The same without repetitions.
+    /// The same without retries.
     fn distinct(&mut self, node: &Node) -> Vec<String> {
         Vec::from_iter(BTreeSet::from_iter(self.changes(node)))
     }

@@ -54,7 +54,7 @@ fn an_addition_inside_an_array_is_refused_as_such() {
 }
 
 #[test]
-fn a_repetition_without_its_key_is_not_carried_out() {
+fn a_retry_without_its_key_is_not_carried_out() {
     let cluster = cluster();
     for path in ["exact/nameless", "docs/nameless"] {
         let add = |query: &str| at(&cluster[0], "POST", &format!("{path}?add=1{query}"));

@@ -38,7 +38,7 @@ mod ordinary_requests;
 mod overview;
 mod refusals;
 mod repeated_batches;
-mod repetitions;
+mod retries;
 mod sessions;
 mod shapes;
 mod spellings;

@@ -102,7 +102,7 @@ fn a_line_that_is_done_can_leave_a_placeholder() {
 }
 
 #[test]
-fn a_repetition_may_have_another_ttl_but_no_other_siblings() {
+fn a_retry_may_have_another_ttl_but_no_other_siblings() {
     let cluster = cluster();
     for bucket in BUCKETS {
         let put = |query: &str| {

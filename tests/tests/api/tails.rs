@@ -13,7 +13,7 @@ use rondo_tests::{Answer, Cluster, Node, eventually, holds, request};
 const DELAYED_ACKNOWLEDGEMENT: Duration = Duration::from_millis(40);
 /// Sizes of one segment, of several, and of more than a loopback device takes at once.
 const SIZES: [usize; 3] = [10, 3_000, 150_000];
-const REPETITIONS: usize = 41;
+const RETRIES: usize = 41;
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn median(mut took: Vec<Duration>) -> Duration {
@@ -38,7 +38,7 @@ fn timed_no_request_waits_for_a_delayed_acknowledgement() {
             put(0);
             for (method, send) in [("PUT", &put as &dyn Fn(usize) -> Duration), ("GET", &get)] {
                 eventually(PATIENCE, "a round without delays", || {
-                    let (took, name) = (median((0..REPETITIONS).map(send).collect()), node.name());
+                    let (took, name) = (median((0..RETRIES).map(send).collect()), node.name());
                     holds(took < DELAYED_ACKNOWLEDGEMENT, || format!("{method}, {size} bytes, {name}: {took:?}"))
                 });
             }

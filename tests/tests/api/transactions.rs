@@ -201,7 +201,7 @@ fn what_no_transaction_can_do_is_refused_before_it_begins() {
 }
 
 #[test]
-fn a_repetition_counts_once_at_any_node() {
+fn a_retry_counts_once_at_any_node() {
     let cluster = cluster();
     at(&cluster[0], "PUT", "exact/once-ann").body("30").send().expect(204);
     let send =

@@ -50,7 +50,7 @@ fn a_run_counts_what_the_nodes_count() {
     assert!((report["cpu"]["nodes_us_per_request"].as_f64().unwrap() - sum).abs() < 0.1);
     assert!(report["cpu"]["generator_us_per_request"].as_f64().unwrap() > 0.0);
 
-    // Key 0 has one first replica. A second run with the same seed is no repetition of the first.
+    // Key 0 has one first replica. A second run with the same seed is no retry of the first.
     for _ in 0..2 {
         let before = answered_by_each(&cluster, "put", 204);
         bench(&cluster.endpoints(), "--requests 30 --mix put --keys 1 --route --idempotency-keys").expect(0);

@@ -38,7 +38,7 @@ fn an_addition_counts_once_in_a_cluster_without_receipts() {
     // The client learns of the version only after an attempt without an answer.
     assert_eq!(with_proxy(|_| page("502 Bad Gateway"), |url| ok(add(&only(&[url, &direct])))).0, 3);
 
-    // The key forgets each first attempt before its repetition.
+    // The key forgets each first attempt before its retry.
     let lose = losing(node, || drop(ok(db.batch((0..130).map(|_| db.add("sums", "k", 0))))));
     let answer = |sent: &Sent| if sent.head.contains("rondo-min-version") { sent.forward(node) } else { lose(sent) };
     with_proxy(answer, |url| {

@@ -93,7 +93,7 @@ fn a_write_is_the_same_in_each_client_and_over_http() {
 }
 
 #[test]
-fn a_repetition_with_an_age_is_refused_if_the_key_has_forgotten_it() {
+fn a_retry_with_an_age_is_refused_if_the_key_has_forgotten_it() {
     let (cluster, db) = shared();
     let add = || db.add("counters", "aged", 1);
     ok(add().idempotency_key("own"));

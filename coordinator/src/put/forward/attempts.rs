@@ -23,7 +23,7 @@ pub(super) struct Context<'a> {
     pub(super) steps: &'a Steps,
     pub(super) fallbacks: &'a [NodeId],
     pub(super) is_repeatable: bool,
-    /// Whether later attempts are marked as repetitions, and the first one is not.
+    /// Whether later attempts are marked as retries, and the first one is not.
     pub(super) is_first_unmarked: bool,
     /// Whether a marked attempt completes a write that has had no time for its second round.
     pub(super) retry_completes: bool,
@@ -71,7 +71,7 @@ pub(in crate::put) struct Forwarding {
     stall: Stall,
 }
 
-/// The attempt that is not marked as a repetition.
+/// The attempt that is not marked as a retry.
 #[derive(Debug, Default)]
 #[allow(clippy::large_enum_variant, reason = "there is one per forwarded write")]
 enum Unmarked {
@@ -184,7 +184,7 @@ impl Forwarding {
             Report::Written(answer) => self.written = Some(answer),
             Report::Declined(reason) => self.note_declined(from, reason, context),
             Report::Rejected(failure) => self.final_failure = Some(failure),
-            // The time for a second round ends with the time to begin. A repetition completes such a write.
+            // The time for a second round ends with the time to begin. A retry completes such a write.
             Report::Failed(Failure::Unavailable { .. }) if self.nodes.repeat_brief(from) => self.in_doubt += 1,
             // It has its votes, but a slow replica that it needed has used up that time (C22).
             Report::Failed(Failure::Unavailable { required, acked, .. })

@@ -21,7 +21,7 @@ fn an_overwrite_is_marked_only_from_the_version_that_knows_the_mark() {
 
 /// Without receipts a second request would confirm nothing, so the first success is the answer.
 #[test]
-fn without_receipts_no_attempt_is_marked_as_a_repetition() {
+fn without_receipts_no_attempt_is_marked_as_a_retry() {
     let (_, view, replicas) = views(0);
     for version in before(ClusterVersion::EXACT_WRITES) {
         let (mut write, _) = put(&at_version(&view, version), 2, client());

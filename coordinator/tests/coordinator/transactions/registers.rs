@@ -67,7 +67,7 @@ impl Registers {
         self.stable.seen.insert_range(0, Round(1).dot(self.sequence));
         for key in 0..KEYS.len() {
             let row = &self.rows[key];
-            if self.stable.can_reap(row) && !row.awaits_repetition(self.now_us) {
+            if self.stable.can_reap(row) && !row.awaits_retry(self.now_us) {
                 self.has_reaped |= row.has_receipts();
                 self.rows[key] = Object::default();
             } else if row.has_value() && row.intent().is_none() && self.busy.is_none_or(|busy| busy == key) {

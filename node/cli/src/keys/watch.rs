@@ -73,7 +73,7 @@ pub(crate) struct WatchArgs {
 enum Handled {
     Done,
     Failed,
-    /// No command can get it, so a repetition would not help.
+    /// No command can get it, so a retry would not help.
     SteppedOver,
 }
 

@@ -113,7 +113,7 @@ impl Bench<'_> {
     }
 
     async fn preload(&self) -> Result<(), Failure> {
-        // A repetition with an Idempotency-Key would have to say its age.
+        // A retry with an Idempotency-Key would have to say its age.
         let puts = self.recipe(Mix::only(Operation::Put));
         let recipe = Recipe { keys: self.keys.in_sequence(), has_idempotency_keys: false, ..puts };
         let run = self.generator(recipe, Until::Requests(self.keys.count()), 0);

@@ -20,7 +20,7 @@ use crate::connection::client::{PATIENCE, call, connect};
 use crate::terminal::failure::Failure;
 use crate::terminal::output::{self, say};
 
-/// Time for one repetition. A node that is not ready refuses most pages, which is a finding and no reason to wait.
+/// Time for one retry. A node that is not ready refuses most pages, which is a finding and no reason to wait.
 const PAGE_WAIT: Duration = Duration::from_secs(2);
 const LOG: &str = "log.json";
 const EVENTS: &str = "events.json";

@@ -1,10 +1,10 @@
 //! An addition that counts at most once (K2).
 //!
-//! From cluster version 8 on, nodes keep receipts, and refuse a repetition whose first attempt they may have forgotten. An
+//! From cluster version 8 on, nodes keep receipts, and refuse a retry whose first attempt they may have forgotten. An
 //! addition asks for that version, and is then repeated like any other write.
 //!
 //! A cluster below it refuses that request. The client then reads the key first, and gives that context with each
-//! repetition, so that a node can tell what it may have forgotten.
+//! retry, so that a node can tell what it may have forgotten.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use super::keys::kinds::Add;
 use super::operation::Operation;
 use crate::{Attempts, Call, Client, Error, ErrorKind, Request, Result};
 
-/// How many repetitions the nodes may leave open. They do not say whether that is because they have forgotten.
+/// How many retries the nodes may leave open. They do not say whether that is because they have forgotten.
 const UNDECIDED_MAX: usize = 5;
 
 pub(super) const MIN_VERSION: &str = "Rondo-Min-Version";

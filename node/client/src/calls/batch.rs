@@ -217,7 +217,7 @@ impl Client {
         failure.filter(|_| !has_results).map_or(Ok(slots), Err)
     }
 
-    /// Sends one request with its repetitions. Lines stay open if no node has decided on them in time.
+    /// Sends one request with its retries. Lines stay open if no node has decided on them in time.
     async fn exchange(&self, slots: &mut [&mut Slot], marks: &Marks, has_results: &mut bool) -> Result<()> {
         let mut attempts = Attempts::new(self, &request(slots, marks));
         let has_additions = slots.iter().any(|slot| slot.line.verb == Verb::Add);
@@ -271,7 +271,7 @@ fn count_open(slots: &[&mut Slot]) -> usize {
     slots.iter().filter(|slot| slot.is_open).count()
 }
 
-/// In a batch that is not divided, the repetition of a line must not come after the later lines on its key.
+/// In a batch that is not divided, the retry of a line must not come after the later lines on its key.
 fn give_up_overtaken(slots: &mut [&mut Slot]) {
     let mut decided = HashSet::new();
     for slot in slots.iter_mut().rev() {
@@ -282,7 +282,7 @@ fn give_up_overtaken(slots: &mut [&mut Slot]) {
     }
 }
 
-/// No request has a key twice. A node goes on after a line that it refuses, so its repetition would come after later ones.
+/// No request has a key twice. A node goes on after a line that it refuses, so its retry would come after later ones.
 fn requests(slots: &mut [Slot]) -> Vec<Vec<&mut Slot>> {
     let mut requests: Vec<(usize, Vec<&mut Slot>)> = Vec::new();
     // The first request that may take a further line of each key, and of any key.
@@ -333,7 +333,7 @@ fn note_results(slots: &mut [&mut Slot], body: &Bytes) -> Option<Error> {
             }
         }
     }
-    // If one line may have been carried out, the next attempt must be marked as a repetition.
+    // If one line may have been carried out, the next attempt must be marked as a retry.
     let failures = slots.iter().filter(|slot| slot.is_open).filter_map(|slot| slot.result.as_ref().err());
     failures.min_by_key(|failure| !failure.maybe_applied()).cloned()
 }
@@ -378,7 +378,7 @@ impl Slot {
         (self.answer, self.is_open) = (answer, self.result.as_ref().is_err_and(Error::may_pass));
     }
 
-    /// Gives up an addition whose repetition could count twice (K2).
+    /// Gives up an addition whose retry could count twice (K2).
     fn guard_addition(&mut self, has_receipts: bool) {
         self.is_open &= has_receipts || self.line.verb != Verb::Add || !self.maybe_applied();
     }

@@ -51,7 +51,7 @@ impl Client {
     }
 
     /// Like [`update`](Self::update), but the change is made once even if the call is made again with this idempotency key.
-    /// Such a repetition calls `change` too, stores nothing, and returns the present entry. The bucket must be linearizable.
+    /// Such a retry calls `change` too, stores nothing, and returns the present entry. The bucket must be linearizable.
     pub async fn update_with_key<V: IntoValue>(
         &self,
         idempotency_key: impl Into<IdempotencyKey>,
@@ -60,7 +60,7 @@ impl Client {
         change: impl FnMut(&Entry) -> Result<V, Box<dyn std::error::Error + Send + Sync>>,
     ) -> Result<Entry> {
         let name = idempotency_key.into();
-        // A repetition writes another value than the first call. Only a register then knows the key after later writes.
+        // A retry writes another value than the first call. Only a register then knows the key after later writes.
         if self.properties(bucket).await?["mode"] != "linearizable" {
             let why = format!("an update with an idempotency key needs the bucket {bucket} to be linearizable");
             return Err(Error::new(ErrorKind::Refused, why));
@@ -72,7 +72,7 @@ impl Client {
         self.send(&Request::get(format!("/v1/buckets/{}", encoded(bucket)))).await?.successful()?.json()
     }
 
-    /// Writes under the caller's idempotency key. That is always a line, because a node does not take a line for the repetition
+    /// Writes under the caller's idempotency key. That is always a line, because a node does not take a line for the retry
     /// of a plain request.
     async fn write_with_key(&self, put: Operation) -> Result<(Version, StoredBy)> {
         match self.write_line(put.clone(), &[(MIN_VERSION, REPLAYS_VERSION)]).await {
@@ -112,14 +112,14 @@ impl Client {
             };
             match written {
                 Ok((version, stored_by)) if version.etag.is_some() => {
-                    let is_repetition = match stored_by {
+                    let is_retry = match stored_by {
                         // This call has read the very version that it is told of, so it has not written that.
                         _ if version.etag == old.version.etag => true,
                         StoredBy::ThisCall => false,
                         StoredBy::EarlierCall => true,
                         StoredBy::Either => self.still_holds(bucket, key, &old).await,
                     };
-                    return Ok(if is_repetition { old } else { Entry { version, values: vec![new] } });
+                    return Ok(if is_retry { old } else { Entry { version, values: vec![new] } });
                 }
                 // The value has expired meanwhile, and nothing was written.
                 Ok(_) => {}

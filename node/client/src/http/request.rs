@@ -26,7 +26,7 @@ pub struct Request {
     /// The place of its key on the ring, if it can go straight to a replica.
     pub(crate) token: Option<Token>,
     pub(crate) is_write: bool,
-    /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a repetition harmless.
+    /// Whether it sets or deletes a key, so that an `Idempotency-Key` makes a retry harmless.
     pub(crate) sets_key: bool,
     /// Whether two attempts may run at once, although the method is not a safe one.
     pub(crate) may_overlap: bool,

@@ -9,7 +9,7 @@ const ATTEMPTS_MAX: usize = 5;
 /// Pause before the second attempt. It doubles each time.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Attempts a step until it succeeds, or until a repetition would not help. The step must be safe to repeat.
+/// Attempts a step until it succeeds, or until a retry would not help. The step must be safe to repeat.
 pub(crate) async fn retried<T, F>(attempt: impl Fn() -> F) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, Problem>>,

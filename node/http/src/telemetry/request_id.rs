@@ -67,11 +67,11 @@ const IDEMPOTENT: u64 = 1 << 63;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct IdempotencyKey {
     hash: u64,
-    /// The `Idempotency-Age` of a repetition, and when that arrived.
+    /// The `Idempotency-Age` of a retry, and when that arrived.
     age: Option<(Duration, Instant)>,
     series: Option<Series>,
     place: Option<LinePosition>,
-    /// A hash of what a repetition must share with its first attempt, beside the value and the metadata.
+    /// A hash of what a retry must share with its first attempt, beside the value and the metadata.
     details: u64,
 }
 
@@ -136,7 +136,7 @@ impl IdempotencyKey {
         self.series
     }
 
-    /// The time since the first attempt, if the client has marked this one as a repetition.
+    /// The time since the first attempt, if the client has marked this one as a retry.
     pub(crate) fn age(self) -> Option<Duration> {
         self.age.map(|(age, arrived)| age.saturating_add(arrived.elapsed()))
     }

@@ -59,7 +59,7 @@ impl Scope {
 /// What an access token allows, and until when.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
-    /// What the token allows, without repetition.
+    /// What the token allows, without retry.
     pub scopes: Vec<Scope>,
     /// Names of buckets. A name that ends with `*` stands for all buckets that begin with the text before it.
     pub buckets: Vec<String>,

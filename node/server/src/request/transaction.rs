@@ -43,7 +43,7 @@ pub struct Transactions {
 /// What this node has done about transactions since its start, and what is under way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TransactionStatus {
-    /// Transactions whose checks and writes have succeeded, with their repetitions.
+    /// Transactions whose checks and writes have succeeded, with their retries.
     pub committed: u64,
     /// Reads of several keys.
     pub read: u64,

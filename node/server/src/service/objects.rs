@@ -36,7 +36,7 @@ impl Service {
 
     /// How old the first attempt of a request may be, if its client has sent this age (V15).
     pub fn age_on_arrival(&self, sent: Duration) -> Duration {
-        if mutant("takes a repetition for instant") {
+        if mutant("takes a retry for instant") {
             return sent;
         }
         sent.saturating_add(self.shared.membership.health.longest_transit())

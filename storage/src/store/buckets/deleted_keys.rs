@@ -41,7 +41,7 @@ impl Buckets<'_> {
         store.prefetch(keys.iter().map(Key::row), RowPart::Whole);
         keys.retain(|key| match store.read_uncached(key) {
             Stored::Missing => false,
-            Stored::Found(envelope) => Object::decode(&envelope).is_ok_and(|object| object.awaits_repetition(at_us)),
+            Stored::Found(envelope) => Object::decode(&envelope).is_ok_and(|object| object.awaits_retry(at_us)),
             Stored::Unknown(_) => true,
         });
 

@@ -121,7 +121,7 @@ impl Inner {
         }
 
         let is_settled = self.serving.get().is_some_and(|serving| serving.stable.of(key).can_reap(object));
-        is_settled && !object.awaits_repetition(self.clock.now_us())
+        is_settled && !object.awaits_retry(self.clock.now_us())
     }
 
     pub(super) fn remove_reaped(

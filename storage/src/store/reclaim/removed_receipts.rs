@@ -1,6 +1,6 @@
 //! What the store still knows of the [receipts](crate::versions::receipts) of clients that have gone with their rows.
 //!
-//! A key without a row may never have been written. Or it was written, deleted and removed, and a repetition of that write would
+//! A key without a row may never have been written. Or it was written, deleted and removed, and a retry of that write would
 //! bring the value back. So the store notes how recent the removed receipts were, and only older requests are refused (V12).
 //!
 //! The times are kept for groups of keys, in memory. The disk has only the latest ones, which count for all keys after a restart.

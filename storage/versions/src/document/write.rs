@@ -94,7 +94,7 @@ impl Object {
     }
 
     /// The context for the answer to a repeated write, which has this receipt. `seen` is the context of the request.
-    pub(crate) fn context_of_repetition(&self, seen: Option<&CausalContext>, earlier: &Receipt) -> CausalContext {
+    pub(crate) fn context_of_retry(&self, seen: Option<&CausalContext>, earlier: &Receipt) -> CausalContext {
         let is_last = self
             .siblings
             .iter()

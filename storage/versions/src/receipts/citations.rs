@@ -74,7 +74,7 @@ impl Object {
 impl Receipts {
     /// The [citations](Object::citations) of a plain value with these receipts.
     pub(crate) fn citations(&self) -> Citations {
-        self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us) && !mutant("cites no repetitions"))
+        self.cite_latest(|receipt| receipt.awaits_replica(self.settled_us) && !mutant("cites no retries"))
     }
 
     fn cite_latest(&self, is_needed: impl Fn(&Receipt) -> bool) -> Citations {

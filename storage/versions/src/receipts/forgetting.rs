@@ -127,7 +127,7 @@ impl Object {
     ///
     /// A client writes a value and loses the response, and another one deletes it. If the receipt went with the row, the first
     /// client could not learn the outcome of its write.
-    pub fn awaits_repetition(&self, now_us: u64) -> bool {
+    pub fn awaits_retry(&self, now_us: u64) -> bool {
         self.receipts().iter().any(|receipt| receipt.at_us.saturating_add(Receipt::window_us(receipt.id)) >= now_us)
     }
 }

@@ -1,4 +1,4 @@
-//! The answer to a write that adds no version: a repetition or a renewal. The row is still stored and sent to the other replicas,
+//! The answer to a write that adds no version: a retry or a renewal. The row is still stored and sent to the other replicas,
 //! because the client needs their acknowledgements, and they may lack the first attempt.
 
 use crate::{CausalContext, Change, Metadata, Object, Receipt, Sibling, Updated};
@@ -14,7 +14,7 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
     }
     if row.is_document() {
         // The version of a document may stand for concurrent writes too, and its TTL is that of all of them.
-        let context = row.context_of_repetition(change.context.as_ref(), earlier);
+        let context = row.context_of_retry(change.context.as_ref(), earlier);
         let expires_us = row.expiries_us().next().unwrap_or(0);
         return Updated { context, expires_us, ..of_version(row, change, &replaced, now_us) };
     }
@@ -25,7 +25,7 @@ pub(super) fn of_receipt(row: &Object, change: &Change, earlier: &Receipt, now_u
     of_version(row, change, version.unwrap_or(&replaced), now_us)
 }
 
-/// The context for the repetition of a write with several versions. That of the request is no part of it: it comes from a node's
+/// The context for the retry of a write with several versions. That of the request is no part of it: it comes from a node's
 /// read, and may cover versions that the client has never seen.
 fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalContext {
     let receipts = row.receipts();
@@ -34,8 +34,8 @@ fn context_of_all(row: &Object, change: &Change, earlier: &Receipt) -> CausalCon
         let held = ids().filter_map(|id| row.written_as(id)).flat_map(|version| row.attempts_of(version.dot));
         return row.answer_context(&held.collect(), earlier.dot);
     }
-    let mut context = row.context_of_repetition(None, earlier);
-    ids().filter_map(|id| receipts.of(id)).for_each(|other| context.join(&row.context_of_repetition(None, &other)));
+    let mut context = row.context_of_retry(None, earlier);
+    ids().filter_map(|id| receipts.of(id)).for_each(|other| context.join(&row.context_of_retry(None, &other)));
     context
 }
 

@@ -60,7 +60,7 @@ pub trait Node {
 
 impl Facts<'_> {
     /// Whether the row may have receipts. Another replica may have learnt of cluster version 8 first, and have sent a row in its
-    /// format. A write in the earlier format would then leave no receipt, and its repetition would be carried out again.
+    /// format. A write in the earlier format would then leave no receipt, and its retry would be carried out again.
     pub(super) fn keeps_receipts(&self, row: &Object) -> bool {
         row.has_receipts() || self.has_exact_writes || row.has_lineage()
     }

@@ -130,7 +130,7 @@ impl Memory {
         let has_room = earlier.is_some_and(|earlier| earlier.is_retried) || !self.receipts.is_full();
 
         if may_count_twice || !has_room {
-            reached("refused repetitions");
+            reached("refused retries");
             return Err(Refusal::OutcomeForgotten);
         }
         Ok(earlier)
@@ -250,7 +250,7 @@ impl Memory {
 
     /// Notes that a request has come again. A further attempt may be on an absent replica, or wait in a frozen node.
     pub(super) fn note_retry(&mut self, earlier: Receipt) {
-        reached("recognised repetitions");
+        reached("recognised retries");
         if !self.receipts.is_full() {
             self.receipts.add(Receipt { at_us: self.now_us, is_retried: true, ..earlier });
         }

@@ -1,4 +1,4 @@
-//! The readers of JSON against `serde_json`, whatever the spelling, the order and the repetitions of members.
+//! The readers of JSON against `serde_json`, whatever the spelling, the order and the retries of members.
 
 use proptest::prelude::*;
 use rondo_storage_versions::document::{Action, DEPTH_MAX, DocumentError, Edit, Fields, Path, select, select_each};

@@ -42,7 +42,7 @@ pub(super) struct Reply {
     pub(super) context: Option<String>,
     pub(super) etag: Option<String>,
     pub(super) is_sloppy: bool,
-    /// Whether the node has refused a repetition as too late.
+    /// Whether the node has refused a retry as too late.
     pub(super) is_forgotten: bool,
     /// Whether it has refused a line because a later one has taken effect.
     pub(super) is_overtaken: bool,

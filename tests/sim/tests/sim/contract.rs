@@ -71,12 +71,12 @@ fn no_read_goes_back_between_the_sides_of_a_split() {
 }
 
 #[test]
-fn a_busy_counter_refuses_no_repetition_of_clients_that_number_their_writes() {
+fn a_busy_counter_refuses_no_retry_of_clients_that_number_their_writes() {
     let refused = |numbering, seed| {
         let scenes = [Kind::Merge, Kind::Linearizable].map(|kind| scenes::busy_counter(kind, numbering, seed));
         let summary = run_all(scenes.into_iter(), |_| {});
         summary.check(&["calls that wrote"]);
-        summary.happened.contains_key("refused repetitions")
+        summary.happened.contains_key("refused retries")
     };
     // Not every seed freezes a node just while a client waits for it.
     let seed = (0..30).find(|&seed| refused(0, seed)).expect("clients without numbers are refused");

@@ -198,7 +198,7 @@ searched! {
     releases_leavers_with_hints: "releases leavers with hints", restarted_leavers 11, hints::NAME;
     edits_without_reading: "edits without reading", edits 3, contract::NAME;
     repeats_increments: "repeats increments", upgraded_counters 5, contract::NAME;
-    takes_a_repetition_for_instant: "takes a repetition for instant", forgetful_counter 96, contract::NAME;
+    takes_a_retry_for_instant: "takes a retry for instant", forgetful_counter 96, contract::NAME;
     counts_on_after_a_crash: "reuses instances", edits_and_failing_commits 4, contract::NAME;
     repeats_without_reading: "repeats without reading", racing 0, contract::NAME;
     keeps_no_order_in_a_batch_of_registers: "keeps no order in a batch", register_batches 0, contract::NAME;

@@ -196,7 +196,7 @@ pub(crate) fn busy_counter(kind: Kind, numbering: usize, seed: u64) -> Setup {
     with_faults(Setup { clients: 1, workload, ..quiet(seed, 3, (3, 1), 8) }, &[Fault::Pause], Rates::default())
 }
 
-/// The same without series, so that the key forgets attempts while their repetitions wait in a frozen node.
+/// The same without series, so that the key forgets attempts while their retries wait in a frozen node.
 pub(crate) fn forgetful_counter(seed: u64) -> Setup {
     busy_counter(Kind::Merge, 0, seed)
 }

@@ -54,7 +54,7 @@ struct Head {
 /// Writes that follow each other, as in a client library.
 #[derive(Debug)]
 pub(crate) struct Series {
-    /// Not from the seed, or the nodes would take a later run for a repetition.
+    /// Not from the seed, or the nodes would take a later run for a retry.
     name: u64,
     writes: u32,
 }

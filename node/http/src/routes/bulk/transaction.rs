@@ -120,7 +120,7 @@ fn timeout(state: &HttpState, headers: &HeaderMap, query: &Query<'_>) -> Result<
     Ok(RondoHeaders::read(headers)?.request_options(query, &Bucket::default(), state.limits())?.timeout)
 }
 
-/// With an `Idempotency-Key`, the name covers all keys and what is written to them. So the same key on other lines is no repetition.
+/// With an `Idempotency-Key`, the name covers all keys and what is written to them. So the same key on other lines is no retry.
 fn request(
     state: &HttpState,
     lines: &[CheckedLine],

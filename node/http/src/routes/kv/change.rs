@@ -183,8 +183,8 @@ pub(crate) async fn add(call: Call<'_>) -> HandlerResult {
     let condition = unmodified_since::condition(state, &mut asked, &parts.headers, condition, timing).await?;
     if let Some(context) = query.get("repeats") {
         // Boxed, so that the future of every other request stays small.
-        let noted = Box::pin(note_repetition(state, &mut asked, context, timing)).await;
-        noted.map_err(|problem| Need::Repetition.explain(state, &asked, problem))?;
+        let noted = Box::pin(note_retry(state, &mut asked, context, timing)).await;
+        noted.map_err(|problem| Need::Retry.explain(state, &asked, problem))?;
     }
     write::answer(state, Write::new(state, &asked, operation, condition)?, timing).await.map(Reply::into_response)
 }
@@ -261,7 +261,7 @@ async fn refuse_body(state: &HttpState, asked: &ObjectRequest, incoming: &mut Re
 }
 
 /// Refuses to repeat an addition that a document may have forgotten. For a register, its leader checks that.
-async fn note_repetition(
+async fn note_retry(
     state: &HttpState,
     asked: &mut ObjectRequest,
     context: &str,

@@ -18,7 +18,7 @@ pub(crate) enum Need {
     ExpiredPut,
     Renewal,
     /// The parameter `repeats` of an addition.
-    Repetition,
+    Retry,
     /// A batch line that reads the versions which it replaces.
     Replacement,
 }
@@ -32,7 +32,7 @@ impl Need {
                 ("a put whose expires has passed is conditional, and", "omit the line, or delete the key")
             }
             Self::Renewal => ("a TTL change is conditional, and", "put the value again with the new TTL"),
-            Self::Repetition => ("repeats", "add without repeats, which may count twice"),
+            Self::Retry => ("repeats", "add without repeats, which may count twice"),
             Self::Replacement => ("replacing all versions", "use a plain put"),
         }
     }
@@ -42,7 +42,7 @@ impl Need {
         match self {
             Self::Condition | Self::ExpiredPut => conditions == Conditions::Regional,
             Self::Renewal | Self::Replacement => true,
-            Self::Repetition => false,
+            Self::Retry => false,
         }
     }
 

@@ -279,11 +279,11 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
     Err(Problem::new(Kind::TimedOut, detail).outcome(Outcome::NotApplied))
 }
 
-/// The first answer to a renewal that would be refused now, if it is a repetition of one that has succeeded. An error if the key
+/// The first answer to a renewal that would be refused now, if it is a retry of one that has succeeded. An error if the key
 /// may have forgotten that (V12): the first attempt itself may have ended the value, by setting a short TTL.
 fn recall_renewal(state: &HttpState, asked: &ObjectRequest, read: &ReadAnswer) -> Result<Option<Written>, Problem> {
-    let repetition = keyed_attempt(state, asked).filter(|attempt| attempt.is_repeated);
-    let Some((name, Attempt { since_us, .. })) = asked.idempotency_key.zip(repetition) else { return Ok(None) };
+    let retry = keyed_attempt(state, asked).filter(|attempt| attempt.is_repeated);
+    let Some((name, Attempt { since_us, .. })) = asked.idempotency_key.zip(retry) else { return Ok(None) };
     let (id, receipts) = (name.of_renewal().id.get(), read.object.receipts());
     let may_be_reaped = since_us.saturating_add(Receipt::window_us(id)) < state.service().wall_us();
     match receipts.of(id) {

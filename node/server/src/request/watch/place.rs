@@ -95,7 +95,7 @@ impl Place {
         self.id >= KEPT_ID_MIN
     }
 
-    /// Whether a client gets fewer repetitions from this place than from its id.
+    /// Whether a client gets fewer retries from this place than from its id.
     pub fn is_beyond_id(&self) -> bool {
         self.cursor.is_some()
     }

@@ -212,7 +212,7 @@ pub(super) fn take(
         }
         (Action::Abort, Role::Undecided) => remove(present),
         (Action::Abort, Role::Committed(_)) if mutant("aborts after a commit") => remove(present),
-        // No repetition looks for the receipt of such a check, and it would push out those of the key's writers.
+        // No retry looks for the receipt of such a check, and it would push out those of the key's writers.
         (Action::Apply, Role::Secondary(_)) if !intent.writes() => remove(present),
         (Action::Apply, Role::Secondary(_)) => apply(current, present, intent, None, facts),
         (Action::Remove, Role::Secondary(_) | Role::Committed(_)) => remove(present),

@@ -1,7 +1,7 @@
 //! What a write with an `Idempotency-Key` must do before it stores a version (docs/decisions/0080-receipts.md).
 //!
 //! The search takes each attempt apart: its read, its write and the arrival of its row can be any time apart, and a first attempt
-//! can come after its repetition. A request is acknowledged once two replicas have an attempt that is answered, and its client then
+//! can come after its retry. A request is acknowledged once two replicas have an attempt that is answered, and its client then
 //! goes on. In every state, the merge of all rows must keep the scenario's promise for the acknowledged requests.
 
 use std::collections::{HashSet, VecDeque};
@@ -11,7 +11,7 @@ use super::scenario::{Bucket, Op, Scenario, Shown, Step, step};
 
 const ATTEMPTS_MAX: usize = 4;
 
-/// What the coordinator does with an attempt that is not marked as a repetition. A marked one always reads.
+/// What the coordinator does with an attempt that is not marked as a retry. A marked one always reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rule {
     /// It reads one other replica, whichever that is. This is what nodes do.
@@ -194,7 +194,7 @@ impl Search<'_> {
     }
 }
 
-/// How a client repeats a request. The libraries mark a repetition, and curl sends the same request again.
+/// How a client repeats a request. The libraries mark a retry, and curl sends the same request again.
 type Repeat = fn(Step) -> Step;
 const REPEATS: [Repeat; 2] = [Step::again, |step| step];
 

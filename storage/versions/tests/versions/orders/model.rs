@@ -65,7 +65,7 @@ impl Model<'_> {
         let (step, bucket) = (self.0.steps[place], self.0.bucket);
         let adds_sibling = bucket.blind == BlindPut::Sibling && step.op != Op::Delete;
         match bucket.conflict {
-            // A repetition leaves alone what was written since its first attempt, by the clocks.
+            // A retry leaves alone what was written since its first attempt, by the clocks.
             Conflict::Lww if step.is_repeated => history.known & ((1 << self.0.first_attempt(place)) - 1),
             Conflict::Lww => history.known,
             _ if step.is_blind && !adds_sibling => history.known,

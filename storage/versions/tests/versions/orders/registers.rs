@@ -118,7 +118,7 @@ impl Leader {
     }
 }
 
-/// Tries every sequence of this many of the requests. One that comes twice is a repetition.
+/// Tries every sequence of this many of the requests. One that comes twice is a retry.
 fn every_order(leader: &Leader, copy: &SingleCopy, requests: &[Request], length: usize) -> Result<(), String> {
     for &request in requests.iter().filter(|_| length > 0) {
         let (mut leader, mut copy) = (leader.clone(), copy.clone());

@@ -242,7 +242,7 @@ impl<'a> Replicas<'a> {
         }
         let mut object = self.object(row);
         object.drop_expired(dropped_until_us(moment));
-        let (stable, may_go) = (self.stable(moment), !object.awaits_repetition(moment.now_us()));
+        let (stable, may_go) = (self.stable(moment), !object.awaits_retry(moment.now_us()));
         let is_kept = self.scenario.bucket.keeps_changes;
         if may_go && is_kept {
             stable.shrink(&mut object);

@@ -124,7 +124,7 @@ impl Step {
         Self { is_answered: false, ..self }
     }
 
-    /// Marked as a repetition.
+    /// Marked as a retry.
     pub(super) fn again(self) -> Self {
         Self { is_repeated: true, ..self }
     }

@@ -47,7 +47,7 @@ fn an_overwrite_hides_only_other_overwrites() {
 }
 
 #[test]
-fn a_condition_holds_for_one_request_and_for_its_repetition() {
+fn a_condition_holds_for_one_request_and_for_its_retry() {
     let create = put("a").keyed(1).expecting(Expects::Nothing);
     Scenario::after(Bucket::DEFAULT, &[])
         .client(&[create.lost(), create.again()])
@@ -58,7 +58,7 @@ fn a_condition_holds_for_one_request_and_for_its_repetition() {
 
 /// V10, V11.
 #[test]
-fn a_repetition_undoes_nothing() {
+fn a_retry_undoes_nothing() {
     for bucket in BUCKETS {
         for first in [put("a").keyed(1), DELETE.keyed(1)] {
             let scenario = Scenario::after(bucket, &[put("old")]).client(&[first.lost(), first.again()]);
@@ -98,7 +98,7 @@ fn a_client_replaces_the_attempts_of_its_own_request() {
     Scenario::after(Bucket::DEFAULT, &[])
         .client(&[first.lost()])
         .client(&[first.again(), put("b")])
-        .check_and_catch(&["cites no repetitions"]);
+        .check_and_catch(&["cites no retries"]);
 }
 
 /// Without receipts, the versions of two attempts still count as one.
@@ -193,7 +193,7 @@ fn nothing_comes_back_after_its_row_is_reaped() {
 
 /// V12: the row has forgotten the receipt, or was reaped with it.
 #[test]
-fn a_late_repetition_is_recognised_or_refused() {
+fn a_late_retry_is_recognised_or_refused() {
     let first = put("a").keyed(1);
     Scenario::after(Bucket::DEFAULT, &[])
         .client(&[first.lost(), wait(100), AGREE, first.again()])

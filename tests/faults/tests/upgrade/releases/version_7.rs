@@ -145,7 +145,7 @@ const MISSED_LATER: &str = r#"
     n3 GET exact/missed => 200 5
 "#;
 /// None of these changes a value.
-const REPETITIONS: &str = r#"
+const RETRIES: &str = r#"
     n3 PUT both/keyed once #put
     n3 PUT both/keyed other #put => 422
     n1 GET both/keyed => 200 once
@@ -242,7 +242,7 @@ fn ttls(node: &Node) -> Value {
 /// Checks what holds only for some minutes after the writes: values are alive, and requests are remembered.
 pub(super) fn check_soon(cluster: &Cluster, seen: &Value) {
     assert_eq!(ttls(&cluster[2]), seen["lifetimes"]);
-    play(cluster, REPETITIONS, &mut seen["contexts"].clone());
+    play(cluster, RETRIES, &mut seen["contexts"].clone());
 }
 
 /// Checks the sample three days after it was written.

@@ -39,7 +39,7 @@ const REQUESTS: &str = r#"
     n3 POST exact/series?add=4000
 "#;
 /// None of these changes a value.
-const REPETITIONS: &str = r#"
+const RETRIES: &str = r#"
     n3 PUT both/replaced first #one
     n1 GET both/replaced => 200 second
     n3 PUT both/removed gone #one
@@ -235,7 +235,7 @@ pub(super) fn check_equal_hashes(cluster: &Cluster, seen: &Value) {
 /// Checks what holds only for some minutes after the writes. `rondo` is the binary of the follower.
 pub(super) fn check_soon(cluster: &Cluster, rondo: &Path, seen: &Value) {
     let alive = r#"n3 GET docs/shortened => 200 {"n":5}"#;
-    play(cluster, &[REPETITIONS, MADE_ANEW_LATER, alive].concat(), &mut seen["contexts"].clone());
+    play(cluster, &[RETRIES, MADE_ANEW_LATER, alive].concat(), &mut seen["contexts"].clone());
     assert_eq!(follow(cluster, rondo, seen)["brief"], "put");
 }
 

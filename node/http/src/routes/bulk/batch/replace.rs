@@ -117,7 +117,7 @@ impl Found {
         self.ids.iter().any(|&id| receipts.of(id).is_some() || object.written_as(id).is_some())
     }
 
-    /// What a repetition finds is its own first attempt, or was written since. It must replace neither.
+    /// What a retry finds is its own first attempt, or was written since. It must replace neither.
     fn replaced(&self) -> CausalContext {
         if self.has_earlier_attempt() { CausalContext::default() } else { self.read.object.seen().into_owned() }
     }

@@ -45,7 +45,7 @@ fn a_late_attempt_changes_neither_a_later_value_nor_its_ttl() {
 
 /// The first attempt may have set a short TTL, and the expired key may have been reaped with its receipts.
 #[test]
-fn an_old_repetition_of_a_renewal_is_not_told_that_the_key_had_no_value() {
+fn an_old_retry_of_a_renewal_is_not_told_that_the_key_had_no_value() {
     let cluster = Cluster::start(1);
     cluster.make_linearizable("registers");
     for bucket in ["plain", "registers"] {
@@ -58,7 +58,7 @@ fn an_old_repetition_of_a_renewal_is_not_told_that_the_key_had_no_value() {
 }
 
 #[test]
-fn a_renewal_that_its_repetition_has_overtaken_undoes_no_later_one() {
+fn a_renewal_that_its_retry_has_overtaken_undoes_no_later_one() {
     let cluster = Cluster::start(3);
     cluster.make_linearizable("registers");
     for bucket in ["siblings", "lww", "merge", "registers"] {
@@ -145,7 +145,7 @@ fn busy_cluster(builder: rondo_tests::Builder) -> Cluster {
 
 /// V15.
 #[test]
-fn a_repetition_that_was_delayed_on_its_way_is_not_carried_out_again() {
+fn a_retry_that_was_delayed_on_its_way_is_not_carried_out_again() {
     let cluster = busy_cluster(Cluster::builder(1));
     for bucket in BUSY {
         let began = Instant::now();
@@ -165,7 +165,7 @@ fn a_repetition_that_was_delayed_on_its_way_is_not_carried_out_again() {
 
 /// V15.
 #[test]
-fn a_repetition_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
+fn a_retry_that_has_waited_in_a_frozen_node_is_not_carried_out_again() {
     let (cluster, began) = (busy_cluster(Cluster::for_faults(3)), Instant::now());
     BUSY.iter().for_each(|bucket| drop(busy_write(&cluster[1], bucket, 0).send().expect_any(&[200, 204])));
     cluster[0].pause();
@@ -202,7 +202,7 @@ fn every_context_lets_a_write_replace_the_attempt_on_a_replica_that_is_cut_off()
     keys.iter().for_each(|key| drop(first(&cluster[0], key, "w=1").send().expect(204)));
     cluster[0].terminate();
     [1, 2].into_iter().for_each(|node| cluster[node].start());
-    let [repetition, ..] = keys.map(|key| {
+    let [retry, ..] = keys.map(|key| {
         eventually(Duration::from_secs(30), "a majority for the repetition", || {
             let age = began.elapsed().as_millis().to_string();
             let answer = first(&cluster[1], key, "w=2").header("Idempotency-Age", age.as_str()).send();
@@ -215,7 +215,7 @@ fn every_context_lets_a_write_replace_the_attempt_on_a_replica_that_is_cut_off()
     let batch = request("POST", &cluster[2].url("/v1/batch")).header("Content-Type", "application/x-ndjson");
     let line = batch.body(line.to_string()).send().expect(200).json();
     let answers = [
-        repetition,
+        retry,
         ask(&cluster[2], "GET", "read", "r=2").send().expect(200),
         ask(&cluster[2], "PUT", "write", "w=2").body("between").send().expect(204),
         ask(&cluster[2], "GET", "refused-read", "r=2").header("If-Match", r#""another""#).send().expect(412),
@@ -236,7 +236,7 @@ fn every_context_lets_a_write_replace_the_attempt_on_a_replica_that_is_cut_off()
 
 /// The id of a write has 47 bits of its key's hash and 16 of its content's. They are equal for each pair here.
 #[test]
-fn a_write_with_the_id_of_another_is_not_taken_for_its_repetition() {
+fn a_write_with_the_id_of_another_is_not_taken_for_its_retry() {
     let cluster = super::documents::cluster();
     let same_key = [("once", r#"{"n":418}"#), ("once", r#"{"n":467}"#)];
     let same_content = [("order-5902391", r#"{"n":1}"#), ("order-7329003", r#"{"n":1}"#)];
