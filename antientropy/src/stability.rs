@@ -355,7 +355,7 @@ mod tests {
     fn view() -> View {
         let member = |id| Member { id: NodeId(id), zone: "z".into(), weight: 1 };
         let (count, n) = (PartitionCount::new(4).unwrap(), ReplicationFactor::new(3).unwrap());
-        let layout = Layout::found((1..=3).map(member).collect(), count, n).unwrap();
+        let layout = Layout::bootstrap((1..=3).map(member).collect(), count, n).unwrap();
         View::of_layout(NodeId(1), Arc::new(layout), |_| Liveness::Up)
     }
 

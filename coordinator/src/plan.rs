@@ -248,7 +248,7 @@ mod tests {
             TopologyMember { id: NodeId(id), name, zone, weight: 1, role: Role::Normal }
         };
         let n = ReplicationFactor::new(3).unwrap();
-        let topology = Topology::found((0..6).map(member).collect(), PartitionCount::new(16).unwrap(), n);
+        let topology = Topology::bootstrap((0..6).map(member).collect(), PartitionCount::new(16).unwrap(), n);
         let topology = crate::at_highest_version(topology.unwrap());
         // Nodes 0 and 3 are in one zone.
         let first_asked = |of_neighbour: Liveness, token: u64| {

@@ -79,7 +79,8 @@ mod tests {
     fn a_write_is_visible_once_the_other_replicas_are_no_read_quorum() {
         let members =
             (1..).zip(["a", "a", "b"]).map(|(id, zone)| Member { id: NodeId(id), zone: zone.into(), weight: 1 });
-        let layout = Layout::found(members.collect(), PartitionCount::new(8).unwrap(), Bucket::default().n).unwrap();
+        let layout =
+            Layout::bootstrap(members.collect(), PartitionCount::new(8).unwrap(), Bucket::default().n).unwrap();
         let liveness = |node| if node == NodeId(2) { Liveness::Down } else { Liveness::Up };
         let topology = crate::at_highest_version(Topology::fixed(layout.into()));
         let (view, key) = (View::new(NodeId(1), topology, liveness), Key::new("b", "k").unwrap());

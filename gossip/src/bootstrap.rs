@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::Message;
 pub use crate::message::Request;
-pub use crate::message::founding::{
-    Admission, CandidateAddress, Candidates, Founding, FoundingOptions, ProposalOutcome,
+pub use crate::message::bootstrap::{
+    Admission, BootstrapOptions, BootstrapRecord, CandidateAddress, Candidates, ProposalOutcome,
 };
 use crate::records::node_info::NodeInfo;
 use join::JoinRequest;
@@ -41,20 +41,20 @@ const CANDIDATES_MAX: usize = 64;
 
 /// The part of the state that must be durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FoundingState {
+pub enum BootstrapState {
     /// The node is free to propose and to accept.
     #[default]
     Free,
     /// The node has accepted this proposal. It is bound to it until it learns the outcome (G1).
-    Accepted(Box<Founding>),
+    Accepted(Box<BootstrapRecord>),
     /// The node is a member of this cluster for good.
-    Formed(Box<Founding>),
+    Formed(Box<BootstrapRecord>),
 }
 
 #[derive(Clone, Debug)]
 struct Candidate {
     info: NodeInfo,
-    options: Option<FoundingOptions>,
+    options: Option<BootstrapOptions>,
     version: ClusterVersion,
     last_heard: Duration,
 }
@@ -70,14 +70,14 @@ struct Proposal {
 #[derive(Clone, Debug)]
 pub struct Bootstrap {
     this: NodeInfo,
-    options: Option<FoundingOptions>,
+    options: Option<BootstrapOptions>,
     /// The highest cluster version that this node knows, and the highest one with which it founds a cluster.
     highest: ClusterVersion,
     offered: ClusterVersion,
     seeds: Vec<String>,
     /// The nodes that have answered at the seeds.
     seed_nodes: BTreeMap<String, NodeId>,
-    state: FoundingState,
+    state: BootstrapState,
     candidates: BTreeMap<NodeId, Candidate>,
     /// Addresses of candidates that this node only knows from others.
     indirect_candidates: BTreeMap<NodeId, String>,
@@ -97,9 +97,11 @@ pub struct Bootstrap {
 
 impl Bootstrap {
     /// `state`: as it was persisted. `options`: `None` for a node that does not found a cluster.
-    pub fn new(this: NodeInfo, options: Option<FoundingOptions>, seeds: Vec<String>, state: FoundingState) -> Self {
+    pub fn new(this: NodeInfo, options: Option<BootstrapOptions>, seeds: Vec<String>, state: BootstrapState) -> Self {
         let unconfirmed = match &state {
-            FoundingState::Formed(founding) if founding.proposer == this.id => others(founding, this.id),
+            BootstrapState::Formed(bootstrap_record) if bootstrap_record.proposer == this.id => {
+                others(bootstrap_record, this.id)
+            }
             _ => BTreeSet::new(),
         };
         Self {
@@ -135,14 +137,14 @@ impl Bootstrap {
     }
 
     /// The state that must be durable before anything is sent.
-    pub fn state(&self) -> &FoundingState {
+    pub fn state(&self) -> &BootstrapState {
         &self.state
     }
 
     /// The cluster, once it is formed.
-    pub fn formed(&self) -> Option<&Founding> {
+    pub fn formed(&self) -> Option<&BootstrapRecord> {
         match &self.state {
-            FoundingState::Formed(founding) => Some(founding),
+            BootstrapState::Formed(bootstrap_record) => Some(bootstrap_record),
             _ => None,
         }
     }
@@ -163,15 +165,15 @@ impl Bootstrap {
             return obstacle;
         }
         match (&self.state, self.foreign_cluster, self.options) {
-            (FoundingState::Formed(_), ..) => "nothing: the cluster is bootstrapped".into(),
-            (FoundingState::Accepted(founding), ..) => {
-                format!("the outcome of the bootstrap that node {} proposed", founding.proposer)
+            (BootstrapState::Formed(_), ..) => "nothing: the cluster is bootstrapped".into(),
+            (BootstrapState::Accepted(bootstrap_record), ..) => {
+                format!("the outcome of the bootstrap that node {} proposed", bootstrap_record.proposer)
             }
-            (FoundingState::Free, Some(cluster), _) => {
+            (BootstrapState::Free, Some(cluster), _) => {
                 format!("a response from the existing cluster {cluster:032x}, which other nodes know about")
             }
-            (FoundingState::Free, None, None) => self.missing_cluster(),
-            (FoundingState::Free, None, Some(options)) => self.missing_founders(usize::from(options.expect)),
+            (BootstrapState::Free, None, None) => self.missing_cluster(),
+            (BootstrapState::Free, None, Some(options)) => self.missing_initial_members(usize::from(options.expect)),
         }
     }
 
@@ -196,7 +198,7 @@ impl Bootstrap {
     }
 
     /// How many founders are missing, as text for `waiting_for`. A node that only waits for a cluster is no founder.
-    fn missing_founders(&self, expect: usize) -> String {
+    fn missing_initial_members(&self, expect: usize) -> String {
         let here = 1 + self.candidates.values().filter(|candidate| candidate.options.is_some()).count();
         let nodes = |missing: usize| if missing == 1 { "1 more node".into() } else { format!("{missing} more nodes") };
         match expect.saturating_sub(here) {
@@ -210,13 +212,13 @@ impl Bootstrap {
     pub fn handle(&mut self, from: NodeId, message: Message, now: Duration) -> Message {
         match message {
             Message::Introduce(candidates) => self.on_introduction(from, candidates, now),
-            Message::Formed(founding) => {
-                self.on_formed_cluster(*founding);
+            Message::Formed(bootstrap_record) => {
+                self.on_formed_cluster(*bootstrap_record);
                 Message::Ok
             }
-            Message::Propose(founding) => self.on_proposal(from, *founding),
-            Message::Commit(founding) => {
-                self.on_commit(*founding);
+            Message::Propose(bootstrap_record) => self.on_proposal(from, *bootstrap_record),
+            Message::Commit(bootstrap_record) => {
+                self.on_commit(*bootstrap_record);
                 Message::Ok
             }
             Message::AskOutcome(cluster) => Message::Outcome(self.outcome(cluster)),
@@ -234,13 +236,15 @@ impl Bootstrap {
         self.withdraw_if_late(now);
         self.propose_if_complete(now, fresh_cluster_id);
         match &self.state {
-            FoundingState::Free if self.join_request.is_some() => self.join_requests(now),
-            FoundingState::Free => self.introductions(),
-            FoundingState::Accepted(founding) if founding.proposer == self.this.id => self.proposals(founding),
-            FoundingState::Accepted(founding) => self.ask_outcome(founding),
-            FoundingState::Formed(founding) => {
+            BootstrapState::Free if self.join_request.is_some() => self.join_requests(now),
+            BootstrapState::Free => self.introductions(),
+            BootstrapState::Accepted(bootstrap_record) if bootstrap_record.proposer == self.this.id => {
+                self.proposals(bootstrap_record)
+            }
+            BootstrapState::Accepted(bootstrap_record) => self.ask_outcome(bootstrap_record),
+            BootstrapState::Formed(bootstrap_record) => {
                 self.next_round = now + COMMIT_INTERVAL;
-                self.commits(founding)
+                self.commits(bootstrap_record)
             }
         }
     }
@@ -248,7 +252,7 @@ impl Bootstrap {
     /// Takes the reply of `from` to a request of [`Bootstrap::tick`]. A request that got no reply need not be reported.
     pub fn reply(&mut self, from: NodeId, request: &Message, reply: Message, now: Duration) {
         match (request, reply) {
-            (_, Message::Formed(founding)) => self.on_formed_cluster(*founding),
+            (_, Message::Formed(bootstrap_record)) => self.on_formed_cluster(*bootstrap_record),
             (_, Message::Introduce(candidates)) => self.note_candidates(from, candidates, now),
             (Message::Propose(proposed), Message::Accepted) => self.on_accepted(from, proposed.cluster),
             (Message::Propose(proposed), Message::Declined(why)) => self.on_declined(from, proposed.cluster, &why, now),
@@ -269,8 +273,8 @@ impl Bootstrap {
     }
 }
 
-fn others(founding: &Founding, this: NodeId) -> BTreeSet<NodeId> {
-    founding.members.iter().map(|member| member.id).filter(|&id| id != this).collect()
+fn others(bootstrap_record: &BootstrapRecord, this: NodeId) -> BTreeSet<NodeId> {
+    bootstrap_record.members.iter().map(|member| member.id).filter(|&id| id != this).collect()
 }
 
 fn request_to(member: &NodeInfo, message: Message) -> Request {

@@ -87,7 +87,7 @@ pub mod message;
 mod records;
 pub mod upgrade;
 
-pub use bootstrap::{Bootstrap, Founding, FoundingState};
+pub use bootstrap::{Bootstrap, BootstrapRecord, BootstrapState};
 pub use consensus::{catalogue, decisions};
 pub use gossip::{Gossip, arrivals, local_health, members, options};
 pub use members::Members;

@@ -4,7 +4,7 @@
 //! The cluster versions in a message follow it, one byte each, where release 0.1.0 ignores them. The former members of its
 //! topology, and the places of its regions, come last.
 
-pub(crate) mod founding;
+pub(crate) mod bootstrap;
 pub(crate) mod upgrade;
 mod versions;
 
@@ -17,7 +17,7 @@ use crate::records::compact;
 use crate::records::node_info::{NodeInfo, Stamp};
 use crate::records::registry::{Entry, EntryDigest};
 use crate::records::update::{Digest, Update};
-use founding::{Admission, Candidates, Founding, ProposalOutcome};
+use bootstrap::{Admission, BootstrapRecord, Candidates, ProposalOutcome};
 use upgrade::{Question, Standing};
 
 /// First byte of an encoded message: the version of the format.
@@ -72,15 +72,15 @@ pub enum Message {
     /// Introduces the sender and the candidates that it knows. The reply is `Introduce` or `Formed`.
     Introduce(Candidates),
     /// The sender is a member of this formed cluster.
-    Formed(Box<Founding>),
+    Formed(Box<BootstrapRecord>),
     /// Asks the receiver to take part in this founding. The reply is `Accepted` or `Declined`.
-    Propose(Box<Founding>),
+    Propose(Box<BootstrapRecord>),
     /// The sender has accepted durably. It takes part in no other founding until this one is decided.
     Accepted,
     /// The sender declines the request, for this reason.
     Declined(String),
     /// Reports that every member has accepted the founding. The reply is `Ok`.
-    Commit(Box<Founding>),
+    Commit(Box<BootstrapRecord>),
     /// Asks for the outcome of the proposal with this cluster id. The reply is `ProposalOutcome`.
     AskOutcome(u128),
     /// The outcome of the proposal, as far as the sender knows it.

@@ -29,7 +29,7 @@ fn changes(name: &str, nodes: u128, place: impl Fn(u128) -> (String, u32)) -> Re
         ids.map(member).collect()
     };
     let (q, n) = (PartitionCount::new(PartitionCount::MAX)?, ReplicationFactor::new(3)?);
-    let (time, layout) = timed(|| Layout::found(members(0..nodes), q, n))?;
+    let (time, layout) = timed(|| Layout::bootstrap(members(0..nodes), q, n))?;
     println!("{name:>28} {:>12} {:>12}", "founding", format!("{time:.0?}"));
     let doubled = layout.successor(members(0..2 * nodes))?;
     let all = [

@@ -18,7 +18,7 @@ fn main() -> Result<(), LayoutError> {
     println!("{:>8} {:>8} {:>16} {:>16}", "nodes", "Q", "token (ns)", "owners (ns)");
     for (nodes, partitions) in [(3_u128, 256), (30, 1024), (100, 16_384)] {
         let member = |i: u128| Member { id: NodeId(i), zone: format!("zone-{}", i % 3), weight: 1 };
-        let layout = Layout::found((0..nodes).map(member).collect(), PartitionCount::new(partitions)?, n)?;
+        let layout = Layout::bootstrap((0..nodes).map(member).collect(), PartitionCount::new(partitions)?, n)?;
         let view = View::of_layout(NodeId(0), Arc::new(layout), |_| Liveness::Up);
         let key = |i: u64| Token::of(b"bucket", &i.to_be_bytes());
         // An odd multiple of the counter gives tokens in every partition, without the cost of hashing.

@@ -19,7 +19,7 @@ const DEALS: usize = 2;
 const DEALS_SMALL: usize = 8;
 
 /// The table of a founding layout. `members` are sorted by id. Each partition gets min(`n`, members) replicas.
-pub(crate) fn found(members: &[Member], partitions: usize, n: usize) -> Vec<Replicas> {
+pub(crate) fn bootstrap(members: &[Member], partitions: usize, n: usize) -> Vec<Replicas> {
     let rules = ZoneRules::new(members, n.min(members.len()));
     let shares = shares(members, &rules, partitions);
     let rows = deal(members, &rules, &shares, partitions);

@@ -16,8 +16,8 @@ struct Block<'a> {
 }
 
 /// The rows of a founding layout. `members` are sorted by id.
-pub(crate) fn found(members: &[Member], places: &Places, partitions: usize, n: usize) -> Vec<Replicas> {
-    joined(&blocks(members, places, n), partitions, |block| assign::found(&block.members, partitions, block.places))
+pub(crate) fn bootstrap(members: &[Member], places: &Places, partitions: usize, n: usize) -> Vec<Replicas> {
+    joined(&blocks(members, places, n), partitions, |block| assign::bootstrap(&block.members, partitions, block.places))
 }
 
 /// The rows after a change. Those of `previous` are indexes into the members `before` it.

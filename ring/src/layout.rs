@@ -221,9 +221,13 @@ impl Layout {
     pub const MEMBERS_MAX: usize = 1_000;
 
     /// Creates the founding layout, epoch 1. The order of `members` does not matter.
-    pub fn found(members: Vec<Member>, partitions: PartitionCount, n: ReplicationFactor) -> Result<Self, LayoutError> {
+    pub fn bootstrap(
+        members: Vec<Member>,
+        partitions: PartitionCount,
+        n: ReplicationFactor,
+    ) -> Result<Self, LayoutError> {
         let members = in_order(members)?;
-        let rows = blocks::found(&members, &Places::dealt(&members, n), partitions.get().into(), n.get().into());
+        let rows = blocks::bootstrap(&members, &Places::dealt(&members, n), partitions.get().into(), n.get().into());
         Ok(Self::assemble(Epoch(1), partitions, n, members, rows))
     }
 

@@ -132,17 +132,17 @@ pub struct Topology {
 
 impl Topology {
     /// Creates the founding topology, epoch 1. The order of `members` does not matter, and all of them become normal.
-    pub fn found(
+    pub fn bootstrap(
         members: Vec<TopologyMember>,
         partitions: PartitionCount,
         n: ReplicationFactor,
     ) -> Result<Self, TopologyError> {
-        let layout = Layout::found(members.iter().map(TopologyMember::in_layout).collect(), partitions, n)?;
-        Self::found_with(members, Arc::new(layout))
+        let layout = Layout::bootstrap(members.iter().map(TopologyMember::in_layout).collect(), partitions, n)?;
+        Self::bootstrap_with(members, Arc::new(layout))
     }
 
-    /// Like [`found`](Self::found), for a cluster that has its layout already.
-    pub fn found_with(mut members: Vec<TopologyMember>, layout: Arc<Layout>) -> Result<Self, TopologyError> {
+    /// Like [`found`](Self::bootstrap), for a cluster that has its layout already.
+    pub fn bootstrap_with(mut members: Vec<TopologyMember>, layout: Arc<Layout>) -> Result<Self, TopologyError> {
         members.sort_by_key(|m| m.id);
         members.iter_mut().for_each(|m| m.role = Role::Normal);
         let first = Self::first(members, layout);

@@ -118,8 +118,8 @@ impl Builder {
 
     /// Sets `--bootstrap-expect`. The default is the number of nodes started.
     #[must_use]
-    pub fn expect(mut self, founders: usize) -> Self {
-        self.expect = Some(founders);
+    pub fn expect(mut self, initial_members: usize) -> Self {
+        self.expect = Some(initial_members);
         self
     }
 

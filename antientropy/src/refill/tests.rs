@@ -85,7 +85,7 @@ fn a_source_with_all_its_data_is_asked_after_one_with_an_old_disk() {
 fn a_partition_that_loses_rows_later_does_not_wait_for_an_earlier_one() {
     let (partitions, n) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(2).unwrap());
     let members = [A, B].map(|id| Member { id, zone: "z".into(), weight: 1 }).to_vec();
-    let view = View::of_layout(A, Arc::new(Layout::found(members, partitions, n).unwrap()), |_| Liveness::Up);
+    let view = View::of_layout(A, Arc::new(Layout::bootstrap(members, partitions, n).unwrap()), |_| Liveness::Up);
     let mut refill = Refill::of([(PartitionId(0), vec![B])], 2);
     assert_eq!(rounds(&mut refill, MS), [(B, of(0..1))]);
     refill.take_up(of(0..2), &view, n);
@@ -105,7 +105,7 @@ fn a_far_source_is_asked_about_a_partition_after_the_near_ones() {
 fn buckets_without_replicas_in_an_absent_region_are_trusted_first() {
     let [three, six] = [3, 6].map(|n| ReplicationFactor::new(n).unwrap());
     let member = |id| Member { id: NodeId(id), zone: if id <= 3 { "eu/a" } else { "us/a" }.into(), weight: 1 };
-    let layout = Layout::found((1..=6).map(member).collect(), PartitionCount::new(2).unwrap(), six).unwrap();
+    let layout = Layout::bootstrap((1..=6).map(member).collect(), PartitionCount::new(2).unwrap(), six).unwrap();
     let view = View::of_layout(A, layout.into(), |node| if node.0 <= 3 { Liveness::Up } else { Liveness::Down });
     let after_near_rounds = |status| {
         let mut refill = Refill::of([], 2);
@@ -138,7 +138,7 @@ impl rondo_storage::store::WallClock for FixedClock {
 #[test]
 fn a_lone_replica_has_nothing_better_than_its_own_disk() {
     let (partitions, one) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(1).unwrap());
-    let layout = Layout::found(vec![Member { id: A, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
+    let layout = Layout::bootstrap(vec![Member { id: A, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
     let view = View::of_layout(A, Arc::new(layout), |_| Liveness::Up);
     let (engine, mut starts) = (Arc::new(MemoryEngine::new()), StartHistory::default());
     starts.count(ActorId(1));
@@ -152,7 +152,7 @@ fn a_source_that_gives_a_partition_up_is_not_waited_for() {
     let (partitions, n) = (PartitionCount::new(2).unwrap(), ReplicationFactor::new(3).unwrap());
     let view = |ids: [u128; 3]| {
         let member = |id| Member { id: NodeId(id), zone: "z".into(), weight: 1 };
-        let layout = Layout::found(ids.map(member).to_vec(), partitions, n).unwrap();
+        let layout = Layout::bootstrap(ids.map(member).to_vec(), partitions, n).unwrap();
         View::of_layout(A, Arc::new(layout), |_| Liveness::Up)
     };
     let (before, after) = (view([1, 2, 3]), view([1, 3, 4]));

@@ -13,10 +13,11 @@ use crate::moves::{Cluster, id, member};
 #[test]
 fn a_replica_sheds_a_bucket_before_it_receives_it() {
     let [one, three] = [1, 3].map(|n| ReplicationFactor::new(n).unwrap());
-    let founded = Topology::found((0..3).map(member).collect(), PartitionCount::new(8).unwrap(), three).unwrap();
+    let bootstrapped =
+        Topology::bootstrap((0..3).map(member).collect(), PartitionCount::new(8).unwrap(), three).unwrap();
     let factors = [("b".into(), Replication { before: one, after: three })].into();
-    let installed = (0..3).map(|at| (id(at), founded.epoch())).collect();
-    let filling = founded.advance(&Facts { factors, installed, ..Facts::default() }).unwrap();
+    let installed = (0..3).map(|at| (id(at), bootstrapped.epoch())).collect();
+    let filling = bootstrapped.advance(&Facts { factors, installed, ..Facts::default() }).unwrap();
 
     let (mut transfers, mut shed) = (Transfers::new(id(0), Epoch(1)), Vec::new());
     while !transfers.may_install(&filling, three) {
@@ -25,7 +26,7 @@ fn a_replica_sheds_a_bucket_before_it_receives_it() {
         transfers.on_removed(partition);
         shed.push(partition);
     }
-    let is_later = |partition: &PartitionId| founded.place_of(*partition, id(0)) != Some(0);
+    let is_later = |partition: &PartitionId| bootstrapped.place_of(*partition, id(0)) != Some(0);
     assert_eq!(shed, (0..8).map(PartitionId).filter(is_later).collect::<Vec<_>>());
 }
 

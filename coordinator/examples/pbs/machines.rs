@@ -58,7 +58,7 @@ impl Cluster {
         let n = ReplicationFactor::new(N as u8).expect("3 is allowed");
         let members = (1..=N as u128).map(|id| Member { id: NodeId(id), zone: "z".into(), weight: 1 }).collect();
         let partitions = PartitionCount::new(8).expect("a power of two");
-        let layout = Arc::new(Layout::found(members, partitions, n).expect("valid members"));
+        let layout = Arc::new(Layout::bootstrap(members, partitions, n).expect("valid members"));
         let key = Key::new("fruit", "apple").expect("a valid key");
         let view = |node| Arc::new(View::of_layout(node, layout.clone(), |_| Liveness::Up));
         let views = view(NodeId(1)).replicas(key.token(), n).iter().copied().map(view).collect();

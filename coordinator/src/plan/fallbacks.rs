@@ -101,7 +101,7 @@ mod tests {
         let zone = |id: u128| ["a", "b", "c"][id as usize % 3].to_owned();
         let members = (1..=7).map(|id| Member { id: NodeId(id), zone: zone(id), weight: 1 }).collect();
         let n = ReplicationFactor::new(3).unwrap();
-        let layout = Layout::found(members, PartitionCount::new(8).unwrap(), n).unwrap();
+        let layout = Layout::bootstrap(members, PartitionCount::new(8).unwrap(), n).unwrap();
         Arc::new(View::new(NodeId(1), crate::at_highest_version(Topology::fixed(layout.into())), liveness))
     }
 

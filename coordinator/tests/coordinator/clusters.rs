@@ -10,8 +10,8 @@ use rondo_ring::{
 };
 
 /// The first topology of a cluster with these members.
-pub(crate) fn founded(members: Vec<TopologyMember>, partitions: PartitionCount, n: ReplicationFactor) -> Topology {
-    with_version(Topology::found(members, partitions, n).unwrap(), ClusterVersion::HIGHEST)
+pub(crate) fn bootstrapped(members: Vec<TopologyMember>, partitions: PartitionCount, n: ReplicationFactor) -> Topology {
+    with_version(Topology::bootstrap(members, partitions, n).unwrap(), ClusterVersion::HIGHEST)
 }
 
 /// The view of a node in a cluster whose members never change.

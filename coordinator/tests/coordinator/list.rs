@@ -23,7 +23,7 @@ use rondo_storage::store::{ListPage, Listed, Selection, Store};
 use rondo_storage::versions::intent::{Effect, Intent, Lock, Role};
 use rondo_storage::versions::{ActorId, CausalContext, Conflict, Dot, Metadata, Object, Receipt, Round, Sibling};
 
-use crate::clusters::{at_version, founded, view_of};
+use crate::clusters::{at_version, bootstrapped, view_of};
 
 mod groups;
 mod searches;
@@ -36,7 +36,7 @@ const BUCKET: &str = "fruit";
 fn view(nodes: u128, this: u128, down: Option<NodeId>) -> Arc<View> {
     let members = (1..=nodes).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
     let n = ReplicationFactor::new(3).unwrap();
-    let layout = Arc::new(Layout::found(members, PartitionCount::new(16).unwrap(), n).unwrap());
+    let layout = Arc::new(Layout::bootstrap(members, PartitionCount::new(16).unwrap(), n).unwrap());
     let liveness = |node| if Some(node) == down { Liveness::Down } else { Liveness::Up };
     view_of(NodeId(this), layout, liveness)
 }
@@ -322,7 +322,7 @@ fn a_listing_follows_its_partitions() {
     };
     let (n, q) = (ReplicationFactor::new(3).unwrap(), PartitionCount::new(16).unwrap());
     for seed in 0..40_u8 {
-        let old = founded((1..=4).map(member).collect(), q, n);
+        let old = bootstrapped((1..=4).map(member).collect(), q, n);
         let changes = vec![Change::Join(member(5)), Change::Join(member(6))];
         let installed = (1..=6).map(|id| (NodeId(id), old.epoch())).collect();
         let join = Facts { changes, installed, ..Facts::default() };

@@ -53,7 +53,7 @@ impl World {
     fn new(nodes: u128) -> Self {
         let q = PartitionCount::new(8).unwrap();
         let members = (1..=nodes).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
-        let layout = Arc::new(Layout::found(members, q, n()).unwrap());
+        let layout = Arc::new(Layout::bootstrap(members, q, n()).unwrap());
         let store = |i| Store::over(Arc::new(MemoryEngine::new()), Arc::new(FixedClock), ActorId(i), q);
         let stores: Vec<_> = (1..=nodes as u64).map(store).collect();
         Self { layout, stores, unreachable: BTreeSet::new(), down: BTreeSet::new(), puts: Cell::new(0) }

@@ -60,7 +60,7 @@ impl Cluster {
     fn at(version: ClusterVersion) -> Self {
         let (q, n) = (PartitionCount::new(8).unwrap(), ReplicationFactor::new(3).unwrap());
         let members = (1..=3).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
-        let layout = Arc::new(Layout::found(members, q, n).unwrap());
+        let layout = Arc::new(Layout::bootstrap(members, q, n).unwrap());
         // The clocks are a second apart.
         let clocks: Vec<_> = (1..=3).map(|i| Arc::new(Ticks(Mutex::new(1_000_000 * i)))).collect();
         let store = |(clock, i): (&Arc<Ticks>, u64)| {
@@ -318,7 +318,7 @@ fn a_lonely_replica_says_unknown_because_it_has_the_write() {
     cluster.away = Some(NodeId(2));
     cluster.put(1, Some("red"), None).unwrap();
     cluster.layout = Arc::new(
-        Layout::found(
+        Layout::bootstrap(
             vec![
                 Member { id: NodeId(1), zone: "z".into(), weight: 1 },
                 Member { id: NodeId(2), zone: "z".into(), weight: 1 },

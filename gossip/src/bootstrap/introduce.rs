@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use rondo_ring::NodeId;
 
-use super::{Bootstrap, CANDIDATES_MAX, Candidate, CandidateAddress, Candidates, FoundingState, Request};
+use super::{Bootstrap, BootstrapState, CANDIDATES_MAX, Candidate, CandidateAddress, Candidates, Request};
 use crate::message::Message;
 use crate::records::node_info::NodeInfo;
 
 impl Bootstrap {
     pub(super) fn on_introduction(&mut self, from: NodeId, candidates: Candidates, now: Duration) -> Message {
-        if let FoundingState::Formed(founding) = &self.state {
-            return Message::Formed(founding.clone());
+        if let BootstrapState::Formed(bootstrap_record) = &self.state {
+            return Message::Formed(bootstrap_record.clone());
         }
         self.note_candidates(from, candidates, now);
         Message::Introduce(self.introduction())

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Admission, Bootstrap, Founding, FoundingState, Request};
+use super::{Admission, Bootstrap, BootstrapRecord, BootstrapState, Request};
 use crate::message::Message;
 
 /// Interval between two rounds of requests.
@@ -17,17 +17,18 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct JoinRequest {
     cluster: u128,
     /// The addresses of the founders. Some may have moved.
-    founders: BTreeSet<String>,
+    initial_members: BTreeSet<String>,
     /// Why the last member that answered has not admitted this node yet.
     obstacle: Option<String>,
 }
 
 impl Bootstrap {
     /// Begins to ask for admission to a formed cluster.
-    pub(super) fn begin_join(&mut self, founding: &Founding) {
-        if self.state == FoundingState::Free && self.join_request.is_none() {
-            let founders = founding.members.iter().map(|member| member.peer_addr.clone()).collect();
-            self.join_request = Some(JoinRequest { cluster: founding.cluster, founders, obstacle: None });
+    pub(super) fn begin_join(&mut self, bootstrap_record: &BootstrapRecord) {
+        if self.state == BootstrapState::Free && self.join_request.is_none() {
+            let initial_members = bootstrap_record.members.iter().map(|member| member.peer_addr.clone()).collect();
+            self.join_request =
+                Some(JoinRequest { cluster: bootstrap_record.cluster, initial_members, obstacle: None });
         }
     }
 
@@ -35,7 +36,7 @@ impl Bootstrap {
         let Some(join_request) = &self.join_request else { return Vec::new() };
         self.next_round = now + INTERVAL;
         let mut addresses = self.known_addresses();
-        addresses.extend(join_request.founders.iter().cloned());
+        addresses.extend(join_request.initial_members.iter().cloned());
         addresses.remove(&self.this.peer_addr);
         let message = Message::Join(Box::new(self.this.clone()), self.highest);
         addresses.into_iter().map(|address| Request { address, node: None, message: message.clone() }).collect()
@@ -49,9 +50,10 @@ impl Bootstrap {
 
     /// Becomes a member. The driver takes the admission and makes it durable together with the state.
     pub(super) fn on_admitted(&mut self, admission: Admission) {
-        let is_awaited = self.join_request.as_ref().is_some_and(|join| join.cluster == admission.founding.cluster);
-        if is_awaited && self.state == FoundingState::Free && admission.topology.member(self.this.id).is_some() {
-            self.state = FoundingState::Formed(Box::new(admission.founding.clone()));
+        let is_awaited =
+            self.join_request.as_ref().is_some_and(|join| join.cluster == admission.bootstrap_record.cluster);
+        if is_awaited && self.state == BootstrapState::Free && admission.topology.member(self.this.id).is_some() {
+            self.state = BootstrapState::Formed(Box::new(admission.bootstrap_record.clone()));
             self.admission = Some(Box::new(admission));
         }
     }
@@ -63,7 +65,7 @@ impl Bootstrap {
 
     /// The state of the request, as text for `waiting_for`.
     pub(super) fn waiting_for_admission(&self) -> Option<String> {
-        let join_request = self.join_request.as_ref().filter(|_| self.state == FoundingState::Free)?;
+        let join_request = self.join_request.as_ref().filter(|_| self.state == BootstrapState::Free)?;
         let why = join_request.obstacle.as_deref().unwrap_or("contacting its members");
         Some(format!("admission to the existing cluster {:032x}: {why}", join_request.cluster))
     }

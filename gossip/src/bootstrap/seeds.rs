@@ -37,7 +37,7 @@ impl Bootstrap {
     }
 
     /// Returns the founder that a founding must include, if a seed is one. The error says what this node waits for.
-    pub(super) fn first_founder(&self, expect: u8, now: Duration) -> Result<Option<NodeId>, String> {
+    pub(super) fn first_initial_member(&self, expect: u8, now: Duration) -> Result<Option<NodeId>, String> {
         let (is_alone, mut first) = (expect == 1, None);
         for seed in &self.seeds {
             match self.node_at(seed) {
@@ -45,7 +45,7 @@ impl Bootstrap {
                 None if now < PATIENCE || is_alone && first.is_none() => {
                     return Err(format!("a response from the seed {seed}, which may already belong to a cluster"));
                 }
-                Some(node) if first.is_none() && self.is_founder(node) => {
+                Some(node) if first.is_none() && self.is_initial_member(node) => {
                     if is_alone && node != self.this.id {
                         return Err(format!("the seed {seed} to bootstrap the cluster"));
                     }
@@ -63,7 +63,7 @@ impl Bootstrap {
         known.find(|info| info.peer_addr == seed || self.seed_nodes.get(seed) == Some(&info.id)).map(|info| info.id)
     }
 
-    fn is_founder(&self, node: NodeId) -> bool {
+    fn is_initial_member(&self, node: NodeId) -> bool {
         node == self.this.id || self.candidates.get(&node).is_some_and(|candidate| candidate.options == self.options)
     }
 }

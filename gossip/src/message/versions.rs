@@ -23,9 +23,11 @@ impl Message {
     pub(super) fn trailer(&self) -> Vec<u8> {
         let own = match self {
             Self::Introduce(candidates) => Some(candidates.version),
-            Self::Formed(founding) | Self::Propose(founding) | Self::Commit(founding) => Some(founding.version),
+            Self::Formed(bootstrap_record) | Self::Propose(bootstrap_record) | Self::Commit(bootstrap_record) => {
+                Some(bootstrap_record.version)
+            }
             Self::Join(_, version) => Some(*version),
-            Self::Admitted(admission) => Some(admission.founding.version),
+            Self::Admitted(admission) => Some(admission.bootstrap_record.version),
             _ => None,
         };
         let versions = own.into_iter().chain(self.topology().map(Topology::cluster_version));
@@ -45,9 +47,11 @@ impl Message {
         let mut next = || rest.next().copied().map(ClusterVersion).unwrap_or_default();
         match self {
             Self::Introduce(candidates) => candidates.version = next(),
-            Self::Formed(founding) | Self::Propose(founding) | Self::Commit(founding) => founding.version = next(),
+            Self::Formed(bootstrap_record) | Self::Propose(bootstrap_record) | Self::Commit(bootstrap_record) => {
+                bootstrap_record.version = next()
+            }
             Self::Join(_, version) => *version = next(),
-            Self::Admitted(admission) => admission.founding.version = next(),
+            Self::Admitted(admission) => admission.bootstrap_record.version = next(),
             _ => {}
         }
         let Some(topology) = self.topology_mut() else { return Ok(()) };

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use rondo_gossip::bootstrap::{CandidateAddress, Candidates, FoundingOptions, Request};
-use rondo_gossip::{Bootstrap, FoundingState, Message, NodeInfo};
+use rondo_gossip::bootstrap::{BootstrapOptions, CandidateAddress, Candidates, Request};
+use rondo_gossip::{Bootstrap, BootstrapState, Message, NodeInfo};
 use rondo_ring::{ClusterVersion, NodeId, PartitionCount, Random, ReplicationFactor};
 
 #[derive(Clone)]
@@ -50,16 +50,16 @@ fn info(i: usize) -> NodeInfo {
     }
 }
 
-fn options_of(expect: u8) -> Option<FoundingOptions> {
+fn options_of(expect: u8) -> Option<BootstrapOptions> {
     let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
-    Some(FoundingOptions { expect, partitions, n })
+    Some(BootstrapOptions { expect, partitions, n })
 }
 
 impl Cluster {
     fn new(seed: u64, nodes: usize, expect: u8) -> Self {
         let mut random = Random::new(seed);
         let (loss_percent, restart_per_mille) = (random.below(40), random.below(8));
-        let machine = |i| Self::boot(i, nodes, expect, FoundingState::Free);
+        let machine = |i| Self::boot(i, nodes, expect, BootstrapState::Free);
         Self {
             random,
             nodes: (0..nodes).map(machine).collect(),
@@ -75,7 +75,7 @@ impl Cluster {
     }
 
     /// Every node has two seeds: the first node and the next one.
-    fn boot(i: usize, nodes: usize, expect: u8, state: FoundingState) -> Bootstrap {
+    fn boot(i: usize, nodes: usize, expect: u8, state: BootstrapState) -> Bootstrap {
         let seeds = vec![info(0).peer_addr, info((i + 1) % nodes).peer_addr];
         Bootstrap::new(info(i), options_of(expect), seeds, state)
     }
@@ -119,10 +119,10 @@ impl Cluster {
     fn check(&mut self) {
         let formed: BTreeMap<_, _> = self.nodes.iter().filter_map(Bootstrap::formed).map(|f| (f.cluster, f)).collect();
         let mut members = BTreeSet::new();
-        for founding in formed.values() {
-            assert_eq!(founding.members.len(), usize::from(self.expect));
+        for bootstrap_record in formed.values() {
+            assert_eq!(bootstrap_record.members.len(), usize::from(self.expect));
             assert!(
-                founding.members.iter().all(|member| members.insert(member.id)),
+                bootstrap_record.members.iter().all(|member| members.insert(member.id)),
                 "a node is a member of two clusters"
             );
         }
@@ -182,8 +182,8 @@ fn two_nodes_too_many_are_told_and_found_nothing() {
 }
 
 #[test]
-fn a_founder_says_how_many_nodes_are_missing() {
-    let mut node = Bootstrap::new(info(0), options_of(4), Vec::new(), FoundingState::Free);
+fn an_initial_member_says_how_many_nodes_are_missing() {
+    let mut node = Bootstrap::new(info(0), options_of(4), Vec::new(), BootstrapState::Free);
     assert_eq!(node.waiting_for(), "3 more nodes: 1 of 4 is here");
     for (other, options, expected) in [
         (1, options_of(4), "2 more nodes: 2 of 4 are here"),
@@ -200,7 +200,7 @@ fn a_founder_says_how_many_nodes_are_missing() {
 
 #[test]
 fn a_node_without_a_cluster_says_how_to_get_one() {
-    let node = |seeds| Bootstrap::new(info(0), None, seeds, FoundingState::Free);
+    let node = |seeds| Bootstrap::new(info(0), None, seeds, BootstrapState::Free);
     let alone = node(Vec::new()).waiting_for();
     assert!(["--bootstrap-expect 1", "--seeds", "rondo dev"].iter().all(|remedy| alone.contains(remedy)), "{alone}");
 
@@ -214,14 +214,14 @@ fn a_node_without_a_cluster_says_how_to_get_one() {
 }
 
 #[test]
-fn founders_who_disagree_say_so() {
+fn initial_members_who_disagree_say_so() {
     let mut cluster = Cluster::new(5, 2, 2);
-    let options = FoundingOptions {
+    let options = BootstrapOptions {
         expect: 2,
         partitions: PartitionCount::new(32).unwrap(),
         n: ReplicationFactor::new(3).unwrap(),
     };
-    cluster.nodes[1] = Bootstrap::new(info(1), Some(options), vec![info(0).peer_addr], FoundingState::Free);
+    cluster.nodes[1] = Bootstrap::new(info(1), Some(options), vec![info(0).peer_addr], BootstrapState::Free);
     cluster.heal();
     assert_eq!(cluster.formed(), 0);
     for node in &cluster.nodes {
@@ -233,7 +233,7 @@ fn founders_who_disagree_say_so() {
 fn two_nodes_of_one_name_say_so() {
     let mut cluster = Cluster::new(6, 2, 2);
     let twin = NodeInfo { name: info(0).name, ..info(1) };
-    cluster.nodes[1] = Bootstrap::new(twin, options_of(2), vec![info(0).peer_addr], FoundingState::Free);
+    cluster.nodes[1] = Bootstrap::new(twin, options_of(2), vec![info(0).peer_addr], BootstrapState::Free);
     cluster.heal();
     assert_eq!(cluster.formed(), 0);
     assert!(cluster.nodes.iter().all(|node| node.waiting_for().contains("both called \"n0\"")));
@@ -260,7 +260,7 @@ fn restart_elsewhere(committed: bool) {
         let this = NodeInfo { peer_addr: address.into(), ..info(i) };
         Bootstrap::new(this, options_of(3), vec!["host1:new".into()], state)
     };
-    let mut nodes: Vec<_> = (0..3).map(|i| boot(i, &info(i).peer_addr, FoundingState::Free)).collect();
+    let mut nodes: Vec<_> = (0..3).map(|i| boot(i, &info(i).peer_addr, BootstrapState::Free)).collect();
     let everyone = [0, 1, 2].map(info);
     for other in &everyone[1..] {
         let known =
@@ -302,7 +302,7 @@ fn restart_elsewhere(committed: bool) {
 }
 
 #[test]
-fn a_founding_cut_short_is_found_again_at_other_addresses() {
+fn a_bootstrap_cut_short_is_found_again_at_other_addresses() {
     restart_elsewhere(false);
 }
 
@@ -318,7 +318,7 @@ fn nodes_with_the_same_first_seed_found_one_cluster() {
         let mut cluster = Cluster::new(seed, 7, expect);
         (cluster.loss_percent, cluster.restart_per_mille) = (10, 0);
         (0..1_500).for_each(|_| cluster.step());
-        let founded: BTreeSet<_> = cluster.nodes.iter().filter_map(|node| Some(node.formed()?.cluster)).collect();
-        assert_eq!(founded.len(), 1, "seed {seed}");
+        let bootstrapped: BTreeSet<_> = cluster.nodes.iter().filter_map(|node| Some(node.formed()?.cluster)).collect();
+        assert_eq!(bootstrapped.len(), 1, "seed {seed}");
     }
 }

@@ -61,7 +61,7 @@ impl World {
         let member =
             |i| TopologyMember { id: id(i), name: format!("n{i}"), zone: "z".into(), weight: 1, role: Role::Normal };
         let (partitions, n) = (PartitionCount::new(8).unwrap(), ReplicationFactor::new(1).unwrap());
-        let mut topology = Topology::found((0..NODES).map(member).collect(), partitions, n).unwrap();
+        let mut topology = Topology::bootstrap((0..NODES).map(member).collect(), partitions, n).unwrap();
         topology.set_cluster_version(version);
         let (mut random, (sender, results)) = (Random::new(seed), mpsc::channel());
         let first = || AcceptorState::new(Edition::first(&topology));

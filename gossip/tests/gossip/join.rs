@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use rondo_gossip::bootstrap::{Admission, Founding};
-use rondo_gossip::{Bootstrap, FoundingState, Message, NodeInfo};
+use rondo_gossip::bootstrap::{Admission, BootstrapRecord};
+use rondo_gossip::{Bootstrap, BootstrapState, Message, NodeInfo};
 use rondo_ring::topology::{Change, Facts};
 use rondo_ring::{ClusterVersion, Compatibility, NodeId, PartitionCount, ReplicationFactor, Topology};
 
@@ -28,26 +28,27 @@ pub(crate) fn info(id: u128) -> NodeInfo {
     }
 }
 
-pub(crate) fn founding(cluster: u128) -> Founding {
+pub(crate) fn bootstrap_record(cluster: u128) -> BootstrapRecord {
     let members: Vec<NodeInfo> = (1..=3).map(info).collect();
     let in_topology = members.iter().map(NodeInfo::topology_member).collect();
     let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
-    let layout = Topology::found(in_topology, partitions, n).unwrap().current().as_ref().clone();
-    Founding { cluster, proposer: NodeId(1), members, layout, version: ClusterVersion::FIRST }
+    let layout = Topology::bootstrap(in_topology, partitions, n).unwrap().current().as_ref().clone();
+    BootstrapRecord { cluster, proposer: NodeId(1), members, layout, version: ClusterVersion::FIRST }
 }
 
 fn admission(cluster: u128, joined: &[Change]) -> Message {
-    let founding = founding(cluster);
-    let founded = founding.topology().unwrap();
-    let topology = founded.advance(&Facts { changes: joined.to_vec(), ..Facts::default() }).unwrap_or(founded);
+    let bootstrap_record = bootstrap_record(cluster);
+    let bootstrapped = bootstrap_record.topology().unwrap();
+    let topology =
+        bootstrapped.advance(&Facts { changes: joined.to_vec(), ..Facts::default() }).unwrap_or(bootstrapped);
     let members = (1..=4).map(info).collect();
-    Message::Admitted(Box::new(Admission { founding, topology, members }))
+    Message::Admitted(Box::new(Admission { bootstrap_record, topology, members }))
 }
 
 /// An empty node that has heard of cluster 7 from its seed.
 fn newcomer() -> Bootstrap {
-    let mut node = Bootstrap::new(info(4), None, vec!["seed:1".into()], FoundingState::Free);
-    node.handle(NodeId(1), Message::Formed(Box::new(founding(7))), Duration::ZERO);
+    let mut node = Bootstrap::new(info(4), None, vec!["seed:1".into()], BootstrapState::Free);
+    node.handle(NodeId(1), Message::Formed(Box::new(bootstrap_record(7))), Duration::ZERO);
     node
 }
 
@@ -65,7 +66,7 @@ fn a_new_node_asks_at_every_address_until_the_topology_names_it() {
     assert!(node.waiting_for().ends_with("the voters have not decided"));
     for too_early in [admission(7, &[]), admission(8, &[Change::Join(info(4).topology_member())])] {
         node.reply(NodeId(1), &join, too_early, Duration::from_secs(1));
-        assert_eq!((node.state(), node.admission()), (&FoundingState::Free, None));
+        assert_eq!((node.state(), node.admission()), (&BootstrapState::Free, None));
     }
     node.reply(NodeId(1), &join, admission(7, &[Change::Join(info(4).topology_member())]), Duration::from_secs(1));
     assert_eq!(node.formed().unwrap().cluster, 7);
@@ -75,22 +76,26 @@ fn a_new_node_asks_at_every_address_until_the_topology_names_it() {
 
 /// It may know a cluster that was never formed, or one that it must not leave.
 #[test]
-fn a_node_that_is_bound_to_a_founding_does_not_ask() {
-    let mut node = Bootstrap::new(info(1), None, vec![], FoundingState::Accepted(Box::new(founding(6))));
-    node.handle(NodeId(2), Message::Formed(Box::new(founding(7))), Duration::ZERO);
+fn a_node_that_is_bound_to_a_bootstrap_does_not_ask() {
+    let mut node = Bootstrap::new(info(1), None, vec![], BootstrapState::Accepted(Box::new(bootstrap_record(6))));
+    node.handle(NodeId(2), Message::Formed(Box::new(bootstrap_record(7))), Duration::ZERO);
     let requests = node.tick(Duration::from_secs(1), 9);
     assert!(requests.iter().all(|request| !matches!(request.message, Message::Join(..))));
 }
 
 #[test]
 fn losses_travel_with_and_without_regions() {
-    let founding = Founding { version: ClusterVersion::LOSSES, ..founding(7) };
-    let plain = founding.topology().unwrap();
+    let bootstrap_record = BootstrapRecord { version: ClusterVersion::LOSSES, ..bootstrap_record(7) };
+    let plain = bootstrap_record.topology().unwrap();
     let facts = Facts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..Facts::default() };
     for before in [plain.advance(&facts).unwrap(), plain] {
         let topology = before.recover(&[NodeId(1)].into(), 7).unwrap().topology;
         assert!(!topology.losses().is_empty());
-        let admitted = Message::Admitted(Box::new(Admission { founding: founding.clone(), topology, members: vec![] }));
+        let admitted = Message::Admitted(Box::new(Admission {
+            bootstrap_record: bootstrap_record.clone(),
+            topology,
+            members: vec![],
+        }));
         assert_eq!(Message::decode(&admitted.encode()), Ok(admitted));
     }
 }
@@ -98,12 +103,12 @@ fn losses_travel_with_and_without_regions() {
 #[test]
 fn a_new_member_learns_from_which_release_its_cluster_came() {
     for (version, compatibility) in [(9, Compatibility::Release4), (10, Compatibility::Current)] {
-        let founding = Founding { version: ClusterVersion(version), ..founding(7) };
-        let mut topology = founding.topology().unwrap();
+        let bootstrap_record = BootstrapRecord { version: ClusterVersion(version), ..bootstrap_record(7) };
+        let mut topology = bootstrap_record.topology().unwrap();
         topology.raise_cluster_version(ClusterVersion::HIGHEST);
         assert_eq!(topology.compatibility(), compatibility);
 
-        let admitted = Message::Admitted(Box::new(Admission { founding, topology, members: vec![] }));
+        let admitted = Message::Admitted(Box::new(Admission { bootstrap_record, topology, members: vec![] }));
         assert_eq!(Message::decode(&admitted.encode()), Ok(admitted));
     }
 }
@@ -113,10 +118,10 @@ fn a_new_member_learns_from_which_release_its_cluster_came() {
 fn regions_travel_only_between_nodes_that_know_them() {
     let join = Message::Join(Box::new(NodeInfo { zone: "us/a".into(), ..info(4) }), ClusterVersion::REGIONS);
     assert_eq!(join.encode()[0], 10);
-    let founding = Founding { version: ClusterVersion::REGIONS, ..founding(7) };
+    let bootstrap_record = BootstrapRecord { version: ClusterVersion::REGIONS, ..bootstrap_record(7) };
     let facts = Facts { changes: vec![Change::Regions("eu=3".parse().unwrap())], ..Facts::default() };
-    let topology = founding.topology().unwrap().advance(&facts).unwrap();
-    let admitted = Message::Admitted(Box::new(Admission { founding, topology, members: Vec::new() }));
+    let topology = bootstrap_record.topology().unwrap().advance(&facts).unwrap();
+    let admitted = Message::Admitted(Box::new(Admission { bootstrap_record, topology, members: Vec::new() }));
     let bytes = admitted.encode();
     assert!(Message::decode(bytes.strip_suffix(b"\x01\x02eu\x03").unwrap()).is_err(), "regions without places");
     for message in [join, admitted] {

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use rondo_gossip::bootstrap::{Admission, Candidates, FoundingOptions};
+use rondo_gossip::bootstrap::{Admission, BootstrapOptions, Candidates};
 use rondo_gossip::decisions::{AcceptorState, Answer, Ballot, Decided, Decisions, Reports, Request, RequestedChange};
 use rondo_gossip::upgrade::{NOT_UNDERSTOOD, Obstacle, Stage, Upgrade, UpgradeOptions, refuse_join};
-use rondo_gossip::{Bootstrap, Founding, FoundingState, Message};
+use rondo_gossip::{Bootstrap, BootstrapRecord, BootstrapState, Message};
 use rondo_ring::topology::Change;
 use rondo_ring::{ClusterVersion, NodeId, Topology};
 
-use crate::join::{founding, info};
+use crate::join::{bootstrap_record, info};
 
 const OLD: ClusterVersion = ClusterVersion::FIRST;
 const BETWEEN: ClusterVersion = ClusterVersion::PREVIOUS;
@@ -42,7 +42,7 @@ fn release(index: usize, highest: ClusterVersion) -> Option<Upgrade> {
 
 impl Members {
     fn upgraded() -> Self {
-        let state = AcceptorState::new(founding(7).topology().unwrap());
+        let state = AcceptorState::new(bootstrap_record(7).topology().unwrap());
         let mut decisions = [0, 1, 2].map(|index| Decisions::new(id(index), state.clone(), index as u64));
         decisions.iter_mut().for_each(Decisions::confirm_disk);
         Self { decisions, upgrades: [0, 1, 2].map(new_release), down: BTreeSet::new(), now: Duration::ZERO }
@@ -134,7 +134,7 @@ fn a_hold_at_the_last_moment_counts_and_outlives_its_member() {
 
 #[test]
 fn a_node_that_asked_to_join_before_the_version_rose_must_ask_again() {
-    let before = founding(7).topology().unwrap();
+    let before = bootstrap_record(7).topology().unwrap();
     let mut after = before.renewed().unwrap();
     after.set_cluster_version(NEW);
     let (mut reports, at) = (Reports::default(), Duration::from_secs);
@@ -151,29 +151,32 @@ fn a_node_that_asked_to_join_before_the_version_rose_must_ask_again() {
 }
 
 #[test]
-fn a_cluster_is_founded_with_the_version_that_all_founders_offer() {
-    let layout = founding(7).layout;
-    let options = Some(FoundingOptions { expect: 2, partitions: layout.partitions(), n: layout.n() });
-    for (ours, version, founded) in [(NEW, NEW, NEW), (NEW, OLD, OLD), (OLD, NEW, OLD), (NEW, BETWEEN, BETWEEN)] {
-        let mut node = Bootstrap::new(info(1), options, Vec::new(), FoundingState::Free).with_versions(NEW, ours);
+fn a_cluster_is_bootstrapped_with_the_version_that_all_initial_members_offer() {
+    let layout = bootstrap_record(7).layout;
+    let options = Some(BootstrapOptions { expect: 2, partitions: layout.partitions(), n: layout.n() });
+    for (ours, version, bootstrapped) in [(NEW, NEW, NEW), (NEW, OLD, OLD), (OLD, NEW, OLD), (NEW, BETWEEN, BETWEEN)] {
+        let mut node = Bootstrap::new(info(1), options, Vec::new(), BootstrapState::Free).with_versions(NEW, ours);
         let other = Message::Introduce(Candidates { this: info(2), options, known: Vec::new(), formed: None, version });
         node.handle(id(1), Message::decode(&other.encode()).unwrap(), Duration::ZERO);
-        let Message::Propose(founding) = node.tick(Duration::ZERO, 7).remove(0).message else { panic!("no proposal") };
-        assert_eq!(founding.topology().unwrap().cluster_version(), founded);
+        let Message::Propose(bootstrap_record) = node.tick(Duration::ZERO, 7).remove(0).message else {
+            panic!("no proposal")
+        };
+        assert_eq!(bootstrap_record.topology().unwrap().cluster_version(), bootstrapped);
     }
 }
 
 #[test]
 fn the_old_release_reads_only_those_messages_of_the_new_version_that_lead_to_a_cluster() {
     let messages = |version| {
-        let founding = Founding { version, ..founding(7) };
-        let (value, ballot) = (founding.topology().unwrap(), Ballot::default());
-        let admission = Admission { founding: founding.clone(), topology: value.clone(), members: vec![info(1)] };
+        let bootstrap_record = BootstrapRecord { version, ..bootstrap_record(7) };
+        let (value, ballot) = (bootstrap_record.topology().unwrap(), Ballot::default());
+        let admission =
+            Admission { bootstrap_record: bootstrap_record.clone(), topology: value.clone(), members: vec![info(1)] };
         [
             (8, Message::Join(info(4).into(), version)),
-            (8, Message::Formed(founding.clone().into())),
-            (9, Message::Propose(founding.clone().into())),
-            (9, Message::Commit(founding.into())),
+            (8, Message::Formed(bootstrap_record.clone().into())),
+            (9, Message::Propose(bootstrap_record.clone().into())),
+            (9, Message::Commit(bootstrap_record.into())),
             (9, Message::Admitted(admission.into())),
             (9, Message::Decision(Request::Learn(value.clone()).into())),
             (9, Message::Decision(Request::Accept { after: value.position(), ballot, value: value.clone() }.into())),

@@ -27,10 +27,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rondo_gossip::bootstrap::{FoundingOptions, Request};
+use rondo_gossip::bootstrap::{BootstrapOptions, Request};
 use rondo_gossip::decisions::{RecoverRefused, RequestedChange};
 use rondo_gossip::upgrade::{Status, UpgradeOptions};
-use rondo_gossip::{Bootstrap, Founding, GossipOptions, Message, NodeInfo, Registry};
+use rondo_gossip::{Bootstrap, BootstrapRecord, GossipOptions, Message, NodeInfo, Registry};
 use rondo_ring::topology::{Change, Recovery};
 use rondo_ring::view::Distances;
 use rondo_ring::{Epoch, Liveness, NodeId, Topology, View};
@@ -119,7 +119,7 @@ enum MembershipEvent {
         used_bytes: u64,
         available_bytes: u64,
     },
-    FoundingWritten(Continuation<Task>),
+    BootstrapWritten(Continuation<Task>),
     /// Dropped if this node is no member yet.
     ForMember(Continuation<Member>),
 }
@@ -139,7 +139,7 @@ pub(crate) struct Membership {
 #[derive(Clone, Default)]
 pub(crate) struct Published {
     /// The founding of the cluster, once it is formed.
-    pub(crate) founding: Option<Arc<Founding>>,
+    pub(crate) bootstrap_record: Option<Arc<BootstrapRecord>>,
     /// The view for the coordinator, once this node serves requests.
     pub(crate) view: Option<Arc<View>>,
     /// The members' records, in order of names.
@@ -282,7 +282,7 @@ pub(crate) struct MembershipConfig {
     /// This node's record.
     pub(crate) this: NodeInfo,
     /// The cluster that this node is configured to found.
-    pub(crate) founding: Option<FoundingOptions>,
+    pub(crate) bootstrap_record: Option<BootstrapOptions>,
     /// How long it waits for an invitation before it founds one.
     pub(crate) listening: Duration,
     /// Addresses at which it looks for other nodes.
@@ -310,16 +310,16 @@ pub(crate) fn start(
     store: Arc<Store>,
     clock: Clock,
 ) -> Result<Membership, ServerError> {
-    let state = config.files.founding().clone();
+    let state = config.files.bootstrap_record().clone();
     let registry = Registry::restore(config.files.registry()?);
     let catalogue = config.files.catalogue()?;
     let remembered = config.files.members()?;
     let votes = config.files.topology().cloned();
     // An earlier node of this directory had a cluster, with which clients may still work. This one must not found another.
     let former_cluster = config.files.former_cluster()?;
-    let founding = config.founding.filter(|_| former_cluster.is_empty());
+    let bootstrap_record = config.bootstrap_record.filter(|_| former_cluster.is_empty());
     let seeds = config.seeds.iter().cloned().chain(former_cluster).collect();
-    let bootstrap = Bootstrap::new(config.this.clone(), founding, seeds, state.clone())
+    let bootstrap = Bootstrap::new(config.this.clone(), bootstrap_record, seeds, state.clone())
         .listening_until(clock.now() + config.listening);
     let bootstrap = bootstrap.with_versions(rondo_host::highest_version(), config.upgrade.offered_version());
     let upgrade = upgrade::UpgradeDriver::new(config.this.id, config.upgrade, config.files.held()?);
@@ -334,7 +334,7 @@ pub(crate) fn start(
         seeds: config.seeds,
         files: FileWriter::start(config.files)?,
         bootstrap,
-        founding_writes: Writes::new(Some(state)),
+        bootstrap_writes: Writes::new(Some(state)),
         buckets: config.buckets,
         access: config.access,
         network,
@@ -361,8 +361,8 @@ enum State {
 
 impl State {
     fn of(forming: Box<Forming>) -> Self {
-        match forming.task.founding().cloned() {
-            Some(founding) => Self::Member(Box::new(forming.into_member(founding))),
+        match forming.task.bootstrap_record().cloned() {
+            Some(bootstrap_record) => Self::Member(Box::new(forming.into_member(bootstrap_record))),
             None => Self::Forming(forming),
         }
     }

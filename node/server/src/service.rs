@@ -142,7 +142,7 @@ impl Service {
 
     /// The cluster's id. `None` until the cluster is formed.
     pub fn cluster_id(&self) -> Option<u128> {
-        self.shared.membership.now().founding.as_ref().map(|founding| founding.cluster)
+        self.shared.membership.now().bootstrap_record.as_ref().map(|bootstrap_record| bootstrap_record.cluster)
     }
 
     /// This node's id.

@@ -6,7 +6,7 @@ mod published;
 mod simulation;
 
 use rondo_ring::Random;
-use simulation::{NODES, arcs, efficiency, founded, mean_of_seeds, members, scatter};
+use simulation::{NODES, arcs, bootstrapped, efficiency, mean_of_seeds, members, scatter};
 
 /// The number of simulated runs in each mean.
 const SEEDS: u64 = 20;
@@ -30,7 +30,7 @@ fn print_point(point: &published::Point) {
     let [one, two, three] = strategies.map(simulated);
     // The power of two closest to the number of tokens, up to the maximum of this crate.
     let partitions = ((point.tokens as f64).log2().round().min(14.0).exp2()) as u16;
-    let ours = efficiency(&arcs(&founded(members(NODES), partitions)), NODES);
+    let ours = efficiency(&arcs(&bootstrapped(members(NODES), partitions)), NODES);
     let [a, b, c] = point.strategies;
     let both = |simulated: f64, published: f64| format!("{simulated:.3} ({published:.3})");
     let (one, two, three) = (both(one, a), both(two, b), both(three, c));
@@ -47,7 +47,7 @@ fn print_sizes() {
         let [a, b] = [1024_u16, 2048].map(|q| {
             let replicas = usize::from(q) * simulation::REPLICAS;
             let best = replicas as f64 / nodes as f64 / replicas.div_ceil(nodes) as f64;
-            (efficiency(&arcs(&founded(members(nodes), q)), nodes), best)
+            (efficiency(&arcs(&bootstrapped(members(nodes), q)), nodes), best)
         });
         for (lowest, reached) in lowest.iter_mut().zip([a.0, b.0]) {
             *lowest = if reached < lowest.0 { (reached, nodes) } else { *lowest };
@@ -63,7 +63,7 @@ fn print_sizes() {
 fn print_scatter() {
     const SIZE: usize = 60;
     let all = members(SIZE);
-    let mut grown = founded(all[..3].to_vec(), 1024);
+    let mut grown = bootstrapped(all[..3].to_vec(), 1024);
     for count in 4..=SIZE {
         grown = grown.successor(all[..count].to_vec()).expect("valid members");
     }
@@ -79,7 +79,11 @@ fn print_scatter() {
     );
     println!("{:>48} {tokens:>8.2}", "256 random tokens a node");
     println!("{:>48} {greedy:>8.2}", "least-loaded table, Q = 1,024");
-    println!("{:>48} {:>8.2}", "Rondo, founded with 60 nodes, Q = 1,024", scatter(&arcs(&founded(all, 1024)), SIZE));
+    println!(
+        "{:>48} {:>8.2}",
+        "Rondo, founded with 60 nodes, Q = 1,024",
+        scatter(&arcs(&bootstrapped(all, 1024)), SIZE)
+    );
     println!("{:>48} {:>8.2}", "Rondo, grown from 3 to 60 one by one", scatter(&arcs(&grown), SIZE));
     println!("{:>48} {:>8.3}", "efficiency of the grown layout", efficiency(&arcs(&grown), SIZE));
 }

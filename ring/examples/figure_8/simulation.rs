@@ -110,9 +110,9 @@ pub(crate) fn members(count: usize) -> Vec<Member> {
 }
 
 /// A founding layout of this crate.
-pub(crate) fn founded(members: Vec<Member>, partitions: u16) -> Layout {
+pub(crate) fn bootstrapped(members: Vec<Member>, partitions: u16) -> Layout {
     let q = PartitionCount::new(partitions).expect("a power of two");
-    Layout::found(members, q, ReplicationFactor::new(REPLICAS as u8).expect("3 is allowed")).expect("valid members")
+    Layout::bootstrap(members, q, ReplicationFactor::new(REPLICAS as u8).expect("3 is allowed")).expect("valid members")
 }
 
 /// The partitions of a layout.

@@ -24,7 +24,7 @@ fn cluster(zones: &str) -> Vec<Member> {
 
 fn owned(members: &[Member], n: usize) -> Vec<usize> {
     let n = ReplicationFactor::new(n as u8).unwrap();
-    let layout = Layout::found(members.to_vec(), PartitionCount::new(PARTITIONS).unwrap(), n).unwrap();
+    let layout = Layout::bootstrap(members.to_vec(), PartitionCount::new(PARTITIONS).unwrap(), n).unwrap();
     members.iter().map(|member| layout.owned_partitions(member.id)).collect()
 }
 

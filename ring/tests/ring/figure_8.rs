@@ -8,7 +8,7 @@ mod published;
 mod simulation;
 
 use rondo_ring::Random;
-use simulation::{NODES, arcs, efficiency, founded, mean_of_seeds, members, scatter};
+use simulation::{NODES, arcs, bootstrapped, efficiency, mean_of_seeds, members, scatter};
 
 #[test]
 fn the_simulated_strategies_agree_with_the_published_figure() {
@@ -33,7 +33,7 @@ fn best_possible(nodes: usize, partitions: usize) -> f64 {
 fn r3_efficiency_is_the_best_possible_from_5_to_100_equal_nodes() {
     let mut below = Vec::new();
     for nodes in 5..=100 {
-        let reached = efficiency(&arcs(&founded(members(nodes), 1024)), nodes);
+        let reached = efficiency(&arcs(&bootstrapped(members(nodes), 1024)), nodes);
         assert!((reached - best_possible(nodes, 1024)).abs() < 1e-9, "{nodes} nodes: {reached}");
         if reached < 0.985 {
             below.push(nodes);
@@ -46,7 +46,7 @@ fn r3_efficiency_is_the_best_possible_from_5_to_100_equal_nodes() {
 #[test]
 fn r3_efficiency_is_at_least_0_985_from_5_to_100_equal_nodes_with_2048_partitions() {
     for nodes in 5..=100 {
-        let reached = efficiency(&arcs(&founded(members(nodes), 2048)), nodes);
+        let reached = efficiency(&arcs(&bootstrapped(members(nodes), 2048)), nodes);
         assert!(reached >= 0.985, "{nodes} nodes: {reached}");
     }
 }
@@ -54,7 +54,7 @@ fn r3_efficiency_is_at_least_0_985_from_5_to_100_equal_nodes_with_2048_partition
 #[test]
 fn r3_efficiency_stays_the_best_possible_while_a_cluster_grows_one_by_one() {
     let all = members(100);
-    let mut layout = founded(all[..5].to_vec(), 1024);
+    let mut layout = bootstrapped(all[..5].to_vec(), 1024);
     for nodes in 6..=100 {
         layout = layout.successor(all[..nodes].to_vec()).unwrap();
         let reached = efficiency(&arcs(&layout), nodes);
@@ -65,19 +65,19 @@ fn r3_efficiency_stays_the_best_possible_while_a_cluster_grows_one_by_one() {
 #[test]
 fn r7_few_pairs_of_nodes_share_a_partition() {
     let all = members(60);
-    let mut grown = founded(all[..3].to_vec(), 1024);
+    let mut grown = bootstrapped(all[..3].to_vec(), 1024);
     for nodes in 4..=60 {
         grown = grown.successor(all[..nodes].to_vec()).unwrap();
     }
     let least_loaded = mean_of_seeds(3, |random| scatter(&simulation::least_loaded(random, 60, 1024), 60));
-    assert!(scatter(&arcs(&founded(all, 1024)), 60) < 0.15);
+    assert!(scatter(&arcs(&bootstrapped(all, 1024)), 60) < 0.15);
     assert!(scatter(&arcs(&grown), 60) < 0.7 * least_loaded, "{} grown", scatter(&arcs(&grown), 60));
 }
 
 #[test]
-fn r7_a_founding_layout_bounds_the_neighbours_of_every_node() {
+fn r7_a_bootstrap_layout_bounds_the_neighbours_of_every_node() {
     for nodes in 13..=100 {
-        let table = arcs(&founded(members(nodes), 1024));
+        let table = arcs(&bootstrapped(members(nodes), 1024));
         for node in 0..nodes {
             let shared = table.iter().filter(|arc| arc.replicas.contains(&node)).flat_map(|arc| &arc.replicas);
             let neighbours: std::collections::BTreeSet<_> = shared.filter(|&&other| other != node).collect();

@@ -25,7 +25,7 @@ fn copies(before: &Layout, after: &Layout) -> usize {
 #[test]
 fn a_join_of_equals_moves_the_share_of_the_new_member_and_nothing_else() {
     for (replicas, own_zones) in (1..=7).flat_map(|replicas| [(replicas, false), (replicas, true)]) {
-        let mut layout = Layout::found(equal(1, own_zones), q(128), n(replicas)).unwrap();
+        let mut layout = Layout::bootstrap(equal(1, own_zones), q(128), n(replicas)).unwrap();
         for count in 2..=25 {
             let next = layout.successor(equal(count, own_zones)).unwrap();
             let joiner = node(count - 1);
@@ -39,7 +39,7 @@ fn a_join_of_equals_moves_the_share_of_the_new_member_and_nothing_else() {
 #[test]
 fn a_leave_of_equals_moves_the_share_of_the_leaver_and_nothing_else() {
     for (replicas, own_zones) in (1..=7).flat_map(|replicas| [(replicas, false), (replicas, true)]) {
-        let mut layout = Layout::found(equal(25, own_zones), q(128), n(replicas)).unwrap();
+        let mut layout = Layout::bootstrap(equal(25, own_zones), q(128), n(replicas)).unwrap();
         for count in (1..25).rev() {
             let next = layout.successor(equal(count, own_zones)).unwrap();
             let leaver = node(count);
@@ -52,7 +52,7 @@ fn a_leave_of_equals_moves_the_share_of_the_leaver_and_nothing_else() {
 
 #[test]
 fn replacing_a_node_by_an_equal_one_moves_its_share_only() {
-    let layout = Layout::found(equal_members(9), q(256), n(3)).unwrap();
+    let layout = Layout::bootstrap(equal_members(9), q(256), n(3)).unwrap();
     let mut members = equal_members(10);
     members.remove(4);
     let next = layout.successor(members).unwrap();
@@ -65,7 +65,7 @@ fn zones_can_force_many_more_copies_than_the_nodes_gain() {
     let places = [(0, 1_000), (0, 1), (1, 1), (2, 1_000), (1, 1), (1, 2), (2, 1), (0, 1)].into_iter().enumerate();
     let members =
         Vec::from_iter(places.map(|(i, (zone, weight))| Member { weight, ..member(i, &format!("zone-{zone}")) }));
-    let all = Layout::found(members.clone(), q(128), n(5)).unwrap();
+    let all = Layout::bootstrap(members.clone(), q(128), n(5)).unwrap();
     let left = all.successor(members[..7].to_vec()).unwrap();
     assert_eq!((gains(&all, &left), fewest_copies(&all, &left), copies(&all, &left)), (55, 91, 91));
     assert_eq!(fewest_copies(&all, &all), 0);
@@ -77,7 +77,7 @@ proptest! {
     #[test]
     fn nothing_moves_when_nothing_changes(members in any_members(), partitions in any_partition_count()) {
         for replicas in 1..=7 {
-            let layout = Layout::found(members.clone(), partitions, n(replicas)).unwrap();
+            let layout = Layout::bootstrap(members.clone(), partitions, n(replicas)).unwrap();
             let next = layout.successor(members.clone()).unwrap();
             prop_assert_eq!(layout.moves(&next).count(), 0);
             prop_assert!(same_lists(&layout, &next), "the order of the owners changed");
@@ -93,9 +93,9 @@ proptest! {
     ) {
         let fewer = members[..members.len() - 1].to_vec();
         for replicas in 1..=7 {
-            let all = Layout::found(members.clone(), partitions, n(replicas)).unwrap();
+            let all = Layout::bootstrap(members.clone(), partitions, n(replicas)).unwrap();
             let left = all.successor(fewer.clone()).unwrap();
-            let few = Layout::found(fewer.clone(), partitions, n(replicas)).unwrap();
+            let few = Layout::bootstrap(fewer.clone(), partitions, n(replicas)).unwrap();
             let joined = few.successor(members.clone()).unwrap();
             for (what, before, after) in [("leave", &all, &left), ("join", &few, &joined)] {
                 let copies = copies(before, after);
@@ -110,7 +110,7 @@ proptest! {
     /// The moves turn the replicas of one layout into those of the next, for buckets of any N.
     #[test]
     fn moves_lead_from_one_layout_to_the_next(first in any_members(), second in any_members()) {
-        let before = Layout::found(first, q(32), n(3)).unwrap();
+        let before = Layout::bootstrap(first, q(32), n(3)).unwrap();
         let after = before.successor(second).unwrap();
         for bucket in 1..=7 {
             let replicas = |layout: &Layout| -> BTreeMap<_, Vec<NodeId>> {

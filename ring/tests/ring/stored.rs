@@ -11,7 +11,7 @@ fn stored(layout: &Layout) -> Value {
 
 /// The error message for a damaged copy of a small layout.
 fn refusal(damage: impl Fn(&mut Value)) -> String {
-    let mut value = stored(&Layout::found(equal_members(4), q(8), n(3)).expect("valid members"));
+    let mut value = stored(&Layout::bootstrap(equal_members(4), q(8), n(3)).expect("valid members"));
     damage(&mut value);
     serde_json::from_value::<Layout>(value).expect_err("damaged").to_string()
 }
@@ -21,7 +21,7 @@ proptest! {
 
     #[test]
     fn a_layout_reads_back_equal_and_has_the_same_successor(first in any_members(), second in any_members()) {
-        let layout = Layout::found(first, q(32), n(3)).unwrap().successor(second.clone()).unwrap();
+        let layout = Layout::bootstrap(first, q(32), n(3)).unwrap().successor(second.clone()).unwrap();
         let text = serde_json::to_string(&layout).unwrap();
         let read: Layout = serde_json::from_str(&text).unwrap();
         prop_assert_eq!(&read, &layout);
@@ -31,7 +31,7 @@ proptest! {
     /// A stored table with any numbers gives either a layout that keeps R1 or an error.
     #[test]
     fn any_table_is_a_valid_layout_or_refused(replicas in prop::collection::vec(0_u16..5, 8..=12)) {
-        let mut value = stored(&Layout::found(equal_members(4), q(4), n(3)).unwrap());
+        let mut value = stored(&Layout::bootstrap(equal_members(4), q(4), n(3)).unwrap());
         value["owners"] = json!(replicas);
         let valid = replicas.len() == 12
             && replicas.iter().all(|&replica| replica < 4)
@@ -42,11 +42,11 @@ proptest! {
 
 #[test]
 fn the_form_is_compact_and_stable() {
-    let layout = Layout::found(vec![member(0, "a")], q(2), n(3)).unwrap();
+    let layout = Layout::bootstrap(vec![member(0, "a")], q(2), n(3)).unwrap();
     let id = "9e3779b97f4a7c15f39cc0605cedc835";
     let members = json!([{"id": id, "zone": "a", "weight": 1}]);
     assert_eq!(stored(&layout), json!({"epoch": 1, "partitions": 2, "n": 3, "members": members, "owners": [0, 0]}));
-    let large = Layout::found(equal_members(100), q(16_384), n(3)).unwrap();
+    let large = Layout::bootstrap(equal_members(100), q(16_384), n(3)).unwrap();
     assert!(serde_json::to_string(&large).unwrap().len() < 160_000, "less than 10 bytes a partition");
 }
 
@@ -75,7 +75,7 @@ fn damaged_layouts_are_refused_with_the_reason() {
 
 #[test]
 fn members_out_of_bounds_are_refused() {
-    let found = |members: Vec<Member>| Layout::found(members, q(8), n(3)).map(|_| ());
+    let found = |members: Vec<Member>| Layout::bootstrap(members, q(8), n(3)).map(|_| ());
     let with = |weight: u32, zone: String| found(vec![member(0, "a"), Member { id: node(1), zone, weight }]);
     assert_eq!(found(Vec::new()), Err(LayoutError::MemberCount(0)));
     assert_eq!(found(equal_members(1_001)), Err(LayoutError::MemberCount(1_001)));
@@ -89,8 +89,8 @@ fn members_out_of_bounds_are_refused() {
 }
 
 #[test]
-fn a_successor_is_checked_like_a_founding_and_epochs_end() {
-    let layout = Layout::found(equal_members(3), q(8), n(3)).unwrap();
+fn a_successor_is_checked_like_a_bootstrap_and_epochs_end() {
+    let layout = Layout::bootstrap(equal_members(3), q(8), n(3)).unwrap();
     assert_eq!(layout.successor(Vec::new()), Err(LayoutError::MemberCount(0)));
     assert_eq!(layout.successor(equal_members(4)).unwrap().epoch().0, 2);
     let mut last = stored(&layout);
@@ -103,7 +103,7 @@ fn a_successor_is_checked_like_a_founding_and_epochs_end() {
 #[test]
 fn r2_a_successor_repairs_a_stored_table() {
     let members = vec![member(0, "a"), member(1, "a"), member(2, "b"), member(3, "c")];
-    let mut value = stored(&Layout::found(members.clone(), q(4), n(2)).unwrap());
+    let mut value = stored(&Layout::bootstrap(members.clone(), q(4), n(2)).unwrap());
     value["owners"] = json!([0, 1, 0, 1, 0, 1, 0, 1]);
     let read: Layout = serde_json::from_value(value).unwrap();
     let next = read.successor(members.clone()).unwrap();
@@ -116,7 +116,7 @@ fn r2_a_successor_repairs_a_stored_table() {
 
 #[test]
 fn lookups_beyond_the_table_are_empty() {
-    let layout = Layout::found(equal_members(3), q(8), n(3)).unwrap();
+    let layout = Layout::bootstrap(equal_members(3), q(8), n(3)).unwrap();
     assert_eq!(layout.preference_list(rondo_ring::PartitionId(8)), []);
     assert_eq!(layout.owned_partitions(node(9)), 0);
 }

@@ -6,7 +6,7 @@ use crate::common::{equal_members, n, node, partitions, q};
 use rondo_ring::{Layout, Liveness, PartitionId, Token, View};
 
 fn layout(nodes: usize) -> Arc<Layout> {
-    Arc::new(Layout::found(equal_members(nodes), q(64), n(3)).expect("valid members"))
+    Arc::new(Layout::bootstrap(equal_members(nodes), q(64), n(3)).expect("valid members"))
 }
 
 /// The first token of a partition.

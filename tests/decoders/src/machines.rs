@@ -47,7 +47,7 @@ pub(crate) fn view() -> &'static Arc<View> {
     VIEW.get_or_init(|| {
         let members = (1..=5).map(|id| Member { id: NodeId(id), zone: "z".into(), weight: 1 }).collect();
         let partitions = PartitionCount::new(8).expect("8 is a power of two");
-        let layout = Layout::found(members, partitions, n()).expect("the members are valid");
+        let layout = Layout::bootstrap(members, partitions, n()).expect("the members are valid");
         Arc::new(View::of_layout(NodeId(1), Arc::new(layout), |_| Liveness::Up))
     })
 }

@@ -3,11 +3,12 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use rondo_gossip::bootstrap::{FoundingOptions, Request};
+use rondo_gossip::bootstrap::{BootstrapOptions, Request};
 use rondo_gossip::decisions::{AcceptorState, Decided, Decisions, Position, Reports};
 use rondo_gossip::upgrade::{Pledge, Question, Upgrade, UpgradeOptions};
 use rondo_gossip::{
-    Bootstrap, Entry, EntryVersion, Exchange, FoundingState, Gossip, GossipOptions, Message, NodeInfo, Registry, Update,
+    Bootstrap, BootstrapState, Entry, EntryVersion, Exchange, Gossip, GossipOptions, Message, NodeInfo, Registry,
+    Update,
 };
 use rondo_ring::{ClusterVersion, NodeId, Topology};
 
@@ -116,8 +117,8 @@ fn member() -> Gossip {
 
 /// The message to a node without a cluster, as a request and as a reply.
 fn bootstrap(message: Message) {
-    let options = FoundingOptions { expect: 3, partitions: view().partitions(), n: n() };
-    let mut bootstrap = Bootstrap::new(info(1), Some(options), vec!["10.0.0.2:7701".into()], FoundingState::Free);
+    let options = BootstrapOptions { expect: 3, partitions: view().partitions(), n: n() };
+    let mut bootstrap = Bootstrap::new(info(1), Some(options), vec!["10.0.0.2:7701".into()], BootstrapState::Free);
     check_message(&bootstrap.handle(FROM, message.clone(), NOW));
     for Request { message: request, .. } in bootstrap.tick(NOW, 42) {
         check_message(&request);
@@ -155,10 +156,11 @@ fn exchange(record: NodeInfo, number: u64) -> Message {
 
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut gossip = member();
-    let options = FoundingOptions { expect: 1, partitions: view().partitions(), n: n() };
-    let mut founder = Bootstrap::new(info(1), Some(options), vec!["10.0.0.2:7701".into()], FoundingState::Free);
-    let mut messages: Vec<Message> = founder.tick(NOW, 42).into_iter().map(|request| request.message).collect();
-    messages.extend(founder.formed().map(|founding| Message::Formed(Box::new(founding.clone()))));
+    let options = BootstrapOptions { expect: 1, partitions: view().partitions(), n: n() };
+    let mut initial_member = Bootstrap::new(info(1), Some(options), vec!["10.0.0.2:7701".into()], BootstrapState::Free);
+    let mut messages: Vec<Message> = initial_member.tick(NOW, 42).into_iter().map(|request| request.message).collect();
+    messages
+        .extend(initial_member.formed().map(|bootstrap_record| Message::Formed(Box::new(bootstrap_record.clone()))));
     for step in 1..20 {
         gossip.tick(step * NOW);
         messages.extend(gossip.take_requests().into_iter().map(|request| request.message));

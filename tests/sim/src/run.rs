@@ -117,7 +117,7 @@ fn run_with(setup: Setup, live: impl AsyncFnOnce(&mut World)) -> Report {
 
 impl World {
     async fn live(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.begin();
         self.change_regions().await;
         let is_found = |world: &Self| world.history.violations.iter().any(|it| it.invariant == world.setup.ends_with);
@@ -152,21 +152,21 @@ impl World {
     }
 
     /// Starts the first nodes, and waits until they are a cluster that has its buckets.
-    async fn found(&mut self) {
-        let founders: Vec<_> = (0..self.setup.nodes).map(|_| self.add_node()).collect();
-        for &node in &founders {
+    async fn bootstrap(&mut self) {
+        let initial_members: Vec<_> = (0..self.setup.nodes).map(|_| self.add_node()).collect();
+        for &node in &initial_members {
             let after = self.random.duration(Duration::ZERO, Duration::from_millis(200));
             self.start_later(node, after);
         }
         let ready = |world: &Self| world.running().filter(|(_, it)| it.service.readiness() == Readiness::Ready).count();
-        assert!(self.run_until(SETTLING, |world| ready(world) == founders.len()).await, "no cluster is founded");
+        assert!(self.run_until(SETTLING, |world| ready(world) == initial_members.len()).await, "no cluster is founded");
         let view = self.process(0).service.view().expect("a node that is ready serves");
         self.note_topology(0, view.topology());
         for index in 0..self.setup.buckets.len() {
             let plan = BucketPlan { resizes: Vec::new(), ..self.setup.buckets[index].clone() };
             if plan.created_at.is_none() {
                 self.create_bucket(index);
-                let is_known = |world: &Self| founders.iter().all(|&node| world.shows(node, &plan));
+                let is_known = |world: &Self| initial_members.iter().all(|&node| world.shows(node, &plan));
                 let exists =
                     |world: &Self| world.setup.buckets[index].exists && is_known(world) && world.has_replicas(&plan);
                 assert!(self.run_until(3 * SETTLING, exists).await, "{plan:?} is not created");

@@ -166,7 +166,7 @@ fn any_number_of_replicas_is_a_cluster_that_says_what_it_can_lose() {
     let file = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     rondo(["config", "secret", &file("secret")]).run().expect(0);
     rondo(["cert", "--dir", &file(""), "n1"]).run().expect(0);
-    for (replicas, founders, n, spare) in
+    for (replicas, initial_members, n, spare) in
         [(1, 1, "1", 0), (2, 2, "2", 0), (3, 3, "3", 1), (4, 3, "3", 1), (7, 3, "3", 1)]
     {
         let all = rendered("shop", &[&format!("replicaCount={replicas}")]);
@@ -193,8 +193,11 @@ fn any_number_of_replicas_is_a_cluster_that_says_what_it_can_lose() {
                 let rows = shown.as_array().unwrap();
                 rows.iter().find(|row| row["key"] == key).unwrap()["value"].clone()
             };
-            assert_eq!((setting("bootstrap_expect"), setting("n").to_string()), (founders.into(), n.to_string()));
-            assert_eq!(setting("seeds").as_array().unwrap().len(), founders);
+            assert_eq!(
+                (setting("bootstrap_expect"), setting("n").to_string()),
+                (initial_members.into(), n.to_string())
+            );
+            assert_eq!(setting("seeds").as_array().unwrap().len(), initial_members);
             assert_eq!(setting("advertise"), format!("shop-rondo-{number}.shop-rondo-headless.shop.svc:7701"));
         }
     }

@@ -221,8 +221,8 @@ fn an_operator_plans_a_join_sees_what_holds_it_up_and_finds_it_in_the_history() 
     eventually(CHANGED, "the older events", || {
         let events = cluster[3].get("/v1/events").expect(200).json()["events"].as_array().unwrap().clone();
         let count = |kind: &str, of: &str| events.iter().filter(|e| e["kind"] == kind && e["subject"] == of).count();
-        let is_of_founder = |e: &Value| e["kind"] == "joined" && e["subject"] == e["node"] && e["node"] != "n4";
-        let has_all = events.iter().any(is_of_founder) && count("joined", "n4") == 1;
+        let is_of_initial_member = |e: &Value| e["kind"] == "joined" && e["subject"] == e["node"] && e["node"] != "n4";
+        let has_all = events.iter().any(is_of_initial_member) && count("joined", "n4") == 1;
         holds(has_all, || format!("{events:?}"))
     });
 }

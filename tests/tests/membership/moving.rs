@@ -31,7 +31,7 @@ fn announce(names: &Names, nodes: &[Node]) {
     });
 }
 
-fn founded(names: &Names) -> Cluster {
+fn bootstrapped(names: &Names) -> Cluster {
     let mut cluster = Cluster::for_faults(3).names(names).bind();
     announce(names, cluster.nodes());
     cluster.nodes_mut().iter_mut().for_each(Node::wait_ready);
@@ -40,17 +40,17 @@ fn founded(names: &Names) -> Cluster {
 
 /// If a name is looked up too early, the answer for the next half a minute is that it does not exist.
 #[test]
-fn a_cluster_is_founded_before_the_name_server_forgets() {
+fn a_cluster_is_bootstrapped_before_the_name_server_forgets() {
     rondo_tests::admit();
     let began = Instant::now();
-    let _cluster = founded(&Names::serve(REMEMBERED));
+    let _cluster = bootstrapped(&Names::serve(REMEMBERED));
     assert!(began.elapsed() < Duration::from_secs(15), "{:?}", began.elapsed());
 }
 
 #[test]
 fn all_nodes_that_move_at_once_find_each_other_again() {
     let names = Names::serve(REMEMBERED);
-    let mut cluster = founded(&names);
+    let mut cluster = bootstrapped(&names);
     cluster[0].object("PUT", "b", "k").header("Rondo-W", "3").body("kept").send().expect(204);
     cluster.nodes().iter().for_each(Node::begin_terminate);
     for node in cluster.nodes_mut() {
@@ -74,7 +74,7 @@ fn all_nodes_that_move_at_once_find_each_other_again() {
 #[test]
 fn a_rolling_restart_of_nodes_that_move_fails_no_request() {
     let names = Names::serve(REMEMBERED);
-    let mut cluster = founded(&names);
+    let mut cluster = bootstrapped(&names);
     let service = Mutex::new(cluster.nodes().iter().map(Node::client_addr).collect::<Vec<_>>());
     let (is_over, writes) = (AtomicBool::new(false), AtomicUsize::new(0));
     let failures = thread::scope(|scope| {
@@ -157,7 +157,7 @@ fn write_and_read(
 #[test]
 fn an_unreachable_node_is_not_ready() {
     let names = Names::serve(Duration::ZERO);
-    let mut cluster = founded(&names);
+    let mut cluster = bootstrapped(&names);
     names.set_silent(true);
     // All three nodes have new addresses that no name server has. The old addresses are of no use.
     for node in cluster.nodes_mut() {

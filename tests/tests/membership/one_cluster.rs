@@ -21,7 +21,7 @@ fn waits_for(node: &Node, what: &str) {
 }
 
 #[test]
-fn a_single_founder_founds_once_and_keeps_its_only_copies() {
+fn a_single_initial_member_founds_once_and_keeps_its_only_copies() {
     let mut cluster = Cluster::for_faults(1).env("RONDO_N", 1).env("RONDO_PARTITIONS", 16).start();
     let id = cluster_id(&cluster[0]);
     let keys = || (0..40).map(|key| key.to_string());

@@ -216,7 +216,7 @@ fn the_guide_adds_cuts_loses_regains_and_gives_up_a_region() {
 }
 
 /// Founds a cluster with the default N, and so many nodes in each of these regions.
-fn founded(regions: &[&str], each: usize) -> Cluster {
+fn bootstrapped(regions: &[&str], each: usize) -> Cluster {
     let sites = Vec::from_iter(regions.iter().flat_map(|region| std::iter::repeat_n(*region, each)));
     Cluster::for_faults(sites.len()).env("RONDO_WORKER_THREADS", 1).regions(&sites).start()
 }
@@ -230,7 +230,7 @@ fn until_finding(node: &Node, problem: &str) {
 
 #[test]
 fn status_names_the_buckets_in_one_region_until_the_operator_has_chosen() {
-    let cluster = founded(&["eu", "us"], 3);
+    let cluster = bootstrapped(&["eu", "us"], 3);
     cluster[0].set_bucket("locks", &json!({"mode": "linearizable"})).expect(200);
     cluster[0].set_bucket("sessions", &json!({"ttl": "1d"})).expect(200);
     cluster[0].set_bucket("empty", &json!({"ttl": "1d"})).expect(200);
@@ -254,7 +254,7 @@ fn status_names_the_buckets_in_one_region_until_the_operator_has_chosen() {
 #[test]
 fn three_regions_of_three_outlive_the_stop_of_a_node() {
     rondo_tests::heavy_on(4);
-    let mut cluster = founded(&["ap", "eu", "us"], 3);
+    let mut cluster = bootstrapped(&["ap", "eu", "us"], 3);
     cluster[0].set_bucket("locks", &json!({"mode": "linearizable"})).expect(200);
     put(&cluster[0], "carts", "k");
     let plan = run(&cluster[0], "rondo spread --yes --wait").expect(0).text();

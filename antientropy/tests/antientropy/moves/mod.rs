@@ -73,7 +73,7 @@ impl Cluster {
     /// The first nodes are members, with N = 3. The others can join.
     pub(crate) fn new(members: usize, nodes: usize, partitions: u16) -> Self {
         let (count, n) = (PartitionCount::new(partitions).unwrap(), ReplicationFactor::new(3).unwrap());
-        let topology = Arc::new(Topology::found((0..members).map(member).collect(), count, n).unwrap());
+        let topology = Arc::new(Topology::bootstrap((0..members).map(member).collect(), count, n).unwrap());
         let mover = |at| Mover {
             transfers: Transfers::new(id(at), if at < members { topology.epoch() } else { Epoch(0) }),
             running: Vec::new(),

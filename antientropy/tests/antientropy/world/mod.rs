@@ -57,7 +57,7 @@ impl World {
         let partitions = PartitionCount::new(partitions).unwrap();
         let member = |id| Member { id: NodeId(id), zone: "z".into(), weight: 1 };
         let members: Vec<Member> = (1..=nodes).map(member).collect();
-        let layout = Arc::new(Layout::found(members, partitions, ReplicationFactor::new(3).unwrap()).unwrap());
+        let layout = Arc::new(Layout::bootstrap(members, partitions, ReplicationFactor::new(3).unwrap()).unwrap());
         let witness = Store::over(Arc::new(MemoryEngine::new()), Arc::new(Clock), ActorId(u64::MAX), partitions);
         let mut world = Self {
             nodes: Vec::new(),

@@ -29,7 +29,7 @@ fn plan(seen: &[Seen], receivers: usize) -> Plan {
     let member =
         |id| TopologyMember { id: NodeId(id), name: id.to_string(), zone: "z".into(), weight: 1, role: Role::Normal };
     let n = ReplicationFactor::new((seen.len() - receivers) as u8).unwrap();
-    let topology = Topology::found((0..10).map(member).collect(), PartitionCount::new(16).unwrap(), n).unwrap();
+    let topology = Topology::bootstrap((0..10).map(member).collect(), PartitionCount::new(16).unwrap(), n).unwrap();
 
     let nodes = || (0..seen.len() as u128).map(NodeId);
     let is = |node: NodeId, state| seen.get(node.0 as usize) == Some(&state);

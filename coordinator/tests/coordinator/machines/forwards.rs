@@ -216,7 +216,7 @@ fn a_condition_is_judged_by_the_next_replica_in_the_order_of_all_nodes() {
     let layout_with = |alone: u128| {
         let zone = |id| if id == alone { "b" } else { "a" };
         let members = (1..=3).map(|id| Member { id: NodeId(id), zone: zone(id).into(), weight: 1 }).collect();
-        Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap())
+        Arc::new(Layout::bootstrap(members, PartitionCount::new(8).unwrap(), n()).unwrap())
     };
     let with_alone = |alone: u128| {
         let layout = layout_with(alone);

@@ -37,7 +37,7 @@ use rondo_storage::engine::{Durability, EngineError};
 use rondo_storage::store::{BlindPut, Change, Condition, StoreError, Stored, Updated};
 use rondo_storage::versions::{ActorId, CausalContext, Concurrent, Conflict, Dot, Metadata, Object, Sibling};
 
-use crate::clusters::{at_version, founded, view_of};
+use crate::clusters::{at_version, bootstrapped, view_of};
 use crate::driven::DrivenWrite;
 
 const DEADLINE: Now = Duration::from_secs(5);
@@ -57,7 +57,7 @@ fn key() -> Key {
 /// Returns a cluster of five nodes as seen by a replica of the key and by another node, and the replicas.
 fn views(down: usize) -> (Arc<View>, Arc<View>, Vec<NodeId>) {
     let members = (1..=5).map(|i| Member { id: NodeId(i), zone: "z".into(), weight: 1 }).collect();
-    let layout = Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap());
+    let layout = Arc::new(Layout::bootstrap(members, PartitionCount::new(8).unwrap(), n()).unwrap());
     let table = view_of(NodeId(1), layout.clone(), |_| Liveness::Up);
     let replicas = table.replicas(key().token(), n()).to_vec();
     let other = (1..=5).map(NodeId).find(|node| !replicas.contains(node)).unwrap();

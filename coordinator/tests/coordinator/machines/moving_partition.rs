@@ -37,7 +37,7 @@ fn all_done(topology: &Topology) -> Facts {
 /// A topology whose partitions are copied, because they get this many replicas instead of three.
 pub(crate) fn widening(to: ReplicationFactor) -> Arc<Topology> {
     let members = (1..=to.get().into()).map(member).collect();
-    let old = founded(members, PartitionCount::new(8).unwrap(), n());
+    let old = bootstrapped(members, PartitionCount::new(8).unwrap(), n());
     Arc::new(old.advance(&Facts { changes: vec![Requested::Replicas(to)], ..all_done(&old) }).unwrap())
 }
 
@@ -48,7 +48,7 @@ impl Move {
 
     /// Returns `None` if the join does not move the key's partition.
     fn after_join_to(members: u128) -> Option<Self> {
-        let old = founded((1..=members).map(member).collect(), PartitionCount::new(8).unwrap(), n());
+        let old = bootstrapped((1..=members).map(member).collect(), PartitionCount::new(8).unwrap(), n());
         let mut join = Facts { changes: vec![Requested::Join(member(members + 1))], ..all_done(&old) };
         join.installed.insert(NodeId(members + 1), old.epoch());
         let filling = old.advance(&join).unwrap();

@@ -41,7 +41,7 @@ fn a_first_attempt_reads_the_fastest_replica_and_those_of_unknown_speed() {
 #[test]
 fn each_of_three_nodes_reads_the_next_one_for_all_keys() {
     let members = (1..=3).map(|id| Member { id: NodeId(id), zone: id.to_string(), weight: 1 }).collect();
-    let layout = Arc::new(Layout::found(members, PartitionCount::new(8).unwrap(), n()).unwrap());
+    let layout = Arc::new(Layout::bootstrap(members, PartitionCount::new(8).unwrap(), n()).unwrap());
     for (this, next) in [(1, 2), (2, 3), (3, 1)] {
         let view = view_of(NodeId(this), layout.clone(), |_| Liveness::Up);
         for name in 0..32 {

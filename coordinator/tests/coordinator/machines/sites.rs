@@ -27,7 +27,7 @@ impl Regions {
             let zone = format!("{}/z{id}", names[id as usize % 2]);
             TopologyMember { id: NodeId(id), name: id.to_string(), zone, weight: 1, role: Role::Normal }
         };
-        let topology = Arc::new(founded((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six()));
+        let topology = Arc::new(bootstrapped((0..8).map(member).collect(), PartitionCount::new(8).unwrap(), six()));
         let view = View::new(NodeId(0), topology.clone(), |_| Liveness::Up);
         let nodes = view.replicas(key().token(), six()).iter().copied().chain(view.fallbacks(key().token(), six()));
         let (eu, us) = nodes.partition(|node| node.0 % 2 == 0);

@@ -78,13 +78,13 @@ pub struct Table<'a> {
 
 impl Edition {
     /// The first edition, which every member derives from the founding. It rests on the default base.
-    pub fn first(founded: &Topology) -> Self {
+    pub fn first(bootstrapped: &Topology) -> Self {
         Self {
             epoch: Epoch(1),
             recovery_id: 0,
-            voters: founded.voters().to_vec(),
-            topology: founded.epoch(),
-            is_complete: founded.cluster_version() >= ClusterVersion::CATALOGUE,
+            voters: bootstrapped.voters().to_vec(),
+            topology: bootstrapped.epoch(),
+            is_complete: bootstrapped.cluster_version() >= ClusterVersion::CATALOGUE,
             base: Position::NONE,
             recent: BTreeMap::new(),
             proposals: Vec::new(),

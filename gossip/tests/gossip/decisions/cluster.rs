@@ -15,9 +15,9 @@ pub(crate) struct Cluster<T> {
 
 impl<T: Decided> Cluster<T> {
     /// These nodes of a cluster that was founded with this value. All of them vote.
-    pub(crate) fn new<const N: usize>(founded: &T, nodes: [u128; N]) -> Self {
+    pub(crate) fn new<const N: usize>(bootstrapped: &T, nodes: [u128; N]) -> Self {
         let boot = |id: u128| {
-            let mut decisions = Decisions::new(NodeId(id), AcceptorState::new(founded.clone()), id as u64);
+            let mut decisions = Decisions::new(NodeId(id), AcceptorState::new(bootstrapped.clone()), id as u64);
             decisions.confirm_disk();
             (NodeId(id), decisions)
         };

@@ -17,7 +17,7 @@ fn n(n: u8) -> ReplicationFactor {
 }
 
 /// The members 1 to `members`, with N = 3.
-fn founded(members: u128) -> Topology {
+fn bootstrapped(members: u128) -> Topology {
     let member = |id| TopologyMember {
         id: NodeId(id),
         name: format!("n{id}"),
@@ -25,7 +25,7 @@ fn founded(members: u128) -> Topology {
         weight: 1,
         role: Role::Normal,
     };
-    Topology::found((1..=members).map(member).collect(), PartitionCount::new(16).unwrap(), n(3)).unwrap()
+    Topology::bootstrap((1..=members).map(member).collect(), PartitionCount::new(16).unwrap(), n(3)).unwrap()
 }
 
 fn change(change: Change) -> Facts {
@@ -47,17 +47,17 @@ fn recover<const N: usize>(
 
 #[test]
 fn a_position_has_the_recovery_and_the_epoch() {
-    let founded = founded(3);
-    assert_eq!(founded.position(), Position { recovery: RecoveryId::default(), epoch: Epoch(1) });
-    assert_eq!(Position::NONE.compare(founded.position()), Ok(std::cmp::Ordering::Less));
-    let recovered = founded.recover(&nodes([1, 2]), 77).unwrap().topology;
+    let bootstrapped = bootstrapped(3);
+    assert_eq!(bootstrapped.position(), Position { recovery: RecoveryId::default(), epoch: Epoch(1) });
+    assert_eq!(Position::NONE.compare(bootstrapped.position()), Ok(std::cmp::Ordering::Less));
+    let recovered = bootstrapped.recover(&nodes([1, 2]), 77).unwrap().topology;
     assert_eq!(recovered.position().recovery, RecoveryId { count: 1, random: 77 });
     assert_eq!(recovered.members().len(), 3);
 }
 
 #[test]
 fn the_driver_widens_the_table_while_nothing_moves() {
-    let mut cluster = Cluster::new(&founded(3), [1, 2, 3]);
+    let mut cluster = Cluster::new(&bootstrapped(3), [1, 2, 3]);
     let facts = change(Change::Replicas(n(5)));
     cluster.nodes.values_mut().for_each(|node| node.drive(&facts));
     assert!(cluster.node(1).is_proposing() && !cluster.node(2).is_proposing());
@@ -74,7 +74,7 @@ fn the_driver_widens_the_table_while_nothing_moves() {
 
 #[test]
 fn the_driver_proposes_a_change_that_moves_data() {
-    let mut cluster = Cluster::new(&founded(5), [1, 2, 3]);
+    let mut cluster = Cluster::new(&bootstrapped(5), [1, 2, 3]);
     cluster.node(1).drive(&change(Change::Leave(NodeId(5))));
     cluster.run();
     assert_eq!(cluster.known(2).member(NodeId(5)).unwrap().role, Role::Leaving);
@@ -84,7 +84,7 @@ fn the_driver_proposes_a_change_that_moves_data() {
 /// G14
 #[test]
 fn an_old_disk_votes_again_after_a_renewal_that_changes_nothing_else() {
-    let mut cluster = Cluster::new(&founded(3), [1, 2, 3]);
+    let mut cluster = Cluster::new(&bootstrapped(3), [1, 2, 3]);
     cluster.node(2).distrust_disk();
     cluster.node(2).judge_disk(nodes([1, 3]), &nodes([]));
     assert!(!cluster.node(2).votes());
@@ -92,14 +92,14 @@ fn an_old_disk_votes_again_after_a_renewal_that_changes_nothing_else() {
     assert!(!cluster.node(1).is_proposing(), "a node that votes needs no renewal");
     cluster.run();
     assert!(cluster.node(2).votes());
-    assert_eq!(Some(cluster.known(1)), founded(3).renewed().as_ref());
+    assert_eq!(Some(cluster.known(1)), bootstrapped(3).renewed().as_ref());
 }
 
 /// G14
 #[test]
 fn a_disk_is_confirmed_by_all_that_are_up_and_a_majority() {
     let is_confirmed = |reported: BTreeSet<NodeId>, down: BTreeSet<NodeId>| {
-        let mut node = Decisions::new(NodeId(1), rondo_gossip::decisions::AcceptorState::new(founded(3)), 1);
+        let mut node = Decisions::new(NodeId(1), rondo_gossip::decisions::AcceptorState::new(bootstrapped(3)), 1);
         node.judge_disk(reported, &down);
         node.votes()
     };
@@ -112,9 +112,9 @@ fn a_disk_is_confirmed_by_all_that_are_up_and_a_majority() {
 /// G16
 #[test]
 fn a_recovery_can_be_repeated_after_one_that_had_no_effect() {
-    let mut cluster = Cluster::new(&founded(5), [1, 2]);
+    let mut cluster = Cluster::new(&bootstrapped(5), [1, 2]);
     assert_eq!(recover(&mut cluster, 2, [4, 5], 77), Err(RecoverRefused::Unconfirmed(nodes([3]))));
-    assert_eq!(cluster.known(2), &founded(5));
+    assert_eq!(cluster.known(2), &bootstrapped(5));
     let recovery = recover(&mut cluster, 2, [3, 4, 5], 78).unwrap();
     assert!([1, 2].iter().all(|&node| *cluster.known(node) == recovery.topology));
     assert_eq!((recovery.topology.epoch().recovery(), recovery.topology.recovery_id()), (2, 78));
@@ -124,7 +124,7 @@ fn a_recovery_can_be_repeated_after_one_that_had_no_effect() {
 /// G16
 #[test]
 fn a_recovery_that_cannot_succeed_holds_up_no_other_decision() {
-    let mut cluster = Cluster::new(&founded(5), [1, 2, 3]);
+    let mut cluster = Cluster::new(&bootstrapped(5), [1, 2, 3]);
     let (now, down) = (cluster.now, nodes([4, 5]));
     cluster.node(1).drive(&Facts { down: down.clone(), ..change(Change::Remove(NodeId(4))) });
     let refused = cluster.node(1).recover_without(&nodes([5]), &down, 77, "ada", now);
@@ -136,7 +136,7 @@ fn a_recovery_that_cannot_succeed_holds_up_no_other_decision() {
 
 #[test]
 fn only_members_that_are_down_can_be_given_up() {
-    let mut cluster = Cluster::new(&founded(3), [1]);
+    let mut cluster = Cluster::new(&bootstrapped(3), [1]);
     let mut refusal =
         |lost, down| cluster.node(1).recover_without(&lost, &down, 77, "ada", std::time::Duration::ZERO).unwrap_err();
     assert_eq!(refusal(nodes([1, 2, 3]), nodes([2, 3])), RecoverRefused::Alive(NodeId(1)));

@@ -113,7 +113,7 @@ fn broken_rules_are_found() {
 
 #[test]
 fn messages_come_back() {
-    let value = Topology::founded(vec![NodeId(1), NodeId(u128::MAX)]);
+    let value = Topology::bootstrapped(vec![NodeId(1), NodeId(u128::MAX)]);
     let (after, ballot) = (value.position(), Ballot { round: 7, node: NodeId(1) });
     let request = Request::Accept { after, ballot, value: value.clone() };
     assert_eq!(postcard::from_bytes(&postcard::to_vec(&request).unwrap()), Ok(request));

@@ -14,7 +14,7 @@ fn ids<const N: usize>(ids: [u128; N]) -> Vec<NodeId> {
 
 /// Nodes of a cluster whose voters are 1 to 5.
 fn of_five<const N: usize>(nodes: [u128; N]) -> Cluster<Topology> {
-    Cluster::new(&Topology::founded(ids([1, 2, 3, 4, 5])), nodes)
+    Cluster::new(&Topology::bootstrapped(ids([1, 2, 3, 4, 5])), nodes)
 }
 
 impl Cluster<Topology> {

@@ -11,9 +11,9 @@ fn member(id: u128) -> TopologyMember {
     TopologyMember { id: NodeId(id), name: format!("n{id}"), zone: "here".into(), weight: 1, role: Role::Normal }
 }
 
-fn founded() -> Topology {
+fn bootstrapped() -> Topology {
     let members = (1..=4).map(member).collect();
-    Topology::found(members, PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap()).unwrap()
+    Topology::bootstrap(members, PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap()).unwrap()
 }
 
 fn requested(change: Change) -> RequestedChange {
@@ -38,7 +38,7 @@ fn facts(reports: &mut Reports, topology: &Topology, seconds: f64) -> Facts {
 
 #[test]
 fn changes_wait_for_others_but_not_for_ever() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
     assert!(facts(&mut reports, &topology, 1.0).changes.is_empty());
     assert!(facts(&mut reports, &topology, 2.9).changes.is_empty());
@@ -58,7 +58,7 @@ fn changes_wait_for_others_but_not_for_ever() {
 /// A member that has not learnt of the new topology still asks for the change that made it.
 #[test]
 fn two_contradicting_changes_do_not_take_turns() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
     reports.take(NodeId(3), report(&topology, vec![weight(1, 3)]), at(0.0));
     facts(&mut reports, &topology, 0.0);
@@ -76,7 +76,7 @@ fn two_contradicting_changes_do_not_take_turns() {
 /// G14: the next voters could be members that do not vote. Then the cluster could never decide again.
 #[test]
 fn the_members_change_only_while_every_one_that_is_up_votes() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     reports.take(NodeId(2), report(&topology, vec![weight(1, 2)]), at(0.0));
     reports.take(NodeId(4), Report { abstains: true, ..report(&topology, vec![]) }, at(0.0));
     facts(&mut reports, &topology, 0.0);
@@ -89,7 +89,7 @@ fn the_members_change_only_while_every_one_that_is_up_votes() {
 /// A member whose request was dropped reports nothing more. The request must not be carried out weeks later.
 #[test]
 fn an_old_request_is_none() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     reports.take(NodeId(2), report(&topology, vec![requested(Change::Remove(NodeId(4)))]), at(0.0));
     facts(&mut reports, &topology, 0.0);
     assert_eq!(reports.facts(&topology, [NodeId(4)].into(), at(4.0)).changes.len(), 1);
@@ -98,7 +98,7 @@ fn an_old_request_is_none() {
 
 #[test]
 fn requests_above_the_limit_are_refused() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     let change = |number: u128| Change::Join(member(10 + number));
     (0..256).for_each(|number| reports.request(requested(change(number)), at(0.0)));
     assert_eq!(reports.check(&topology, &change(256)), Err(ChangeRefused::TooMany(256)));
@@ -106,7 +106,7 @@ fn requests_above_the_limit_are_refused() {
 
 #[test]
 fn a_report_says_what_is_still_open() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     reports.request(weight(1, 2), at(0.0));
     reports.request(weight(2, 2), at(30.0));
     let changed = topology.advance(&Facts { changes: vec![Change::Weight(NodeId(1), 2)], ..Facts::default() }).unwrap();
@@ -120,7 +120,7 @@ fn a_report_says_what_is_still_open() {
 /// This node may not have heard that the new one has become a member, and has left again.
 #[test]
 fn a_request_to_join_ends_soon_after_the_node_has_stopped_asking() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     let join = requested(Change::Join(member(5)));
     (0..20).for_each(|round| reports.request(join.clone(), at(f64::from(round) / 2.0)));
     let mut open = |seconds| reports.report(&topology, Epoch(1), Vec::new(), at(seconds)).0.requested;
@@ -130,7 +130,7 @@ fn a_request_to_join_ends_soon_after_the_node_has_stopped_asking() {
 
 #[test]
 fn old_requests_to_join_that_arrive_at_once_do_not_count() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     let join = requested(Change::Join(member(5)));
     let mut open = |at_once: u32, seconds| {
         (0..at_once).for_each(|_| reports.request(join.clone(), at(seconds)));
@@ -147,7 +147,7 @@ fn old_requests_to_join_that_arrive_at_once_do_not_count() {
 /// The driver was stopped while a report waited for it. Meanwhile the weight was changed, and changed back.
 #[test]
 fn a_driver_that_has_missed_topologies_waits_for_new_reports() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     facts(&mut reports, &topology, 0.0);
     let changing = |weight| Facts { changes: vec![Change::Weight(NodeId(1), weight)], ..Facts::default() };
     let later = topology.advance(&changing(2)).unwrap().advance(&changing(1)).unwrap();
@@ -161,7 +161,7 @@ fn a_driver_that_has_missed_topologies_waits_for_new_reports() {
 
 #[test]
 fn a_leave_can_be_taken_back_before_it_begins() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     let (leave, stay) = (requested(Change::Leave(NodeId(4))), requested(Change::Stay(NodeId(4))));
     reports.request(leave, at(0.0));
     reports.request(stay.clone(), at(1.0));
@@ -173,7 +173,7 @@ fn a_leave_can_be_taken_back_before_it_begins() {
 
 #[test]
 fn a_report_is_sent_once_to_each_driver_and_repeated_after_a_second() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     let (old, new) = (report(&topology, vec![]), report(&topology, vec![weight(1, 2)]));
     let mut is_due = |driver, report, seconds| reports.is_due(NodeId(driver), report, at(seconds));
     assert!(is_due(1, &old, 0.0) && !is_due(1, &old, 0.9) && is_due(1, &old, 1.0));
@@ -182,7 +182,7 @@ fn a_report_is_sent_once_to_each_driver_and_repeated_after_a_second() {
 
 #[test]
 fn a_long_list_of_those_who_requested_changes_is_cut() {
-    let (topology, mut reports) = (founded(), Reports::default());
+    let (topology, mut reports) = (bootstrapped(), Reports::default());
     let long =
         |node| RequestedChange { change: Change::Weight(NodeId(node), 2), by: "ä".repeat(600) + &node.to_string() };
     reports.take(NodeId(2), report(&topology, vec![long(1), long(2)]), at(0.0));

@@ -19,7 +19,7 @@ pub(crate) struct Topology {
 }
 
 impl Topology {
-    pub(crate) fn founded(voters: Vec<NodeId>) -> Self {
+    pub(crate) fn bootstrapped(voters: Vec<NodeId>) -> Self {
         Self { epoch: 1, recovery: RecoveryId::default(), voters, change: 0, previous: 0 }
     }
 

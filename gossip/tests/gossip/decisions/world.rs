@@ -113,10 +113,10 @@ impl World {
             delay_max,
             rounds: BTreeMap::new(),
         };
-        let founded = Topology::founded(world.voters());
-        world.ledger.note_decision(&founded);
+        let bootstrapped = Topology::bootstrapped(world.voters());
+        world.ledger.note_decision(&bootstrapped);
         for node in all_nodes() {
-            let disk = AcceptorState::new(founded.clone());
+            let disk = AcceptorState::new(bootstrapped.clone());
             let (restart, written) = (Duration::ZERO, Duration::ZERO);
             let copies = vec![disk.clone()];
             let new =

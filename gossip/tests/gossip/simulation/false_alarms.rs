@@ -42,15 +42,15 @@ fn far_members_have_time_to_answer_and_a_dead_one_is_still_found() {
 /// In a large cluster, the turn of a member comes only after seconds.
 #[test]
 fn no_member_of_a_large_cluster_is_suspect_after_a_start_or_after_growth() {
-    for (founders, joining) in [(40, 0), (3, 37)] {
-        let mut world = World::new(0, founders, 1);
+    for (initial_members, joining) in [(40, 0), (3, 37)] {
+        let mut world = World::new(0, initial_members, 1);
         world.run(secs(if joining > 0 { 10 } else { 0 }));
         for _ in 0..joining {
             world.join(0);
         }
         world.until(secs(10), World::all_up).expect("all members get to know each other");
         for _ in 0..80 {
-            assert!(world.all_up(), "{founders} founders, after {:?}", world.now);
+            assert!(world.all_up(), "{initial_members} founders, after {:?}", world.now);
             world.run(ms(250));
         }
     }

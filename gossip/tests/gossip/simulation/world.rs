@@ -191,8 +191,9 @@ impl World {
         self.nodes[node].life = 0;
         let (seeds, zone) = (self.nodes[node].seeds.clone(), self.nodes[node].zone.clone());
         let this = self.info(node, 1, &zone);
-        let founders = (0..self.nodes.len()).filter(|&other| other != node).map(|other| self.info(other, 1, "z0"));
-        let known = founders.collect();
+        let initial_members =
+            (0..self.nodes.len()).filter(|&other| other != node).map(|other| self.info(other, 1, "z0"));
+        let known = initial_members.collect();
         self.nodes[node].gossip =
             Gossip::new(this, known, Registry::default(), seeds, self.options.clone(), self.now, 1);
     }

@@ -134,7 +134,7 @@ mod tests {
             role: Role::Normal,
         };
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
-        let topology = Topology::found((1..=members).map(member).collect(), partitions, n).unwrap();
+        let topology = Topology::bootstrap((1..=members).map(member).collect(), partitions, n).unwrap();
         View::new(NodeId(1), Arc::new(topology), |_| Liveness::Up)
     }
 

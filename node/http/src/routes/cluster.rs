@@ -50,7 +50,7 @@ pub(crate) mod tests {
 
     pub(crate) fn view(members: u128, n: u8, down: &[u128]) -> View {
         let member = |id| rondo_ring::Member { id: NodeId(id), zone: "z".into(), weight: 1 };
-        let layout = Layout::found(
+        let layout = Layout::bootstrap(
             (1..=members).map(member).collect(),
             PartitionCount::new(16).unwrap(),
             ReplicationFactor::new(n).unwrap(),

@@ -57,7 +57,7 @@ impl Buckets {
     /// Starts with the defaults only.
     pub(crate) fn new(defaults: Bucket) -> Self {
         let buckets = Self {
-            defaults: ArcSwap::from_pointee(Defaults::founded(defaults)),
+            defaults: ArcSwap::from_pointee(Defaults::bootstrapped(defaults)),
             set: ArcSwap::default(),
             unusual: ArcSwap::default(),
             limited: ArcSwap::default(),
@@ -83,7 +83,7 @@ impl Buckets {
                 "the setting n is ignored, because it differs from the cluster's n. Use `rondo bucket defaults` to \
                  change the cluster's n"
             );
-            self.defaults.store(Arc::new(Defaults::founded(Bucket { n, ..Bucket::default() })));
+            self.defaults.store(Arc::new(Defaults::bootstrapped(Bucket { n, ..Bucket::default() })));
             self.note_replication();
         }
     }
@@ -377,20 +377,20 @@ pub(crate) fn read_entry(text: &str, defaults: &Defaults) -> Option<Bucket> {
     let mut state = BucketState::deserialize(&fields).ok()?;
     let has_default = fields.get(BEGAN_WITH_DEFAULT).and_then(Value::as_bool);
     fields.retain(|name, _| Bucket::FIELDS.contains(&&**name));
-    let founding = defaults.founding();
-    let bucket = founding.changed(&fields).ok()?;
+    let bootstrap_record = defaults.bootstrap_record();
+    let bucket = bootstrap_record.changed(&fields).ok()?;
     state.has_properties = !fields.is_empty();
     state.has_own_strict = bucket.strict.is_some();
     (state.has_own_n, state.has_own_levels) = match has_default {
         Some(_) => (fields.contains_key("n"), fields.contains_key("r")),
         // Earlier releases wrote all properties. Those that differ from their defaults were set.
         None => (
-            bucket.n != founding.n || bucket.is_linearizable() || has_a_number(&bucket),
-            (bucket.r, bucket.w) != (founding.r, founding.w),
+            bucket.n != bootstrap_record.n || bucket.is_linearizable() || has_a_number(&bucket),
+            (bucket.r, bucket.w) != (bootstrap_record.r, bootstrap_record.w),
         ),
     };
-    let had_founding_n = state.resized_from.unwrap_or(bucket.n) == founding.n && !bucket.is_linearizable();
-    state.first_default = has_default.unwrap_or(had_founding_n).then_some(founding.n);
+    let had_bootstrap_n = state.resized_from.unwrap_or(bucket.n) == bootstrap_record.n && !bucket.is_linearizable();
+    state.first_default = has_default.unwrap_or(had_bootstrap_n).then_some(bootstrap_record.n);
     // The default has left this bucket behind. So the topology names it, like one that was resized.
     if state.has_own_n && defaults.was_resized() {
         state.resized_from = state.resized_from.or(state.first_default);
@@ -421,7 +421,7 @@ pub(crate) fn entry_fields(bucket: &Bucket, entries: &dyn Entries) -> Map<String
 
 /// Whether an entry of a registry is that of a linearizable bucket.
 pub(crate) fn is_linearizable(entry: &Entry) -> bool {
-    let bucket = entry.value.as_ref().and_then(|text| read_entry(text, &Defaults::founded(Bucket::default())));
+    let bucket = entry.value.as_ref().and_then(|text| read_entry(text, &Defaults::bootstrapped(Bucket::default())));
     bucket.is_some_and(|bucket| bucket.is_linearizable())
 }
 

@@ -53,7 +53,7 @@ impl Defaults {
     pub(crate) const COMPATIBILITY: &str = "compatibility";
 
     /// Those of a cluster that was founded with these properties.
-    pub(crate) fn founded(mut bucket: Bucket) -> Self {
+    pub(crate) fn bootstrapped(mut bucket: Bucket) -> Self {
         bucket.state.first_default = Some(bucket.n);
         Self { bucket: Arc::new(bucket), compatibility: None, history: History::default() }
     }
@@ -62,9 +62,9 @@ impl Defaults {
     pub(crate) fn of(&self, entries: &dyn Entries) -> Self {
         match entries.value(ENTRY).and_then(|text| serde_json::from_str(text).ok()) {
             Some(Entry { n, r, w, strict, compatibility, history }) => {
-                Self { bucket: Arc::new(Bucket { n, r, w, strict, ..self.founding() }), compatibility, history }
+                Self { bucket: Arc::new(Bucket { n, r, w, strict, ..self.bootstrap_record() }), compatibility, history }
             }
-            None => Self::founded(self.founding()),
+            None => Self::bootstrapped(self.bootstrap_record()),
         }
     }
 
@@ -79,7 +79,7 @@ impl Defaults {
     }
 
     /// The defaults with which the cluster was founded.
-    pub(crate) fn founding(&self) -> Bucket {
+    pub(crate) fn bootstrap_record(&self) -> Bucket {
         let quorum = ConsistencyLevel::Quorum;
         Bucket { n: self.bucket.first_n().n(), r: quorum, w: quorum, strict: None, ..Bucket::clone(&self.bucket) }
     }

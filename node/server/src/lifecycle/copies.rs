@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_config::Settings;
-use rondo_gossip::{FoundingState, Message, NodeInfo};
+use rondo_gossip::{BootstrapState, Message, NodeInfo};
 use rondo_peers::{AddressBook, Control, Identity, Network, PeerOptions};
 use rondo_ring::{ClusterVersion, NodeId};
 use tokio::task::JoinSet;
@@ -33,9 +33,9 @@ pub(crate) async fn identify(
     settings: &Settings,
     bound: SocketAddr,
 ) -> Result<String, ServerError> {
-    let FoundingState::Formed(founding) = files.founding() else { return Ok(settings.name.clone()) };
-    identity.set_cluster(founding.cluster);
-    let known: Vec<NodeInfo> = files.members()?.into_iter().chain(founding.members.clone()).collect();
+    let BootstrapState::Formed(bootstrap_record) = files.bootstrap_record() else { return Ok(settings.name.clone()) };
+    identity.set_cluster(bootstrap_record.cluster);
+    let known: Vec<NodeInfo> = files.members()?.into_iter().chain(bootstrap_record.members.clone()).collect();
     let Some(last) = known.iter().find(|info| info.id == identity.node()) else { return Ok(settings.name.clone()) };
     let decided = files.topology().and_then(|state| state.known.member(last.id));
     let name = decided.map_or(&last.name, |member| &member.name);

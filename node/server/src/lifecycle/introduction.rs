@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use rondo_config::Settings;
 use rondo_gossip::NodeInfo;
-use rondo_gossip::bootstrap::FoundingOptions;
+use rondo_gossip::bootstrap::BootstrapOptions;
 use rondo_storage::store::DataDirectory;
 
-pub(super) fn founding(settings: &Settings) -> Option<FoundingOptions> {
+pub(super) fn bootstrap_record(settings: &Settings) -> Option<BootstrapOptions> {
     let (partitions, n) = (settings.partitions, settings.n);
-    settings.bootstrap_expect.map(|expect| FoundingOptions { expect, partitions, n })
+    settings.bootstrap_expect.map(|expect| BootstrapOptions { expect, partitions, n })
 }
 
 /// A single founder may be a member that has lost its directory, unless its port is new. The other members then invite it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rondo_coordinator::ConsistencyLevel;
 use rondo_coordinator::sites::site;
-use rondo_gossip::{Founding, NodeInfo};
+use rondo_gossip::{BootstrapRecord, NodeInfo};
 use rondo_host::spawn_blocking;
 use rondo_peers::Network;
 use rondo_ring::{NodeId, View};
@@ -51,14 +51,14 @@ pub(crate) struct Joining {
 
 impl Joining {
     pub(crate) async fn run(self, ready: Arc<watch::Sender<Readiness>>) -> Result<Infallible, ServerError> {
-        let founding = self.formed(&ready).await?;
-        self.network.identity().set_cluster(founding.cluster);
-        self.shared.tokens.store(self.credentials.context_tokens(founding.cluster));
+        let bootstrap_record = self.formed(&ready).await?;
+        self.network.identity().set_cluster(bootstrap_record.cluster);
+        self.shared.tokens.store(self.credentials.context_tokens(bootstrap_record.cluster));
         waiting(&ready, "the other members to confirm that its disk is up to date");
-        self.begin(&founding).await?;
+        self.begin(&bootstrap_record).await?;
         self.served().await;
         self.reached(&ready).await;
-        self.inherit_events(&founding);
+        self.inherit_events(&bootstrap_record);
         self.catch_up(&ready).await;
         let ((), never) = tokio::join!(biased; self.become_ready(&ready), self.keep_refilling());
         never
@@ -87,16 +87,16 @@ impl Joining {
     }
 
     /// Fetches the events from before this node joined. Each start asks again, because no member may have answered before.
-    fn inherit_events(&self, founding: &Founding) {
+    fn inherit_events(&self, bootstrap_record: &BootstrapRecord) {
         let this = self.shared.node;
-        if founding.layout.members().iter().all(|founder| founder.id != this) {
+        if bootstrap_record.layout.members().iter().all(|initial_member| initial_member.id != this) {
             let others = self.shared.membership.now().members.iter().map(|m| m.id).filter(|&id| id != this).collect();
             rondo_host::spawn(older_events::inherit(self.shared.history.clone(), self.peers.clone(), others));
         }
     }
 
     /// Checks this start against what the other members remember, and then begins to serve.
-    async fn begin(&self, founding: &Founding) -> Result<(), ServerError> {
+    async fn begin(&self, bootstrap_record: &BootstrapRecord) -> Result<(), ServerError> {
         let directory = self.store.directory().expect("invariant: a server's store has a directory");
         let disk_records = DiskRecords::new(&self.store, &self.peers, &self.shared.membership);
         let records = disk_records.ask().await;
@@ -121,7 +121,8 @@ impl Joining {
             // This comes first. Once the disk admits its loss, the next start can be confirmed.
             self.shared.membership.distrust_disk().await?;
         }
-        let (store, directory, partitions) = (self.store.clone(), directory.clone(), founding.layout.partitions());
+        let (store, directory, partitions) =
+            (self.store.clone(), directory.clone(), bootstrap_record.layout.partitions());
         let restores = self.restores.clone();
         let begin = move || {
             store.begin(verdict, partitions)?;
@@ -130,7 +131,7 @@ impl Joining {
         let starts = spawn_blocking(begin).await.expect("invariant: the store does not panic")?;
         follow_replication(&self.store, &self.shared.buckets.factors());
         disk_records.merge_missing(records).await;
-        tracing::info!(cluster = %format_args!("{:032x}", founding.cluster), ?verdict, "serving");
+        tracing::info!(cluster = %format_args!("{:032x}", bootstrap_record.cluster), ?verdict, "serving");
         // This comes from memory, because the directory's own record may still be waiting for the disk.
         let start =
             self.store.peer_disks().starts().last().expect("invariant: a store that has begun has counted its start");
@@ -241,13 +242,13 @@ impl Joining {
         ))
     }
 
-    async fn formed(&self, ready: &watch::Sender<Readiness>) -> Result<Arc<Founding>, ServerError> {
+    async fn formed(&self, ready: &watch::Sender<Readiness>) -> Result<Arc<BootstrapRecord>, ServerError> {
         let mut changes = self.shared.membership.changes();
         loop {
             changes.mark_unchanged();
             let published = self.shared.membership.now();
-            if let Some(founding) = &published.founding {
-                return Ok(founding.clone());
+            if let Some(bootstrap_record) = &published.bootstrap_record {
+                return Ok(bootstrap_record.clone());
             }
             self.check_refused(self.clock.now() > REFUSED_AFTER)?;
             waiting(ready, &self.wrong_port().unwrap_or_else(|| published.waiting_for.clone()));

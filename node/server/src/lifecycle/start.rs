@@ -33,7 +33,7 @@ use crate::catalogue::buckets::Buckets;
 use crate::control::PeerControl;
 use crate::error::ServerError;
 use crate::lifecycle::credentials::Credentials;
-use crate::lifecycle::introduction::{founding, listening, own_record};
+use crate::lifecycle::introduction::{bootstrap_record, listening, own_record};
 use crate::lifecycle::join::Joining;
 use crate::lifecycle::premises::Premises;
 use crate::lifecycle::restores::Restores;
@@ -165,7 +165,7 @@ impl Server {
         let history = EventLog::open(directory.path(), &settings.name);
         let beginning = MembershipConfig {
             this: own_record(&settings, &directory, bound),
-            founding: founding(&settings),
+            bootstrap_record: bootstrap_record(&settings),
             listening: listening(&settings),
             seeds: settings.seeds.clone(),
             options: settings.gossip.clone(),

@@ -139,11 +139,13 @@ impl Member {
             return;
         }
         let StoredCatalogue { votes, base, .. } = durable.clone().unwrap_or_else(|| {
-            let founded =
-                self.founding.topology().expect("invariant: no node accepts a founding without a valid topology");
+            let bootstrapped = self
+                .bootstrap_record
+                .topology()
+                .expect("invariant: no node accepts a founding without a valid topology");
             // An old copy of the disk may be from before the first vote.
             let lacks_votes = self.chain.decisions.state().lacks_votes;
-            let votes = AcceptorState { lacks_votes, ..AcceptorState::new(Edition::first(&founded)) };
+            let votes = AcceptorState { lacks_votes, ..AcceptorState::new(Edition::first(&bootstrapped)) };
             StoredCatalogue { votes, base: Arc::new(Base::default()), amendments: Amendments::new() }
         });
         self.catalogue = Some(CatalogueChain {
@@ -159,9 +161,10 @@ impl Member {
 
     /// Whether this node has joined the cluster, and has yet to get the catalogue for the first time (G27). Its own is empty.
     pub(super) fn lacks_catalogue(&self) -> bool {
-        let is_founder = || self.founding.members.iter().any(|founder| founder.id == self.task.this.id);
+        let is_initial_member =
+            || self.bootstrap_record.members.iter().any(|initial_member| initial_member.id == self.task.this.id);
         let has_learnt = |catalogue: &CatalogueChain| catalogue.machine.has_learnt() && catalogue.is_up_to_date();
-        !(self.task.transfers.has_prepared() || is_founder() || self.catalogue.as_ref().is_none_or(has_learnt))
+        !(self.task.transfers.has_prepared() || is_initial_member() || self.catalogue.as_ref().is_none_or(has_learnt))
     }
 
     /// Takes the edit of a client.

@@ -48,8 +48,12 @@ impl Member {
             return Message::Declined(why);
         }
         if topology.member(from).is_some_and(|member| member.role != Role::Lost) {
-            let (founding, topology) = (self.founding.as_ref().clone(), topology.as_ref().clone());
-            return Message::Admitted(Box::new(Admission { founding, topology, members: gossip.members().infos() }));
+            let (bootstrap_record, topology) = (self.bootstrap_record.as_ref().clone(), topology.as_ref().clone());
+            return Message::Admitted(Box::new(Admission {
+                bootstrap_record,
+                topology,
+                members: gossip.members().infos(),
+            }));
         }
         let is_down = |node| self.liveness(node) == Liveness::Down;
         let is_safe = |change| topology.check_majorities([], &change, &self.task.buckets.in_force()).map(|()| change);

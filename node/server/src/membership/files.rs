@@ -6,14 +6,14 @@ use std::sync::Arc;
 use rondo_gossip::bootstrap::Admission;
 use rondo_gossip::catalogue::{Amended, Base, Edition};
 use rondo_gossip::decisions::{AcceptorState, Decided};
-use rondo_gossip::{Entry, Founding, FoundingState, NodeInfo};
+use rondo_gossip::{BootstrapRecord, BootstrapState, Entry, NodeInfo};
 use rondo_ring::{ClusterVersion, Epoch, NodeId, Topology};
 use rondo_storage::store::{DataDirectory, DirectoryError, SEEDS_FILE};
 use tokio::sync::mpsc;
 
 use crate::catalogue::amendments::Amendments;
 
-pub(crate) const FOUNDING: &str = "cluster.json";
+pub(crate) const BOOTSTRAP_FILE: &str = "cluster.json";
 const TOPOLOGY: &str = "topology.json";
 const INSTALLED: &str = "installed.json";
 const HELD: &str = "upgrade.json";
@@ -28,7 +28,7 @@ const ADDRESSES: &str = "addresses.json";
 pub(crate) struct Files {
     directory: Arc<DataDirectory>,
     /// The founding state on disk. Most steps of the state machine do not change it, and then nothing is written.
-    founding: FoundingState,
+    bootstrap_record: BootstrapState,
     /// The topology and this node's votes on disk. `None` if the node has never voted.
     topology: Option<AcceptorState<Topology>>,
     /// The format of the directory. `None` after a failed write, which may have changed it.
@@ -59,18 +59,23 @@ struct Addresses {
 
 /// The founding state that release 167efcc has stored for a node that took the place of a lost member.
 #[derive(serde::Serialize, serde::Deserialize)]
-enum EarlierFounding {
+enum EarlierBootstrap {
     /// The place is taken once `node.json` has the id `node`.
-    Claimed { founding: Box<Founding>, node: NodeId },
+    Claimed {
+        #[serde(rename = "founding")]
+        bootstrap_record: Box<BootstrapRecord>,
+        node: NodeId,
+    },
 }
 
-pub(crate) fn read_founding(directory: &DataDirectory) -> Result<FoundingState, DirectoryError> {
-    match directory.get_record(FOUNDING) {
+pub(crate) fn read_bootstrap(directory: &DataDirectory) -> Result<BootstrapState, DirectoryError> {
+    match directory.get_record(BOOTSTRAP_FILE) {
         Err(damaged @ DirectoryError::Damaged { .. }) => {
-            let Ok(Some(EarlierFounding::Claimed { founding, node })) = directory.get_record(FOUNDING) else {
+            let Ok(Some(EarlierBootstrap::Claimed { bootstrap_record, node })) = directory.get_record(BOOTSTRAP_FILE)
+            else {
                 return Err(damaged);
             };
-            Ok(if node == directory.node() { FoundingState::Formed(founding) } else { FoundingState::Free })
+            Ok(if node == directory.node() { BootstrapState::Formed(bootstrap_record) } else { BootstrapState::Free })
         }
         read => Ok(read?.unwrap_or_default()),
     }
@@ -80,29 +85,29 @@ impl Files {
     /// Reads the files. A directory that is bound to a cluster but has lost the record of its founding is refused. It
     /// would otherwise take part in founding another cluster.
     pub(crate) fn open(directory: Arc<DataDirectory>) -> Result<Self, DirectoryError> {
-        let founding = read_founding(&directory)?;
-        match (&founding, directory.cluster()) {
-            // Repeats the second step of `save_founding`, in case the process ended between the two.
-            (FoundingState::Formed(founding), _) => directory.join(founding.cluster)?,
+        let bootstrap_record = read_bootstrap(&directory)?;
+        match (&bootstrap_record, directory.cluster()) {
+            // Repeats the second step of `save_bootstrap`, in case the process ended between the two.
+            (BootstrapState::Formed(bootstrap_record), _) => directory.join(bootstrap_record.cluster)?,
             (_, Some(cluster)) => {
                 let reason =
                     format!("it does not name the cluster {cluster:032x}, which the data directory belongs to");
-                return Err(DirectoryError::Damaged { path: directory.path().join(FOUNDING), reason });
+                return Err(DirectoryError::Damaged { path: directory.path().join(BOOTSTRAP_FILE), reason });
             }
             (_, None) => {}
         }
-        let topology = match (directory.get_record(TOPOLOGY), &founding) {
+        let topology = match (directory.get_record(TOPOLOGY), &bootstrap_record) {
             // The other members know the present topology, but this node's votes are lost.
-            (Err(error @ DirectoryError::Damaged { .. }), FoundingState::Formed(founding)) => {
+            (Err(error @ DirectoryError::Damaged { .. }), BootstrapState::Formed(bootstrap_record)) => {
                 tracing::error!(%error, "this node starts from the cluster's initial topology, and does not vote");
-                let known = founding.topology().map_err(|_| error)?;
+                let known = bootstrap_record.topology().map_err(|_| error)?;
                 Some(AcceptorState { lacks_votes: true, ..AcceptorState::new(known) })
             }
             // The process ended before this node had joined the cluster of this topology.
-            (_, FoundingState::Free | FoundingState::Accepted(_)) => None,
+            (_, BootstrapState::Free | BootstrapState::Accepted(_)) => None,
             (read, _) => read?,
         };
-        let mut files = Self { format: Some(directory.format()?), directory, founding, topology };
+        let mut files = Self { format: Some(directory.format()?), directory, bootstrap_record, topology };
         // The process may have ended between a change of the format and that of the topology.
         files.lower_format()?;
         Ok(files)
@@ -139,25 +144,25 @@ impl Files {
     }
 
     /// The founding state on disk.
-    pub(crate) fn founding(&self) -> &FoundingState {
-        &self.founding
+    pub(crate) fn bootstrap_record(&self) -> &BootstrapState {
+        &self.bootstrap_record
     }
 
     /// Stores the founding state durably. Binds the directory to the cluster once it is formed.
-    pub(crate) fn save_founding(&mut self, state: &FoundingState) -> Result<(), DirectoryError> {
-        if *state == self.founding {
+    pub(crate) fn save_bootstrap(&mut self, state: &BootstrapState) -> Result<(), DirectoryError> {
+        if *state == self.bootstrap_record {
             return Ok(());
         }
-        if let FoundingState::Accepted(founding) | FoundingState::Formed(founding) = state {
-            self.raise_format(founding.version)?;
+        if let BootstrapState::Accepted(bootstrap_record) | BootstrapState::Formed(bootstrap_record) = state {
+            self.raise_format(bootstrap_record.version)?;
         }
         // The order matters. If the directory were bound first and the process then killed, a proposer would restart,
         // withdraw its proposal, and found a cluster that its directory refuses.
-        self.directory.put_record(FOUNDING, state)?;
-        if let FoundingState::Formed(founding) = state {
-            self.directory.join(founding.cluster)?;
+        self.directory.put_record(BOOTSTRAP_FILE, state)?;
+        if let BootstrapState::Formed(bootstrap_record) = state {
+            self.directory.join(bootstrap_record.cluster)?;
         }
-        self.founding = state.clone();
+        self.bootstrap_record = state.clone();
         Ok(())
     }
 
@@ -177,7 +182,7 @@ impl Files {
         self.lower_format()
     }
 
-    /// Stores what a new member was told of its cluster, durably. `save_founding` comes next, and makes it a member.
+    /// Stores what a new member was told of its cluster, durably. `save_bootstrap` comes next, and makes it a member.
     pub(crate) fn save_admission(&mut self, admission: &Admission) -> Result<(), DirectoryError> {
         self.save_members(&admission.members)?;
         self.save_topology(&AcceptorState::new(admission.topology.clone()))
@@ -321,21 +326,21 @@ mod tests {
 
     use super::*;
 
-    fn formed(cluster: u128, directory: &DataDirectory) -> FoundingState {
+    fn formed(cluster: u128, directory: &DataDirectory) -> BootstrapState {
         let member = Member { id: directory.node(), zone: "z".into(), weight: 1 };
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(1).unwrap());
-        let layout = Layout::found(vec![member], partitions, n).unwrap();
+        let layout = Layout::bootstrap(vec![member], partitions, n).unwrap();
         let (proposer, version) = (directory.node(), ClusterVersion::FIRST);
-        FoundingState::Formed(Box::new(Founding { cluster, proposer, members: Vec::new(), layout, version }))
+        BootstrapState::Formed(Box::new(BootstrapRecord { cluster, proposer, members: Vec::new(), layout, version }))
     }
 
     #[test]
-    fn a_founding_cut_short_between_its_two_files_is_completed() {
+    fn a_bootstrap_cut_short_between_its_two_files_is_completed() {
         let dir = tempfile::tempdir().unwrap();
         let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
         let state = formed(7, &directory);
-        directory.put_record(FOUNDING, &state).unwrap();
-        assert_eq!(Files::open(directory.clone()).unwrap().founding(), &state);
+        directory.put_record(BOOTSTRAP_FILE, &state).unwrap();
+        assert_eq!(Files::open(directory.clone()).unwrap().bootstrap_record(), &state);
         assert_eq!(directory.cluster(), Some(7));
     }
 
@@ -344,11 +349,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
         let state = formed(7, &directory);
-        let FoundingState::Formed(founding) = state.clone() else { unreachable!() };
+        let BootstrapState::Formed(bootstrap_record) = state.clone() else { unreachable!() };
         let mut files = Files::open(directory.clone()).unwrap();
-        files.save_founding(&state).unwrap();
+        files.save_bootstrap(&state).unwrap();
         assert_eq!(files.topology(), None);
-        let known = Topology::fixed(Arc::new(founding.layout));
+        let known = Topology::fixed(Arc::new(bootstrap_record.layout));
         let ballot = Ballot { round: 3, node: NodeId(u128::MAX) };
         let accepted = known.renewed().map(|next| (ballot, next));
         let state = AcceptorState { promised: ballot, accepted, lacks_votes: true, ..AcceptorState::new(known) };
@@ -362,9 +367,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
         let state = formed(7, &directory);
-        let FoundingState::Formed(founding) = state.clone() else { unreachable!() };
-        Files::open(directory.clone()).unwrap().save_founding(&state).unwrap();
-        let free = AcceptorState::new(Topology::fixed(Arc::new(founding.layout)));
+        let BootstrapState::Formed(bootstrap_record) = state.clone() else { unreachable!() };
+        Files::open(directory.clone()).unwrap().save_bootstrap(&state).unwrap();
+        let free = AcceptorState::new(Topology::fixed(Arc::new(bootstrap_record.layout)));
         let pledged = AcceptorState { pledge: Some(ClusterVersion::UPGRADES), ..free.clone() };
         let incomplete = AcceptorState { lacks_votes: true, ..free.clone() };
         for (state, format) in [(&free, 1), (&pledged, 2), (&incomplete, 2), (&free, 1)] {
@@ -383,13 +388,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
         let state = formed(7, &directory);
-        let FoundingState::Formed(founding) = state.clone() else { unreachable!() };
-        let topology = Topology::fixed(Arc::new(founding.layout.clone()));
-        let admission = Admission { founding: *founding, topology: topology.clone(), members: Vec::new() };
+        let BootstrapState::Formed(bootstrap_record) = state.clone() else { unreachable!() };
+        let topology = Topology::fixed(Arc::new(bootstrap_record.layout.clone()));
+        let admission =
+            Admission { bootstrap_record: *bootstrap_record, topology: topology.clone(), members: Vec::new() };
         let mut files = Files::open(directory.clone()).unwrap();
         files.save_admission(&admission).unwrap();
         assert_eq!(Files::open(directory.clone()).unwrap().topology(), None);
-        files.save_founding(&state).unwrap();
+        files.save_bootstrap(&state).unwrap();
         assert_eq!(Files::open(directory).unwrap().topology().unwrap().known, topology);
     }
 
@@ -398,10 +404,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let directory = Arc::new(DataDirectory::open(dir.path()).unwrap());
         let mut files = Files::open(directory.clone()).unwrap();
-        files.save_founding(&formed(7, &directory)).unwrap();
-        directory.put_record(FOUNDING, &FoundingState::Free).unwrap();
+        files.save_bootstrap(&formed(7, &directory)).unwrap();
+        directory.put_record(BOOTSTRAP_FILE, &BootstrapState::Free).unwrap();
         assert!(matches!(Files::open(directory.clone()), Err(DirectoryError::Damaged { .. })));
-        directory.put_record(FOUNDING, &formed(8, &directory)).unwrap();
+        directory.put_record(BOOTSTRAP_FILE, &formed(8, &directory)).unwrap();
         assert!(matches!(Files::open(directory), Err(DirectoryError::Foreign { here: 7, asked: 8, .. })));
     }
 }

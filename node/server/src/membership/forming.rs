@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_gossip::{Founding, Gossip, GossipOptions, Message, NodeInfo, Registry};
+use rondo_gossip::{BootstrapRecord, Gossip, GossipOptions, Message, NodeInfo, Registry};
 
 use super::durable::HasDurableState;
 use super::health::HealthDriver;
@@ -46,16 +46,16 @@ impl Forming {
     }
 
     /// Makes this node a member. The founding must be durable, because messages to other nodes follow from it.
-    pub(super) fn into_member(self, founding: Founding) -> Member {
+    pub(super) fn into_member(self, bootstrap_record: BootstrapRecord) -> Member {
         let Self { task, options, upgrade, mut votes, mut remembered, catalogue, registry } = self;
         let is_new = votes.is_none();
         if let Some(admission) = task.bootstrap.admission() {
             (votes, remembered) = (Some(Votes::new(admission.topology.clone())), admission.members.clone());
         }
-        let chain = TopologyChain::new(task.this.id, &founding, votes);
+        let chain = TopologyChain::new(task.this.id, &bootstrap_record, votes);
         let mut known: BTreeMap<_, NodeInfo> = BTreeMap::new();
         // Remembered records come last, so they count if they are not older than the founding (G4).
-        for info in founding.members.iter().cloned().chain(remembered) {
+        for info in bootstrap_record.members.iter().cloned().chain(remembered) {
             let is_newer = known.get(&info.id).is_none_or(|held| info.incarnation >= held.incarnation);
             if is_newer && chain.in_force.member(info.id).is_some() {
                 known.insert(info.id, info);
@@ -63,7 +63,7 @@ impl Forming {
         }
         let known: Vec<_> = known.into_values().collect();
         task.network.addresses(&known);
-        task.buckets.follow(founding.layout.n());
+        task.buckets.follow(bootstrap_record.layout.n());
         task.buckets.take(&registry, &task.store);
         task.access.take(&registry);
         task.buckets.follow_topology(&chain.in_force, &task.store);
@@ -71,7 +71,7 @@ impl Forming {
         let mut member = Member {
             gossip: Gossip::new(this, known, registry.clone(), seeds, options, task.now(), random_id() as u64),
             task,
-            founding: Arc::new(founding),
+            bootstrap_record: Arc::new(bootstrap_record),
             chain,
             upgrade,
             is_new,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rondo_gossip::bootstrap::Request;
-use rondo_gossip::{Founding, Gossip, Message, NodeInfo};
+use rondo_gossip::{BootstrapRecord, Gossip, Message, NodeInfo};
 use rondo_ring::topology::Role;
 use rondo_ring::{Epoch, Liveness, NodeId, View};
 use rondo_simulation::{mutant, reached};
@@ -35,7 +35,7 @@ const FIRST_RECORD_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Member {
     pub(super) task: Task,
-    pub(super) founding: Arc<Founding>,
+    pub(super) bootstrap_record: Arc<BootstrapRecord>,
     pub(super) gossip: Gossip,
     pub(super) chain: TopologyChain,
     pub(super) upgrade: UpgradeDriver,
@@ -66,7 +66,7 @@ impl Member {
         let Some(event) = self.task.take(event) else { return };
         match event {
             MembershipEvent::Tick => return self.tick(),
-            MembershipEvent::FoundingWritten(_) => unreachable!("the founding takes its own events"),
+            MembershipEvent::BootstrapWritten(_) => unreachable!("the founding takes its own events"),
             MembershipEvent::Message { from, message, reply } => self.answer(from, message, reply),
             MembershipEvent::Reply { from, request, message } => self.on_reply(from, &request, message),
             MembershipEvent::Edit(edit) => self.edit(edit),
@@ -282,7 +282,7 @@ impl Member {
         let mut members = self.gossip.members().infos();
         members.sort_by(|a, b| a.name.cmp(&b.name));
         self.task.publish(Published {
-            founding: Some(self.founding.clone()),
+            bootstrap_record: Some(self.bootstrap_record.clone()),
             view,
             members: Arc::new(members),
             out_of_reach: Arc::new(self.out_of_reach().collect()),

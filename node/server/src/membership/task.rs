@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rondo_gossip::bootstrap::Request;
-use rondo_gossip::{Bootstrap, Founding, FoundingState, Message, NodeInfo};
+use rondo_gossip::{Bootstrap, BootstrapRecord, BootstrapState, Message, NodeInfo};
 use rondo_storage::store::Store;
 use tokio::sync::{mpsc, watch};
 
@@ -26,7 +26,7 @@ pub(super) struct Task {
     pub(super) seeds: Vec<String>,
     pub(super) files: FileWriter,
     pub(super) bootstrap: Bootstrap,
-    pub(super) founding_writes: Writes<FoundingState, Self>,
+    pub(super) bootstrap_writes: Writes<BootstrapState, Self>,
     pub(super) buckets: Arc<Buckets>,
     pub(super) access: Arc<AccessTokens>,
     pub(super) network: Arc<dyn Network>,
@@ -43,29 +43,33 @@ pub(super) struct Task {
 
 impl Task {
     /// The cluster, once its founding is durable.
-    pub(super) fn founding(&self) -> Option<&Founding> {
-        if let Some(FoundingState::Formed(founding)) = &self.founding_writes.durable { Some(founding) } else { None }
+    pub(super) fn bootstrap_record(&self) -> Option<&BootstrapRecord> {
+        if let Some(BootstrapState::Formed(bootstrap_record)) = &self.bootstrap_writes.durable {
+            Some(bootstrap_record)
+        } else {
+            None
+        }
     }
 
     /// Does the part of the founding. Returns the event unless that was all.
     pub(super) fn take(&mut self, event: MembershipEvent) -> Option<MembershipEvent> {
         match event {
-            MembershipEvent::Message { from, message, reply } if is_of_founding(&message) => {
+            MembershipEvent::Message { from, message, reply } if is_of_bootstrap(&message) => {
                 self.learn_addresses(&message);
                 let answer = self.bootstrap.handle(from, message, self.clock.now());
-                self.once_durable::<FoundingState>(move |_, written| {
+                self.once_durable::<BootstrapState>(move |_, written| {
                     let _ = reply.send(written.map_or_else(Message::Declined, |()| answer));
                 });
             }
             MembershipEvent::Reply { from, request, message }
-                if is_of_founding(&request.message) || matches!(request.message, Message::Join(..)) =>
+                if is_of_bootstrap(&request.message) || matches!(request.message, Message::Join(..)) =>
             {
                 self.learn_addresses(&message);
                 self.bootstrap.on_answer_at(&request.address, from);
                 self.bootstrap.reply(from, &request.message, message, self.clock.now());
-                self.store::<FoundingState>();
+                self.store::<BootstrapState>();
             }
-            MembershipEvent::FoundingWritten(then) => then(self),
+            MembershipEvent::BootstrapWritten(then) => then(self),
             MembershipEvent::Tick => {
                 self.tick();
                 return Some(event);
@@ -82,9 +86,9 @@ impl Task {
             self.bootstrap.set_socket(socket);
         }
         // G1: a request is sent only after the state that it depends on is durable.
-        if !self.founding_writes.is_writing {
+        if !self.bootstrap_writes.is_writing {
             let requests = self.bootstrap.tick(self.clock.now(), random_id());
-            self.once_durable::<FoundingState>(|task, written| {
+            self.once_durable::<BootstrapState>(|task, written| {
                 if written.is_ok() {
                     requests.into_iter().for_each(|request| task.call(request));
                 }
@@ -126,29 +130,29 @@ impl HasDurableState for Task {
     fn on_file_thread(&self, job: impl FnOnce(&mut Files) -> Continuation<Self> + Send + 'static) {
         let events = self.events.clone();
         // Sending fails only when the process ends.
-        self.files.run(move |files| drop(events.send(MembershipEvent::FoundingWritten(job(files)))));
+        self.files.run(move |files| drop(events.send(MembershipEvent::BootstrapWritten(job(files)))));
     }
 }
 
-impl Durable<Task> for FoundingState {
+impl Durable<Task> for BootstrapState {
     const NAME: &str = "the bootstrap state";
 
     fn writes(task: &mut Task) -> &mut Writes<Self, Task> {
-        &mut task.founding_writes
+        &mut task.bootstrap_writes
     }
 
     fn unsaved(task: &mut Task) -> Option<Save<Self>> {
-        let state = task.founding_writes.changed(task.bootstrap.state())?;
-        let admission = task.bootstrap.admission().filter(|_| task.founding().is_none()).cloned();
+        let state = task.bootstrap_writes.changed(task.bootstrap.state())?;
+        let admission = task.bootstrap.admission().filter(|_| task.bootstrap_record().is_none()).cloned();
         Some(Box::new(move |files| {
             admission.map_or(Ok(()), |admission| files.save_admission(&admission))?;
-            files.save_founding(&state).map(|()| state)
+            files.save_bootstrap(&state).map(|()| state)
         }))
     }
 }
 
 /// Whether the state machine of the founding handles this message.
-fn is_of_founding(message: &Message) -> bool {
+fn is_of_bootstrap(message: &Message) -> bool {
     use Message::{AskOutcome, Commit, Formed, Introduce, Propose};
     matches!(message, Introduce(_) | Formed(_) | Propose(_) | Commit(_) | AskOutcome(_))
 }

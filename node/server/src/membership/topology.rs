@@ -13,7 +13,7 @@ use rondo_gossip::catalogue::Catalogue;
 use rondo_gossip::decisions::{
     AcceptorState, Conflict, Decisions, Outcome, Position, RecoverRefused, Reports, Request, RequestedChange,
 };
-use rondo_gossip::{Founding, Message};
+use rondo_gossip::{BootstrapRecord, Message};
 use rondo_ring::topology::{Change, Facts, Recovery};
 use rondo_ring::{Epoch, NodeId, ReplicationFactor, Topology};
 use rondo_simulation::mutant;
@@ -99,10 +99,11 @@ pub(super) struct TopologyChain {
 
 impl TopologyChain {
     /// `stored`: what the data directory has. If it has nothing, this node has never voted.
-    pub(super) fn new(this: NodeId, founding: &Founding, stored: Option<Votes>) -> Self {
-        let founded = || founding.topology().expect("invariant: no node accepts a founding without a valid topology");
+    pub(super) fn new(this: NodeId, bootstrap_record: &BootstrapRecord, stored: Option<Votes>) -> Self {
+        let bootstrapped =
+            || bootstrap_record.topology().expect("invariant: no node accepts a founding without a valid topology");
         let writes = Writes::new(stored.clone());
-        let state = stored.unwrap_or_else(|| AcceptorState::new(founded()));
+        let state = stored.unwrap_or_else(|| AcceptorState::new(bootstrapped()));
         Self {
             in_force: Arc::new(state.known.clone()),
             first_epoch: state.known.epoch(),

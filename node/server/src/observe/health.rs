@@ -122,7 +122,7 @@ impl Observer<'_> {
         reconcile(&mut problems, health);
 
         let mut cluster = Cluster {
-            cluster_id: format!("{:032x}", self.membership.now().founding.as_ref()?.cluster),
+            cluster_id: format!("{:032x}", self.membership.now().bootstrap_record.as_ref()?.cluster),
             health: health.name().into(),
             reasons: Vec::new(),
             verdict: String::new(),
@@ -305,7 +305,7 @@ pub(crate) mod tests {
 
     pub(crate) fn view(members: u128, n: u8, down: &[u128]) -> View {
         let member = |id| rondo_ring::Member { id: NodeId(id), zone: "z".into(), weight: 1 };
-        let layout = Layout::found(
+        let layout = Layout::bootstrap(
             (1..=members).map(member).collect(),
             PartitionCount::new(16).unwrap(),
             ReplicationFactor::new(n).unwrap(),

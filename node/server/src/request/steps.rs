@@ -138,7 +138,7 @@ mod tests {
             role: Role::Normal,
         };
         let (partitions, n) = (PartitionCount::new(8).unwrap(), ReplicationFactor::new(1).unwrap());
-        let topology = Topology::found((1..=3).map(member).collect(), partitions, n).unwrap();
+        let topology = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
         let (ms, mut steps) = (Duration::from_millis, Steps::default());
         steps.ask(ms(1), NodeId(2));
         steps.note(ms(3), &Event::Durable(Ok(())));

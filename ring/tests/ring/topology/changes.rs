@@ -20,7 +20,7 @@ fn refusal(topology: &Topology, change: Change) -> String {
 
 fn found(zones: &[&str]) -> Topology {
     let members = zones.iter().enumerate().map(|(number, zone)| member(number, zone)).collect();
-    Topology::found(members, q(16), n(3)).unwrap()
+    Topology::bootstrap(members, q(16), n(3)).unwrap()
 }
 
 fn voter_zones(topology: &Topology) -> Vec<&str> {

@@ -26,7 +26,7 @@ fn member(number: usize, zone: &str) -> TopologyMember {
 /// A cluster of equal members in one zone, with N = 3.
 fn cluster(members: usize, partitions: u16) -> Topology {
     let members = (0..members).map(|number| member(number, "here")).collect();
-    Topology::found(members, q(partitions), n(3)).unwrap()
+    Topology::bootstrap(members, q(partitions), n(3)).unwrap()
 }
 
 /// Facts in which every member has done everything that the topology asks for.

@@ -13,10 +13,10 @@ use crate::common::{n, node, partitions, q, rules};
 pub(super) const REGIONS: [&str; 3] = ["eu", "us", "za"];
 
 /// A cluster whose regions have so many members, in two zones each. They are numbered through.
-pub(super) fn founded(sizes: &[usize], replicas: u8) -> Topology {
+pub(super) fn bootstrapped(sizes: &[usize], replicas: u8) -> Topology {
     let regions = REGIONS.iter().zip(sizes).flat_map(|(region, size)| std::iter::repeat_n(region, *size));
     let members = regions.enumerate().map(|(number, region)| member(number, &format!("{region}/zone-{}", number % 2)));
-    upgraded(Topology::found(members.collect(), q(16), n(replicas)).unwrap())
+    upgraded(Topology::bootstrap(members.collect(), q(16), n(replicas)).unwrap())
 }
 
 fn upgraded(mut topology: Topology) -> Topology {
@@ -77,7 +77,7 @@ pub(super) fn check_blocks(topology: &Topology) {
 }
 
 #[test]
-fn founders_get_places_and_voters() {
+fn initial_members_get_places_and_voters() {
     for (sizes, replicas, places, expected) in [
         (&[1][..], 3, "eu=3", [1, 0, 0]),
         (&[3, 3], 3, "eu=3 us=3", [3, 0, 0]),
@@ -87,10 +87,10 @@ fn founders_get_places_and_voters() {
         (&[3, 1, 1], 3, "eu=1 us=1 za=1", [1, 1, 1]),
         (&[3, 3, 1], 7, "eu=3 us=3 za=1", [2, 2, 1]),
     ] {
-        let topology = settled(founded(sizes, replicas));
+        let topology = settled(bootstrapped(sizes, replicas));
         assert_eq!((&*topology.places().to_string(), voters(&topology)), (places, expected), "{sizes:?}");
     }
-    assert!(Topology::found(vec![member(0, "eu/a"), member(1, "a")], q(16), n(3)).is_err());
+    assert!(Topology::bootstrap(vec![member(0, "eu/a"), member(1, "a")], q(16), n(3)).is_err());
 }
 
 #[test]
@@ -110,14 +110,14 @@ fn a_second_region_takes_nothing_from_the_first() {
 #[test]
 fn zones_become_regions() {
     let members = (0..6).map(|number| member(number, REGIONS[number % 2])).collect();
-    let start = upgraded(Topology::found(members, q(16), n(6)).unwrap());
+    let start = upgraded(Topology::bootstrap(members, q(16), n(6)).unwrap());
     assert_eq!(refusal(&start, &places("eu=3 za=3")), RegionRefused::Zones("eu, us".into()));
     assert_eq!(row(&settled(begun(&start, &[places("us=3 eu=3")]))), "us us us eu eu eu");
 }
 
 #[test]
 fn the_first_region_goes_and_comes_back() {
-    let start = founded(&[3, 3], 6);
+    let start = bootstrapped(&[3, 3], 6);
     let in_peace = settled(begun(&start, &[places("us=3")]));
     let in_peace = settled(begun(&in_peace, &[0, 1, 2].map(|number| Change::Leave(node(number)))));
     for alone in [in_peace, without(&start, 0..3)] {
@@ -153,7 +153,7 @@ fn the_voters_follow_the_data_to_another_region() {
         (&[3, 3], 6, "us=3", [0, 3, 0]),
         (&[3, 3, 1], 3, "us=3 eu=3 za=1", [2, 2, 1]),
     ] {
-        let start = settled(without_hearing(founded(sizes, replicas), &[places("eu=3 us=3")], &[]));
+        let start = settled(without_hearing(bootstrapped(sizes, replicas), &[places("eu=3 us=3")], &[]));
         let moving = begun(&start, &[places(wanted)]);
         let cut = without_hearing(moving.clone(), &[], &[3, 4, 5, 6]);
         assert_eq!((voters(&cut), phases(&cut, 3)), ([3, 0, 0], [Phase::Old].into()), "eu goes on alone: {wanted}");
@@ -165,7 +165,7 @@ fn the_voters_follow_the_data_to_another_region() {
 
 #[test]
 fn the_voters_do_not_move_to_a_region_that_is_away() {
-    let mut steps = settle(begun(&founded(&[3, 3], 3), &[places("us=3 eu=3")]));
+    let mut steps = settle(begun(&bootstrapped(&[3, 3], 3), &[places("us=3 eu=3")]));
     let filled = steps.swap_remove(steps.len() - 2);
     let cut = without_hearing(filled, &[], &[3, 4, 5]);
     assert_eq!((cut.is_changing(), voters(&cut)), (false, [3, 0, 0]));
@@ -174,7 +174,7 @@ fn the_voters_do_not_move_to_a_region_that_is_away() {
 
 #[test]
 fn a_replacement_waits_for_a_later_region_only_in_its_buckets() {
-    let (start, change) = (founded(&[3, 3], 6), [Change::Replace { lost: node(0), by: member(9, "eu/zone-0") }]);
+    let (start, change) = (bootstrapped(&[3, 3], 6), [Change::Replace { lost: node(0), by: member(9, "eu/zone-0") }]);
     let cut = without_hearing(start.clone(), &change, &[0, 3, 4, 5]);
     assert_eq!([phases(&cut, 3), phases(&cut, 4)], [[Phase::New].into(), [Phase::Filled].into()]);
     assert_eq!(serde_json::from_value::<Topology>(json!(cut)).unwrap(), cut);
@@ -189,7 +189,7 @@ fn a_replacement_waits_for_a_later_region_only_in_its_buckets() {
 
 #[test]
 fn a_plan_has_the_buckets_that_move_within_the_table() {
-    let plan = founded(&[3, 3], 6).plan(&[places("us=3 eu=3")], &[n(3), n(6)].into()).unwrap();
+    let plan = bootstrapped(&[3, 3], 6).plan(&[places("us=3 eu=3")], &[n(3), n(6)].into()).unwrap();
     assert_eq!(plan.nodes.iter().map(|it| it.receives).sum::<usize>(), 48);
     let of = |number| plan.nodes.iter().find(|it| it.node == node(number)).map(|it| (it.receives, it.gives));
     assert_eq!([of(0), of(3)], [Some((0, 16)), Some((16, 0))]);
@@ -197,7 +197,7 @@ fn a_plan_has_the_buckets_that_move_within_the_table() {
 
 #[test]
 fn places_wait_for_new_members_after_a_partial_loss() {
-    let reduced = without(&founded(&[3, 3], 3), 0..2);
+    let reduced = without(&bootstrapped(&[3, 3], 3), 0..2);
     assert_eq!(row(&reduced), "eu us us");
     let mended = settled(begun(&reduced, &[7, 8].map(|number| Change::Join(member(number, "eu/a")))));
     assert_eq!(row(&mended), "eu eu eu");
@@ -205,7 +205,7 @@ fn places_wait_for_new_members_after_a_partial_loss() {
 
 #[test]
 fn changes_that_break_a_region_are_refused() {
-    let (plain, two) = (upgraded(cluster(3, 16)), founded(&[3, 3], 6));
+    let (plain, two) = (upgraded(cluster(3, 16)), bootstrapped(&[3, 3], 6));
     let joins = |zone| Change::Join(member(9, zone));
     for change in [places("eu=3"), joins("eu/a")] {
         assert_eq!(refusal(&cluster(3, 16), &change), RegionRefused::Version);
@@ -224,7 +224,7 @@ fn changes_that_break_a_region_are_refused() {
 
 #[test]
 fn most_of_a_region_is_given_up_only_by_a_recovery() {
-    let two = founded(&[3, 3], 6);
+    let two = bootstrapped(&[3, 3], 6);
     let [first, second] = [3, 4].map(|number| Change::Remove(node(number)));
     assert_eq!(two.check_majorities([], &second, &[n(6)].into()), Ok(()));
     assert!(two.check_majorities([&first], &second, &[n(6)].into()).is_err());
@@ -236,7 +236,7 @@ fn most_of_a_region_is_given_up_only_by_a_recovery() {
 
 #[test]
 fn a_node_replaces_only_a_namesake_of_its_region() {
-    let two = founded(&[3, 3], 6);
+    let two = bootstrapped(&[3, 3], 6);
     let namesake = |zone| rondo_ring::TopologyMember { id: node(9), ..member(0, zone) };
     assert_eq!(two.admission(namesake("a"), |_| true), Ok(Change::Replace { lost: node(0), by: namesake("eu/a") }));
     for set in ["us", "EU", "za"] {
@@ -246,12 +246,12 @@ fn a_node_replaces_only_a_namesake_of_its_region() {
     }
     let spelling = RegionRefused::Spelling { region: "us".into(), set: "Us".into() };
     assert_eq!(two.admission(member(9, "Us/a"), |_| true), Err(spelling.into()));
-    assert_eq!(founded(&[3], 3).admission(member(9, "a"), |_| true), Ok(Change::Join(member(9, "eu/a"))));
+    assert_eq!(bootstrapped(&[3], 3).admission(member(9, "a"), |_| true), Ok(Change::Join(member(9, "eu/a"))));
 }
 
 #[test]
 fn three_regions_get_three_places_each_after_the_upgrade() {
-    let mut topology = founded(&[3, 4, 3], 3);
+    let mut topology = bootstrapped(&[3, 4, 3], 3);
     topology.set_cluster_version(ClusterVersion::REGIONS);
     assert_eq!(refusal(&topology, &places("us=3 eu=3 za=3")), RegionRefused::TooManyPlaces);
     topology.set_cluster_version(ClusterVersion::NINE_COPIES);
@@ -262,7 +262,7 @@ fn three_regions_get_three_places_each_after_the_upgrade() {
 
 #[test]
 fn every_region_gets_a_place_before_any_gets_three() {
-    let mut topology = founded(&[4, 3], 7);
+    let mut topology = bootstrapped(&[4, 3], 7);
     topology.set_cluster_version(ClusterVersion::NINE_COPIES);
     let joins = Vec::from_iter((7..11).map(|id| Change::Join(member(id, if id < 10 { "ap/a" } else { "za/a" }))));
     assert_eq!(begun(&topology, &joins).places_everywhere().to_string(), "eu=4 us=3 ap=1 za=1");
@@ -270,7 +270,7 @@ fn every_region_gets_a_place_before_any_gets_three() {
 
 #[test]
 fn fallbacks_are_in_the_regions_of_the_bucket() {
-    let topology = founded(&[20, 6], 6);
+    let topology = bootstrapped(&[20, 6], 6);
     let view = View::new(node(0), topology.clone().into(), |_| Liveness::Up);
     let fallbacks = |replicas| regions_of(&topology, &view.fallbacks(Token(7), n(replicas)));
     assert_eq!([fallbacks(6), fallbacks(3)], ["eu us eu us eu us", "eu eu eu"]);
@@ -287,7 +287,7 @@ proptest! {
         number in 0_usize..10,
         joins: bool,
     ) {
-        let start = founded(&sizes, replicas);
+        let start = bootstrapped(&sizes, replicas);
         let changed = start.member(node(number)).unwrap();
         let change = if joins { Change::Join(member(99, &changed.zone)) } else { Change::Leave(changed.id) };
         let moving = begun(&start, &[change]);

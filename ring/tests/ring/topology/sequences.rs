@@ -8,7 +8,7 @@ use rondo_ring::topology::{Change, Role};
 use rondo_ring::{NodeId, Phase, Placement, Random, Topology};
 
 use super::member;
-use super::regions::{REGIONS, check_blocks, founded, places};
+use super::regions::{REGIONS, bootstrapped, check_blocks, places};
 use super::world::World;
 use crate::common::{n, partitions, q, rules};
 
@@ -122,7 +122,7 @@ proptest! {
         events in prop::collection::vec((any_event(), any::<u64>()), 1..400),
     ) {
         let members = (0..members).map(|number| member(number, &format!("zone-{}", number % 3))).collect();
-        let mut world = World::new(Topology::found(members, q(16), n(replicas)).unwrap());
+        let mut world = World::new(Topology::bootstrap(members, q(16), n(replicas)).unwrap());
         for (event, seed) in events {
             happen(&mut world, event, &mut Random::new(seed));
         }
@@ -146,7 +146,7 @@ proptest! {
         replicas in 3_u8..=7,
         events in prop::collection::vec((any_event(), any::<u64>()), 1..600),
     ) {
-        let mut world = World::new(founded(&sizes, replicas));
+        let mut world = World::new(bootstrapped(&sizes, replicas));
         for (event, seed) in events {
             let random = &mut Random::new(seed);
             match random.below(150) {

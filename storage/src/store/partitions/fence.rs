@@ -192,7 +192,7 @@ mod tests {
     /// All topologies while a fifth node joins a cluster with N = 3.
     fn join() -> Vec<Topology> {
         let (q, n) = (PartitionCount::new(Q).unwrap(), ReplicationFactor::new(3).unwrap());
-        let founded = Topology::found((1..5).map(member).collect(), q, n).unwrap();
+        let bootstrapped = Topology::bootstrap((1..5).map(member).collect(), q, n).unwrap();
         let next = |now: &Topology| {
             let copied = |partition| {
                 let since = now.placement(partition, n).since;
@@ -205,7 +205,7 @@ mod tests {
                 ..Facts::default()
             })
         };
-        std::iter::successors(Some(founded), next).take(100).collect()
+        std::iter::successors(Some(bootstrapped), next).take(100).collect()
     }
 
     fn all_of(topology: &Topology, node: NodeId) -> impl Iterator<Item = (PartitionId, Fence)> {

@@ -74,12 +74,12 @@ pub(crate) fn site_name(site: usize) -> String {
 }
 
 /// The sites of the founders, and N.
-type Founding = (&'static [usize], u8);
-const THREE_AND_THREE: Founding = (&[0, 1, 0, 1, 0, 1], 6);
-const FOUR_AND_THREE: Founding = (&[0, 1, 0, 1, 0, 1, 0], 6);
-const WITH_A_SEVENTH: Founding = (&[0, 1, 0, 1, 0, 1, 2], 7);
-const THREE_THREES: Founding = (&[0, 1, 2, 0, 1, 2, 0, 1, 2], 9);
-const THREE_PAIRS: Founding = (&[0, 1, 2, 0, 1, 2], 3);
+type InitialSites = (&'static [usize], u8);
+const THREE_AND_THREE: InitialSites = (&[0, 1, 0, 1, 0, 1], 6);
+const FOUR_AND_THREE: InitialSites = (&[0, 1, 0, 1, 0, 1, 0], 6);
+const WITH_A_SEVENTH: InitialSites = (&[0, 1, 0, 1, 0, 1, 2], 7);
+const THREE_THREES: InitialSites = (&[0, 1, 2, 0, 1, 2, 0, 1, 2], 9);
+const THREE_PAIRS: InitialSites = (&[0, 1, 2, 0, 1, 2], 3);
 
 /// Zones are data centres. With even seeds, their cuts are the only fault.
 #[must_use]
@@ -91,9 +91,9 @@ pub fn zones(seed: u64) -> Setup {
 /// The same with regions. In some runs the members change too.
 #[must_use]
 pub fn regions(seed: u64) -> Setup {
-    let founding = [FOUR_AND_THREE, THREE_AND_THREE, WITH_A_SEVENTH, THREE_PAIRS, THREE_THREES][seed as usize / 2 % 5];
-    let (mut drawn, random) = (distant("regions", seed, founding, None), &mut Random::new(seed ^ 0x4e61));
-    let may_lose = [6, 9].contains(&founding.1) && seed % 2 == 1;
+    let bootstrap = [FOUR_AND_THREE, THREE_AND_THREE, WITH_A_SEVENTH, THREE_PAIRS, THREE_THREES][seed as usize / 2 % 5];
+    let (mut drawn, random) = (distant("regions", seed, bootstrap, None), &mut Random::new(seed ^ 0x4e61));
+    let may_lose = [6, 9].contains(&bootstrap.1) && seed % 2 == 1;
     let changes = [Join, Leave, Weight].into_iter().chain(may_lose.then_some(Replace)).filter(|_| seed % 3 == 1);
     drawn.members.changes = changes.map(|change| (millis(random, 1_000, 12_000), change)).collect();
     drawn
@@ -104,8 +104,8 @@ pub fn regions(seed: u64) -> Setup {
 pub fn relocating(seed: u64) -> Setup {
     let region = seed as usize / 6 % 2;
     let change = [RegionChange::Gain, RegionChange::GiveUp(region), RegionChange::Loss(region)][seed as usize / 2 % 3];
-    let founding: Founding = if change == RegionChange::Gain { (&[0; 3], 3) } else { THREE_AND_THREE };
-    let mut drawn = distant("relocating", seed, founding, Some(change));
+    let bootstrap: InitialSites = if change == RegionChange::Gain { (&[0; 3], 3) } else { THREE_AND_THREE };
+    let mut drawn = distant("relocating", seed, bootstrap, Some(change));
     drawn
         .plan
         .faults
@@ -123,7 +123,7 @@ pub fn interrupted(seed: u64) -> Setup {
     Setup { heals_at: Duration::from_secs(45), ..drawn }
 }
 
-fn distant(kind: &'static str, seed: u64, (sites, n): Founding, change: Option<RegionChange>) -> Setup {
+fn distant(kind: &'static str, seed: u64, (sites, n): InitialSites, change: Option<RegionChange>) -> Setup {
     let random = &mut Random::new(seed ^ 0xd157);
     let round_trip = Duration::from_millis([1, 30, 80, 150, 150, 220, 300][random.index(7)]);
     let geography = Geography {

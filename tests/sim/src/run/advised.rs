@@ -28,7 +28,7 @@ const CALM: Duration = Duration::from_secs(4);
 
 impl World {
     pub(super) async fn live_on_advice(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.create_token().await;
         self.keep_ledger();
         for node in 0..self.nodes.len() {

@@ -70,7 +70,7 @@ fn add(bucket: &str, counter: u64) -> HttpRequest {
 
 impl World {
     async fn outlive_a_loss(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.expect(0, request("PUT", "/v1/buckets/locks", json!({"mode": "linearizable", "n": 3})), 200).await;
         self.expect(0, request("PUT", "/v1/buckets/wide", json!({"mode": "linearizable"})), 200).await;
         self.expect(0, request("PUT", "/v1/kv/carts/ann?w=all", "1"), 204).await;

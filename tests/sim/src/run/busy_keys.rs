@@ -39,7 +39,7 @@ pub fn run(kind: Kind, seed: u64, mutant: &'static str) -> Report {
         ..fixed(seed)
     };
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         world.run_for(Duration::from_secs(2)).await;
         world.write_busy_key(kind).await;
 

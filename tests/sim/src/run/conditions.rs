@@ -97,7 +97,7 @@ impl Race {
 
 impl World {
     pub(super) async fn live_with_racing_conditions(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.run_for(Duration::from_secs(2)).await;
 
         let clients = SharedClients::default();

@@ -207,7 +207,7 @@ fn setup(seed: u64) -> Setup {
 
 impl World {
     async fn prepare_bucket(&mut self, properties: &Value) -> Clients {
-        self.found().await;
+        self.bootstrap().await;
         self.respond(request("PUT", "/v1/buckets/b", properties), 200).await;
         self.respond(request("PUT", "/v1/buckets/b/indexes/all", json!({"fields": ["/is_old"]})), 201).await;
         self.respond(request("PUT", "/v1/buckets/other", json!({"mode": "linearizable"})), 200).await;

@@ -65,7 +65,7 @@ pub fn contend(seed: u64, crowd: Crowd, mutant: &'static str) -> Report {
     let plan = FaultPlan { rates: Rates { slow_syncs: Some(SYNCS), ..Rates::default() }, ..FaultPlan::default() };
     let setup = Setup { kind: "scene", mutant, nodes: 3, plan, heals_at: Duration::from_secs(60), ..deaths(seed) };
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         world.begin_faults();
         let roles = [
             (Role::Reader, crowd.readers),

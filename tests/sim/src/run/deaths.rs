@@ -56,7 +56,7 @@ fn add_one_to_all(keys: &[Key]) -> HttpRequest {
 
 impl World {
     pub(super) async fn live_through_deaths(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         for step in [Step::PrimaryPrepared, Step::AllPrepared, Step::Committed, Step::Finished] {
             for is_left_to_sweepers in [false, true] {
                 self.lose_a_coordinator(step, is_left_to_sweepers).await;

@@ -132,7 +132,7 @@ pub fn lose_replicas(seed: u64) -> Report {
 
 impl World {
     async fn live_without_replicas(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         let mut absent = Vec::from_iter(0..NODES);
         let node = absent.swap_remove(self.random.index(NODES));
         while absent.len() > ABSENT {

@@ -72,7 +72,7 @@ type Acknowledged = Arc<Mutex<Vec<Key>>>;
 
 impl World {
     pub(super) async fn live_through_handover(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
 
         let acknowledged = Acknowledged::default();
         self.write_at_leaver(0, acknowledged.clone());

@@ -25,7 +25,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl World {
     pub(super) async fn live_through_maintenance(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.probe_remaining().await;
         self.slow_disks.lock().store = self.setup.members.slow_pages;
         let mut waiting = BTreeSet::from_iter(0..self.setup.nodes);

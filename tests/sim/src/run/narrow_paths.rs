@@ -40,7 +40,7 @@ pub enum Direction {
 #[must_use]
 pub fn run(setup: Setup, direction: Direction) -> Report {
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         world.run_for(Duration::from_secs(2)).await;
 
         let odd = world.random.index(world.nodes.len());

@@ -181,7 +181,7 @@ fn keys_of(request: &HttpRequest) -> Option<Vec<Key>> {
 impl World {
     pub(super) async fn live_beside_two_sick_nodes(&mut self) {
         let case = Case::of(self.setup.seed);
-        self.found_with_keys().await;
+        self.bootstrap_with_keys().await;
         let patients = self.afflict_replicas(case);
         if case.setting == Setting::Joining {
             assert!(self.join(), "there is room for another node");

@@ -16,7 +16,7 @@ pub fn panic_in_a_handler(seed: u64) -> Report {
     let quiet = Setup { buckets: Vec::new(), clients: 0, plan: FaultPlan::default(), ..fixed(seed) };
 
     run_with(Setup { kind: "scene", mutant: "panics in a bucket change", ..quiet }, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         let panics_before = contained_total();
 
         let failed = send(world, "PUT", "/v1/buckets/b").await;

@@ -27,7 +27,7 @@ pub fn fill(seed: u64) -> Report {
     let quiet = Setup { buckets: Vec::new(), clients: 0, plan: FaultPlan::default(), ..fixed(seed) };
     let setup = Setup { kind: "scene", nodes: NODES, n: 3, zones: 1, clock_error: Duration::from_millis(10), ..quiet };
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         for (bucket, n) in BUCKETS {
             let set = request("PUT", format!("/v1/buckets/{bucket}"), json!({"n": n, "quota": QUOTA}));
             assert_eq!(world.call(0, set).await.map(|it| it.status), Some(200));

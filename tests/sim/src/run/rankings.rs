@@ -71,7 +71,7 @@ impl World {
         let players = if is_large { 1_200 } else { 4 * BUSY_PLAYERS };
         let query_pause = Duration::from_millis(if is_large { 120 } else { 25 });
 
-        self.found().await;
+        self.bootstrap().await;
         let board = self.create_board(bucket, players).await;
 
         self.reset_time();

@@ -59,7 +59,7 @@ fn restore(bucket: &str, key: usize) -> HttpRequest {
 impl World {
     /// The first write of a restore waits until all nodes know of it.
     async fn begin_restore(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         let settings = BUCKETS.map(|name| request("PUT", format!("/v1/buckets/{name}"), json!({"conflict": name})));
         let mut responses = self.call_all(0, settings).await;
         assert!(self.run_until(SETTLING, World::is_at_rest).await, "the buckets do not get their properties");

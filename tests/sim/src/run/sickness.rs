@@ -111,8 +111,8 @@ pub(super) fn requests_of(turn: usize, timeout: &str) -> [(&'static str, HttpReq
 type Latencies = BTreeMap<&'static str, Vec<(At, usize, Duration)>>;
 
 impl World {
-    async fn found_with_buckets(&mut self) {
-        self.found().await;
+    async fn bootstrap_with_buckets(&mut self) {
+        self.bootstrap().await;
         for (name, properties) in
             [("docs", json!({"conflict": "merge"})), ("accounts", json!({"mode": "linearizable"}))]
         {
@@ -123,8 +123,8 @@ impl World {
     }
 
     /// Bootstraps a cluster that has the keys of [`requests_of`].
-    pub(super) async fn found_with_keys(&mut self) {
-        self.found_with_buckets().await;
+    pub(super) async fn bootstrap_with_keys(&mut self) {
+        self.bootstrap_with_buckets().await;
         for turn in 0..KEYS {
             self.call_all(turn % self.nodes.len(), requests_of(turn, "2s").map(|(_, request)| request)).await;
         }
@@ -132,7 +132,7 @@ impl World {
     }
 
     pub(super) async fn live_beside_sick_node(&mut self) {
-        self.found_with_keys().await;
+        self.bootstrap_with_keys().await;
         let ailment = AILMENTS[self.setup.seed as usize % AILMENTS.len()];
         let sick = self.random.index(self.nodes.len());
         let onset = millis(&mut self.random, 0, 200);
@@ -180,7 +180,7 @@ impl World {
     pub(super) async fn live_with_full_disks(&mut self) {
         const PAIRS: usize = 6;
         const FULL_FOR: Duration = Duration::from_secs(3);
-        self.found_with_buckets().await;
+        self.bootstrap_with_buckets().await;
         self.call_all(0, (0..PAIRS).map(|pair| transfer(pair, "2s"))).await;
         for round in 0..6 {
             // One disk fills early, so that all three copies of a key can differ in the end.

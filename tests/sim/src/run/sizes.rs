@@ -19,7 +19,7 @@ use crate::world::network::Traffic;
 const BUCKET: &str = "fruit";
 const KEYS: usize = 1_000;
 /// The other nodes join them.
-const FOUNDERS: usize = 10;
+const INITIAL_MEMBERS: usize = 10;
 /// Time for which a steady state is measured.
 const WINDOW: Duration = Duration::from_secs(10);
 const REAP_INTERVAL: Duration = Duration::from_secs(10);
@@ -31,7 +31,7 @@ pub fn measure(nodes: usize, partitions: Option<u16>, show: impl Fn(&str, f64)) 
     let defaults = Settings::default();
     let setup = Setup {
         kind: "sizes",
-        nodes: nodes.min(FOUNDERS),
+        nodes: nodes.min(INITIAL_MEMBERS),
         partitions: partitions.unwrap_or(defaults.partitions.get()),
         zones: 1,
         n: 3,
@@ -48,7 +48,7 @@ pub fn measure(nodes: usize, partitions: Option<u16>, show: impl Fn(&str, f64)) 
         ..crate::kinds::fixed(0)
     };
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         show("seconds to grow from the founders", world.grow_to(nodes).await);
         show("partitions of the fullest node, of the mean", world.imbalance());
         world.run_until(SETTLING, World::clients_are_stopped).await;

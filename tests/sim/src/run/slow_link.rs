@@ -58,7 +58,7 @@ pub fn catch_up(seed: u64, source: Source, mutant: &'static str) -> Report {
 
 impl World {
     async fn catch_up_behind_a_slow_link(&mut self, source: Source) {
-        self.found().await;
+        self.bootstrap().await;
         self.crash(REMOTE, CrashLoss::Process);
 
         let keys = Vec::from_iter((0..VALUES).map(|at| Key::new(EVENTUAL, &format!("k{at}")).expect("a valid key")));

@@ -70,7 +70,7 @@ fn add_one(key: &Key) -> HttpRequest {
 
 impl World {
     pub(super) async fn live_slowly(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.run_for(Duration::from_secs(2)).await;
         self.begin_faults();
         let (created, mut partitions) = (Arc::default(), BTreeSet::new());

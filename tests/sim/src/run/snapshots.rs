@@ -43,7 +43,7 @@ pub fn back_up(seed: u64, mutant: &'static str) -> Report {
     let nodes = [3, 5][seed as usize / AILMENTS.len() % 2];
     let setup = Setup { kind: "scene", mutant, nodes, plan, heals_at: Duration::from_secs(60), ..deaths(seed) };
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         world.begin_faults();
         let (ailment, sick) = (AILMENTS[seed as usize % AILMENTS.len()], nodes - 1);
         let onset = world.random.duration(Duration::ZERO, Duration::from_secs(2));

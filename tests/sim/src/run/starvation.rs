@@ -51,7 +51,7 @@ pub fn starve(seed: u64, is_shared: bool) -> Report {
         ..drawn
     };
     run_with(setup, async |world| {
-        world.found().await;
+        world.bootstrap().await;
         world.run_for(Duration::from_secs(3)).await;
         let mut before = world.traffic;
         for (turn, key) in keys.iter().enumerate() {

@@ -74,7 +74,7 @@ type UnableSince = Arc<Mutex<BTreeMap<usize, At>>>;
 
 impl World {
     pub(super) async fn live_under_observation(&mut self) {
-        self.found().await;
+        self.bootstrap().await;
         self.run_for(Duration::from_secs(2)).await;
 
         let unreplicated = Unreplicated::default();

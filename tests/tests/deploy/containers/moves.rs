@@ -93,7 +93,7 @@ fn a_first_pod_that_lost_its_volume_founds_no_second_cluster_and_comes_back() {
 /// The new pods know only the founders as seeds.
 #[test]
 #[ignore = "needs a container engine: make containers"]
-fn pods_beyond_the_founders_join_and_disturb_no_other() {
+fn pods_beyond_the_initial_members_join_and_disturb_no_other() {
     let mut pods = Pods::start(3);
     let id = pods.cluster_id(0);
     let first = pods.under_load(&[0, 1, 2], "four", |pods| {

@@ -191,7 +191,7 @@ mod tests {
     /// Three members, and a fourth one that joins.
     fn growing() -> Topology {
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
-        let three = Topology::found((1..=3).map(member).collect(), partitions, n).unwrap();
+        let three = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
         three.advance(&Facts { changes: vec![Change::Join(member(4))], ..Facts::default() }).unwrap()
     }
 
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn nothing_moves_in_a_cluster_that_stays_as_it_is() {
         let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
-        let topology = Topology::found((1..=3).map(member).collect(), partitions, n).unwrap();
+        let topology = Topology::bootstrap((1..=3).map(member).collect(), partitions, n).unwrap();
         let idle = (1..=3).map(|id| MemberTransfers { node: NodeId(id), progress: Progress::default() });
         let shown = serde_json::to_value(shown(&topology, &|_| false, &idle.collect::<Vec<_>>())).unwrap();
         assert_eq!(shown, json!({"active": [], "queued": 0, "members": [], "silent": []}));

@@ -116,7 +116,8 @@ impl Backups {
 
     async fn write(self: &Arc<Self>, target: &str, job: BackupJob) -> Result<(), BackupJobError> {
         let BackupJob { by, must_be_consistent } = job;
-        let cluster = self.parts.membership.now().founding.as_ref().map(|founding| founding.cluster);
+        let cluster =
+            self.parts.membership.now().bootstrap_record.as_ref().map(|bootstrap_record| bootstrap_record.cluster);
         let encrypt_to = self.parts.encrypt_to.as_deref().map(str::parse).transpose();
         let options = CopyOptions {
             cluster: format!("{:032x}", cluster.ok_or(BackupError::NotServing)?),

@@ -176,7 +176,7 @@ fn the_first_buckets_stay_with_all_their_keys() {
 /// The view of one of three nodes.
 fn view(this: u128, down: Option<u128>) -> View {
     let members = (1..=3).map(|id| Member { id: NodeId(id), zone: "z".into(), weight: 1 }).collect();
-    let layout = Layout::found(members, q(), ReplicationFactor::new(3).unwrap()).unwrap();
+    let layout = Layout::bootstrap(members, q(), ReplicationFactor::new(3).unwrap()).unwrap();
     let liveness = |node: NodeId| if down == Some(node.0) { Liveness::Down } else { Liveness::Up };
     View::of_layout(NodeId(this), Arc::new(layout), liveness)
 }

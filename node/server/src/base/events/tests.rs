@@ -140,7 +140,7 @@ fn member(number: u128) -> TopologyMember {
 
 fn cluster(members: u128) -> Topology {
     let (partitions, n) = (PartitionCount::new(16).unwrap(), ReplicationFactor::new(3).unwrap());
-    Topology::found((0..members).map(member).collect(), partitions, n).unwrap()
+    Topology::bootstrap((0..members).map(member).collect(), partitions, n).unwrap()
 }
 
 fn after(topology: &Topology, changes: Vec<Change>) -> Topology {

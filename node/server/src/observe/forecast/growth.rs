@@ -151,7 +151,7 @@ mod tests {
             weight: 1,
             role: Role::Normal,
         };
-        Topology::found((1..=4).map(member).collect(), PartitionCount::new(16).unwrap(), n(3)).unwrap()
+        Topology::bootstrap((1..=4).map(member).collect(), PartitionCount::new(16).unwrap(), n(3)).unwrap()
     }
 
     /// The first members, each with 1,200 bytes of data and this room.

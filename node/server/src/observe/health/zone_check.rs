@@ -97,7 +97,7 @@ pub(crate) mod tests {
     /// The members n1, n2, … in these zones.
     pub(crate) fn topology(zones: &str, n: u8) -> Topology {
         let members = infos(zones).iter().map(NodeInfo::topology_member).collect();
-        Topology::found(members, PartitionCount::new(16).unwrap(), ReplicationFactor::new(n).unwrap()).unwrap()
+        Topology::bootstrap(members, PartitionCount::new(16).unwrap(), ReplicationFactor::new(n).unwrap()).unwrap()
     }
 
     fn remedies(zones: &str, factors: &[u8], infos: &[NodeInfo]) -> String {

@@ -44,7 +44,7 @@ mod tests {
     fn a_region_lags_while_it_is_away_and_until_its_hints_have_arrived() {
         let member = |id| Member { id: NodeId(id), zone: if id <= 2 { "eu/a" } else { "us/a" }.into(), weight: 1 };
         let (partitions, n) = (PartitionCount::new(4).unwrap(), ReplicationFactor::new(4).unwrap());
-        let layout = Layout::found((1..=4).map(member).collect(), partitions, n).unwrap();
+        let layout = Layout::bootstrap((1..=4).map(member).collect(), partitions, n).unwrap();
         let mut outages = Outages::default();
         let mut lag = |at, down: &[u128], hint_for_4: Option<u64>| {
             let liveness = |node: NodeId| if down.contains(&node.0) { Liveness::Down } else { Liveness::Up };

@@ -48,7 +48,7 @@ fn single_node() -> (Arc<Driver>, Arc<View>) {
     let (one, this) = (ReplicationFactor::new(1).unwrap(), NodeId(1));
     let partitions = PartitionCount::new(8).unwrap();
     let store = Store::over(Arc::new(MemoryEngine::new()), Arc::new(SystemClock), ActorId(1), partitions);
-    let layout = Layout::found(vec![Member { id: this, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
+    let layout = Layout::bootstrap(vec![Member { id: this, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
     let view = Arc::new(View::of_layout(this, Arc::new(layout), |_| Liveness::Up));
     let fence = |partition| (PartitionId(partition), Fence::of(view.topology(), PartitionId(partition), this));
     store.partitions().install(view.topology().epoch(), (0..partitions.get()).map(fence)).unwrap();

@@ -39,24 +39,24 @@ impl Decided {
     }
 
     fn fence(&mut self, id: u64) -> Option<u64> {
-        self.edit(|entries, writes| change(&Value::Null).fence(founded().bucket(), id, entries, writes)).unwrap()
+        self.edit(|entries, writes| change(&Value::Null).fence(bootstrapped().bucket(), id, entries, writes)).unwrap()
     }
 
     fn finish(&mut self, fields: &Value, fence: Option<u64>, content: Content) -> Result<Step, BucketError> {
-        let found = Finding { of: Bucket::clone(founded().bucket()), fence, content };
+        let found = Finding { of: Bucket::clone(bootstrapped().bucket()), fence, content };
         self.edit(|entries, writes| change(fields).finish(&found, entries, writes))
     }
 }
 
-fn founded() -> Arc<Defaults> {
-    Arc::new(Defaults::founded(Bucket::default()))
+fn bootstrapped() -> Arc<Defaults> {
+    Arc::new(Defaults::bootstrapped(Bucket::default()))
 }
 
 fn change(fields: &Value) -> Change {
     Change {
         name: "b".into(),
         request: fields.as_object().cloned().into(),
-        defaults: founded(),
+        defaults: bootstrapped(),
         resized: None,
         now_us: 0,
         last_loss: 0,

@@ -17,7 +17,7 @@ const Q: u16 = 2;
 
 fn view() -> View {
     let (partitions, one) = (PartitionCount::new(Q).unwrap(), ReplicationFactor::new(1).unwrap());
-    let layout = Layout::found(vec![Member { id: THIS, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
+    let layout = Layout::bootstrap(vec![Member { id: THIS, zone: "z".into(), weight: 1 }], partitions, one).unwrap();
     View::of_layout(THIS, Arc::new(layout), |_| Liveness::Up)
 }
 

@@ -25,7 +25,7 @@ pub(in crate::observe::health) fn defaults(n: u8) -> Group {
 pub(in crate::observe::health) fn regions(this: u128, members: u8, down: &[u128]) -> View {
     let zone = |id| ["eu/a", "us/a", "za/a"][(id as usize - 1) / 3].into();
     let all = (1..=members.into()).map(|id| Member { id: NodeId(id), zone: zone(id), weight: 1 }).collect();
-    let layout = Layout::found(all, PartitionCount::new(4).unwrap(), ReplicationFactor::new(members).unwrap());
+    let layout = Layout::bootstrap(all, PartitionCount::new(4).unwrap(), ReplicationFactor::new(members).unwrap());
     let liveness = |node: NodeId| if down.contains(&node.0) { Liveness::Down } else { Liveness::Up };
     View::of_layout(NodeId(this), Arc::new(layout.unwrap()), liveness)
 }

@@ -12,7 +12,7 @@ use crate::records::node_info::NodeInfo;
 
 /// Settings that all founders must share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundingOptions {
+pub struct BootstrapOptions {
     /// The number of nodes that found the cluster.
     pub expect: u8,
     /// Q, the number of partitions.
@@ -27,7 +27,7 @@ pub struct Candidates {
     /// The sender's record.
     pub this: NodeInfo,
     /// The settings of the cluster to found. `None` if the sender only waits for a cluster.
-    pub options: Option<FoundingOptions>,
+    pub options: Option<BootstrapOptions>,
     /// The candidates that the sender knows.
     pub known: Vec<CandidateAddress>,
     /// The id of a formed cluster that the sender has heard of. It is passed on, because all seeds of the next node may
@@ -51,7 +51,7 @@ pub struct CandidateAddress {
 
 /// A cluster as it was founded. Every member stores the same bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founding {
+pub struct BootstrapRecord {
     /// The id of the new cluster. It also identifies the proposal.
     pub cluster: u128,
     /// The node that proposed the founding.
@@ -65,12 +65,12 @@ pub struct Founding {
     pub version: ClusterVersion,
 }
 
-impl Founding {
+impl BootstrapRecord {
     /// The first topology of the cluster, with the founding layout. It is the same on every member. A founding for which
     /// this fails is neither proposed nor accepted.
     pub fn topology(&self) -> Result<Topology, TopologyError> {
         let members = self.members.iter().map(NodeInfo::topology_member).collect();
-        let mut topology = Topology::found_with(members, Arc::new(self.layout.clone()))?;
+        let mut topology = Topology::bootstrap_with(members, Arc::new(self.layout.clone()))?;
         if !topology.places().is_empty() && self.version < ClusterVersion::REGIONS {
             return Err(TopologyError::Version);
         }
@@ -97,7 +97,7 @@ pub enum ProposalOutcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admission {
     /// The cluster.
-    pub founding: Founding,
+    pub bootstrap_record: BootstrapRecord,
     /// A topology that names the new member.
     pub topology: Topology,
     /// The records of the members, with their current addresses.
