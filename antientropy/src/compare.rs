@@ -93,7 +93,8 @@ impl Pair<'_> {
 
     /// Whether a dead row stays here for the kept changes of its bucket.
     pub(crate) fn keeps_row(&self, row: &[u8], object: &Object) -> bool {
-        Key::from_row(bytes::Bytes::copy_from_slice(row)).is_ok_and(|key| self.store.kept().keeps_row(&key, object))
+        Key::from_row(bytes::Bytes::copy_from_slice(row))
+            .is_ok_and(|key| self.store.change_feed().keeps_row(&key, object))
     }
 
     /// The configuration that this node follows.

@@ -16,7 +16,7 @@ use std::num::NonZeroU64;
 
 use rondo_ring::{FirstN, ReplicationFactor, Topology};
 use rondo_storage::engine::Durability;
-use rondo_storage::store::kept::KeptSince;
+use rondo_storage::store::feed::FeedStart;
 use rondo_storage::store::{BlindPut, Footprint, Ttl};
 use rondo_storage::versions::{Conflict, Generation, Round};
 use serde::{Deserialize, Serialize, Serializer};
@@ -136,8 +136,8 @@ pub struct BucketState {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<u64>,
     /// Since when its changes are kept.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kept_since: Option<KeptSince>,
+    #[serde(rename = "kept_since", skip_serializing_if = "Option::is_none")]
+    pub feed_start: Option<FeedStart>,
     /// The last [loss](rondo_ring::Topology::last_loss) that does not close the bucket: an operator has accepted it, or the
     /// bucket became linearizable after it.
     #[serde(skip_serializing_if = "is_none_yet")]

@@ -30,10 +30,10 @@ mod buckets;
 mod directory;
 mod error;
 mod facts;
+pub mod feed;
 mod hints;
 mod indexes;
 mod intents;
-pub mod kept;
 mod list;
 mod merge;
 mod options;
@@ -191,7 +191,7 @@ struct Inner {
     peer_disks: peer_disks::PeerDisks,
     lifecycle: Option<Lifecycle>,
     observer: OnceLock<Arc<dyn WriteObserver>>,
-    ledger: kept::Ledger,
+    ledger: feed::Ledger,
     sizes: buckets::sizes::SizeTable,
 }
 
@@ -328,7 +328,7 @@ impl Store {
         let inner = Inner {
             session: Mutex::new(Session::new(engine.generation(), actor)),
             dots: clock::DotClock::new(counter),
-            ledger: kept::Ledger::load(&*engine, &*clock),
+            ledger: feed::Ledger::load(&*engine, &*clock),
             sizes: buckets::sizes::SizeTable::load(&*engine, clock.now_us()),
             departures: indexes::Departures::new(clock.steady()),
             engine,

@@ -15,7 +15,7 @@ use rondo_gossip::{Message, MessageError, NodeInfo};
 use rondo_peers::{Cause, Control, PeerError};
 use rondo_ring::view::Distances;
 use rondo_ring::{NodeId, Random, Token, Topology};
-use rondo_storage::store::kept::{KeptPage, KeptQuestion, Origin};
+use rondo_storage::store::feed::{FeedPage, FeedRequest, Origin};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -46,7 +46,7 @@ pub(crate) const OVERVIEW: u8 = 13;
 /// Precedes the question for a page of the event history, or its answer.
 pub(crate) const EVENTS: u8 = 14;
 /// Precedes a question for the kept changes of a bucket, or its answer.
-pub(crate) const KEPT_CHANGES: u8 = 15;
+pub(crate) const CHANGE_FEED: u8 = 15;
 /// Precedes the question when rows that have moved were last changed, or its answer.
 pub(crate) const ORIGINS: u8 = 20;
 /// Precedes a notice for all members, or its confirmation.
@@ -248,10 +248,10 @@ impl PeerControl {
 
     /// Returns the kept changes of a bucket on a node. `None` if it did not answer, or cannot read them. The prefix of
     /// the wanted keys follows the question, where release 0.3.0 ignores it.
-    pub(crate) async fn kept_changes(&self, node: NodeId, question: &KeptQuestion, prefix: &str) -> Option<KeptPage> {
+    pub(crate) async fn change_feed(&self, node: NodeId, question: &FeedRequest, prefix: &str) -> Option<FeedPage> {
         let message = [&encode(question), prefix.as_bytes()].concat();
-        let answer = self.control.call_node(node, framed(KEPT_CHANGES, &message), WATCH_LIMIT).await.ok()?;
-        postcard::from_bytes(answer.strip_prefix(&[KEPT_CHANGES])?).ok()?
+        let answer = self.control.call_node(node, framed(CHANGE_FEED, &message), WATCH_LIMIT).await.ok()?;
+        postcard::from_bytes(answer.strip_prefix(&[CHANGE_FEED])?).ok()?
     }
 
     /// Returns the origins of these rows on a node. `None` if it did not answer.

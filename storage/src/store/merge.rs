@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
-use super::kept::Origin;
+use super::feed::Origin;
 use super::partitions::merkle::ReplacedRow;
 use super::partitions::stable::KeyContexts;
 use super::partitions::summary::Head;

@@ -13,9 +13,9 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::{Gate, Writer};
 use super::directory::disk_space::AllowedWrites;
+use super::feed::Origin;
 use super::hints::{HintRow, QueuedHint, StoredHints};
 use super::indexes::{Departure, Indexing, QueuedDepartures};
-use super::kept::Origin;
 use super::partitions::merkle::ReplacedRow;
 use super::partitions::summary::Head;
 use super::recovery::read_eligibility::UntrustedPartitions;
@@ -331,7 +331,7 @@ impl Inner {
         let sync_point = (!interval).then(|| self.sync_progress.sync_point());
         let (entries, departures) = indexing.map(|it| it.changes(key, &object, index.has_field_entries())).unzip();
         let departures = departures.and_then(|departures| self.queue_departures(key, departures, cause));
-        let kept = gate.rule.keep_changes.map(|_| self.kept_change(key, &object, replaced, cause));
+        let kept = gate.rule.keep_changes.map(|_| self.feed_change(key, &object, replaced, cause));
         // Before the write is submitted: a count that has waited for it must not learn of it afterwards.
         let (bytes_before, bytes_after) = (stored_bytes.get(), object.len());
         self.note_size(key, bytes_before, bytes_after);

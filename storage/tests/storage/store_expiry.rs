@@ -8,7 +8,7 @@ use crate::store_reaping::settle;
 use crate::store_support::*;
 use bytes::Bytes;
 use rondo_storage::engine::{Engine, Keyspace, MemoryEngine};
-use rondo_storage::store::kept::KeptSince;
+use rondo_storage::store::feed::FeedStart;
 use rondo_storage::store::{BucketRule, BucketRules, Change, Findings, StableContext, Store, Ttl};
 use rondo_storage::versions::Conflict;
 use rondo_storage::versions::document::{Action, Edit, Fields};
@@ -205,10 +205,10 @@ fn a_document_gets_its_name_back_when_wrong_clocks_are_put_right() {
 
 /// A replica of documents whose changes are kept for an hour.
 fn keeping(clock: &Arc<TestClock>, actor: u64) -> (Arc<MemoryEngine>, Store) {
-    let (engine, kept_since) = (Arc::default(), KeptSince { began_us: 1, after_us: 1 });
+    let (engine, feed_start) = (Arc::default(), FeedStart { began_us: 1, after_us: 1 });
     let store = store_at(&engine, clock, actor);
     let rule =
-        BucketRule { holds_documents: true, keep_changes: Ttl::new(3_600).ok(), kept_since, ..BucketRule::default() };
+        BucketRule { holds_documents: true, keep_changes: Ttl::new(3_600).ok(), feed_start, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
     (engine, store)
 }

@@ -60,7 +60,7 @@ pub(crate) const EARLIER_VERSION: Exclusion = Exclusion("excused: a key was writ
 /// A watcher may lack the writes before a `gap` (docs/reference/api-watches.md).
 pub(crate) const WATCH_GAP: Exclusion = Exclusion("excused: a watch had a gap");
 /// Kept changes have a gap if a majority of the replicas of a key may have lost it (docs/guides/changes.md, "Gaps").
-pub(crate) const KEPT_GAP: Exclusion = Exclusion("excused: kept changes had a gap after a loss of data");
+pub(crate) const FEED_GAP: Exclusion = Exclusion("excused: kept changes had a gap after a loss of data");
 /// The watch of a group has a gap when it does without a majority, and when that is back (docs/guides/groups.md).
 pub(crate) const PROVISIONAL_GAP: Exclusion = Exclusion("excused: the watch of a group went on without a majority");
 /// Moves, leaves, hints and reaping wait for a member that stays away (docs/internals/deletes.md, docs/guides/membership.md).

@@ -25,7 +25,7 @@ const BEGIN_FOR: Duration = Duration::from_secs(5);
 /// Time for a node to begin its response, even if it is busy.
 const OPEN_WITHIN: Duration = Duration::from_secs(8);
 /// The ids of kept changes have this many digits. Those of other buckets have fewer.
-const KEPT_ID_DIGITS: usize = 19;
+const FEED_ID_DIGITS: usize = 19;
 
 /// `rondo watch`.
 #[derive(Clone, Debug, Args)]
@@ -164,7 +164,7 @@ async fn execute(line: &str, client: &Client, args: &WatchArgs, event: &Event) -
     if event.kind == EventKind::Put {
         // A sloppy read may miss the write, and no further event would correct that. Only a kept change is sure to be
         // on most replicas, so another one is not worth waiting for.
-        let seen = if id.len() >= KEPT_ID_DIGITS { event.version.clone() } else { Version::default() };
+        let seen = if id.len() >= FEED_ID_DIGITS { event.version.clone() } else { Version::default() };
         let entry =
             follow::persistently(|| client.get(bucket, key).not_before(&seen), "waiting to run the command").await?;
         let [only] = &entry.values[..] else { return Ok(Handled::Done) };

@@ -12,7 +12,7 @@ use crate::{Error, Result};
 /// A longer file is something else.
 const BYTES_MAX: u64 = 8 << 10;
 /// Lower ids are times in µs. The others are those of kept changes, which have three more digits.
-const KEPT_ID_MIN: u64 = 10_u64.pow(17);
+const FEED_ID_MIN: u64 = 10_u64.pow(17);
 
 pub(super) struct WatchState {
     path: PathBuf,
@@ -65,7 +65,7 @@ impl WatchState {
 pub(super) fn time_of(place: &str) -> Option<Timestamp> {
     let number = |part: &str| part.parse().ok().filter(|_| part.bytes().all(|byte| byte.is_ascii_digit()));
     let id = *place.split('-').map(number).collect::<Option<Vec<u64>>>()?.first()?;
-    Timestamp::from_microsecond((if id < KEPT_ID_MIN { id } else { id / 1_000 }).try_into().ok()?).ok()
+    Timestamp::from_microsecond((if id < FEED_ID_MIN { id } else { id / 1_000 }).try_into().ok()?).ok()
 }
 
 /// Each event has another id, and a sync for each would slow a watch down. A line of the same length needs none: the

@@ -7,7 +7,7 @@ use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_host::spawn_blocking;
 use rondo_simulation::reached;
 use rondo_storage::store::Store;
-use rondo_storage::store::kept::{DRIFT_US_MAX, Gaps};
+use rondo_storage::store::feed::{DRIFT_US_MAX, Gaps};
 use serde_json::Value;
 
 use crate::base::workers::Worker;
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: Arc<Store>, worker: Worker) {
     loop {
         let here = store.clone();
-        let Ok(mut gaps) = spawn_blocking(move || here.kept().unshared_gaps()).await else { return };
+        let Ok(mut gaps) = spawn_blocking(move || here.change_feed().unshared_gaps()).await else { return };
         if gaps.is_empty() {
             buckets.gaps_noted.notified().await;
             continue;
@@ -48,7 +48,7 @@ pub(crate) async fn share(membership: Membership, buckets: Arc<Buckets>, store: 
 fn add(gaps: &Gaps, defaults: &Defaults, entries: &dyn Entries, writes: &mut Writes) {
     writes.extend(gaps.iter().filter_map(|(name, stamp)| {
         let mut bucket = read_entry(entries.value(name)?, defaults)?;
-        bucket.state.kept_since.as_mut().filter(|since| since.after_us < *stamp)?.after_us = *stamp;
+        bucket.state.feed_start.as_mut().filter(|since| since.after_us < *stamp)?.after_us = *stamp;
         Some((name.clone(), Some(Value::Object(entry_fields(&bucket, entries)).to_string())))
     }));
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rondo_host::spawn_blocking;
 use rondo_storage::Key;
 use rondo_storage::engine::{Durability, EngineError};
-use rondo_storage::store::kept::Origin;
+use rondo_storage::store::feed::Origin;
 use rondo_storage::store::{MergeOutcome, RowPart, Store, StoreError};
 use rondo_storage::versions::{ActorId, Object};
 use tokio::sync::oneshot;

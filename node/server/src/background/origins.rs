@@ -6,7 +6,7 @@ use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::Store;
-use rondo_storage::store::kept::Origin;
+use rondo_storage::store::feed::Origin;
 
 use super::merge::Origins;
 use crate::catalogue::buckets::Buckets;
@@ -59,5 +59,5 @@ async fn ask(peers: &PeerControl, source: NodeId, rows: &[Bytes]) -> Vec<Option<
 pub(crate) fn answer(store: &Store, question: &[u8]) -> Option<Vec<Option<Origin>>> {
     let rows = postcard::from_bytes::<Vec<Bytes>>(question).ok().filter(|rows| rows.len() <= KEYS_MAX)?;
     let keys = rows.into_iter().map(Key::from_row).collect::<Result<Vec<_>, _>>().ok()?;
-    Some(store.kept().origins(&keys))
+    Some(store.change_feed().origins(&keys))
 }

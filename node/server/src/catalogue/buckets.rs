@@ -354,7 +354,7 @@ fn rules_of(set: &BucketMap) -> HashMap<String, BucketRule> {
             holds_documents: bucket.holds_documents(),
             is_fenced: fence.is_some() || conversion == Some(ConversionStep::Copying),
             keep_changes: bucket.keep_changes,
-            kept_since: bucket.state.kept_since.unwrap_or_default(),
+            feed_start: bucket.state.feed_start.unwrap_or_default(),
             conversion,
             converted_us: bucket.state.converted_us.unwrap_or(0),
             widened_us: bucket.state.widened_us.unwrap_or(0),

@@ -40,7 +40,7 @@ impl Buckets {
             bucket.keep_changes.is_some() && losses.iter().any(|loss| may_set_back(topology, name, bucket, loss))
         });
         if !hit.is_empty() && !mutant("notes no gaps") {
-            store.kept().note_gaps(hit.into_iter().map(|(name, _)| name).collect());
+            store.change_feed().note_gaps(hit.into_iter().map(|(name, _)| name).collect());
             self.gaps_noted.notify_one();
         }
     }

@@ -6,14 +6,14 @@
 //! The id of an event is a stamp up to which all logs were read before it. A client that comes back with it, to any node, gets
 //! everything after that. It may get an event twice, but misses none without being told.
 //!
-//! If the bucket keeps its changes, the ids and what a client has missed come from the members' disks (`kept`).
+//! If the bucket keeps its changes, the ids and what a client has missed come from the members' disks (`feed`).
 //!
 //! The watch of a group depends only on the replicas of its partition (`groups`).
 
 mod backlog;
 mod expiries;
+mod feed;
 mod groups;
-mod kept;
 mod keys;
 mod log;
 mod missed;
@@ -88,7 +88,7 @@ pub struct WatchEvent {
     /// For an expiry, its time in µs since 1970. `object` is then that of one replica, which may have missed writes.
     pub expired_us: Option<u64>,
     /// Whether the key must be read for the event, because `object` is from a disk's kept changes and may be outdated.
-    pub is_kept: bool,
+    pub is_from_feed: bool,
     /// The event as a client gets it, once the first watcher has written it.
     pub text: OnceLock<Bytes>,
 }
@@ -140,7 +140,7 @@ struct WatchState {
     /// The topology and the properties from which they follow.
     basis: Option<(Epoch, Arc<Bucket>)>,
     /// How far the kept changes were read, if the bucket has some.
-    kept: Option<kept::Progress>,
+    feed: Option<feed::Progress>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -303,7 +303,7 @@ impl Watches {
         let (basis, mut state) = (Some((view.topology().epoch(), bucket.clone())), watched.state.lock());
         if state.basis != basis {
             // With another `conflict`, reads show other values without any write. Kept changes begin a new period for that.
-            if state.kept.is_none() && state.basis.as_ref().is_some_and(|(_, old)| old.conflict != bucket.conflict) {
+            if state.feed.is_none() && state.basis.as_ref().is_some_and(|(_, old)| old.conflict != bucket.conflict) {
                 watched.report(WatchEvent::new(state.id, String::new(), Object::default()));
             }
             (state.witnesses, state.basis) = (Witnesses::of(&view, scope, &bucket), basis);
@@ -326,7 +326,7 @@ impl Watches {
 
 impl WatchEvent {
     fn new(id: u64, key: String, object: Object) -> Self {
-        Self { id, key, object, expired_us: None, is_kept: false, text: OnceLock::new() }
+        Self { id, key, object, expired_us: None, is_from_feed: false, text: OnceLock::new() }
     }
 
     /// The same event with another id.
@@ -348,7 +348,7 @@ impl WatchedBucket {
             used: Instant::now(),
             witnesses: Witnesses::all(1),
             basis: None,
-            kept: None,
+            feed: None,
         };
         state.set_members(members);
         state.advance();
@@ -375,7 +375,7 @@ impl WatchedBucket {
             // Other nodes that have lost writes of the same time may have had the same ones.
             let lost =
                 state.losses.iter().filter(|(it, upto)| state.witnesses.has(**it) && **upto + SKEW_MAX_US > position);
-            if state.kept.is_none() && state.witnesses.has(node) && lost.count() >= state.witnesses.writes_min {
+            if state.feed.is_none() && state.witnesses.has(node) && lost.count() >= state.witnesses.writes_min {
                 self.report(WatchEvent::new(state.id, String::new(), Object::default()));
             }
         }
@@ -384,8 +384,8 @@ impl WatchedBucket {
         page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, judge));
         for (key, object) in state.keys.events(arrival.at_us) {
             // A follower must not get what one lost disk could take back. The read for the event repairs the other replicas first.
-            let is_kept = state.kept.is_some() && state.keys.is_early(&key);
-            self.report(WatchEvent { is_kept, ..WatchEvent::new(state.id, key, object) });
+            let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);
+            self.report(WatchEvent { is_from_feed, ..WatchEvent::new(state.id, key, object) });
         }
         let id = state.id;
         page.changes.iter().filter_map(|change| state.keys.expiries.event(id, change)).for_each(|it| self.report(it));
@@ -460,7 +460,7 @@ impl WatchState {
     }
 
     fn advance(&mut self) {
-        self.read_upto = self.kept.map_or_else(|| self.lowest(), |kept| kept.id);
+        self.read_upto = self.feed.map_or_else(|| self.lowest(), |feed| feed.id);
         self.id = self.keys.id(self.read_upto);
     }
 

@@ -22,7 +22,7 @@ use crate::background::usage::UsageCounter;
 use crate::background::{handoff, origins};
 use crate::base::events::EventLog;
 use crate::control::{
-    BACKUP, CONVERSION, DISK_RECORD, ECHO, EVENTS, HINTS, KEPT_CHANGES, MEMBERSHIP, NOTICE, ORIGINS, OVERVIEW, REPAIR,
+    BACKUP, CHANGE_FEED, CONVERSION, DISK_RECORD, ECHO, EVENTS, HINTS, MEMBERSHIP, NOTICE, ORIGINS, OVERVIEW, REPAIR,
     SIZES, TRANSFERS, USAGE, WATCH, decode_with_report, encode, encode_with_report, framed,
 };
 use crate::membership::Membership;
@@ -132,10 +132,10 @@ impl Handler {
                 Err(_) => Bytes::new(),
             },
             Some(&WATCH) => framed(WATCH, &changes.answer_peer(&body[1..]).await),
-            Some(&KEPT_CHANGES) => match postcard::take_from_bytes(&body[1..]) {
+            Some(&CHANGE_FEED) => match postcard::take_from_bytes(&body[1..]) {
                 Ok((question, prefix)) => {
-                    let page = changes.kept_page(store, question, str::from_utf8(prefix).unwrap_or_default()).await;
-                    framed(KEPT_CHANGES, &encode(&page))
+                    let page = changes.feed_page(store, question, str::from_utf8(prefix).unwrap_or_default()).await;
+                    framed(CHANGE_FEED, &encode(&page))
                 }
                 Err(_) => Bytes::new(),
             },

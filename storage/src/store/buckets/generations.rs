@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use crate::Key;
 use crate::engine::Durability;
-use crate::store::kept::KeptSince;
+use crate::store::feed::FeedStart;
 use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::heads::OldValues;
 use crate::store::rows::index::{IndexChange, IndexEntries};
@@ -36,7 +36,7 @@ pub struct BucketRule {
     /// How long its changes are kept for watches.
     pub keep_changes: Option<Ttl>,
     /// Since when they are kept.
-    pub kept_since: KeptSince,
+    pub feed_start: FeedStart,
     /// How far its conversion has come, if there is one.
     pub conversion: Option<ConversionStep>,
     /// When its last conversion ended, in µs since 1970. 0 if it was never converted.
@@ -157,7 +157,7 @@ impl Buckets<'_> {
     /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](crate::store::Store::earlier_writes).
     pub fn follow(&self, rules: BucketRules) {
         let rules = Arc::new(rules);
-        self.inner.follow_kept_changes(&rules);
+        self.inner.follow_change_feeds(&rules);
         let before = self.inner.buckets.swap(rules.clone());
         self.inner.note_ended_periods(&before, &rules);
         let mode = |rule: &BucketRule| (rule.generation, rule.registers);

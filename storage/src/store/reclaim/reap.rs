@@ -17,7 +17,7 @@ use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::buckets::generations::{ConversionStep, Writer};
 use crate::store::directory::disk_space::AllowedWrites;
-use crate::store::kept::last_change_us;
+use crate::store::feed::last_change_us;
 use crate::store::partitions::merkle::ReplacedRow;
 use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::index::{IndexChange, IndexEntries, dead_row, row_of_dead};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::name_index::NameIndexRepair;
 use super::quarantine::QuarantineReader;
-use crate::store::kept::{NoteExpiries, Tidy};
+use crate::store::feed::{NoteExpiries, Tidy};
 use crate::store::partitions::merkle::ScannedPage;
 use crate::store::partitions::summary::{Content, Summary};
 use crate::store::reclaim::{expiry::Expiry, reap::Reaping, sweep::Sweep};
@@ -47,7 +47,7 @@ pub(in crate::store) struct Passes {
     expiry: PagedPass<Expiry>,
     reaping: PagedPass<Reaping>,
     kept_expiries: PagedPass<NoteExpiries>,
-    kept_changes: PagedPass<Tidy>,
+    change_feed: PagedPass<Tidy>,
 }
 
 impl Passes {
@@ -61,7 +61,7 @@ impl Passes {
             expiry: PagedPass::new(Expiry::default()),
             reaping: PagedPass::new(Reaping),
             kept_expiries: PagedPass::new(NoteExpiries::default()),
-            kept_changes: PagedPass::new(Tidy::default()),
+            change_feed: PagedPass::new(Tidy::default()),
         }
     }
 }
@@ -81,7 +81,7 @@ impl Recovery<'_> {
             |passes, store| passes.kept_expiries.step(&store.inner),
             |passes, store| passes.expiry.step(&store.inner),
             |passes, store| passes.reaping.step(&store.inner),
-            |passes, store| passes.kept_changes.step(&store.inner),
+            |passes, store| passes.change_feed.step(&store.inner),
         ];
         let mut results = steps.iter().map(|step| step(&mut passes, self.store));
         results.find(|result| *result != Rebuild::Finished).unwrap_or(Rebuild::Finished)

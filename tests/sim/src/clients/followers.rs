@@ -133,7 +133,7 @@ impl Follower {
     }
 
     fn is_provisional(&self) -> bool {
-        self.id.as_ref().and_then(|id| id.parse::<Place>().ok()).is_some_and(|place| !place.is_kept())
+        self.id.as_ref().and_then(|id| id.parse::<Place>().ok()).is_some_and(|place| !place.is_from_feed())
     }
 
     /// Goes by the kind of the event alone, like the script of the manual.

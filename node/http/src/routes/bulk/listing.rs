@@ -146,10 +146,10 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let group = asked.scope.selection.group(&asked.bucket).map(KeyGroup::token);
     let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket, group).await?) } else { None };
     // A provisional id leads to a gap. The id in a cursor may not, so its pages must be as safe as the first one was.
-    let has_kept_id = asked.scope.watch_id.is_some_and(|id| Place::of_id(id).is_kept());
+    let has_feed_id = asked.scope.watch_id.is_some_and(|id| Place::of_id(id).is_from_feed());
     // A follower may go on from an older id than that of its listing. So only one that asks for it gets less than a majority.
     let names_its_quorum = headers.r.or(headers.quorum).is_some() || query.has("r") || query.has("quorum");
-    let is_lenient = names_its_quorum && !has_kept_id;
+    let is_lenient = names_its_quorum && !has_feed_id;
     if watched.as_ref().is_some_and(|watched| !(is_lenient && watched.is_provisional())) {
         asked.options = asked.options.for_follower(&state.service().bucket(&asked.bucket));
     }

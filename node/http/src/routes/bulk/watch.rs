@@ -219,7 +219,7 @@ impl Watcher {
 
     /// Catches up again if the id stands still, and the replicas are back.
     async fn release(&mut self, events: &Subscription) -> Result<(), Stopped> {
-        let is_due = |until| events.kept_id().is_none_or(|id| id > until);
+        let is_due = |until| events.feed_id().is_none_or(|id| id > until);
         if self.held_until.is_some_and(is_due) { self.send_missed(events).await } else { Ok(()) }
     }
 

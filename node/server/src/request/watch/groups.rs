@@ -36,7 +36,7 @@ impl Watches {
     /// catch up, which repeats events. So it stays while only ids in memory stand still: its events still arrive.
     pub async fn better_for_group(self: &Arc<Self>, present: &Subscription, group: Token) -> Option<Subscription> {
         let name = &present.scope.bucket;
-        let is_stuck = || present.is_cut_off() || present.kept_id().is_some() && self.lacks_members(name);
+        let is_stuck = || present.is_cut_off() || present.feed_id().is_some() && self.lacks_members(name);
         let better = match (self.provisional_scope(name, group), present.scope.is_whole()) {
             (Some(provisional), _) => provisional,
             (None, true) if !is_stuck() => return None,

@@ -167,7 +167,10 @@ impl KeyStates {
             return Some(event).filter(|event| !self.expiries.has(event));
         }
         let object = self.news(&event.key, event.object.clone())?;
-        Some(Arc::new(WatchEvent { is_kept: event.is_kept, ..WatchEvent::new(event.id, event.key.clone(), object) }))
+        Some(Arc::new(WatchEvent {
+            is_from_feed: event.is_from_feed,
+            ..WatchEvent::new(event.id, event.key.clone(), object)
+        }))
     }
 
     /// Whether the last event of a key may have come before reads show its write.

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::kept::PageReaders;
+use super::feed::PageReaders;
 use super::question::WatchQuestion;
 use super::scope::Scope;
 use crate::time::SystemClock;
@@ -98,15 +98,15 @@ pub(crate) struct ChangeLog {
     is_used: AtomicBool,
     begun: Notify,
     grown: Notify,
-    pub(super) kept_pages: PageReaders,
+    pub(super) feed_pages: PageReaders,
 }
 
 impl ChangeLog {
     /// The logs get twice the bytes that bodies in flight may have, so they shrink with the memory of the node.
     pub(crate) fn new(body_bytes_in_flight: u64) -> Self {
         let bytes_max = body_bytes_in_flight.saturating_mul(2).clamp(BYTES_MIN, BYTES_MAX) as usize;
-        let (buckets, is_used, begun, grown, kept_pages) = Default::default();
-        Self { bytes_max, buckets, is_used, begun, grown, kept_pages }
+        let (buckets, is_used, begun, grown, feed_pages) = Default::default();
+        Self { bytes_max, buckets, is_used, begun, grown, feed_pages }
     }
 
     /// How many changes of all watched buckets take about as much memory as the logs.

@@ -53,7 +53,7 @@ impl Watches {
         self.own.spawn(rondo_host::task(async move {
             // An error means that the client is gone.
             let _ = match this.period_of(&scope) {
-                Some(_) => this.read_kept(scope, prefix, after, parts).await,
+                Some(_) => this.read_feed(scope, prefix, after, parts).await,
                 None => this.read_missed(scope, prefix, after.id, parts).await,
             };
         }));

@@ -7,7 +7,7 @@ use std::str::FromStr;
 /// logs in memory is mistaken for one, and hardly any that another cluster has given out during the period.
 const ID_SCALE: u64 = 1_000;
 /// No stamp reaches this before the year 5000, and the ids of kept changes have been above it since 1973.
-const KEPT_ID_MIN: u64 = 100_000_000_000_000_000;
+const FEED_ID_MIN: u64 = 100_000_000_000_000_000;
 /// An id can lie between this many changes of one stamp. Each further one would let more ids of other clusters pass.
 const TIED_MAX: u16 = 6;
 
@@ -91,8 +91,8 @@ impl Place {
     }
 
     /// Whether it is a place among kept changes.
-    pub fn is_kept(&self) -> bool {
-        self.id >= KEPT_ID_MIN
+    pub fn is_from_feed(&self) -> bool {
+        self.id >= FEED_ID_MIN
     }
 
     /// Whether a client gets fewer retries from this place than from its id.

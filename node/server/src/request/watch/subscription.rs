@@ -41,7 +41,7 @@ impl Watches {
         };
         // A member that does not answer is down, or will be soon.
         let _ = timeout(BEGIN_MAX, begun).await;
-        self.until_kept_begins(&scope, &bucket).await?;
+        self.until_feed_begins(&scope, &bucket).await?;
         let (events, id) = {
             let mut state = bucket.state.lock();
             if !state.has_enough(Position::notes_writes) {
@@ -63,7 +63,7 @@ impl Watches {
                 return Err(WatchRefused::Full);
             }
             watched.insert(scope.clone(), WatchedBucket::new(&self.members()));
-            self.own.spawn(rondo_host::task(self.clone().follow_kept(scope.clone(), Arc::downgrade(&watched[scope]))));
+            self.own.spawn(rondo_host::task(self.clone().follow_feed(scope.clone(), Arc::downgrade(&watched[scope]))));
             self.added.send_replace(());
         }
         let bucket = watched[scope].clone();
@@ -94,9 +94,9 @@ impl Subscription {
     }
 
     /// The id of the next event, if the bucket keeps its changes.
-    pub fn kept_id(&self) -> Option<u64> {
+    pub fn feed_id(&self) -> Option<u64> {
         let state = self.bucket.state.lock();
-        state.kept.map(|_| state.id)
+        state.feed.map(|_| state.id)
     }
 
     /// The stamp up to which everything was received. `None` while events wait.

@@ -6,7 +6,7 @@ use rondo_coordinator::{Bucket, BucketState, Conversion, FieldError};
 use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_ring::{KeyGroup, Replication, ReplicationFactor};
 use rondo_simulation::{self as simulation, mutant, reached};
-use rondo_storage::store::kept::KeptSince;
+use rondo_storage::store::feed::FeedStart;
 use rondo_storage::versions::Generation;
 use serde_json::{Map, Value, json};
 
@@ -188,7 +188,7 @@ impl Change {
         if bucket.mode != current.mode {
             bucket.state.accepted_loss = if bucket.is_linearizable() { self.last_loss } else { 0 };
         }
-        bucket.state.kept_since = self.kept_since(&current, &bucket);
+        bucket.state.feed_start = self.feed_start(&current, &bucket);
         bucket.state.fence.take_if(|_| was_fenced || need != Need::Nothing);
         let mut fields = entry_fields(&bucket, entries);
         if !entries.are_decided() {
@@ -202,16 +202,16 @@ impl Change {
 
     /// A new generation begins a new period, because the deletes of the last one go with its rows. So does another `conflict`,
     /// because it changes what reads show without any write.
-    fn kept_since(&self, current: &Bucket, wanted: &Bucket) -> Option<KeptSince> {
+    fn feed_start(&self, current: &Bucket, wanted: &Bucket) -> Option<FeedStart> {
         let keep = wanted.keep_changes?;
         let goes_on =
             |_: &_| (current.state.generation, current.conflict) == (wanted.state.generation, wanted.conflict);
-        Some(match current.keep_changes.zip(current.state.kept_since).filter(goes_on) {
+        Some(match current.keep_changes.zip(current.state.feed_start).filter(goes_on) {
             Some((before, since)) if before == keep => since,
             Some((before, since)) => {
-                KeptSince { after_us: since.after_us.max(self.now_us.saturating_sub(before.after(0))), ..since }
+                FeedStart { after_us: since.after_us.max(self.now_us.saturating_sub(before.after(0))), ..since }
             }
-            None => KeptSince { began_us: self.now_us, after_us: self.now_us },
+            None => FeedStart { began_us: self.now_us, after_us: self.now_us },
         })
     }
 

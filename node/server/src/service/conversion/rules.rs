@@ -4,7 +4,7 @@ use rondo_coordinator::{Bucket, BucketState, Conversion, Extent, Holdup};
 use rondo_gossip::catalogue::{Entries, Writes};
 use rondo_ring::{NodeId, ReplicationFactor, Topology};
 use rondo_storage::store::ConversionStep;
-use rondo_storage::store::kept::KeptSince;
+use rondo_storage::store::feed::FeedStart;
 use rondo_storage::versions::Round;
 use serde_json::{Map, Value};
 
@@ -242,7 +242,7 @@ impl<'a> Entry<'a> {
     fn begin_anew(&mut self, now_us: u64) {
         let state = &mut self.bucket.state;
         state.converted_us = state.converted_us.max(Some(now_us));
-        state.kept_since = self.bucket.keep_changes.map(|_| KeptSince { began_us: now_us, after_us: now_us });
+        state.feed_start = self.bucket.keep_changes.map(|_| FeedStart { began_us: now_us, after_us: now_us });
     }
 
     fn store(&mut self, conversion: Option<Conversion>, writes: &mut Writes) {

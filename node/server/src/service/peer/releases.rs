@@ -9,7 +9,7 @@ use rondo_api::backup::{Page, Surveyed};
 use rondo_api::reports::{self, KeyCopy, NodeReport};
 use rondo_peers::{Cause, Identity, fuzzing};
 use rondo_ring::{ClusterVersion, Token};
-use rondo_storage::store::kept::{KeptPage, KeptQuestion, Origin};
+use rondo_storage::store::feed::{FeedPage, FeedRequest, Origin};
 use rondo_storage::store::{DiskRecord, DiskReport};
 use serde::de::DeserializeOwned;
 
@@ -102,7 +102,7 @@ fn control_messages_keep_their_bytes() {
         }
         let mut known =
             BTreeSet::from([MEMBERSHIP, REPAIR, DISK_RECORD, TRANSFERS, USAGE, BACKUP, WATCH, OVERVIEW, EVENTS]);
-        known.extend((version >= ClusterVersion::EXACT_WRITES).then_some(KEPT_CHANGES));
+        known.extend((version >= ClusterVersion::EXACT_WRITES).then_some(CHANGE_FEED));
         known.extend((version >= ClusterVersion::ORIGINS).then_some(ORIGINS));
         known.extend((version >= ClusterVersion::DELETE_EVENTS).then_some(NOTICE));
         known.extend((version >= ClusterVersion::QUOTAS).then_some(SIZES));
@@ -159,11 +159,11 @@ fn check_control(kind: u8, question: &[u8], answer: &[u8]) {
             assert_eq!(asked.encode(), question);
             assert_eq!(asked.encode_answer(asked.decode_answer(answer).unwrap()), answer);
         }
-        KEPT_CHANGES => {
-            let (asked, prefix) = postcard::take_from_bytes::<KeptQuestion>(question).unwrap();
+        CHANGE_FEED => {
+            let (asked, prefix) = postcard::take_from_bytes::<FeedRequest>(question).unwrap();
             assert!(prefix.is_empty() || prefix == WATCHED_PREFIX, "{prefix:?}");
             assert_eq!([&encode(&asked), prefix].concat(), question);
-            recode::<Option<KeptPage>>(answer);
+            recode::<Option<FeedPage>>(answer);
         }
         ORIGINS => _ = (recode::<Vec<Bytes>>(question), recode::<Vec<Option<Origin>>>(answer)),
         EVENTS => _ = (recode::<Option<u64>>(question), recode::<Vec<Event>>(answer)),

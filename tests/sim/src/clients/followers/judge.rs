@@ -105,7 +105,7 @@ impl World {
             || has_one_replica && losses(Extent::OneDisk).next().is_some()
             || plan.is_none() && self.lost_region.is_some();
         follower.has_other_conflict
-            || exclusions::KEPT_GAP.applies_if(has_lost_quorum)
+            || exclusions::FEED_GAP.applies_if(has_lost_quorum)
             || exclusions::WRONG_CLOCKS.applies_if(self.clocks_are_wrong_from.is_some())
     }
 

@@ -42,7 +42,7 @@ impl Remembered {
 
 impl Watcher {
     pub(super) async fn send_missed(&mut self, live: &Subscription) -> Result<(), Stopped> {
-        let live_id = live.kept_id();
+        let live_id = live.feed_id();
         self.remembered = None;
         loop {
             self.running = Some(Running { turn: self.next_turn().await?, first: self.place });

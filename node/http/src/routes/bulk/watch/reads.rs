@@ -80,7 +80,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Whether an event needs its key. A gap has none.
     pub(super) fn needs(&self, event: &WatchEvent) -> bool {
-        !event.key.is_empty() && (self.values.is_some() || event.is_kept || event.expired_us.is_some())
+        !event.key.is_empty() && (self.values.is_some() || event.is_from_feed || event.expired_us.is_some())
     }
 
     /// Reads the keys of the first events, as many as a dump would at a time. Returns how many events these are.

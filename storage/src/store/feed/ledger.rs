@@ -11,7 +11,7 @@ use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::KeptChanges;
+use super::ChangeFeed;
 use super::entries::{self, Entries, LEDGER};
 use crate::engine::{Batch, Damage, Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::{BucketRules, Inner, StoreError, WallClock};
@@ -201,10 +201,10 @@ impl Inner {
     }
 
     /// Notes the rules that are about to come into force.
-    pub(in crate::store) fn follow_kept_changes(&self, rules: &BucketRules) {
+    pub(in crate::store) fn follow_change_feeds(&self, rules: &BucketRules) {
         let periods = |rules: &BucketRules| -> BTreeSet<(String, u64)> {
             let keeping = rules.by_bucket.iter().filter(|(_, rule)| rule.keep_changes.is_some());
-            keeping.map(|(bucket, rule)| (bucket.clone(), rule.kept_since.began_us)).collect()
+            keeping.map(|(bucket, rule)| (bucket.clone(), rule.feed_start.began_us)).collect()
         };
         let (before, after) = (periods(&self.buckets.load()), periods(rules));
         if before != after {
@@ -254,7 +254,7 @@ impl Inner {
     }
 }
 
-impl KeptChanges<'_> {
+impl ChangeFeed<'_> {
     /// Notes that keys of these buckets may have gone back to an earlier state. A watch from an earlier id then has a gap.
     pub fn note_gaps(&self, buckets: Vec<String>) {
         if !buckets.is_empty() {
@@ -270,7 +270,7 @@ impl KeptChanges<'_> {
     pub fn unshared_gaps(&self) -> Gaps {
         let (mut state, rules) = (self.inner.ledger.state.lock(), self.inner.buckets.load());
         let lacks = |bucket: &String, stamp: u64| {
-            rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some() && it.kept_since.after_us < stamp)
+            rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some() && it.feed_start.after_us < stamp)
         };
         state.gaps.retain(|bucket, stamp| !rules.are_decided || lacks(bucket, *stamp));
         state.gaps.clone()

@@ -28,7 +28,7 @@ use entries::{Entries, Kind};
 pub use ledger::Gaps;
 pub(super) use ledger::Ledger;
 pub use origins::Origin;
-pub use page::{KeptChange, KeptPage, KeptQuestion, Promise};
+pub use page::{FeedChange, FeedPage, FeedRequest, Promise};
 pub(super) use upkeep::{NoteExpiries, Tidy};
 
 /// The longest [`write_span_us`]. It is twice the longest request with the default settings.
@@ -38,7 +38,7 @@ pub const DRIFT_US_MAX: u64 = 60_000_000;
 
 /// Since when a bucket keeps its changes, in µs since 1970. Both times are 0 while it keeps none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptSince {
+pub struct FeedStart {
     /// When the property was set. It tells this period from earlier ones.
     pub began_us: u64,
     /// Changes up to this time may be gone, because they were kept for a shorter time then, or because disks were lost.
@@ -61,11 +61,11 @@ pub(super) fn last_change_us(object: &Object) -> Option<u64> {
 }
 
 /// The kept changes on this disk (S11).
-pub struct KeptChanges<'a> {
+pub struct ChangeFeed<'a> {
     inner: &'a std::sync::Arc<Inner>,
 }
 
-impl KeptChanges<'_> {
+impl ChangeFeed<'_> {
     /// Whether a dead row that every replica has seen stays only because its change is kept. Each replica needs it for that time,
     /// also one whose disk is refilled.
     pub fn keeps_row(&self, key: &Key, object: &Object) -> bool {
@@ -74,15 +74,15 @@ impl KeptChanges<'_> {
 }
 
 impl Store {
-    /// See [`KeptChanges`].
-    pub fn kept(&self) -> KeptChanges<'_> {
-        KeptChanges { inner: &self.inner }
+    /// See [`ChangeFeed`].
+    pub fn change_feed(&self) -> ChangeFeed<'_> {
+        ChangeFeed { inner: &self.inner }
     }
 }
 
 impl Inner {
     /// The entries for a new envelope in a bucket that keeps changes. The write must be in flight.
-    pub(super) fn kept_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
+    pub(super) fn feed_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
         let entries = Entries::of(key.bucket());
         if envelope.is_empty() {
             return vec![entries::write(entries.arrival(key.key().as_bytes()), None)];
@@ -121,7 +121,7 @@ impl Inner {
         keep.is_some_and(|keep| changed_us > horizon_us(keep, now_us))
     }
 
-    /// See [`KeptChanges::keeps_row`].
+    /// See [`ChangeFeed::keeps_row`].
     pub(super) fn keeps_settled_row(&self, key: &Key, object: &Object) -> bool {
         let keeps_changes = self.gate(key.bucket()).rule.keep_changes.is_some();
         self.serving.get().filter(|_| keeps_changes).is_some_and(|serving| {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rondo_ring::PartitionId;
 
-use super::KeptChange;
+use super::FeedChange;
 use crate::engine::{Damage, Keyspace, Write};
 use crate::versions::Object;
 
@@ -85,10 +85,10 @@ impl Entries {
         write(self.entry(kind, stamp, key.as_bytes()), Some(value.into()))
     }
 
-    pub(super) fn read_change(&self, entry: &[u8], value: &Bytes) -> Option<KeptChange> {
+    pub(super) fn read_change(&self, entry: &[u8], value: &Bytes) -> Option<FeedChange> {
         let ((stamp, name), expired_us) = (self.parts(entry)?, u64::from_le_bytes(*value.first_chunk()?));
         let (key, summary) = (std::str::from_utf8(name).ok()?.to_owned(), value.slice(size_of::<u64>()..));
-        Some(KeptChange { stamp, key, summary, expired_us: (expired_us > 0).then_some(expired_us) })
+        Some(FeedChange { stamp, key, summary, expired_us: (expired_us > 0).then_some(expired_us) })
     }
 
     pub(super) fn mark_of_copy(&self, stamp: u64, partition: PartitionId) -> Write {

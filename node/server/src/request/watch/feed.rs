@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rondo_host::spawn_blocking;
 use rondo_storage::store::Store;
-use rondo_storage::store::kept::{KeptPage, KeptQuestion};
+use rondo_storage::store::feed::{FeedPage, FeedRequest};
 use rondo_storage::versions::Object;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -58,14 +58,14 @@ impl PageReaders {
 
 impl ChangeLog {
     /// Reads the kept changes of the keys with a prefix from this node's disk. `None` if that fails or takes too long.
-    pub(crate) async fn kept_page(&self, store: Arc<Store>, question: KeptQuestion, prefix: &str) -> Option<KeptPage> {
+    pub(crate) async fn feed_page(&self, store: Arc<Store>, question: FeedRequest, prefix: &str) -> Option<FeedPage> {
         let read = async {
             let (promising, asked) = (store.clone(), question.clone());
-            let promise = self.kept_pages.run(move || promising.kept().promise(&asked).ok()).await?;
+            let promise = self.feed_pages.run(move || promising.change_feed().promise(&asked).ok()).await?;
             while !store.are_done(promise.earlier) {
                 sleep(WRITES_PAUSE).await;
             }
-            self.kept_pages.run(move || store.kept().page(&question, promise).ok()).await
+            self.feed_pages.run(move || store.change_feed().page(&question, promise).ok()).await
         };
         let mut page = timeout(PAGE_MAX, read).await.ok()??;
         page.changes.retain(|change| change.key.starts_with(prefix));
@@ -82,11 +82,11 @@ impl Watches {
         bucket
             .keep_changes
             .filter(|_| !scope.is_provisional)
-            .map(|_| bucket.state.kept_since.unwrap_or_default().began_us)
+            .map(|_| bucket.state.feed_start.unwrap_or_default().began_us)
     }
 
     /// Waits until the ids of a watched bucket are of the kind that its properties demand.
-    pub(super) async fn until_kept_begins(&self, scope: &Scope, watched: &WatchedBucket) -> Result<(), WatchRefused> {
+    pub(super) async fn until_feed_begins(&self, scope: &Scope, watched: &WatchedBucket) -> Result<(), WatchRefused> {
         let mut progress = watched.progress.subscribe();
         let begun = async {
             while watched.period() != self.period_of(scope) {
@@ -98,7 +98,7 @@ impl Watches {
     }
 
     /// Moves the id of a bucket while it is watched and keeps its changes.
-    pub(super) async fn follow_kept(self: Arc<Self>, scope: Scope, watched: Weak<WatchedBucket>) {
+    pub(super) async fn follow_feed(self: Arc<Self>, scope: Scope, watched: Weak<WatchedBucket>) {
         let mut reading: Option<Reading> = None;
         while let Some(watched) = watched.upgrade() {
             let period = self.period_of(&scope);
@@ -125,7 +125,7 @@ impl Watches {
                         reading.forgive();
                         sleep(INTERVAL).await;
                     }
-                    watched.take_kept(changes, reading.progress());
+                    watched.take_feed(changes, reading.progress());
                 }
                 None => sleep(INTERVAL).await,
             }
@@ -135,20 +135,20 @@ impl Watches {
 
 impl WatchedBucket {
     fn period(&self) -> Option<u64> {
-        self.state.lock().kept.map(|kept| kept.began_us)
+        self.state.lock().feed.map(|feed| feed.began_us)
     }
 
     /// Goes on with ids that say nothing of the earlier ones. For those that are watching, this is a gap.
-    fn begin_anew(&self, kept: Option<Progress>) {
+    fn begin_anew(&self, feed: Option<Progress>) {
         let mut state = self.state.lock();
-        (state.kept, state.keys) = (kept, KeyStates::new(super::CHANGES_MAX));
+        (state.feed, state.keys) = (feed, KeyStates::new(super::CHANGES_MAX));
         state.advance();
         self.report(WatchEvent::new(state.id, String::new(), Object::default()));
         self.progress.send_replace(());
     }
 
     /// Reports the changes that the logs have not brought, and moves the id.
-    fn take_kept(&self, changes: reading::Changes, progress: Progress) {
+    fn take_feed(&self, changes: reading::Changes, progress: Progress) {
         let (mut state, mut unknown) = (self.state.lock(), BTreeMap::<&str, Object>::new());
         for (node, change) in changes.iter().filter(|(_, change)| change.expired_us.is_none()) {
             match Object::decode(&change.object) {
@@ -161,8 +161,8 @@ impl WatchedBucket {
         let id = state.id;
         let writes = unknown.into_iter().map(|(key, object)| WatchEvent::new(id, key.into(), object));
         let expiries = changes.iter().filter_map(|(_, change)| state.keys.expiries.event(id, change));
-        writes.chain(expiries).for_each(|event| self.report(WatchEvent { is_kept: true, ..event }));
-        state.kept = Some(progress);
+        writes.chain(expiries).for_each(|event| self.report(WatchEvent { is_from_feed: true, ..event }));
+        state.feed = Some(progress);
         state.advance();
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use rondo_ring::{NodeId, PartitionId};
 use rondo_simulation::mutant;
-use rondo_storage::store::kept::KeptPage;
+use rondo_storage::store::feed::FeedPage;
 
 use super::super::Witnesses;
 
@@ -43,18 +43,18 @@ impl Coverage {
     pub(super) fn of<'a>(
         replicas: impl Iterator<Item = (PartitionId, &'a [NodeId])>,
         quorums: &Quorums,
-        pages: &BTreeMap<NodeId, KeptPage>,
+        pages: &BTreeMap<NodeId, FeedPage>,
         stamp: u64,
     ) -> Self {
         // A disk whose stamps stay below this one has a wrong clock, and its entries come too late.
-        let has_lost = |page: &KeptPage| page.since > stamp || page.upto < stamp;
+        let has_lost = |page: &FeedPage| page.since > stamp || page.upto < stamp;
         let mut all = Self::default();
         for (partition, replicas) in replicas {
             let has = |partitions: &[PartitionId]| partitions.binary_search(&partition).is_ok();
-            let count = |counts: &dyn Fn(NodeId, &KeptPage) -> bool| {
+            let count = |counts: &dyn Fn(NodeId, &FeedPage) -> bool| {
                 replicas.iter().filter(|replica| pages.get(replica).is_some_and(|page| counts(**replica, page))).count()
             };
-            let vouches = |page: &KeptPage| !has_lost(page) && !has(&page.untrusted);
+            let vouches = |page: &FeedPage| !has_lost(page) && !has(&page.untrusted);
             let needed = |replicas: usize, writes_min: usize| replicas + 1 - writes_min.min(replicas).max(1);
             let near = replicas.iter().filter(|replica| quorums.near.has(**replica)).count();
             let (of_all, of_near) = (needed(replicas.len(), quorums.writes_min), needed(near, quorums.near.writes_min));

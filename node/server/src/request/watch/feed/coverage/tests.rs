@@ -14,7 +14,7 @@ const SPAN: u64 = 4;
 /// A disk: its entries as stamp, write, and whether it is a copy.
 type Disk = Vec<(u64, u64, bool)>;
 
-fn coverage(replicas: &[NodeId], pages: &BTreeMap<NodeId, KeptPage>, stamp: u64) -> Coverage {
+fn coverage(replicas: &[NodeId], pages: &BTreeMap<NodeId, FeedPage>, stamp: u64) -> Coverage {
     let quorums = Quorums { near: Witnesses::all(2), writes_min: 2 };
     Coverage::of([(PARTITION, replicas)].into_iter(), &quorums, pages, stamp)
 }
@@ -51,7 +51,7 @@ fn is_exact(seed: u64, span: u64, reads_copies: bool) -> bool {
                 let after = |node: usize| disks[node].iter().filter(move |(stamp, _, _)| *stamp > id);
                 let page = |node| {
                     let copied = Vec::from_iter(after(node).any(|(_, _, is_copy)| *is_copy).then_some(PARTITION));
-                    (replicas[node], KeptPage { upto: now, copied, ..KeptPage::default() })
+                    (replicas[node], FeedPage { upto: now, copied, ..FeedPage::default() })
                 };
                 let coverage = coverage(&replicas, &present().map(page).collect(), id);
                 let with_copies = reads_copies && !coverage.copies.is_empty();
@@ -77,13 +77,13 @@ fn a_client_that_has_caught_up_has_every_acknowledged_write() {
 
 #[test]
 fn one_replica_that_cannot_vouch_costs_nothing_and_two_are_never_passed_over() {
-    let whole = KeptPage { upto: 20, ..KeptPage::default() };
-    let lost = KeptPage { since: 11, ..whole.clone() };
-    let refilling = KeptPage { untrusted: vec![PARTITION], ..whole.clone() };
-    let new = KeptPage { copied: vec![PARTITION], ..whole.clone() };
+    let whole = FeedPage { upto: 20, ..FeedPage::default() };
+    let lost = FeedPage { since: 11, ..whole.clone() };
+    let refilling = FeedPage { untrusted: vec![PARTITION], ..whole.clone() };
+    let new = FeedPage { copied: vec![PARTITION], ..whole.clone() };
     let replicas = [0, 1, 2].map(NodeId);
     let of =
-        |pages: [&KeptPage; 3]| coverage(&replicas, &replicas.into_iter().zip(pages.map(Clone::clone)).collect(), 10);
+        |pages: [&FeedPage; 3]| coverage(&replicas, &replicas.into_iter().zip(pages.map(Clone::clone)).collect(), 10);
     for one in [&lost, &refilling, &new] {
         assert_eq!(of([one, &whole, &whole]), Coverage::default());
     }

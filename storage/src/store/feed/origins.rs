@@ -12,7 +12,7 @@ use super::entries::{self, Entries, Kind};
 use super::ledger::Record;
 use super::page::MARKS_MAX;
 use super::upkeep::SETTLED_US;
-use super::{KeptChanges, horizon_us, write_span_us};
+use super::{ChangeFeed, horizon_us, write_span_us};
 use crate::Key;
 use crate::engine::{Keyspace, Write};
 use crate::store::{Inner, StoreError};
@@ -47,7 +47,7 @@ impl Origin {
 /// The stamps of the keys of one bucket, as far as they were found.
 type Found<'a> = HashMap<&'a [u8], u64>;
 
-impl KeptChanges<'_> {
+impl ChangeFeed<'_> {
     /// The origins of keys whose rows another node has got from this one. `None` for those of a bucket that keeps no changes
     /// here, or whose entries cannot be searched. Waits for the disk.
     pub fn origins(&self, keys: &[Key]) -> Vec<Option<Origin>> {
@@ -68,7 +68,7 @@ impl Inner {
     pub(super) fn moved_change(&self, key: &Key, object: Object, stamp: u64) -> Vec<Write> {
         let (entries, rule) = (Entries::of(key.bucket()), self.gate(key.bucket()).rule);
         let horizon = rule.keep_changes.map_or(0, |keep| horizon_us(keep, self.clock.now_us()));
-        if stamp <= horizon.max(rule.kept_since.after_us) {
+        if stamp <= horizon.max(rule.feed_start.after_us) {
             return Vec::new();
         }
         // The entry is behind those that were tidied, so only the second row leads to it when the key moves on.
@@ -81,13 +81,13 @@ impl Inner {
     fn last_changes<'a>(self: &Arc<Self>, bucket: &str, keys: &[&'a Key]) -> Result<Found<'a>, StoreError> {
         let (entries, rule) = (Entries::of(bucket), self.gate(bucket).rule);
         let keep = rule.keep_changes.ok_or(StoreError::OtherGeneration)?;
-        let record = self.ledger.state.lock().record(self, bucket, rule.kept_since.began_us)?;
+        let record = self.ledger.state.lock().record(self, bucket, rule.feed_start.began_us)?;
         // That one is ahead of the entries while the batch that tidies them is in the queue.
-        let published = self.stored_record(bucket, rule.kept_since.began_us)?.unwrap_or_default();
+        let published = self.stored_record(bucket, rule.feed_start.began_us)?.unwrap_or_default();
         let mut found = self.last_entries(&entries, published, keys)?;
 
         // A disk needs some seconds to begin a period, and no id is given out before enough of them have.
-        let began_late = record.since > rule.kept_since.after_us.saturating_add(write_span_us(keep));
+        let began_late = record.since > rule.feed_start.after_us.saturating_add(write_span_us(keep));
         let lost = self.ledger.state.lock().stamps.damaged_upto.max(if began_late { record.since } else { 0 });
         let (copied, partitions) = (self.last_copies(&entries)?, self.partitions()?);
         for key in keys {

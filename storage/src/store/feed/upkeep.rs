@@ -52,7 +52,7 @@ impl Job for NoteExpiries {
         let due = Vec::from_iter(unnoted.filter_map(|(expiry, _)| {
             let (key, at_us) = Key::from_row(row_expiring(expiry)).ok().zip(time_of_expiry(expiry))?;
             let rule = store.gate(key.bucket()).rule;
-            rule.keep_changes.filter(|_| at_us > rule.kept_since.began_us)?;
+            rule.keep_changes.filter(|_| at_us > rule.feed_start.began_us)?;
             Some((key, at_us))
         }));
 
@@ -123,7 +123,7 @@ impl Job for Tidy {
         store.check_space(AllowedWrites::Deletes)?;
         let (Chore { bucket, task, range: [from, to] }, entries) = (chore, Entries::of(&chore.bucket));
         let (rule, mut from) = (store.gate(bucket).rule, from.clone());
-        let began_us = rule.keep_changes.map(|_| rule.kept_since.began_us);
+        let began_us = rule.keep_changes.map(|_| rule.feed_start.began_us);
         // Also on a disk that no node asks, the period must begin soon.
         let record = began_us.map(|began_us| store.ledger.state.lock().record(store, bucket, began_us)).transpose()?;
         if let (Task::Replace(kind), Some(record)) = (task, record) {
@@ -138,7 +138,7 @@ impl Job for Tidy {
             Task::Clear => rows.iter().map(|(row, _)| entries::write(row.clone(), None)).collect(),
         };
         let (mut state, rule) = (store.ledger.state.lock(), store.gate(bucket).rule);
-        match (task, record.filter(|_| Some(rule.kept_since.began_us) == began_us)) {
+        match (task, record.filter(|_| Some(rule.feed_start.began_us) == began_us)) {
             (Task::Clear, _) if rule.keep_changes.is_none() => state.forget(bucket),
             (Task::Replace(kind), Some(mut record)) => {
                 record.tidied[usize::from(*kind == Kind::Expiry)] = last;

@@ -11,7 +11,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{
     Batch, BatchCallback, Durability, Engine, EngineError, EngineStatus, Keyspace, MemoryEngine, Rows,
 };
-use rondo_storage::store::kept::{KeptPage, KeptQuestion, KeptSince, Origin};
+use rondo_storage::store::feed::{FeedPage, FeedRequest, FeedStart, Origin};
 use rondo_storage::store::{BucketRule, BucketRules, Change, IoMode, StableContext, Store, Stored, Ttl, WriteObserver};
 
 use crate::store_disk::{put_durably, start};
@@ -23,8 +23,8 @@ const SECOND_US: u64 = 1_000_000;
 const HOUR_US: u64 = 3_600 * SECOND_US;
 
 fn keep(store: &Store, time: Option<&str>) {
-    let kept_since = KeptSince { began_us: 1, after_us: 1 };
-    let rule = BucketRule { keep_changes: time.map(|it| it.parse().unwrap()), kept_since, ..BucketRule::default() };
+    let feed_start = FeedStart { began_us: 1, after_us: 1 };
+    let rule = BucketRule { keep_changes: time.map(|it| it.parse().unwrap()), feed_start, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
 }
 
@@ -35,19 +35,19 @@ fn keeping() -> (Arc<MemoryEngine>, Arc<TestClock>, Store) {
     (engine, clock, store)
 }
 
-fn question(after: u64) -> KeptQuestion {
-    KeptQuestion { bucket: "fruit".into(), began_us: 1, after, floor: 0, agreed: 0, planned: ANY, copies: Vec::new() }
+fn question(after: u64) -> FeedRequest {
+    FeedRequest { bucket: "fruit".into(), began_us: 1, after, floor: 0, agreed: 0, planned: ANY, copies: Vec::new() }
 }
 
-fn answer(store: &Store, question: &KeptQuestion) -> KeptPage {
-    store.kept().page(question, store.kept().promise(question).unwrap()).unwrap()
+fn answer(store: &Store, question: &FeedRequest) -> FeedPage {
+    store.change_feed().page(question, store.change_feed().promise(question).unwrap()).unwrap()
 }
 
-fn page(store: &Store, after: u64) -> KeptPage {
+fn page(store: &Store, after: u64) -> FeedPage {
     answer(store, &question(after))
 }
 
-fn keys(page: &KeptPage) -> Vec<&str> {
+fn keys(page: &FeedPage) -> Vec<&str> {
     page.changes.iter().map(|change| &*change.key).collect()
 }
 
@@ -69,7 +69,7 @@ fn a_bucket_without_the_property_has_no_entries() {
     keep(&store, None);
     write(&store, &key("b"), put("1"));
     assert_eq!(rows(&engine), 2, "the entry of the first write, and the record");
-    assert!(store.kept().promise(&question(0)).is_err());
+    assert!(store.change_feed().promise(&question(0)).is_err());
     seconds(&store, 11);
     assert_eq!(rows(&engine), 0);
 }
@@ -78,7 +78,7 @@ fn a_bucket_without_the_property_has_no_entries() {
 fn pages_have_what_has_changed_and_each_key_keeps_one_entry() {
     let (engine, clock, store) = keeping();
     (0..1_200).for_each(|number| drop(write(&store, &key(&format!("k{number}")), put("1"))));
-    let (mut last, mut sizes) = (KeptPage { has_more: true, ..KeptPage::default() }, Vec::new());
+    let (mut last, mut sizes) = (FeedPage { has_more: true, ..FeedPage::default() }, Vec::new());
     while last.has_more {
         last = page(&store, last.upto);
         sizes.push(last.changes.len());
@@ -174,10 +174,10 @@ fn a_page_waits_for_writes_that_are_queued() {
     engine.hold();
     let acks = WriteResults::default();
     store.update(&key("slow"), &put("1"), &[], ANY, IoMode::Blocking, || Some(acks.done())).unwrap();
-    let promise = store.kept().promise(&question(0)).unwrap();
-    assert!(store.kept().page(&question(0), promise).is_err());
+    let promise = store.change_feed().promise(&question(0)).unwrap();
+    assert!(store.change_feed().page(&question(0), promise).is_err());
     engine.release();
-    assert_eq!(keys(&store.kept().page(&question(0), promise).unwrap()), ["slow"]);
+    assert_eq!(keys(&store.change_feed().page(&question(0), promise).unwrap()), ["slow"]);
 }
 
 #[test]
@@ -195,10 +195,10 @@ fn no_stamp_is_below_a_page_after_a_power_loss_with_a_clock_that_is_set_back() {
 fn stamps_follow_most_members_beyond_the_clock_and_give_up_earlier_entries() {
     let (_, _, store) = keeping();
     let (ahead, since) = (NOW_US + HOUR_US, page(&store, 0).since);
-    let one = answer(&store, &KeptQuestion { floor: ahead, ..question(0) });
+    let one = answer(&store, &FeedRequest { floor: ahead, ..question(0) });
     assert_eq!((one.upto < ahead, one.since), (true, since), "one wrong clock does not spread");
     for agreed in [ahead, ahead + SECOND_US] {
-        let most = answer(&store, &KeptQuestion { floor: agreed, agreed, ..question(0) });
+        let most = answer(&store, &FeedRequest { floor: agreed, agreed, ..question(0) });
         assert_eq!((most.upto > agreed, most.since), (true, ahead));
     }
 }
@@ -219,13 +219,13 @@ fn copies_are_read_only_on_request() {
     store.merge_copy(&key("a"), &row, Durability::Fsync, Box::new(drop)).unwrap();
     let (without, partition) = (page(&store, 0), q(8).partition_of(key("a").token()));
     assert_eq!((keys(&without), &without.copied), (vec![], &vec![partition]));
-    let with = |partition| answer(&store, &KeptQuestion { copies: vec![partition], ..question(0) }).changes.len();
+    let with = |partition| answer(&store, &FeedRequest { copies: vec![partition], ..question(0) }).changes.len();
     assert_eq!([with(partition), with(PartitionId(partition.0 ^ 1))], [1, 0]);
 }
 
 /// Copies a row with its origin, as in a move.
 fn hand_over(name: &str, from: &Store, to: &Store) {
-    let origin = from.kept().origins(&[key(name)])[0];
+    let origin = from.change_feed().origins(&[key(name)])[0];
     assert!(origin.is_some());
     to.merge_moved(&key(name), &object(from, &key(name)).encode(), origin, Durability::Fsync, Box::new(drop)).unwrap();
 }
@@ -273,7 +273,7 @@ fn a_row_that_may_have_changed_later_takes_a_later_stamp() {
 fn a_page_does_not_end_among_entries_with_one_stamp() {
     let ((_, _, source), (_, _, receiver)) = (keeping(), keeping());
     let row = write(&source, &key("a"), put("1")).object;
-    let origin = source.kept().origins(&[key("a")])[0];
+    let origin = source.change_feed().origins(&[key("a")])[0];
     for number in 0..510 {
         receiver.merge_moved(&key(&format!("k{number}")), &row, origin, Durability::Fsync, Box::new(drop)).unwrap();
     }
@@ -284,17 +284,17 @@ fn a_page_does_not_end_among_entries_with_one_stamp() {
 fn a_gap_concerns_its_bucket_and_stays_until_the_rule_has_it() {
     let (engine, clock, store) = keeping();
     let id = page(&store, 0).upto;
-    store.kept().note_gaps(vec!["other".into()]);
-    assert_eq!((page(&store, id).gap_upto, store.kept().unshared_gaps().len()), (0, 0));
-    store.kept().note_gaps(vec!["fruit".into()]);
+    store.change_feed().note_gaps(vec!["other".into()]);
+    assert_eq!((page(&store, id).gap_upto, store.change_feed().unshared_gaps().len()), (0, 0));
+    store.change_feed().note_gaps(vec!["fruit".into()]);
     let store = store_at(&Arc::new(engine.crash(CrashLoss::Power)), &clock, 2);
     keep(&store, Some("1h"));
-    let gap = store.kept().unshared_gaps()["fruit"];
+    let gap = store.change_feed().unshared_gaps()["fruit"];
     assert_eq!((gap > id, page(&store, id).gap_upto), (true, gap));
-    let kept_since = KeptSince { began_us: 1, after_us: gap };
-    let rule = BucketRule { keep_changes: "1h".parse().ok(), kept_since, ..BucketRule::default() };
+    let feed_start = FeedStart { began_us: 1, after_us: gap };
+    let rule = BucketRule { keep_changes: "1h".parse().ok(), feed_start, ..BucketRule::default() };
     store.buckets().follow(BucketRules { by_bucket: [("fruit".into(), rule)].into(), are_decided: true });
-    assert_eq!((store.kept().unshared_gaps().len(), page(&store, id).since), (0, gap));
+    assert_eq!((store.change_feed().unshared_gaps().len(), page(&store, id).since), (0, gap));
 }
 
 /// Reads each key as soon as it learns of its write, and notes whether it has found that write.
@@ -359,7 +359,9 @@ fn damaged_entries_are_never_passed_over() {
     write(&store, &key("a"), put("1"));
     let entries = engine.scan(Keyspace::Names, b"\x02fruit\0w", Some(&[3]), 1).unwrap();
     engine.damage_row(Keyspace::Names, &entries[0].0);
-    assert!(store.kept().page(&question(before), store.kept().promise(&question(before)).unwrap()).is_err());
+    assert!(
+        store.change_feed().page(&question(before), store.change_feed().promise(&question(before)).unwrap()).is_err()
+    );
     seconds(&store, 3);
     assert!(page(&store, before).since > before);
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use rondo_ring::{Liveness, NodeId, PartitionId, View};
 use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Ttl;
-use rondo_storage::store::kept::{DRIFT_US_MAX, KeptChange, KeptPage, KeptQuestion, write_span_us};
+use rondo_storage::store::feed::{DRIFT_US_MAX, FeedChange, FeedPage, FeedRequest, write_span_us};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,7 +26,7 @@ const OUTSIDERS_PATIENCE: Duration = Duration::from_millis(400);
 
 /// Changes with their members, in the order of their stamps.
 pub(super) type Changes = Vec<(NodeId, Change)>;
-type Pages = BTreeMap<NodeId, KeptPage>;
+type Pages = BTreeMap<NodeId, FeedPage>;
 
 /// The result of asking all members once.
 pub(super) enum Round {
@@ -199,7 +199,7 @@ impl Reading {
             let taken = page.changes.into_iter().filter(|change| change.stamp <= last);
             // A member with release 0.3.0 does not know of the prefix.
             let taken = taken.filter(|change| change.key.starts_with(&self.prefix) && self.scope.has(&change.key));
-            changes.extend(taken.map(|KeptChange { stamp, key, summary, expired_us }| {
+            changes.extend(taken.map(|FeedChange { stamp, key, summary, expired_us }| {
                 (node, Change { stamp, key, object: summary, expired_us })
             }));
         }
@@ -258,12 +258,12 @@ impl Reading {
         view: &View,
         members: &[NodeId],
         after: impl Fn(NodeId) -> u64,
-    ) -> JoinSet<(NodeId, Option<KeptPage>)> {
+    ) -> JoinSet<(NodeId, Option<FeedPage>)> {
         let mut asked = JoinSet::new();
         for node in
             members.iter().copied().filter(|node| view.liveness(*node) != Liveness::Down && !self.silent.contains(node))
         {
-            let question = KeptQuestion {
+            let question = FeedRequest {
                 bucket: self.scope.bucket.clone(),
                 began_us: self.began_us,
                 after: after(node),
@@ -274,7 +274,7 @@ impl Reading {
             };
             let (watches, is_own, prefix) = (self.watches.clone(), node == view.this(), self.prefix.clone());
             asked
-                .spawn(rondo_host::task(async move { (node, watches.ask_kept(node, is_own, question, prefix).await) }));
+                .spawn(rondo_host::task(async move { (node, watches.ask_feed(node, is_own, question, prefix).await) }));
         }
         asked
     }
@@ -304,14 +304,14 @@ fn hash_of(pages: &Pages) -> u64 {
 }
 
 impl Watches {
-    async fn ask_kept(&self, node: NodeId, is_own: bool, question: KeptQuestion, prefix: String) -> Option<KeptPage> {
+    async fn ask_feed(&self, node: NodeId, is_own: bool, question: FeedRequest, prefix: String) -> Option<FeedPage> {
         if is_own {
-            return self.log.kept_page(self.store.clone(), question, &prefix).await;
+            return self.log.feed_page(self.store.clone(), question, &prefix).await;
         }
         let peers = self.peers.clone();
         // An error means that the process is ending.
         self.control
-            .spawn(rondo_host::task(async move { peers.kept_changes(node, &question, &prefix).await }))
+            .spawn(rondo_host::task(async move { peers.change_feed(node, &question, &prefix).await }))
             .await
             .ok()?
     }

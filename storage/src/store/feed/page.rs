@@ -7,7 +7,7 @@ use rondo_ring::{Epoch, PartitionId, PartitionSet, Token};
 use serde::{Deserialize, Serialize};
 
 use super::entries::{self, Entries, Kind};
-use super::{DRIFT_US_MAX, KeptChanges, horizon_us};
+use super::{ChangeFeed, DRIFT_US_MAX, horizon_us};
 use crate::engine::{EngineError, Keyspace, Rows};
 use crate::store::{EarlierWrites, Inner, StoreError, Ttl};
 
@@ -20,10 +20,10 @@ pub(super) const MARKS_MAX: usize = 16 << 10;
 
 /// A question for the kept changes on one disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptQuestion {
+pub struct FeedRequest {
     /// The name of the bucket.
     pub bucket: String,
-    /// [`KeptSince::began_us`](super::KeptSince::began_us). A disk with another rule does not answer.
+    /// [`FeedStart::began_us`](super::FeedStart::began_us). A disk with another rule does not answer.
     pub began_us: u64,
     /// The page begins after this stamp.
     pub after: u64,
@@ -39,7 +39,7 @@ pub struct KeptQuestion {
 
 /// A write, a copy or an expiry on this disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptChange {
+pub struct FeedChange {
     /// The time at which it was stored, in µs since 1970, or a later one.
     pub stamp: u64,
     /// The key in the bucket.
@@ -50,9 +50,9 @@ pub struct KeptChange {
     pub expired_us: Option<u64>,
 }
 
-/// The answer to a [`KeptQuestion`].
+/// The answer to a [`FeedRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptPage {
+pub struct FeedPage {
     /// The disk has all its changes with a higher stamp.
     pub since: u64,
     /// Up to this stamp, all replicas of some keys may have lost writes.
@@ -66,7 +66,7 @@ pub struct KeptPage {
     /// The partitions that may have copies after the stamp of the question. Sorted.
     pub copied: Vec<PartitionId>,
     /// The changes, in the order of their stamps.
-    pub changes: Vec<KeptChange>,
+    pub changes: Vec<FeedChange>,
 }
 
 /// A stamp that no later entry gets (S11).
@@ -78,9 +78,9 @@ pub struct Promise {
     generation: u64,
 }
 
-impl KeptChanges<'_> {
+impl ChangeFeed<'_> {
     /// Prepares the answer to a question. May wait for the disk.
-    pub fn promise(&self, question: &KeptQuestion) -> Result<Promise, StoreError> {
+    pub fn promise(&self, question: &FeedRequest) -> Result<Promise, StoreError> {
         let (inner, (_, after_us)) = (self.inner, self.inner.period(question)?);
         let mut state = inner.ledger.state.lock();
         state.save(inner)?;
@@ -98,13 +98,13 @@ impl KeptChanges<'_> {
     }
 
     /// Answers a question. It reads only entries that follow the question's stamp, and no object. Waits for the disk.
-    pub fn page(&self, question: &KeptQuestion, promise: Promise) -> Result<KeptPage, StoreError> {
+    pub fn page(&self, question: &FeedRequest, promise: Promise) -> Result<FeedPage, StoreError> {
         let inner = self.inner;
         if !inner.in_flight.are_done(promise.earlier) || inner.engine.generation() != promise.generation {
             return Err(EngineError::Write("the stamp of the page is not on the disk".into()).into());
         }
         let mut untrusted = BTreeSet::from_iter(inner.untrusted_for(question)?);
-        let mut page = KeptPage { upto: promise.upto, copied: inner.copied(question)?, ..KeptPage::default() };
+        let mut page = FeedPage { upto: promise.upto, copied: inner.copied(question)?, ..FeedPage::default() };
         let copies = (!question.copies.is_empty()).then_some(Kind::Copy);
         for kind in [Kind::Write, Kind::Expiry].into_iter().chain(copies) {
             inner.add_entries(&mut page, question, kind)?;
@@ -117,19 +117,19 @@ impl KeptChanges<'_> {
         let (mut state, (keep, after_us)) = (inner.ledger.state.lock(), inner.period(question)?);
         let since = state.record(inner, &question.bucket, question.began_us)?.since.max(state.stamps.damaged_upto);
         let since = since.max(after_us).max(horizon_us(keep, inner.clock.now_us()));
-        Ok(KeptPage { since, gap_upto: state.gap_of(&question.bucket), untrusted: Vec::from_iter(untrusted), ..page })
+        Ok(FeedPage { since, gap_upto: state.gap_of(&question.bucket), untrusted: Vec::from_iter(untrusted), ..page })
     }
 }
 
 impl Inner {
     /// How long the bucket keeps changes, and the time up to which they may be gone.
-    fn period(&self, question: &KeptQuestion) -> Result<(Ttl, u64), StoreError> {
+    fn period(&self, question: &FeedRequest) -> Result<(Ttl, u64), StoreError> {
         let rule = self.gate(&question.bucket).rule;
-        let keep = rule.keep_changes.filter(|_| rule.kept_since.began_us == question.began_us);
-        keep.map(|keep| (keep, rule.kept_since.after_us)).ok_or(StoreError::OtherGeneration)
+        let keep = rule.keep_changes.filter(|_| rule.feed_start.began_us == question.began_us);
+        keep.map(|keep| (keep, rule.feed_start.after_us)).ok_or(StoreError::OtherGeneration)
     }
 
-    fn untrusted_for(&self, question: &KeptQuestion) -> Result<Vec<PartitionId>, StoreError> {
+    fn untrusted_for(&self, question: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
         if self.engine.damage().iter().any(entries::are_hit_by) {
             return Err(StoreError::Damaged);
         }
@@ -141,7 +141,7 @@ impl Inner {
         Ok((0..partitions.get()).map(PartitionId).filter(|partition| !counts(partition)).collect())
     }
 
-    fn copied(&self, question: &KeptQuestion) -> Result<Vec<PartitionId>, StoreError> {
+    fn copied(&self, question: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
         let (entries, partitions) = (Entries::of(&question.bucket), self.partitions()?);
         let (marks, has_more) = self.read_entries(entries.between(Kind::Mark, question.after, u64::MAX), MARKS_MAX)?;
         let mut copied = PartitionSet::empty(partitions);
@@ -153,7 +153,7 @@ impl Inner {
     }
 
     /// Adds the first entries of one kind. If there are more, the page ends with them.
-    fn add_entries(&self, page: &mut KeptPage, question: &KeptQuestion, kind: Kind) -> Result<(), StoreError> {
+    fn add_entries(&self, page: &mut FeedPage, question: &FeedRequest, kind: Kind) -> Result<(), StoreError> {
         let (entries, partitions) = (Entries::of(&question.bucket), self.partitions()?);
         let (mut rows, has_more) = self.read_entries(entries.between(kind, question.after, u64::MAX), ENTRIES_MAX)?;
         if let Some((last, _)) = rows.last().filter(|_| has_more) {
@@ -167,7 +167,7 @@ impl Inner {
             page.upto = page.upto.min(last.stamp);
         }
         let partition =
-            |change: &KeptChange| partitions.partition_of(Token::of(question.bucket.as_bytes(), change.key.as_bytes()));
+            |change: &FeedChange| partitions.partition_of(Token::of(question.bucket.as_bytes(), change.key.as_bytes()));
         changes.retain(|change| kind != Kind::Copy || question.copies.binary_search(&partition(change)).is_ok());
         page.changes.append(&mut changes);
         Ok(())

@@ -16,7 +16,7 @@ const FAILURES_MAX: usize = 10;
 
 impl Watches {
     /// Reads what a client has missed of the keys with this prefix.
-    pub(in super::super) async fn read_kept(
+    pub(in super::super) async fn read_feed(
         self: Arc<Self>,
         scope: Scope,
         prefix: String,
@@ -45,7 +45,7 @@ impl Watches {
                     let due = rest.events(if has_more { read_upto } else { u64::MAX }, read_upto);
                     let events = Vec::from_iter(due.into_iter().map(|(event, point)| {
                         let place = place_of(point);
-                        (Arc::new(WatchEvent { id: place.id, is_kept: true, ..event }), place)
+                        (Arc::new(WatchEvent { id: place.id, is_from_feed: true, ..event }), place)
                     }));
                     let place = place_of(rest.point(read_upto));
                     let is_silent = events.is_empty() && has_more;

@@ -133,7 +133,7 @@ fn a_live_watch_outlasts_the_restart_of_the_other_nodes() {
 }
 
 #[test]
-fn an_id_that_the_kept_changes_do_not_reach_is_a_gap() {
+fn an_id_that_the_change_feeds_do_not_reach_is_a_gap() {
     let cluster = Cluster::start(1);
     let node = &cluster[0];
     let of_memory = node.get("/v1/kv/b?watch=true").json()["watch_id"].as_str().unwrap().to_owned();
