@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 use rondo_storage::store::{Change, Findings};
 use rondo_storage::versions::{CausalContext, Dot, Metadata, Series};
 
-use super::kind::{Kind, Mark, Rivals};
+use super::kind::{ConcurrentVersions, Kind, Mark};
 use super::{Origin, Phase, Write};
 use crate::Now;
 use crate::plan::Plan;
@@ -78,7 +78,8 @@ impl Write {
     /// Settles the mark of the version, when this node begins to coordinate.
     pub(super) fn settle_mark(&mut self, now: Now) {
         // It is too late for a second round (C12). The write would keep an earlier dot than an acknowledged rival, which would hide it.
-        let is_late = self.kind.rivals == Rivals::ReplacedInSecondRound && now >= self.exclusive_until;
+        let is_late =
+            self.kind.concurrent_versions == ConcurrentVersions::ReplacedInSecondRound && now >= self.exclusive_until;
         let mark = if is_late { Mark::None } else { self.kind.mark };
         let scope = &self.plan.scope;
         self.instructions.is_overwrite = mark != Mark::None;

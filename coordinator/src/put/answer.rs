@@ -29,7 +29,7 @@ impl Write {
         match self.plan.quorum.decision() {
             Decision::Undecided => {}
             Decision::Impossible => self.answer_unavailable(actions),
-            Decision::Satisfied if self.has_rivals_left() => self.settle_rivals(now, actions),
+            Decision::Satisfied if self.has_concurrent_versions_left() => self.settle_concurrent_versions(now, actions),
             Decision::Satisfied => self.succeed(actions),
         }
     }
@@ -39,8 +39,8 @@ impl Write {
         let round = self.phase.round().expect("C2: only a version can be acknowledged");
         let (version, quorum) = (&round.version, &self.plan.quorum);
         // A sloppy write goes on where a strict one would fail or cover more. Its client must learn that siblings may be left.
-        let is_incomplete =
-            self.request.quorum == QuorumKind::Sloppy && (self.has_rivals_left() || self.has_missed_its_read());
+        let is_incomplete = self.request.quorum == QuorumKind::Sloppy
+            && (self.has_concurrent_versions_left() || self.has_missed_its_read());
         let answer = WriteAnswer {
             dot: version.dot,
             context: version.context.clone(),

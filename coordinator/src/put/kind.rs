@@ -25,7 +25,7 @@ pub(super) struct Kind {
     /// that was acknowledged before it.
     pub(super) needs_majority: bool,
     pub(super) first_read: FirstRead,
-    pub(super) rivals: Rivals,
+    pub(super) concurrent_versions: ConcurrentVersions,
     pub(super) mark: Mark,
     /// Whether two replicas may both carry out the write.
     pub(super) is_repeatable: bool,
@@ -57,7 +57,7 @@ pub(super) enum FirstRead {
 
 /// What becomes of the *rivals* of the write: versions that another replica holds, and that the coordinator lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rivals {
+pub(super) enum ConcurrentVersions {
     /// They stay beside the write, and its answer counts them.
     Siblings,
     /// They are edits of the same document, and merge with it.
@@ -91,19 +91,28 @@ impl Kind {
             (None, true) => FirstRead::Quorum,
             (None, false) => FirstRead::None,
         };
-        let rivals = Rivals::of(change, first_read);
+        let concurrent_versions = ConcurrentVersions::of(change, first_read);
         // Only a read or a second round with a majority puts the write after all that were acknowledged before. With W=1, a PUT on
         // one side of a network partition could hide a later one of the other side.
         let may_hide = needs_majority || mutant("overwrites without a majority");
-        let mark = if may_hide { Mark::of(change, rivals, reach, plan) } else { Mark::None };
+        let mark = if may_hide { Mark::of(change, concurrent_versions, reach, plan) } else { Mark::None };
         let finds_receipts = reads_first && needs_majority && version >= ClusterVersion::EXACT_WRITES;
         let may_begin_late = finds_receipts && is_stopped_by_receipt(change);
-        Self { reach, needs_majority, first_read, rivals, mark, is_repeatable: is_repeatable(change), may_begin_late }
+        Self {
+            reach,
+            needs_majority,
+            first_read,
+            concurrent_versions,
+            mark,
+            is_repeatable: is_repeatable(change),
+            may_begin_late,
+        }
     }
 
     /// Whether a short time to begin does no harm. Without a majority, a late write would skip its second round and leave siblings.
     pub(super) fn suits_brief_attempt(&self) -> bool {
-        self.is_repeatable && (self.needs_majority || self.rivals != Rivals::ReplacedInSecondRound)
+        self.is_repeatable
+            && (self.needs_majority || self.concurrent_versions != ConcurrentVersions::ReplacedInSecondRound)
     }
 
     pub(super) fn is_conditional(&self) -> bool {
@@ -123,7 +132,7 @@ impl Reach {
     }
 }
 
-impl Rivals {
+impl ConcurrentVersions {
     fn of(change: &Change, first_read: FirstRead) -> Self {
         let is_blind = change.context.is_none() && (change.value.is_none() || change.blind == BlindPut::Overwrite);
         let replaces_unseen = is_blind || change.conflict == Conflict::Lww;
@@ -137,12 +146,15 @@ impl Rivals {
 }
 
 impl Mark {
-    fn of(change: &Change, rivals: Rivals, reach: Reach, plan: &Plan) -> Self {
+    fn of(change: &Change, concurrent_versions: ConcurrentVersions, reach: Reach, plan: &Plan) -> Self {
         let (view, version) = (&plan.scope.view, plan.scope.view.cluster_version());
-        let replaces_rivals = matches!(rivals, Rivals::ReplacedAfterRead | Rivals::ReplacedInSecondRound);
+        let replaces_concurrent_versions = matches!(
+            concurrent_versions,
+            ConcurrentVersions::ReplacedAfterRead | ConcurrentVersions::ReplacedInSecondRound
+        );
         // Readers never get a tombstone, and with last writer wins they get one version anyway.
         let could_be_sibling = change.value.is_some() && change.conflict == Conflict::Siblings;
-        if !replaces_rivals || !could_be_sibling || mutant("shows every overwrite") {
+        if !replaces_concurrent_versions || !could_be_sibling || mutant("shows every overwrite") {
             return Self::None;
         }
         match reach {

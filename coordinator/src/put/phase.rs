@@ -56,7 +56,7 @@ pub(super) enum Here {
 pub(super) struct FirstRound {
     pub(super) round: Round,
     /// The versions that replicas have reported so far, and that a second round would replace. Mostly none.
-    pub(super) rivals: CausalContext,
+    pub(super) concurrent_versions: CausalContext,
 }
 
 #[derive(Debug)]

@@ -17,8 +17,8 @@ impl Write {
         let object = version.object.clone();
         match &mut self.phase {
             Phase::Updating => {
-                let (round, rivals) = (Round::new(version), CausalContext::default());
-                self.phase = Phase::FirstRound(FirstRound { round, rivals });
+                let (round, concurrent_versions) = (Round::new(version), CausalContext::default());
+                self.phase = Phase::FirstRound(FirstRound { round, concurrent_versions });
             }
             Phase::SecondRound(second) if second.round.here == Here::Rewriting => {
                 // The receipt that a second round finds may be that of its own first round.
@@ -122,8 +122,8 @@ impl Write {
         if step.is_outdated {
             return;
         }
-        if let ReplicaReply::MergedConcurrent(rivals) = reply {
-            self.note_rivals(rivals);
+        if let ReplicaReply::MergedConcurrent(concurrent_versions) = reply {
+            self.note_concurrent_versions(concurrent_versions);
         }
         self.plan.quorum.ack(step.node);
         self.decide(now, actions);

@@ -14,42 +14,47 @@
 use rondo_storage::versions::{Concurrent, Conflict};
 
 use super::additions::Rewrite;
-use super::kind::Rivals;
+use super::kind::ConcurrentVersions;
 use super::phase::{FirstRound, Here, SecondRound};
 use super::{Phase, Write};
 use crate::{Actions, Event, Now};
 
 impl Write {
     /// Records the versions that a replica has kept beside the write. The write covers them, or its answer counts them.
-    pub(super) fn note_rivals(&mut self, rivals: &Concurrent) {
+    pub(super) fn note_concurrent_versions(&mut self, concurrent_versions: &Concurrent) {
         // What a replica reports after the answer may be the client's next write. And a fallback knows nothing of what replicas hold.
         if self.is_answered || self.is_fallback() {
             return;
         }
         let are_hidden = self.instructions.is_overwrite || self.request.change.conflict == Conflict::Lww;
-        let are_counted = match (self.kind.rivals, &mut self.phase) {
-            (Rivals::Siblings, _) => true,
+        let are_counted = match (self.kind.concurrent_versions, &mut self.phase) {
+            (ConcurrentVersions::Siblings, _) => true,
             // The new version has a context, so it is like any write with one.
             (_, Phase::SecondRound(second)) => second.rewrite.is_some() && !are_hidden,
-            (Rivals::ReplacedInSecondRound, Phase::FirstRound(first)) => {
-                first.rivals.join(&rivals.dots);
+            (ConcurrentVersions::ReplacedInSecondRound, Phase::FirstRound(first)) => {
+                first.concurrent_versions.join(&concurrent_versions.dots);
                 false
             }
-            (Rivals::ReplacedInSecondRound | Rivals::ReplacedAfterRead | Rivals::Merged, _) => false,
+            (
+                ConcurrentVersions::ReplacedInSecondRound
+                | ConcurrentVersions::ReplacedAfterRead
+                | ConcurrentVersions::Merged,
+                _,
+            ) => false,
         };
         if are_counted {
             let round = self.phase.round_mut();
-            round.unseen_siblings = rivals.values.max(round.unseen_siblings);
+            round.unseen_siblings = concurrent_versions.values.max(round.unseen_siblings);
         }
     }
 
     /// Whether replicas have reported versions that the write should replace, and has not replaced.
-    pub(super) fn has_rivals_left(&self) -> bool {
-        matches!(&self.phase, Phase::FirstRound(first) if !first.rivals.is_empty())
+    pub(super) fn has_concurrent_versions_left(&self) -> bool {
+        matches!(&self.phase, Phase::FirstRound(first) if !first.concurrent_versions.is_empty())
     }
 
     /// Decides about the rivals, once the first round has W acknowledgements.
-    pub(super) fn settle_rivals(&mut self, now: Now, actions: &mut Actions) {
+    pub(super) fn settle_concurrent_versions(&mut self, now: Now, actions: &mut Actions) {
         let is_delete = self.request.change.value.is_none();
         if !self.fallbacks.asked().is_empty() {
             // A fallback does not report what its replica holds, and sloppy quorums need not share a node. The answer says so.
@@ -71,20 +76,21 @@ impl Write {
             !self.is_answered && now < self.exclusive_until,
             "C12: a write covers nothing that its client wrote later"
         );
-        let Phase::FirstRound(FirstRound { mut round, rivals }) = std::mem::replace(&mut self.phase, Phase::Unwritten)
+        let Phase::FirstRound(FirstRound { mut round, concurrent_versions }) =
+            std::mem::replace(&mut self.phase, Phase::Unwritten)
         else {
             unreachable!("invariant: only a first round has rivals left")
         };
         let is_first_durable = round.here == Here::Durable;
         // PUTs x and y race, and y has the later dot, so it covers x. If x covered y under its old dot, a replica that merges both
         // would be left with no value. So x takes a later dot, and no object with its old one ever covers y.
-        let rewrite = if self.request.change.value.is_some() && rivals.is_above(round.version.dot) {
+        let rewrite = if self.request.change.value.is_some() && concurrent_versions.is_above(round.version.dot) {
             let mut context = round.version.context.clone();
-            context.join(&rivals);
+            context.join(&concurrent_versions);
             round.here = Here::Rewriting;
             Some(Rewrite { first: round.version.dot, context })
         } else {
-            round.version.cover(&rivals);
+            round.version.cover(&concurrent_versions);
             round.here = Here::Committing;
             None
         };

@@ -281,9 +281,10 @@ impl Inner {
         let done = claim().ok_or(StoreError::GivenUp)?;
         // An earlier attempt may be on a minority of the replicas. After this answer it must not come back, so a majority has
         // to get a later version.
-        let has_rival = proposal.change().is_some_and(|change| change.attempt.is_repeated)
+        let has_competitor = proposal.change().is_some_and(|change| change.attempt.is_repeated)
             || proposal.operation.writes() && proposal.attempted_after.is_some();
-        let agreed = !has_rival && first_touch.is_some_and(|(consulted, digest)| consulted.agree_with == Some(digest));
+        let agreed =
+            !has_competitor && first_touch.is_some_and(|(consulted, digest)| consulted.agree_with == Some(digest));
         let next = match verdict {
             Verdict::Write(next) => next,
             Verdict::Keep(kept) if agreed => {
@@ -295,7 +296,7 @@ impl Inner {
                 let object = self.write_again(access, &proposal.key, proposal.durability(), held, done)?;
                 return Ok(Proposed { judgement, object: Some(object), is_decided: false, kept, round });
             }
-            Verdict::Keep(kept) if current.register().is_none() && !has_rival => {
+            Verdict::Keep(kept) if current.register().is_none() && !has_competitor => {
                 done(Ok(()));
                 return Ok(Proposed::decided(kept.judgement, None, round));
             }

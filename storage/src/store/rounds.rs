@@ -254,9 +254,9 @@ impl Registers<'_> {
         let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
         serving.rounds.token(group)?;
         let rounds = &mut serving.rounds.of(group.partition)[place(group)];
-        let has_rival = rounds.leading.is_some_and(|own| own.round == round)
+        let has_competitor = rounds.leading.is_some_and(|own| own.round == round)
             || rounds.leader.is_some_and(|(led, leader)| led == round && leader != node);
-        if has_rival {
+        if has_competitor {
             reached("second leaders of a round");
             return Err(StoreError::Outvoted(rounds.promised.max(Round(round.0.saturating_add(1)))));
         }

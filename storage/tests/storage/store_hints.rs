@@ -64,11 +64,11 @@ fn beside(store: &Store, key: &Key, value: &str, targets: &[NodeId]) -> Updated 
 fn the_hints_of_a_group_are_listed_in_the_order_of_their_keys_for_all_targets() {
     let (store, bucket) = (store_over(&Arc::new(MemoryEngine::new()), 1), "chat~grouped");
     let names = Vec::from_iter((0..300).map(|number| format!("room/{number:03}")));
-    let (value, rival) = (written(2, "v"), written(3, "rival"));
+    let (value, concurrent) = (written(2, "v"), written(3, "rival"));
     for (name, target) in names.iter().map(String::as_str).chain(["room", "rooms/1"]).zip([A, B].repeat(151)) {
         keep(&store, target, &Key::new(bucket, name).unwrap(), &value).unwrap();
     }
-    keep(&store, B, &Key::new(bucket, &names[0]).unwrap(), &rival).unwrap();
+    keep(&store, B, &Key::new(bucket, &names[0]).unwrap(), &concurrent).unwrap();
     for (order, rows_max, bytes_max) in [(Order::Ascending, 70, usize::MAX), (Order::Descending, 500, 9_000)] {
         let selection = Selection { order, ..Selection::with_prefix("room/") };
         let partitions = PartitionSet::of_group(PartitionCount::new(8).unwrap(), selection.group(bucket));

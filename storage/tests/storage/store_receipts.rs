@@ -131,13 +131,13 @@ fn writes_that_replace_each_other_in_a_circle_leave_a_value() {
         let ([a, b, _], clock) = replicas();
         let forwarded = Change { metadata: Metadata { write_id: 7, ..Metadata::default() }, ..put("twice") };
         write(&a, &key("a"), forwarded.clone());
-        let rival = write(&a, &key("a"), put("rival"));
+        let concurrent = write(&a, &key("a"), put("rival"));
         clock.set(NOW_US + SECOND_US);
         let mut slow = write(&b, &key("a"), put("slow"));
         write(&b, &key("a"), marked(NOW_US, forwarded));
         send(&b, &a);
         assert_eq!(values_of(&held(&a)), ["rival"]);
-        slow.cover(&rival.context);
+        slow.cover(&concurrent.context);
         for (replica, _) in [&a, &b].into_iter().zip(gets_second_round).filter(|(_, gets_it)| *gets_it) {
             merge(replica, &key("a"), &slow.object);
             assert_eq!(values_of(&held(replica)).len(), 1, "{gets_second_round:?}");

@@ -71,9 +71,9 @@ fn the_function_runs_again_if_any_key_that_it_has_seen_has_changed() {
     let (cluster, db) = shared();
     let names = ["seen/written", "seen/read", "seen/absent", "seen/deleted"];
     names[..2].iter().for_each(|key| _ = ok(db.put(BUCKET, key, Json(0))));
-    let mut rivals = names.iter();
+    let mut competitors = names.iter();
     let results = ok(db.transact(&names.map(|key| (BUCKET, key)), |seen| {
-        rivals.next().into_iter().for_each(|key| put_meanwhile(&cluster, key, 10));
+        competitors.next().into_iter().for_each(|key| put_meanwhile(&cluster, key, 10));
         let sum: i64 = seen.iter().filter_map(number).sum();
         Ok([BatchLine::from(db.put(BUCKET, names[0], Json(sum))), db.delete(BUCKET, names[3]).into()])
     }));

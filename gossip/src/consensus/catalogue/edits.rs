@@ -179,9 +179,9 @@ impl Catalogue {
         if promised != self.edits.promised.0 {
             self.edits.promised = (promised, now);
         }
-        let has_rival =
+        let has_competitor =
             promised.round > 0 && promised.node != self.this && now < self.edits.promised.1 + Edition::YIELD;
-        has_rival || self.edits.spreading.last().is_some_and(|last| now < last.since + REPEAT_AFTER)
+        has_competitor || self.edits.spreading.last().is_some_and(|last| now < last.since + REPEAT_AFTER)
     }
 
     /// Proposes the waiting edits, also those that write nothing: the entries that they have read may be outdated.

@@ -306,9 +306,9 @@ impl<'a> Draft<'a> {
     fn is_spared(&self, entry: &Entry<'_>) -> bool {
         // A value at the path of an object is its rival, and no part of it. If it were spared, the client that has removed it
         // would still find it as a conflict.
-        let is_rival_of = |object: &[u8]| entry.path == object && entry.kind > Kind::Object;
+        let is_concurrent_with = |object: &[u8]| entry.path == object && entry.kind > Kind::Object;
         let mut spared = self.spared.iter().chain(self.spared_expired.iter().filter(|_| !self.life.has(entry)));
-        spared.any(|object| entry.path.starts_with(object) && !is_rival_of(object))
+        spared.any(|object| entry.path.starts_with(object) && !is_concurrent_with(object))
     }
 
     /// Removes an entry. Of a tally, it notes how much was taken.

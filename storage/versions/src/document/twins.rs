@@ -48,9 +48,9 @@ pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: 
     }
     // An object may stem from one attempt, and its last member from a later one. So the latest comes first.
     let (here, there) = (attempts(own, theirs, receipts), attempts(theirs, own, receipts));
-    for (attempts, rivals, other) in [(&here, &there, theirs), (&there, &here, own)] {
+    for (attempts, concurrent_versions, other) in [(&here, &there, theirs), (&there, &here, own)] {
         for attempt in attempts.iter().rev() {
-            if rivals.iter().any(|rival| attempt.outlasts(rival)) {
+            if concurrent_versions.iter().any(|concurrent| attempt.outlasts(concurrent)) {
                 receipts.supersede(attempt.receipt.id, attempt.receipt.dot);
             } else {
                 attempt.drop_from(merged, other, receipts);
@@ -89,13 +89,13 @@ fn has_lost(side: Side<'_>, twin: &Receipt, entry: &Entry<'_>, attempt: &Receipt
 impl Attempt<'_> {
     /// Two replicas can carry out two writes in opposite orders, so that each has replaced the other. The later one stays. Otherwise
     /// both would go, and readers would get no value although two were acknowledged.
-    fn outlasts(&self, rival: &Self) -> bool {
+    fn outlasts(&self, concurrent: &Self) -> bool {
         let rank = |it: &Self| (it.receipt.dot.counter, it.receipt.dot.actor);
         let collides = |own: &Entry<'_>| {
             let overlaps = |it: &Entry<'_>| it.path.starts_with(own.path) || own.path.starts_with(it.path);
-            rival.replaced.iter().any(overlaps)
+            concurrent.replaced.iter().any(overlaps)
         };
-        self.receipt.id != rival.receipt.id && rank(self) > rank(rival) && self.replaced.iter().any(collides)
+        self.receipt.id != concurrent.receipt.id && rank(self) > rank(concurrent) && self.replaced.iter().any(collides)
     }
 
     fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: Side<'_>, receipts: &Receipts) {

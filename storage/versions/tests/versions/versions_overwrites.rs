@@ -55,7 +55,7 @@ fn a_restored_version_yields_only_to_the_writes_that_race_it() {
         object
     };
     let (before, after, long_before) = (RESTORED_US - 10, RESTORED_US + 10, 10);
-    for (rival, with_siblings, with_lww) in [
+    for (concurrent, with_siblings, with_lww) in [
         (first(1, before, true), &[1][..], &[1][..]),
         (first(1, after, true), &[1], &[1]),
         (first(1, before, false), &[1, 9], &[1]),
@@ -63,9 +63,13 @@ fn a_restored_version_yields_only_to_the_writes_that_race_it() {
         (deleted(after), &[], &[]),
         (deleted(long_before), &[9], &[9]),
     ] {
-        for raced in [merged(&restored, &rival), merged(&rival, &restored).summary()] {
-            assert_eq!(shown(&raced, 0), with_siblings, "{rival:?}");
-            assert_eq!(Vec::from_iter(raced.shown(0, Conflict::Lww).map(|it| it.dot.actor.0)), with_lww, "{rival:?}");
+        for raced in [merged(&restored, &concurrent), merged(&concurrent, &restored).summary()] {
+            assert_eq!(shown(&raced, 0), with_siblings, "{concurrent:?}");
+            assert_eq!(
+                Vec::from_iter(raced.shown(0, Conflict::Lww).map(|it| it.dot.actor.0)),
+                with_lww,
+                "{concurrent:?}"
+            );
         }
     }
 }

@@ -29,7 +29,7 @@ impl World {
                 attempts => attempts == 2 && call.is_first_answer_lost,
             };
             let is_slow = geography.change.is_none() && call.nodes.len() == 1 && call.ended > call.began + LOCAL_MAX;
-            let has_conflict = geography.change.is_none() && shows_rival_overwrites(history, call);
+            let has_conflict = geography.change.is_none() && shows_concurrent_overwrites(history, call);
             for (promise, is_broken) in [(NAME, !is_served || is_slow), (overwrites::NAME, has_conflict)] {
                 let violation = || Violation { promise, call: index, what: format!("got {}", call.answer) };
                 self.violated(promise, is_broken.then(|| history.transcript(&violation())));
@@ -54,7 +54,7 @@ fn is_local(history: &KeyHistory, call: &Call, geography: Geography) -> bool {
 }
 
 /// Whether a read has got two plain overwrites of its own site.
-fn shows_rival_overwrites(history: &KeyHistory, read: &Call) -> bool {
+fn shows_concurrent_overwrites(history: &KeyHistory, read: &Call) -> bool {
     let Answer::Read(versions) = &read.answer else { return false };
     let is_shown_overwrite = |Call { request, region, .. }: &&Call| {
         matches!(&request.operation, Operation::Put(value) if versions.iter().any(|version| version.value == *value))

@@ -17,7 +17,8 @@ pub fn on_object(history: &mut History, key: &Key, object: &Object, at: At) {
     let is_shown = |version: &&Sibling| object.shown(0, Conflict::Siblings).any(|shown| shown.dot == version.dot);
     let (shown, hidden): (Vec<_>, Vec<_>) = object.live(0).partition(is_shown);
     let conflicts = shown.iter().filter(|version| has_majority(of_key, version) == Some(true)).count() > 1;
-    let has_lost = |version: &Sibling| object.siblings.iter().any(|rival| may_hide(history, of_key, rival, version));
+    let has_lost =
+        |version: &Sibling| object.siblings.iter().any(|concurrent| may_hide(history, of_key, concurrent, version));
     if let Some(version) = hidden.iter().find(|version| !has_lost(version)) {
         history.violated(HIDDEN, at, format!("{key:?}: {:?} is hidden in {object:?}", version.dot));
     }
@@ -32,13 +33,13 @@ fn has_majority(of_key: &KeyHistory, version: &Sibling) -> Option<bool> {
     of_key.overwrites.get(of_key.dots.get(&version.dot)?).copied()
 }
 
-fn may_hide(history: &History, of_key: &KeyHistory, rival: &Sibling, version: &Sibling) -> bool {
+fn may_hide(history: &History, of_key: &KeyHistory, concurrent: &Sibling, version: &Sibling) -> bool {
     let acknowledged = |it: &Sibling| of_key.acknowledged.iter().find(|write| write.dot == it.dot);
     let follows = |(first, second): (&Acknowledged, &Acknowledged)| {
         // A replica that has replaced the second cannot tell it of the first.
         first.at < second.write.began && !of_key.is_replaced(second.dot) && !history.may_be_lost(&first.write)
     };
-    rival.dot != version.dot
-        && has_majority(of_key, rival).and(has_majority(of_key, version)).is_some()
-        && !acknowledged(rival).zip(acknowledged(version)).is_some_and(follows)
+    concurrent.dot != version.dot
+        && has_majority(of_key, concurrent).and(has_majority(of_key, version)).is_some()
+        && !acknowledged(concurrent).zip(acknowledged(version)).is_some_and(follows)
 }

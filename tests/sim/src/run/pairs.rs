@@ -30,7 +30,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// In one of this many turns, all requests reach one node at once, so that they share their batches (P10).
 const BURST_EVERY: usize = 3;
 /// In one of this many turns, two transactions compete for new keys. If both are slow, they must not abort each other for ever.
-const RIVALS_EVERY: usize = 4;
+const COMPETITORS_EVERY: usize = 4;
 /// When both ailments end. A transaction that never finishes must time out before that.
 const HEALS_AT: At = Duration::from_secs(17);
 /// The time in which a node starts, and the others learn that it is back.
@@ -194,7 +194,7 @@ impl World {
         let mut turn = KEYS;
         while self.now < CLIENTS_STOP_AT {
             let mut requests = Vec::from(requests_of(turn, &format!("{DEFAULT_TIMEOUT:?}")));
-            if turn.is_multiple_of(RIVALS_EVERY) {
+            if turn.is_multiple_of(COMPETITORS_EVERY) {
                 // One of the two has to wait for the other.
                 let timeout = format!("{:?}", 2 * DEFAULT_TIMEOUT);
                 requests.extend([(); 2].map(|()| ("rival transaction", transfer(turn, &timeout))));

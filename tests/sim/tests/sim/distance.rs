@@ -18,7 +18,7 @@ pub(crate) fn far_zones(seed: u64) -> Setup {
 }
 
 /// Many registers share a partition, and slow messages make replicas in both regions take over.
-pub(crate) fn far_rivals(seed: u64) -> Setup {
+pub(crate) fn far_concurrent_versions(seed: u64) -> Setup {
     let drawn = kinds::regions(2 * seed);
     let far = |drawn| Geography { round_trip: ms(100), ..drawn };
     let workload = Workload { regions: 2, ..Workload::new(vec![Bucket::of(Kind::Linearizable)], (10, 4), ms(200)) };
@@ -29,7 +29,7 @@ pub(crate) fn far_rivals(seed: u64) -> Setup {
 
 #[test]
 fn replicas_that_are_far_apart_stop_deposing_each_other() {
-    run_these([first(far_rivals, 2)]).check(&["leaders", "calls that wrote"]);
+    run_these([first(far_concurrent_versions, 2)]).check(&["leaders", "calls that wrote"]);
 }
 
 #[test]

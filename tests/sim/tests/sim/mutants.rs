@@ -164,10 +164,10 @@ searched! {
     tells_nothing: "tells nothing", old_disks_after_reaping 5, resurrection::NAME;
     copies_nothing_in_a_resize: "copies nothing", widening 0, read_your_writes::NAME;
     forgets_a_wider_table: "forgets the replicas of a wider table", narrower_table 0, moves::NAME;
-    promises_at_once: "promises at once", rival_leaders 1, registers::NAME;
-    judges_alone: "judges alone", rival_leaders 0, registers::NAME;
+    promises_at_once: "promises at once", competing_leaders 1, registers::NAME;
+    judges_alone: "judges alone", competing_leaders 0, registers::NAME;
     stretches_leases: "stretches leases", leaders_cut_off 1, registers::NAME;
-    accepts_from_any_leader: "accepts from any leader", rival_leaders 11, registers::NAME;
+    accepts_from_any_leader: "accepts from any leader", competing_leaders 11, registers::NAME;
     pledges_too_early: "pledges too early", upgrade 26, upgrades::KNOWN_BY_ALL;
     copies_one_replica_for_a_wider_set: "copies one replica for a wider set", wider_table 15, registers::NAME;
     forgets_deletes_when_n_grows: "forgets deletes when n grows", old_disks_after_a_resize 12, resurrection::NAME;
@@ -175,9 +175,9 @@ searched! {
     reads_no_copies: "reads no copies", followed_refills 0, followers::NAME;
     depends_on_all_members: "depends on all members", followed_cuts 8, followers::GETS_THROUGH;
     follows_only_its_clock: "follows only its clock", followed_jumps 6, followers::NAME;
-    deposes_new_leaders: "deposes new leaders", far_rivals 4, contract::NAME;
+    deposes_new_leaders: "deposes new leaders", far_concurrent_versions 4, contract::NAME;
     reaps_kept_deletes: "reaps kept deletes", followed_moves 2, followers::NAME;
-    gossips_the_catalogue: "gossips the catalogue", rival_operators 12, catalogue::NAME;
+    gossips_the_catalogue: "gossips the catalogue", competing_operators 12, catalogue::NAME;
     looks_only_before_the_fence: "looks only before the fence", new_modes 0, modes::NAME;
     keeps_the_generation: "keeps the generation", new_modes 6, modes::NAME;
     drops_late_writes: "drops late writes", new_modes 2, modes::NAME;

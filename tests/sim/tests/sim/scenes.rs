@@ -12,7 +12,7 @@ use rondo_sim::{BucketPlan, Setup, kinds};
 
 pub(crate) use crate::advice::death_at_the_admission;
 pub(crate) use crate::conditions::{races_beside_a_full_disk, races_through_restarts};
-pub(crate) use crate::distance::{far_rivals, far_zones, replaced_in_a_cut};
+pub(crate) use crate::distance::{far_concurrent_versions, far_zones, replaced_in_a_cut};
 pub(crate) use crate::followers::scenes::*;
 pub(crate) use crate::sick_nodes::{dead_and_slow, hung_disk, slow_and_hung, stutter};
 pub(crate) use crate::transactions::{busy_stock, contended_accounts, contended_lists, delayed_lists};
@@ -302,7 +302,7 @@ pub(crate) fn old_disks_after_reaping(seed: u64) -> Setup {
     with_faults(setup, &[Fault::OldDisk], Rates::default())
 }
 
-pub(crate) fn rival_leaders(seed: u64) -> Setup {
+pub(crate) fn competing_leaders(seed: u64) -> Setup {
     let mut setup = Setup { think: ms(20), ..quiet(seed, 3, (3, 1), 20) };
     setup.buckets[0].is_linearizable = true;
     with_faults(setup, &[], Rates { slow: 50, slow_max: ms(800), slow_commits: 400, broken: 100, ..Rates::default() })
@@ -355,7 +355,7 @@ pub(crate) fn reaped_registers(seed: u64) -> Setup {
     with_faults(setup, &[], Rates { broken: 20, ..Rates::default() })
 }
 
-pub(crate) fn rival_operators(seed: u64) -> Setup {
+pub(crate) fn competing_operators(seed: u64) -> Setup {
     let setup = Setup { clients: 1, changes_catalogue: true, ..quiet(seed, 3, (3, 3), 12) };
     with_faults(setup, &[Fault::Partition, Fault::ClockJump], Rates::default())
 }

@@ -35,7 +35,7 @@ pub(crate) fn serve(
     match message {
         RegisterMessage::Promise { group, round, .. } => drop(rondo_host::spawn(async move {
             if group.partition.0 < view.partitions().get() {
-                driver.elections.rivals.lock().insert(group, driver.clock.now());
+                driver.elections.competitors.lock().insert(group, driver.clock.now());
             }
             let promised = driver.promise(group, round, message.candidacy(), planned).await;
             let (token, _) = view.partitions().tokens(group.partition);

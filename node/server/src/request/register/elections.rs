@@ -26,7 +26,7 @@ pub(crate) struct Elections {
     /// The requests that wait for each of them.
     waiting: Mutex<HashMap<Group, Vec<Elected>>>,
     /// When another node has last asked for a promise. There are at most nine groups for each partition.
-    pub(super) rivals: Mutex<HashMap<Group, Now>>,
+    pub(super) competitors: Mutex<HashMap<Group, Now>>,
     /// The groups for which this node asks for a lease.
     pub(super) leases: Mutex<HashSet<Group>>,
 }
@@ -112,7 +112,7 @@ impl Driver {
                 let (driver, events) = (self.clone(), events.clone());
                 match action {
                     ElectionAction::PromiseHere(round) => drop(rondo_host::spawn(async move {
-                        if !driver.let_rivals_finish(group, restraint, deadline).await {
+                        if !driver.let_competitors_finish(group, restraint, deadline).await {
                             return;
                         }
                         let promised = driver.promise(group, round, candidacy, planned).await;
@@ -147,9 +147,9 @@ impl Driver {
     }
 
     /// Waits until no other node has asked for a promise for the time `restraint` (L6). Returns false if that takes until the deadline.
-    async fn let_rivals_finish(&self, group: Group, restraint: Now, deadline: Now) -> bool {
+    async fn let_competitors_finish(&self, group: Group, restraint: Now, deadline: Now) -> bool {
         loop {
-            let until = self.elections.rivals.lock().get(&group).map(|asked_at| *asked_at + restraint);
+            let until = self.elections.competitors.lock().get(&group).map(|asked_at| *asked_at + restraint);
             match until.filter(|until| *until > self.clock.now()) {
                 Some(until) if until < deadline => tokio::time::sleep_until(self.clock.instant(until)).await,
                 until => return until.is_none(),

@@ -240,9 +240,11 @@ impl<'a> Draft<'a> {
 
     /// Hides the rival of an unchanged value. If it were removed, a delete that has seen only the winner would leave the
     /// object without this member (D5).
-    fn overrule(&mut self, rival: &Entry<'_>) {
-        if self.has_seen(rival) && !entries::here(self.held, rival.path).iter().any(|mark| mark.overrules(rival)) {
-            self.add_numbers(rival.path, Kind::Overruled, [rival.dot.actor.0, rival.dot.counter]);
+    fn overrule(&mut self, concurrent: &Entry<'_>) {
+        if self.has_seen(concurrent)
+            && !entries::here(self.held, concurrent.path).iter().any(|mark| mark.overrules(concurrent))
+        {
+            self.add_numbers(concurrent.path, Kind::Overruled, [concurrent.dot.actor.0, concurrent.dot.counter]);
         }
     }
 }

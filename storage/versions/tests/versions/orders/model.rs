@@ -106,13 +106,15 @@ impl Model<'_> {
         if let Some(op) = self.ops(got & !live).next() {
             return Err(format!("{op:?} was replaced or has expired"));
         }
-        let rivals = self.rivals() & history.remaining();
-        if let Some(op) = self.ops(live & !rivals & !got).next() {
+        let concurrent_versions = self.concurrent_versions() & history.remaining();
+        if let Some(op) = self.ops(live & !concurrent_versions & !got).next() {
             return Err(format!("{op:?} is lost"));
         }
         // V7, V8: one rival wins. If that may be a delete or an expired value, the reader may get none.
-        match (got & rivals).count_ones() {
-            0 if rivals != 0 && rivals & !live == 0 => return Err("all rivals are lost".into()),
+        match (got & concurrent_versions).count_ones() {
+            0 if concurrent_versions != 0 && concurrent_versions & !live == 0 => {
+                return Err("all rivals are lost".into());
+            }
             0 | 1 => {}
             _ => return Err("more than one rival is shown".into()),
         }
@@ -122,12 +124,12 @@ impl Model<'_> {
     }
 
     /// The requests of which readers get only one if they are concurrent.
-    fn rivals(&self) -> Requests {
-        let is_rival = |place: &usize| match self.0.bucket.conflict {
+    fn concurrent_versions(&self) -> Requests {
+        let is_concurrent = |place: &usize| match self.0.bucket.conflict {
             Conflict::Lww => self.0.steps[*place].op != Op::Renew,
             _ => self.0.steps[*place].is_overwrite,
         };
-        (0..self.0.steps.len()).filter(is_rival).map(|place| 1 << place).sum()
+        (0..self.0.steps.len()).filter(is_concurrent).map(|place| 1 << place).sum()
     }
 
     /// The requests whose values are neither replaced nor expired.

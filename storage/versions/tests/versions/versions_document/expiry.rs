@@ -195,7 +195,7 @@ fn an_object_that_was_removed_in_a_later_life_does_not_return_in_part() {
 fn a_removed_ttl_stays_removed_until_a_later_write_sets_one() {
     let (sale, renewal) = (patch(json!({"status": "sold"})).for_good(), request(Action::Refresh).lasting(30));
     let noted = json!({"status": "sold", "note": 1});
-    for (rival, seconds_after_sale, expected) in [
+    for (concurrent, seconds_after_sale, expected) in [
         (renewal.clone(), -1, json!({"status": "sold"})),
         (renewal, 1, json!(null)),
         (patch(json!({"note": 1})), -1, noted.clone()),
@@ -203,7 +203,7 @@ fn a_removed_ttl_stays_removed_until_a_later_write_sets_one() {
         (patch(json!({"note": 1})), 20, noted),
     ] {
         let mut replicas = Replicas::after(&put(json!({"status": "held"})).lasting(10));
-        let mut writes = [(2, 0, &sale), (2 + seconds_after_sale, 1, &rival)];
+        let mut writes = [(2, 0, &sale), (2 + seconds_after_sale, 1, &concurrent)];
         writes.sort_by_key(|(second, ..): &(i64, _, _)| *second);
         let begin_us = replicas.now_us;
         for (second, replica, write) in writes {
@@ -211,6 +211,6 @@ fn a_removed_ttl_stays_removed_until_a_later_write_sets_one() {
             replicas.write(replica, write);
         }
         replicas.now_us += 1_000 * SECOND;
-        assert_eq!(replicas.healed(), expected, "{rival:?}, {seconds_after_sale} s after the sale");
+        assert_eq!(replicas.healed(), expected, "{concurrent:?}, {seconds_after_sale} s after the sale");
     }
 }

@@ -253,7 +253,7 @@ fn an_object_stays_whole_if_the_winner_of_its_conflict_is_deleted() {
 
 /// D1 and D5.
 #[test]
-fn a_removal_that_leaves_a_saved_object_whole_still_takes_its_rival() {
+fn a_removal_that_leaves_a_saved_object_whole_still_takes_its_concurrent_version() {
     let mut replicas = Replicas::after(&put(json!({"line": {"count": 1, "price": 3}})));
     let saver = replicas.token(0);
     replicas.write(0, &patch(json!({"line": "rival"})).having(&Default::default()));
