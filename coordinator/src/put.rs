@@ -6,14 +6,14 @@
 //! # Kinds
 //!
 //! A write decides once what kind it is (`kind.rs`). A *rival* is a version that another replica holds, and that the coordinator
-//! lacks. A write *may have a twin* if it has an `Idempotency-Key`, or if another node may have begun it.
+//! lacks. A write *may have a duplicate* if it has an `Idempotency-Key`, or if another node may have begun it.
 //!
 //! | the request | its coordinator | reads a quorum first | its rivals |
 //! |---|---|---|---|
 //! | has a condition | the first replica that is up | always | stay, or merge with an edit |
 //! | edits a document | any replica | unless W is 1 | merge with it |
-//! | has a context, or `blind_put` is `sibling` | any replica | if it may have a twin, unless W is 1 | stay as siblings |
-//! | is blind, or the last writer wins | any replica | if it may have a twin, unless W is 1 | are replaced after that read, or else in a second round |
+//! | has a context, or `blind_put` is `sibling` | any replica | if it may have a duplicate, unless W is 1 | stay as siblings |
+//! | is blind, or the last writer wins | any replica | if it may have a duplicate, unless W is 1 | are replaced after that read, or else in a second round |
 //!
 //! A silent coordinator is replaced by the next one, except for an increment without an `Idempotency-Key`, which would count twice.
 //! In a sloppy quorum a fallback coordinates if no replica can be reached. `locality.rs` has the rules of `local-quorum`.

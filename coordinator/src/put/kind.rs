@@ -174,14 +174,14 @@ impl Mark {
 /// Whether the result of the write depends on what other replicas hold.
 fn wants_read(request: &WriteRequest, identity: &Identity) -> bool {
     // An edit writes what it finds: the fields to replace, the TTL, a sum.
-    may_have_twin(request.origin, identity) || request.change.edit.is_some() && !mutant("edits without reading")
+    may_have_duplicate(request.origin, identity) || request.change.edit.is_some() && !mutant("edits without reading")
 }
 
 /// Whether another replica may have carried out the same request (C17).
 ///
 /// Replica A writes x for a client, and the answer is lost. A second client reads x and replaces it with y. Then the request reaches
 /// replica B, which has missed both. Unless B reads the receipt of x from a quorum, it writes x again, and y is gone.
-fn may_have_twin(origin: Origin, identity: &Identity) -> bool {
+fn may_have_duplicate(origin: Origin, identity: &Identity) -> bool {
     match origin {
         // The request has no name, so it was neither repeated nor forwarded.
         _ if identity.write_id == 0 => false,

@@ -2,7 +2,7 @@
 //!
 //! - **A condition** is judged against what a quorum holds (C13). The store merges that first, so that a later request sees
 //!   whatever a refusal has reported.
-//! - **A write that may have a twin** finds the receipt of every attempt that was acknowledged (C17). And a node that is cut off
+//! - **A write that may have a duplicate** finds the receipt of every attempt that was acknowledged (C17). And a node that is cut off
 //!   stores nothing that could surface later.
 //! - **An edit** finds the fields to replace, the TTL, or a sum.
 //! - **The store** asks for a read if it cannot do with its own copy: it lacks what the client has seen of a document, or a key is

@@ -232,8 +232,8 @@ fn initial_members_who_disagree_say_so() {
 #[test]
 fn two_nodes_of_one_name_say_so() {
     let mut cluster = Cluster::new(6, 2, 2);
-    let twin = NodeInfo { name: info(0).name, ..info(1) };
-    cluster.nodes[1] = Bootstrap::new(twin, options_of(2), vec![info(0).peer_addr], BootstrapState::Free);
+    let duplicate = NodeInfo { name: info(0).name, ..info(1) };
+    cluster.nodes[1] = Bootstrap::new(duplicate, options_of(2), vec![info(0).peer_addr], BootstrapState::Free);
     cluster.heal();
     assert_eq!(cluster.formed(), 0);
     assert!(cluster.nodes.iter().all(|node| node.waiting_for().contains("both called \"n0\"")));

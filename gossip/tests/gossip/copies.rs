@@ -24,11 +24,11 @@ fn record(id: u128, address: &str, socket: &str) -> NodeInfo {
     }
 }
 
-/// Runs the twins beside a member that has heard of neither start. Returns whether each was told to exit.
-fn who_exits(twins: [NodeInfo; 2]) -> [bool; 2] {
+/// Runs the duplicates beside a member that has heard of neither start. Returns whether each was told to exit.
+fn who_exits(duplicates: [NodeInfo; 2]) -> [bool; 2] {
     let witness = record(1, "witness:7701", "");
-    let known = vec![witness.clone(), NodeInfo { incarnation: 1, ..twins[0].clone() }];
-    let mut nodes = [twins[0].clone(), twins[1].clone(), witness].map(|this| {
+    let known = vec![witness.clone(), NodeInfo { incarnation: 1, ..duplicates[0].clone() }];
+    let mut nodes = [duplicates[0].clone(), duplicates[1].clone(), witness].map(|this| {
         let options = GossipOptions::default();
         let mut node = Gossip::new(this, known.clone(), Registry::default(), Vec::new(), options, Duration::ZERO, 1);
         node.begin(7, 2);
@@ -38,9 +38,10 @@ fn who_exits(twins: [NodeInfo; 2]) -> [bool; 2] {
         for from in 0..3 {
             nodes[from].tick(now);
             for request in nodes[from].take_requests() {
-                let is_listed = |twin: &usize| {
+                let is_listed = |duplicate: &usize| {
                     let listed = nodes[2].members().info(NodeId(2)).expect("a member");
-                    (&listed.peer_addr, listed.peer_socket) == (&twins[*twin].peer_addr, twins[*twin].peer_socket)
+                    (&listed.peer_addr, listed.peer_socket)
+                        == (&duplicates[*duplicate].peer_addr, duplicates[*duplicate].peer_socket)
                 };
                 let to = if from == 2 { (0..2).find(is_listed).expect("one of the twins") } else { 2 };
                 let [sender, receiver] = [from, to].map(|node| nodes[node].members().this().id);
@@ -49,7 +50,7 @@ fn who_exits(twins: [NodeInfo; 2]) -> [bool; 2] {
             }
         }
     }
-    [0, 1].map(|twin| nodes[twin].successor().is_some())
+    [0, 1].map(|duplicate| nodes[duplicate].successor().is_some())
 }
 
 #[test]

@@ -36,9 +36,9 @@ impl Condition {
                 // The client may have got the ETag of another attempt of the same write.
                 let mut shown = object.shown(now_us, conflict);
                 let only = shown.next().filter(|version| version.metadata.write_id != 0 && shown.next().is_none());
-                let twins = only.into_iter().flat_map(|version| object.attempts_of(version.dot));
+                let duplicates = only.into_iter().flat_map(|version| object.attempts_of(version.dot));
                 let mut names =
-                    object.etag(now_us, conflict).into_iter().chain(twins.filter_map(|dot| ETag::of([dot])));
+                    object.etag(now_us, conflict).into_iter().chain(duplicates.filter_map(|dot| ETag::of([dot])));
                 names.any(|current| etags.contains(&current))
             }
             Self::Renewing(etag) => object.etag(now_us, conflict).as_ref() == Some(etag),

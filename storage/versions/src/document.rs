@@ -38,7 +38,7 @@
 //! | **lineage** | The part of a head that names the writes of its life. Heads from before cluster version 8 have none. | `head.rs` |
 //! | **TTL mark** | The entry that keeps a TTL in force. A write that sets another one, or deletes the document, removes it. | `entries.rs` |
 //! | **orphan** | A head whose TTL mark a concurrent write has removed. It counts as having created the document. | `head.rs` |
-//! | **trace** | The part of a receipt that says how much its attempt has written. | `twins.rs` |
+//! | **trace** | The part of a receipt that says how much its attempt has written. | `duplicates.rs` |
 //! | **run** | The increments that one storage instance has added to one tally. | `counter.rs` |
 //!
 //! The top of `counter.rs` defines the other parts of a counter: *tally*, *taken*, *void* and *carry*.
@@ -46,6 +46,7 @@
 mod author;
 mod counter;
 mod draft;
+mod duplicates;
 mod edit;
 mod entries;
 mod field_test;
@@ -58,7 +59,6 @@ mod path;
 mod shown;
 mod sight;
 mod spelling;
-mod twins;
 mod write;
 
 use std::borrow::Cow;

@@ -4,9 +4,9 @@
 //! This crate does no I/O. It keeps these laws, each covered by a test:
 //! - **V1** `merge` is commutative, associative and idempotent. If writes have replaced each other in a circle, the order of
 //!   merges can decide which of them stays, but replicas still converge.
-//! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their twins (the same
+//! - **V2** `update` adds exactly one dot. It removes the siblings that its context covers, their duplicates (the same
 //!   request, coordinated twice) and all tombstones, and nothing else.
-//! - **V3** A value disappears only after a write whose context covers its dot or the dot of a twin: no false
+//! - **V3** A value disappears only after a write whose context covers its dot or the dot of a duplicate: no false
 //!   replacement.
 //! - **V4** Two siblings are concurrent. A write replaces every version that its client has seen: no false sibling.
 //! - **V5** Equal states have equal bytes on every replica, so digests can be compared.

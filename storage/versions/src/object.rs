@@ -1,7 +1,7 @@
 //! An object: the siblings of a key, and the context of all writes that it has seen.
 
+mod duplicates;
 mod replacement;
-mod twins;
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -36,9 +36,9 @@ pub struct Object {
     pub context: CausalContext,
     /// The generation of the bucket in which all of this was written.
     pub generation: Generation,
-    /// Versions with a later twin in `siblings`: the same request, coordinated twice. Readers do not get them. They
+    /// Versions with a later duplicate in `siblings`: the same request, coordinated twice. Readers do not get them. They
     /// stay until a write replaces them. Without them the result of merges would depend on their order (V1).
-    twins: Vec<Sibling>,
+    duplicates: Vec<Sibling>,
     /// The entries of a [document](super::document). `siblings` then has one version, which follows from them.
     pub(crate) document: Option<Box<Document>>,
     /// The encoded [receipts](Self::receipts).
@@ -58,16 +58,16 @@ impl Object {
         context: CausalContext,
         receipts: Option<Bytes>,
     ) -> Self {
-        let mut object = Self { siblings, context, generation, twins: Vec::new(), document: None, receipts };
-        object.set_twins_apart();
+        let mut object = Self { siblings, context, generation, duplicates: Vec::new(), document: None, receipts };
+        object.set_duplicates_apart();
         object
     }
 
     pub(crate) fn set_only_version(&mut self, version: Option<Sibling>) {
-        (self.siblings, self.twins) = (version.into_iter().collect(), Vec::new());
+        (self.siblings, self.duplicates) = (version.into_iter().collect(), Vec::new());
     }
 
-    /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their twins,
+    /// Applies a client's write (V2). The new version replaces the siblings that `context` covers and their duplicates,
     /// since the client has seen that request. It also replaces all tombstones, whose dots remain in the object's
     /// context. An expired version is no tombstone, even without its value: another replica may have renewed it.
     ///
@@ -83,32 +83,32 @@ impl Object {
     /// all later ones. The new dot covers nothing up to `after`.
     pub(crate) fn update_knowing(&mut self, after: u64, context: &CausalContext, written: Sibling) {
         debug_assert!(!self.context.contains(written.dot) && !context.contains(written.dot), "a dot used twice");
-        self.rejoin_twins();
+        self.rejoin_duplicates();
         let seen: SmallVec<u64, 1> =
             self.siblings.iter().filter(|s| s.is_seen_in(context)).map(|s| s.metadata.write_id).collect();
         let is_replaced = |s: &Sibling| {
             // Two replicas have carried out one request. Its client has read one attempt, and would get the other as a sibling.
-            let is_twin_of_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
+            let is_duplicate_of_seen = s.metadata.write_id != 0 && seen.contains(&s.metadata.write_id);
             // A delete that came between the two rounds of an overwrite is the later write.
             let is_old_tombstone = s.is_tombstone() && !written.is_second_round();
-            is_old_tombstone || is_twin_of_seen || s.is_seen_in(context)
+            is_old_tombstone || is_duplicate_of_seen || s.is_seen_in(context)
         };
         self.siblings.retain(|s| !is_replaced(s));
         self.context.join(context);
         self.context.insert_range(after, written.dot);
         let place = self.siblings.partition_point(|s| s.dot < written.dot);
         self.siblings.insert(place, written);
-        self.set_twins_apart();
+        self.set_duplicates_apart();
         debug_assert!(self.all().all(|s| self.context.contains(s.dot)), "the context covers each version");
     }
 
     /// Adds further versions of the last write. The context covers their dots already.
     pub(crate) fn add_beside(&mut self, versions: Vec<Sibling>) {
         debug_assert!(versions.iter().all(|s| self.context.contains(s.dot) && !self.holds(s.dot)), "a dot used twice");
-        self.rejoin_twins();
+        self.rejoin_duplicates();
         self.siblings.extend(versions);
         self.siblings.sort_unstable_by_key(|s| s.dot);
-        self.set_twins_apart();
+        self.set_duplicates_apart();
     }
 
     /// Gives a version another TTL (V9), and returns it. `renewal` is a new dot, and `after` the counter above which the object
@@ -145,14 +145,14 @@ impl Object {
         }
         self.merge_siblings(other);
         if let Some(receipts) = &mut receipts {
-            self.drop_replaced_twins(receipts);
+            self.drop_replaced_duplicates(receipts);
             self.set_receipts(receipts);
         }
     }
 
     fn merge_siblings(&mut self, mut other: Self) {
-        self.rejoin_twins();
-        other.rejoin_twins();
+        self.rejoin_duplicates();
+        other.rejoin_duplicates();
         let survivor = self.survivor_of_cycle(&other);
         self.siblings.retain(|s| !other.has_replaced(s.dot));
         // Both have the version, but only the other has its renewal. Or this replica has dropped the value after its expiry, by a
@@ -170,11 +170,11 @@ impl Object {
         }
         debug_assert!(self.siblings.is_sorted_by(|a, b| a.dot < b.dot), "an object has each version once");
         self.context.join(&other.context);
-        self.set_twins_apart();
+        self.set_duplicates_apart();
     }
 
     /// After a merge with `other`, returns the values here that `other` has not seen, and everything that was replaced
-    /// here. Twins of its versions do not count. `None` if a version of `other` is missing here, or if there are no
+    /// here. Duplicates of its versions do not count. `None` if a version of `other` is missing here, or if there are no
     /// such values.
     ///
     /// A write that covers these values must also cover what they have replaced. Another replica may still hold that.
@@ -188,10 +188,10 @@ impl Object {
         if other.siblings.iter().any(|s| !self.holds(s.dot)) {
             return None;
         }
-        let is_twin = |s: &Sibling| other.siblings.iter().any(|o| o.is_twin_of(s));
+        let is_duplicate = |s: &Sibling| other.siblings.iter().any(|o| o.is_duplicate_of(s));
         // A tombstone matters only if it would be the last writer.
         let matters = |s: &Sibling| !s.is_tombstone() || other.siblings.iter().all(|o| o.rank() < s.rank());
-        let unseen = |s: &&Sibling| matters(s) && !other.context.contains(s.dot) && !is_twin(s);
+        let unseen = |s: &&Sibling| matters(s) && !other.context.contains(s.dot) && !is_duplicate(s);
         if !self.all().any(|s| unseen(&s)) {
             return None;
         }
@@ -204,14 +204,14 @@ impl Object {
 
     /// Adds these versions to the context and removes them from the siblings.
     pub fn cover(&mut self, versions: &CausalContext) {
-        self.rejoin_twins();
+        self.rejoin_duplicates();
         self.siblings.retain(|s| !versions.contains(s.dot));
         self.context.join(versions);
-        self.set_twins_apart();
+        self.set_duplicates_apart();
     }
 
     /// The context for the response to the write `dot`, whose client had seen `seen` (V6), cut to the size of a token. The
-    /// twins of the write count as seen.
+    /// duplicates of the write count as seen.
     ///
     /// Beside a sibling that the client has not seen, it has nothing but `seen` and the write. If it covered what that sibling
     /// has replaced, the client's next write would remove it from replicas that lack the sibling, and readers would get neither.
@@ -276,7 +276,7 @@ impl Object {
         ETag::of(self.shown(now_us, conflict).map(Sibling::name))
     }
 
-    /// The latest version with this write id, including twins that readers do not get.
+    /// The latest version with this write id, including duplicates that readers do not get.
     pub fn written_as(&self, write_id: u64) -> Option<&Sibling> {
         self.all().filter(|s| write_id != 0 && s.metadata.write_id == write_id).max_by_key(|s| s.rank())
     }
@@ -356,7 +356,7 @@ impl Object {
         if self.is_document() {
             return false;
         }
-        let all = self.siblings.iter_mut().chain(&mut self.twins);
+        let all = self.siblings.iter_mut().chain(&mut self.duplicates);
         let expired = all.filter(|s| s.value.is_some() && !s.is_live(until_us));
         expired.map(Sibling::drop_value).count() > 0
     }
@@ -373,9 +373,9 @@ impl Object {
         if !self.all().any(is_replaced) {
             return false;
         }
-        self.rejoin_twins();
+        self.rejoin_duplicates();
         self.siblings.retain(|s| !is_replaced(s));
-        self.set_twins_apart();
+        self.set_duplicates_apart();
         true
     }
 
@@ -450,19 +450,19 @@ impl Object {
             self.summarize_document();
             return self;
         }
-        self.rejoin_twins();
+        self.rejoin_duplicates();
         self.siblings.iter_mut().for_each(|version| version.summarize(&note));
-        self.set_twins_apart();
+        self.set_duplicates_apart();
         self
     }
 
-    /// Siblings and twins, in no particular order.
+    /// Siblings and duplicates, in no particular order.
     fn all(&self) -> impl Iterator<Item = &Sibling> {
-        self.siblings.iter().chain(&self.twins)
+        self.siblings.iter().chain(&self.duplicates)
     }
 
     fn all_dots(&self) -> impl Iterator<Item = Dot> {
-        self.dots().chain(self.twins.iter().map(|s| s.dot))
+        self.dots().chain(self.duplicates.iter().map(|s| s.dot))
     }
 
     fn holds(&self, dot: Dot) -> bool {

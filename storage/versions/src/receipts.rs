@@ -45,7 +45,7 @@ pub struct Receipt {
     pub sum: Option<i64>,
     /// For an increment of a document: what it has added.
     pub amount: Option<i64>,
-    /// For an edit of a document: what the attempt has written (`document/twins.rs`). Otherwise 0.
+    /// For an edit of a document: what the attempt has written (`document/duplicates.rs`). Otherwise 0.
     pub trace: u64,
     /// Whether the request is known to have had several attempts.
     pub is_retried: bool,

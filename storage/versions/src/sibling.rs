@@ -164,12 +164,12 @@ impl Sibling {
     }
 
     /// Returns true if both are the same client request, coordinated twice.
-    pub(crate) fn is_twin_of(&self, other: &Self) -> bool {
+    pub(crate) fn is_duplicate_of(&self, other: &Self) -> bool {
         self.metadata.write_id != 0 && self.metadata.write_id == other.metadata.write_id
     }
 
     /// The order of versions by time: first by counter, which is a time, then by actor. Readers get the highest of
-    /// several twins.
+    /// several duplicates.
     pub(crate) fn rank(&self) -> (u64, ActorId) {
         (self.dot.counter, self.dot.actor)
     }

@@ -89,8 +89,8 @@ pub(crate) fn sample_objects() -> [Object; 3] {
     let (mut one, mut several, mut register) = (Object::default(), Object::default(), Object::default());
     one.update(&CausalContext::default(), sibling(1, 1, metadata));
     for actor in 1..=3 {
-        let twin = Metadata { write_id: actor / 2, ..Metadata::default() };
-        several.update(&CausalContext::default(), sibling(actor, 5 * actor, twin));
+        let duplicate = Metadata { write_id: actor / 2, ..Metadata::default() };
+        several.update(&CausalContext::default(), sibling(actor, 5 * actor, duplicate));
     }
     let deleted = Sibling { value: None, ..sibling(9, 100, Metadata::default()) };
     several.update(&CausalContext::default(), deleted);

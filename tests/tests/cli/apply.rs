@@ -46,7 +46,7 @@ fn the_cluster_follows_the_file_and_a_second_run_changes_nothing() {
         ("tokens:\n  app:\n    token_file: first\n    buckets:\n", 1, "buckets"),
         ("tokens:\n  app:\n    token_file: first\n    scopes:\n", 1, "scopes"),
         ("buckets: {a: {}}\n---\nbuckets: {b: {}}", 1, "several documents"),
-        ("tokens: {twin: {token_file: second}}", 6, "app already uses this secret"),
+        ("tokens: {duplicate: {token_file: second}}", 6, "app already uses this secret"),
     ] {
         apply(wrong).expect(code).says(&[says]);
     }

@@ -210,20 +210,20 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
     // A second process with the name n1 finds the cluster through n2.
     let (n1, n2) = (cluster[0].peer_addr().to_string(), cluster[1].peer_addr().to_string());
     let mut others = Cluster::for_faults(1).expect(3).arguments(&["--seeds", &n2]).bind();
-    let twin = &mut others[0];
+    let duplicate = &mut others[0];
     let refusal = format!("the name n1 belongs to a member at {n1} that is alive");
     eventually(SOON, "a refusal with its reason", || {
-        let reasons = reasons(twin)?;
+        let reasons = reasons(duplicate)?;
         holds(reasons.contains(&refusal), || reasons)
     });
     cluster.settled(&[0, 1, 2], "healthy");
 
     // Once n1 is down, the second process takes its place.
     cluster[0].kill();
-    ready(twin);
-    assert_ne!(ids(twin)["n1"], before["n1"]);
-    whole(twin, &written);
-    put(twin, "through the twin", "kept", &mut written);
+    ready(duplicate);
+    assert_ne!(ids(duplicate)["n1"], before["n1"]);
+    whole(duplicate, &written);
+    put(duplicate, "through the twin", "kept", &mut written);
 
     // Then the first n1 comes back. It is no member any more, and nothing of its directory is used.
     cluster[0].start();
@@ -232,26 +232,26 @@ fn a_name_in_use_is_refused_and_of_two_processes_with_one_id_the_older_ends() {
         holds(reasons.contains("the name n1 belongs to a member at") && reasons.contains("that is alive"), || reasons)
     });
     assert!(cluster[0].log_text().contains("was removed from its cluster"), "{}", cluster[0].log_tail());
-    twin.kill();
+    duplicate.kill();
     ready(&mut cluster[0]);
     replaced(&cluster, "n1", &before);
     whole(&cluster[0], &written);
 
     // A copy of the directory starts beside the original.
     cluster[0].kill();
-    fs::remove_dir_all(twin.data_dir()).unwrap();
-    copy_directory(cluster[0].data_dir(), twin.data_dir());
+    fs::remove_dir_all(duplicate.data_dir()).unwrap();
+    copy_directory(cluster[0].data_dir(), duplicate.data_dir());
     cluster[0].start();
     ready(&mut cluster[0]);
     // This tells the others of the original's start. Otherwise both starts have one number, and the address decides.
     put(&cluster[0], "through the original", "kept", &mut written);
     // The original does not answer, so the copy cannot know of it.
     cluster[0].pause();
-    twin.start();
-    ready(twin);
+    duplicate.start();
+    ready(duplicate);
     cluster[0].resume();
     assert_eq!(cluster[0].wait_end().code(), Some(1), "{}", cluster[0].log_tail());
-    whole(twin, &written);
+    whole(duplicate, &written);
 }
 
 /// Five members with locks in all their partitions.

@@ -283,8 +283,8 @@ impl World {
         let (now, mutant) = (self.now, self.mutant);
         let decisions = self.decisions(node);
         let voters = &decisions.known().voters;
-        let twin = voters.get(1).copied().filter(|_| mutant == Some(Mutant::SmallMajority) && voters[0] == from);
-        for from in twin.into_iter().chain([from]) {
+        let duplicate = voters.get(1).copied().filter(|_| mutant == Some(Mutant::SmallMajority) && voters[0] == from);
+        for from in duplicate.into_iter().chain([from]) {
             if let Err(conflict) = self.decisions(node).reply(from, &request, answer.clone(), now) {
                 self.ledger.violate(conflict.to_string());
             }

@@ -6,11 +6,11 @@ mod save;
 use rondo_simulation::{mutant, reached};
 
 use super::counter::Tally;
+use super::duplicates::{self, Trace};
 use super::entries::{self, Entries, Entry, Kind, varints};
 use super::head::fields_dot;
 use super::life::Life;
 use super::sight::Sight;
-use super::twins::{self, Trace};
 use super::{Action, Author, DocumentError, Edit, Fields, Footing, Path, path, shown};
 use crate::{CausalContext, Dot, Metadata, Object, Receipts, envelope};
 
@@ -30,7 +30,7 @@ pub(super) struct Draft<'a> {
     pub(super) sight: &'a Sight,
     receipts: Receipts,
     /// The other attempts of the requests that the client has seen.
-    twins: CausalContext,
+    duplicates: CausalContext,
     /// Whether the document had fields before the write.
     is_alive: bool,
     /// Whether the client has seen writes that have not arrived here.
@@ -66,7 +66,7 @@ impl<'a> Draft<'a> {
             footing,
             edit,
             sight,
-            twins: author.seen.map(|seen| twins::of_seen(seen, &receipts)).unwrap_or_default(),
+            duplicates: author.seen.map(|seen| duplicates::of_seen(seen, &receipts)).unwrap_or_default(),
             receipts,
             is_alive: held.iter().any(|entry| life.shows(entry)),
             is_behind: !object.context.covers(&unsettled),
@@ -265,15 +265,15 @@ impl<'a> Draft<'a> {
         if self.footing.is_exact { Err(DocumentError::ContextTooOld) } else { Ok(()) }
     }
 
-    /// Whether the client has seen the entry, or its twin.
+    /// Whether the client has seen the entry, or its duplicate.
     pub(super) fn has_seen(&self, entry: &Entry<'_>) -> bool {
-        self.author.has_seen(entry.dot) || self.has_seen_twin_of(entry) || mutant("replaces unseen fields")
+        self.author.has_seen(entry.dot) || self.has_seen_duplicate_of(entry) || mutant("replaces unseen fields")
     }
 
     /// Two replicas have carried out Bob's patch, and Ann has read the first attempt. Her write must replace the second one too, or
     /// Bob's value would stay beside hers (V11).
-    fn has_seen_twin_of(&self, entry: &Entry<'_>) -> bool {
-        if !self.twins.contains(entry.dot) {
+    fn has_seen_duplicate_of(&self, entry: &Entry<'_>) -> bool {
+        if !self.duplicates.contains(entry.dot) {
             return false;
         }
         if entry.kind != Kind::Tally {

@@ -49,7 +49,7 @@ pub(super) struct Head {
 pub(super) struct Lineage {
     /// The writes of its life, including itself.
     pub(super) writes: CausalContext,
-    /// The counter of its instance's previous write among them, or 0. Writes that have a twin are passed over.
+    /// The counter of its instance's previous write among them, or 0. Writes that have a duplicate are passed over.
     pub(super) previous: u64,
     /// The expiry that it would have set if it had created the document.
     pub(super) own_expires_us: u64,
@@ -126,7 +126,7 @@ impl Head {
             && passed.all(|attempts| attempts.iter().any(|it| knows(it.dot)))
     }
 
-    pub(super) fn has_twin(&self, receipts: &Receipts) -> bool {
+    pub(super) fn has_duplicate(&self, receipts: &Receipts) -> bool {
         receipts.duplicates().any(|attempts| attempts[0].id == self.write_id)
     }
 }

@@ -1,6 +1,6 @@
 //! Merges two copies of a document. An entry stays if both have it, or if the copy that lacks it has not seen it.
 //!
-//! Two kinds of entries go although the other copy has not seen them: what it has replaced of their [twin](super::twins) (V11),
+//! Two kinds of entries go although the other copy has not seen them: what it has replaced of their [duplicate](super::duplicates) (V11),
 //! and the fragment that a PUT would leave of an object that it has removed (D5). Such a loss spreads like any other removal.
 
 use std::cell::LazyCell;
@@ -10,7 +10,7 @@ use rondo_simulation::{mutant, reached};
 use super::entries::{self, Entry, Kind};
 use super::head::fields_dot;
 use super::life::Life;
-use super::{Document, path, twins};
+use super::{Document, duplicates, path};
 use crate::{CausalContext, Dot, Object, Receipts};
 
 /// One of two copies that meet.
@@ -35,7 +35,7 @@ impl Object {
         if summarized.is_none() {
             let own = Side { entries: &own, context: &self.context };
             let theirs = Side { entries: &theirs, context: &other.context };
-            twins::drop_replaced(&mut merged, own, theirs, &mut receipts);
+            duplicates::drop_replaced(&mut merged, own, theirs, &mut receipts);
             let lost = [own.fragments(theirs, &merged, &receipts), theirs.fragments(own, &merged, &receipts)];
             merged.retain(|entry| lost.iter().all(|lost| lost.binary_search(entry).is_err()));
         }
@@ -101,13 +101,13 @@ impl<'a> Side<'a> {
     /// Ann changes `count` in `{"count":1,"price":3}`, and her PUT writes only that. Bob deletes the document at another replica. His
     /// delete has not seen her entry, so by the usual rule readers would get `{"count":2}` (D5).
     fn fragments(self, other: Side<'_>, merged: &[Entry<'_>], receipts: &Receipts) -> Vec<Entry<'a>> {
-        let has_twin_there = |dot| {
+        let has_duplicate_there = |dot| {
             let mut attempts =
                 receipts.duplicates().filter(|all| all.iter().any(|it| fields_dot(it.dot) == dot)).flatten();
             attempts.any(|attempt| other.context.contains(attempt.dot))
         };
         let partial =
-            entries_of_partial_puts(self.entries, |it| !other.context.contains(it.dot) && !has_twin_there(it.dot));
+            entries_of_partial_puts(self.entries, |it| !other.context.contains(it.dot) && !has_duplicate_there(it.dot));
         if partial.is_empty() {
             return Vec::new();
         }

@@ -7,7 +7,7 @@ use super::entries::{Entries, Entry, Kind};
 use super::head::fields_dot;
 use super::life::Life;
 use super::sight::Sight;
-use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, Footing, merge, shown, twins};
+use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, Footing, duplicates, merge, shown};
 use crate::wire::Length;
 use crate::{CausalContext, Dot, Object, Receipt};
 
@@ -81,10 +81,10 @@ impl Object {
     /// client's next write would remove it from replicas that lack the field, and readers would get neither.
     fn context_after(&self, seen: CausalContext, dot: Dot) -> CausalContext {
         let entries = &self.as_document().entries;
-        let (life, twins) = (Life::of(entries.iter()), twins::of_seen(&seen, &self.receipts()));
+        let (life, duplicates) = (Life::of(entries.iter()), duplicates::of_seen(&seen, &self.receipts()));
         let changes = entries.iter().filter(|it| life.has(it) && (it.kind.is_field() || it.kind == Kind::FieldRemoved));
         let mut unseen =
-            changes.map(|it| it.dot).filter(|dot| !seen.contains(*dot) && !twins.contains(*dot)).peekable();
+            changes.map(|it| it.dot).filter(|dot| !seen.contains(*dot) && !duplicates.contains(*dot)).peekable();
         if unseen.peek().is_some() && !mutant("answers with what others replaced") {
             return seen.fitted([dot]);
         }

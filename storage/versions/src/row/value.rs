@@ -131,7 +131,7 @@ fn spare_later_versions(seen: &mut CausalContext, row: &Object, change: &Change)
     }
 }
 
-/// Keeps the receipts of the attempts that the write replaces without having them (V14). Their twins count as seen (V11).
+/// Keeps the receipts of the attempts that the write replaces without having them (V14). Their duplicates count as seen (V11).
 /// `receipts/citations.rs` tells the race.
 fn keep_cited(memory: &mut Memory, row: &Object, change: &Change, seen: &mut CausalContext, facts: &Facts<'_>) {
     if mutant("keeps no cited receipts") {
@@ -146,8 +146,8 @@ fn keep_cited(memory: &mut Memory, row: &Object, change: &Change, seen: &mut Cau
         }
         reached("cited receipts");
 
-        if let Some(twin) = row.written_as(cited.id) {
-            seen.insert(twin.dot);
+        if let Some(duplicate) = row.written_as(cited.id) {
+            seen.insert(duplicate.dot);
         }
 
         // A citation does not say whether a fallback made the attempt, so it must stand for no earlier one.

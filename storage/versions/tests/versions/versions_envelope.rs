@@ -44,10 +44,10 @@ fn known_objects() -> Vec<(&'static str, Object)> {
     let mut unseen = elsewhere.context.clone();
     elsewhere.withhold(dot(9, 5), &mut unseen);
     siblings.update(&unseen, sibling(dot(7, us + 1), Some("third")));
-    // The same request from another coordinator: a twin.
-    let twin = Sibling { dot: dot(8, us - 1), value: Some(Bytes::new()), metadata };
+    // The same request from another coordinator: a duplicate.
+    let duplicate = Sibling { dot: dot(8, us - 1), value: Some(Bytes::new()), metadata };
     let mut merged = Object::default();
-    merged.update(&nothing, twin);
+    merged.update(&nothing, duplicate);
     siblings.merge(merged);
 
     vec![

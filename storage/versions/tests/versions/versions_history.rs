@@ -26,11 +26,11 @@ fn covered(world: &World, context: &CausalContext) -> Dots {
 }
 
 /// V3: a version that a replica has seen and no longer has was a tombstone, or the client of some write had read it or
-/// a twin of it.
+/// a duplicate of it.
 fn check_nothing_falsely_replaced(world: &World, replica: &Replica) {
     let gone = replica.model.seen.iter().filter(|dot| !replica.model.siblings.contains_key(dot));
     for dot in gone.filter(|dot| !world.history[dot].tombstone) {
-        let shown = world.history.values().any(|write| write.shown.iter().any(|seen| world.is_twin(seen, dot)));
+        let shown = world.history.values().any(|write| write.shown.iter().any(|seen| world.is_duplicate(seen, dot)));
         assert!(shown, "{dot:?} was replaced, but no client had read it");
     }
 }

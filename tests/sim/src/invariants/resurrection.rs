@@ -72,10 +72,10 @@ fn has_replaced(of_key: &KeyHistory, by: &Coordinated, version: Dot, object: &Ob
 fn survives_circle(of_key: &KeyHistory, by: &Coordinated, version: Dot, object: &Object) -> bool {
     let earlier = replaced_by(of_key, version, Links::All);
     let in_order = replaced_by(of_key, version, Links::Seen);
-    // A twin that has seen the version did not come before it. And if the version has seen the twin, `by` has found its receipt.
-    let closes_circle = |twin: &Coordinated| {
-        let is_unordered = !twin.replaces.contains(version) && !in_order.contains(&twin.dot);
-        are_twins(by, twin) && is_unordered && earlier.contains(&twin.dot)
+    // A duplicate that has seen the version did not come before it. And if the version has seen the duplicate, `by` has found its receipt.
+    let closes_circle = |duplicate: &Coordinated| {
+        let is_unordered = !duplicate.replaces.contains(version) && !in_order.contains(&duplicate.dot);
+        are_duplicates(by, duplicate) && is_unordered && earlier.contains(&duplicate.dot)
     };
     // A survivor is kept only because the key would have no value without it.
     let is_alone = !object.siblings.iter().any(|other| earlier.contains(&other.dot));
@@ -83,7 +83,7 @@ fn survives_circle(of_key: &KeyHistory, by: &Coordinated, version: Dot, object: 
 }
 
 /// Whether these are two attempts of a request that did not know of each other, unlike the two rounds of an overwrite.
-fn are_twins(one: &Coordinated, other: &Coordinated) -> bool {
+fn are_duplicates(one: &Coordinated, other: &Coordinated) -> bool {
     let knows = |one: &Coordinated, other: &Coordinated| one.replaces.contains(other.dot);
     one.label == other.label && one.dot != other.dot && !knows(one, other) && !knows(other, one)
 }
@@ -93,7 +93,7 @@ fn are_twins(one: &Coordinated, other: &Coordinated) -> bool {
 enum Links {
     /// From a write to what its client or its coordinator had seen.
     Seen,
-    /// Also to what its second round has covered, and to its twins.
+    /// Also to what its second round has covered, and to its duplicates.
     All,
 }
 
@@ -104,7 +104,7 @@ fn replaced_by(of_key: &KeyHistory, later: Dot, links: Links) -> Vec<Dot> {
     while let Some(write) = to_follow.pop() {
         let covers = |dot| of_key.overwritten.iter().any(|(by, covered)| *by == write.label && covered.contains(dot));
         let is_next = |it: &mut &Coordinated| {
-            write.replaces.contains(it.dot) || links == Links::All && (covers(it.dot) || are_twins(write, it))
+            write.replaces.contains(it.dot) || links == Links::All && (covers(it.dot) || are_duplicates(write, it))
         };
         for next in rest.extract_if(.., is_next) {
             reached.push(next.dot);

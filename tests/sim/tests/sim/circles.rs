@@ -41,10 +41,10 @@ fn is_reported_beside(shown: &[u64], attempts: &[Attempt], covered_by_second_rou
 }
 
 #[test]
-fn a_version_may_stay_only_if_it_comes_after_a_twin_of_what_replaced_it() {
-    let twins: [Attempt; 3] = [("a", 2, &[]), ("c", 3, &[2]), ("a", 4, &[1])];
-    assert!(!is_reported(&twins, &[3]));
-    assert!(is_reported(&twins, &[]));
+fn a_version_may_stay_only_if_it_comes_after_a_duplicate_of_what_replaced_it() {
+    let duplicates: [Attempt; 3] = [("a", 2, &[]), ("c", 3, &[2]), ("a", 4, &[1])];
+    assert!(!is_reported(&duplicates, &[3]));
+    assert!(is_reported(&duplicates, &[]));
 
     let two_pairs: [Attempt; 4] = [("a", 2, &[]), ("c", 3, &[2]), ("c", 5, &[]), ("a", 4, &[1])];
     assert!(!is_reported(&two_pairs, &[5]));

@@ -84,9 +84,9 @@ impl Backlog {
         while let Some((before, change)) = self.queue.pop_front() {
             // No id lies between two writes of a key with the same stamp, so they get one event, once both are due.
             let mut tied = self.queue.iter().take_while(|(next, _)| *next == before);
-            let has_twin = tied.any(|(_, other)| other.key == change.key && other.object != change.object);
-            let reporting = if has_twin { Reporting::LatestState } else { self.reporting };
-            let is_held = has_twin && change.expired_us.is_none() && self.keys.is_waiting(&change.key);
+            let has_duplicate = tied.any(|(_, other)| other.key == change.key && other.object != change.object);
+            let reporting = if has_duplicate { Reporting::LatestState } else { self.reporting };
+            let is_held = has_duplicate && change.expired_us.is_none() && self.keys.is_waiting(&change.key);
             match if is_held { None } else { self.event_for(&change, reporting) } {
                 Some(event) => {
                     self.drop_same_reports(before, &change);

@@ -136,10 +136,12 @@ impl<'a> Draft<'a> {
         let previous = writes.highest(author.dot.actor);
         let after = if previous == 0 { author.dot.counter - 1 } else { previous.max(author.knows_after) };
         writes.insert_range(after, author.head);
-        // A client may know the previous write only by its twin. So the lineage names the last one without a twin.
+        // A client may know the previous write only by its duplicate. So the lineage names the last one without a duplicate.
         let is_previous = |head: &&Head| head.dot == Dot { counter: previous, ..author.dot };
-        let with_twin = self.life.heads.iter().find(|head| is_previous(head) && head.has_twin(&self.receipts));
-        let previous = with_twin.and_then(|head| head.lineage.as_ref()).map_or(previous, |lineage| lineage.previous);
+        let with_duplicate =
+            self.life.heads.iter().find(|head| is_previous(head) && head.has_duplicate(&self.receipts));
+        let previous =
+            with_duplicate.and_then(|head| head.lineage.as_ref()).map_or(previous, |lineage| lineage.previous);
         Lineage { writes, previous, own_expires_us: author.expires_us, agreed_us: self.footing.agreed_us }
     }
 

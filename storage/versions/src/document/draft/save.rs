@@ -111,7 +111,7 @@ impl<'a> Draft<'a> {
         };
         // No reader's context has the removals of an expired life, but they came before all fields of the present one.
         let is_earlier = |dot| self.is_alive && self.life.has_outlived(dot);
-        let is_unseen = |dot| !self.author.has_seen(dot) && !self.twins.contains(dot) && !is_earlier(dot);
+        let is_unseen = |dot| !self.author.has_seen(dot) && !self.duplicates.contains(dot) && !is_earlier(dot);
         let is_marked_removed = |path| merge::is_marked_removed(self.held, path, is_unseen);
         let is_removed = |path| is_marked_removed(path) || self.has_lost_object(path) || !self.has_seen_any(path);
         objects.retain(|path| has_rest(path) && is_removed(path));

@@ -60,7 +60,7 @@ fn what_replaces_one_attempt_of_an_edit_replaces_all() {
     Scenario::after(Bucket::DOCUMENTS, &[set("/b", "other")])
         .client(&[first.lost(), first.again()])
         .client(&[READ, remove("/a")])
-        .check_and_catch(&["recalls no request", "keeps replaced twins"]);
+        .check_and_catch(&["recalls no request", "keeps replaced duplicates"]);
 }
 
 /// V11, V12: the replica with the first attempt takes another write long before it hears of the second attempt.
@@ -93,7 +93,7 @@ fn an_increment_counts_until_a_write_that_has_seen_it_sets_the_counter() {
 fn a_repeated_increment_counts_once() {
     let first = add(1).keyed(1);
     let retrying = |bucket| Scenario::after(bucket, &[]).client(&[first.lost(), first.again()]);
-    retrying(Bucket::DOCUMENTS).client(&[add(10)]).check_and_catch(&["counts twins twice"]);
+    retrying(Bucket::DOCUMENTS).client(&[add(10)]).check_and_catch(&["counts duplicates twice"]);
     retrying(Bucket::DOCUMENTS).client(&[READ, remove("/n")]).check();
     retrying(Bucket::DOCUMENTS.at_version_7()).client(&[add(10)]).check_and_catch(&["forgets receipts at once"]);
 }

@@ -74,7 +74,7 @@ fn what_replaces_one_attempt_replaces_all() {
         Scenario::after(Bucket::DEFAULT, &[])
             .client(&[first.lost(), first.again()])
             .client(&[READ, DELETE])
-            .check_and_catch(&["recalls no request", "keeps replaced twins", "keeps no cited receipts"]);
+            .check_and_catch(&["recalls no request", "keeps replaced duplicates", "keeps no cited receipts"]);
     }
 }
 
@@ -103,7 +103,7 @@ fn a_client_replaces_the_attempts_of_its_own_request() {
 
 /// Without receipts, the versions of two attempts still count as one.
 #[test]
-fn twins_are_one_sibling_at_version_7() {
+fn duplicates_are_one_sibling_at_version_7() {
     let first = put("a").keyed(1);
     Scenario::after(Bucket::SIBLINGS.at_version_7(), &[put("old")])
         .client(&[first.lost(), first])

@@ -55,12 +55,14 @@ fn one_client_at_a_majority_sees_a_single_copy() {
             write = if random.chance(500) { write.having(&token) } else { write };
             expires = write.ttl_s.is_some() || expires && write.edit.keeps_ttl && !copy.is_null();
             copy = after;
-            let (first, has_twin) = (random.index(3), random.chance(200));
+            let (first, has_duplicate) = (random.index(3), random.chance(200));
             let [absent, at, other] = [first, (first + 1) % 3, (first + 2) % 3];
             let (kind, has_context) = (std::mem::discriminant(&write.edit.action), write.seen.is_some());
-            log +=
-                &format!("\n{kind:?} at {at}, twin {has_twin}, context {has_context}, ttl {:?}: {copy}", write.ttl_s);
-            for at in has_twin.then_some(absent).into_iter().chain([at]) {
+            log += &format!(
+                "\n{kind:?} at {at}, twin {has_duplicate}, context {has_context}, ttl {:?}: {copy}",
+                write.ttl_s
+            );
+            for at in has_duplicate.then_some(absent).into_iter().chain([at]) {
                 replicas.send(other, at);
                 token = replicas.try_write(at, &write).expect(&log);
             }

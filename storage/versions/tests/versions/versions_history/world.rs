@@ -198,12 +198,12 @@ impl World {
         let has_seen_all = !model.seen.iter().any(unseen);
         let covered =
             model.seen.iter().filter(|d| has_seen_all || own(d) || seen.covered.contains(d)).copied().collect();
-        let twins = model.siblings.keys().filter(|d| own(d));
-        let shown = seen.shown.iter().chain(twins).copied().collect();
+        let duplicates = model.siblings.keys().filter(|d| own(d));
+        let shown = seen.shown.iter().chain(duplicates).copied().collect();
         self.answers.push(Answer { context, covered, shown });
     }
 
-    pub(crate) fn is_twin(&self, a: &Dot, b: &Dot) -> bool {
+    pub(crate) fn is_duplicate(&self, a: &Dot, b: &Dot) -> bool {
         a == b || (self.history[a].write_id != 0 && self.history[a].write_id == self.history[b].write_id)
     }
 }

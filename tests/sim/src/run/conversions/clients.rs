@@ -47,7 +47,7 @@ struct State {
     old: Vec<HttpResponse>,
     /// The numbers of the new keys whose writes were acknowledged.
     written: BTreeSet<u64>,
-    /// The numbers of the old keys' twins whose deletes were acknowledged.
+    /// The numbers of the old keys' duplicates whose deletes were acknowledged.
     deleted: BTreeSet<u64>,
 }
 
@@ -94,7 +94,7 @@ fn counter(response: &HttpResponse) -> Option<u64> {
 }
 
 impl Clients {
-    /// Writes the old keys, and a twin of each that a client will delete. The gone keys get a value and lose it.
+    /// Writes the old keys, and a duplicate of each that a client will delete. The gone keys get a value and lose it.
     pub(super) async fn fill(world: &mut World, is_linearizable: bool) -> Self {
         let filled_at = world.now;
         let mut puts = Vec::new();
@@ -148,8 +148,8 @@ impl Clients {
                 1 => self.read_old_key(world, node, turn),
                 2 => self.list_old_keys(world, node, "prefix=old/"),
                 3 => self.list_old_keys(world, node, "index=all&eq=true"),
-                4 => self.delete_twin(world, node, turn),
-                5 => self.read_deleted_twin(world, node),
+                4 => self.delete_duplicate(world, node, turn),
+                5 => self.read_deleted_duplicate(world, node),
                 _ => self.write_pair(world, node, turn),
             }
         }
@@ -213,7 +213,7 @@ impl Clients {
     }
 
     /// Few of them before the conversion, so that some are left for a stale runner to bring back.
-    fn delete_twin(&self, world: &World, node: usize, turn: u64) {
+    fn delete_duplicate(&self, world: &World, node: usize, turn: u64) {
         let key = turn / 7 / 4 % OLD_KEYS as u64;
         self.send(world, node, request("DELETE", format!("/v1/kv/b/twin/{key}"), ""), move |state, response| {
             state.deleted.insert(key);
@@ -221,7 +221,7 @@ impl Clients {
         });
     }
 
-    fn read_deleted_twin(&self, world: &World, node: usize) {
+    fn read_deleted_duplicate(&self, world: &World, node: usize) {
         let Some(key) = self.0.lock().deleted.last().copied() else { return };
         self.send(world, node, get(&format!("twin/{key}")), |_, response| response.status == 404);
     }

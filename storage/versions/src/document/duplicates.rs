@@ -1,4 +1,4 @@
-//! Twins: the entries that duplicate attempts of one request have written. They count as one write (V11, `docs/internals/retries.md`).
+//! Duplicates: the entries that duplicate attempts of one request have written. They count as one write (V11, `docs/internals/retries.md`).
 //!
 //! The row's [receipts](crate::receipts) name the attempts. Equal values show no conflict, so all attempts keep their
 //! entries until one of them is replaced.
@@ -35,15 +35,15 @@ impl Trace {
 struct Attempt<'a> {
     receipt: Receipt,
     /// The attempts of its request that the other side has seen.
-    twins: Vec<Receipt>,
-    /// Its values, metadata and TTL mark, as far as the other side has replaced those of a twin. Sorted.
+    duplicates: Vec<Receipt>,
+    /// Its values, metadata and TTL mark, as far as the other side has replaced those of a duplicate. Sorted.
     replaced: Vec<Entry<'a>>,
 }
 
 /// Removes from a merge what each side has replaced of another attempt.
 pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: Side<'_>, receipts: &mut Receipts) {
     // A copy that has seen all of the other has been through this.
-    if own.context.covers(theirs.context) || theirs.context.covers(own.context) || mutant("keeps replaced twins") {
+    if own.context.covers(theirs.context) || theirs.context.covers(own.context) || mutant("keeps replaced duplicates") {
         return;
     }
     // An object may stem from one attempt, and its last member from a later one. So the latest comes first.
@@ -62,28 +62,29 @@ pub(super) fn drop_replaced(merged: &mut Vec<Entry<'_>>, own: Side<'_>, theirs: 
 fn attempts<'a>(side: Side<'a>, other: Side<'_>, receipts: &Receipts) -> Vec<Attempt<'a>> {
     let mut attempts = Vec::new();
     for all in receipts.duplicates() {
-        let twins: Vec<_> =
+        let duplicates: Vec<_> =
             all.iter().copied().filter(|it| other.context.contains(it.dot) && !it.is_superseded).collect();
-        for &receipt in all.iter().filter(|it| !other.context.contains(it.dot) && !twins.is_empty()) {
+        for &receipt in all.iter().filter(|it| !other.context.contains(it.dot) && !duplicates.is_empty()) {
             let written = side.entries.iter().copied().filter(|entry| entry.dot == fields_dot(receipt.dot));
-            let replaced =
-                written.filter(|entry| twins.iter().any(|twin| has_lost(other, twin, entry, &receipt))).collect();
-            attempts.push(Attempt { receipt, twins: twins.clone(), replaced });
+            let replaced = written
+                .filter(|entry| duplicates.iter().any(|duplicate| has_lost(other, duplicate, entry, &receipt)))
+                .collect();
+            attempts.push(Attempt { receipt, duplicates: duplicates.clone(), replaced });
         }
     }
     attempts
 }
 
-/// Whether `twin` has written the counterpart of an entry of `attempt`, and this side has it no longer.
-fn has_lost(side: Side<'_>, twin: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
+/// Whether `duplicate` has written the counterpart of an entry of `attempt`, and this side has it no longer.
+fn has_lost(side: Side<'_>, duplicate: &Receipt, entry: &Entry<'_>, attempt: &Receipt) -> bool {
     let was_written = match entry.kind {
-        Kind::TtlMark => Trace::of(twin).has_ttl_mark,
+        Kind::TtlMark => Trace::of(duplicate).has_ttl_mark,
         Kind::Meta => true,
-        kind => kind.is_value() && Trace::of(twin).extent >= Trace::of(attempt).extent,
+        kind => kind.is_value() && Trace::of(duplicate).extent >= Trace::of(attempt).extent,
     };
     let is_alike = |other: &Entry<'_>| other.kind == entry.kind || other.kind.is_value() && entry.kind.is_value();
     was_written
-        && !entries::here(side.entries, entry.path).iter().any(|it| it.dot == fields_dot(twin.dot) && is_alike(it))
+        && !entries::here(side.entries, entry.path).iter().any(|it| it.dot == fields_dot(duplicate.dot) && is_alike(it))
 }
 
 impl Attempt<'_> {
@@ -99,7 +100,7 @@ impl Attempt<'_> {
     }
 
     fn drop_from(&self, merged: &mut Vec<Entry<'_>>, other: Side<'_>, receipts: &Receipts) {
-        self.replaced.iter().take(1).for_each(|_| reached("replaced twins of documents"));
+        self.replaced.iter().take(1).for_each(|_| reached("replaced duplicates of documents"));
         merged.retain(|entry| self.replaced.binary_search(entry).is_err());
         // Members come after their object, so they are decided first.
         for place in (0..merged.len()).rev() {
@@ -117,28 +118,29 @@ impl Attempt<'_> {
     }
 
     /// Whether an object of this attempt would only come back empty. Two replicas have carried out Ann's PUT, and Bob has deleted the
-    /// document at one of them. The values of the other attempt go with their twins, and readers would get `{}` instead of a 404.
+    /// document at one of them. The values of the other attempt go with their duplicates, and readers would get `{}` instead of a 404.
     fn is_emptied(&self, object: Entry<'_>, merged: &[Entry<'_>], other: Side<'_>) -> bool {
         let members = entries::at(merged, object.path).end..entries::within(merged, object.path).end;
         let has_new_member = merged[members].iter().any(|it| it.kind.is_field() && !other.context.contains(it.dot));
-        let is_twin = |entry: &Entry<'_>| self.twins.iter().any(|twin| fields_dot(twin.dot) == entry.dot);
-        let has_twin_there =
-            || entries::here(other.entries, object.path).iter().any(|it| it.kind == Kind::Object && is_twin(it));
-        !has_new_member && !has_twin_there()
+        let is_duplicate =
+            |entry: &Entry<'_>| self.duplicates.iter().any(|duplicate| fields_dot(duplicate.dot) == entry.dot);
+        let has_duplicate_there =
+            || entries::here(other.entries, object.path).iter().any(|it| it.kind == Kind::Object && is_duplicate(it));
+        !has_new_member && !has_duplicate_there()
     }
 
-    /// Whether a twin of this increment was removed, and its tally would only bring the counter back as 0.
+    /// Whether a duplicate of this increment was removed, and its tally would only bring the counter back as 0.
     fn leaves_nothing_of(&self, tally: Entry<'_>, here: &[Entry<'_>], receipts: &Receipts) -> bool {
         let sum = |here: &[Entry<'_>]| {
             let voids = counter::voids(here, receipts, tally.dot);
             Counter::of(&Vec::from_iter(here.iter().copied().chain(voids.iter()))).sum(|_| true)
         };
         let (counter, others) = (Counter::of(here), Vec::from_iter(here.iter().copied().filter(|it| *it != tally)));
-        self.twins.iter().any(|twin| counter.has_removed(twin)) && sum(here) == sum(&others)
+        self.duplicates.iter().any(|duplicate| counter.has_removed(duplicate)) && sum(here) == sum(&others)
     }
 }
 
-/// The dots of the attempts whose twins a client has seen.
+/// The dots of the attempts whose duplicates a client has seen.
 pub(super) fn of_seen(seen: &CausalContext, receipts: &Receipts) -> CausalContext {
     let attempts = receipts.duplicates().filter(|all| all.iter().any(|it| seen.contains(fields_dot(it.dot)))).flatten();
     attempts.map(|attempt| fields_dot(attempt.dot)).collect()
@@ -154,7 +156,7 @@ impl Object {
         }
         let (receipts, mut heads) = (self.receipts(), Vec::from_iter(&life.heads));
         heads.sort_unstable_by_key(|head| (head.dot.counter, head.dot.actor));
-        for head in heads.iter().filter(|head| head.has_twin(&receipts)) {
+        for head in heads.iter().filter(|head| head.has_duplicate(&receipts)) {
             let others: Vec<&Head> =
                 heads.iter().copied().filter(|it| it.dot != head.dot && !redundant.contains(&it.dot)).collect();
             let is_known = |dot| others.iter().any(|other| other.claims(dot));

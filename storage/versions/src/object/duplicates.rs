@@ -1,4 +1,4 @@
-//! Twins: the versions that duplicate attempts of one request have written. They count as one write (`docs/internals/retries.md`).
+//! Duplicates: the versions that duplicate attempts of one request have written. They count as one write (`docs/internals/retries.md`).
 
 use std::cmp::Ordering;
 
@@ -42,15 +42,15 @@ impl Object {
     /// 1. Ann PUTs `a` at n1, which is then cut off. She retries at n2.
     /// 2. Bob reads `a` at n2 and deletes it. His context covers only the second attempt.
     /// 3. n1 returns with the first attempt, so `a` would be back.
-    pub(super) fn drop_replaced_twins(&mut self, receipts: &mut Receipts) {
+    pub(super) fn drop_replaced_duplicates(&mut self, receipts: &mut Receipts) {
         // A version that is gone was replaced by a client, unless another attempt has taken its place.
         let is_replaced = |attempt: &Receipt| !attempt.is_superseded && !self.holds(attempt.dot);
         let replaced = receipts.duplicates().filter(|attempts| attempts.iter().any(is_replaced));
         let mut void: Vec<Dot> = replaced.flatten().map(|attempt| attempt.dot).filter(|dot| self.holds(*dot)).collect();
-        if void.is_empty() || mutant("keeps replaced twins") {
+        if void.is_empty() || mutant("keeps replaced duplicates") {
             return;
         }
-        reached("replaced twins");
+        reached("replaced duplicates");
 
         // Two replicas apply two blind writes in opposite orders, so each write has a replaced attempt. Both would go, and readers
         // would get 404 although no client has deleted the key. So the last one stays.
@@ -74,10 +74,10 @@ impl Object {
         self.all().chain(other.all()).max_by_key(|s| s.rank()).cloned()
     }
 
-    /// The dots of a version and of its twins.
+    /// The dots of a version and of its duplicates.
     pub fn attempts_of(&self, dot: Dot) -> impl Iterator<Item = Dot> {
         let own = self.all().find(|s| s.dot == dot);
-        let versions = self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_twin_of(s)));
+        let versions = self.all().filter(move |s| s.dot == dot || own.is_some_and(|own| own.is_duplicate_of(s)));
         // A document has only one version, so its receipts name the others.
         let receipts = if self.is_document() { self.receipts() } else { Receipts::default() };
         let edits =
@@ -93,19 +93,19 @@ impl Object {
         self.attempts_of(dot).for_each(|dot| context.remove(dot));
     }
 
-    /// Moves the twins back into `siblings`, so that an operation applies to all versions.
-    pub(super) fn rejoin_twins(&mut self) {
-        if !self.twins.is_empty() {
-            self.siblings.extend(self.twins.drain(..));
+    /// Moves the duplicates back into `siblings`, so that an operation applies to all versions.
+    pub(super) fn rejoin_duplicates(&mut self) {
+        if !self.duplicates.is_empty() {
+            self.siblings.extend(self.duplicates.drain(..));
             self.siblings.sort_unstable_by_key(|s| s.dot);
         }
     }
 
-    /// Moves the twins out again, the reverse of [`rejoin_twins`](Self::rejoin_twins). The version that stays depends
+    /// Moves the duplicates out again, the reverse of [`rejoin_duplicates`](Self::rejoin_duplicates). The version that stays depends
     /// only on the set. A client may have renewed one of them while the other was away.
-    pub(super) fn set_twins_apart(&mut self) {
+    pub(super) fn set_duplicates_apart(&mut self) {
         let order = |s: &Sibling| (s.metadata.renewed_us, s.rank());
-        let shadowed = |s: &Sibling| self.siblings.iter().any(|t| t.is_twin_of(s) && order(t) > order(s));
+        let shadowed = |s: &Sibling| self.siblings.iter().any(|t| t.is_duplicate_of(s) && order(t) > order(s));
         let hidden: SmallVec<Dot, 0> = match self.siblings.len() {
             0 | 1 => return,
             _ => self.siblings.iter().filter(|s| shadowed(s)).map(|s| s.dot).collect(),
@@ -113,8 +113,8 @@ impl Object {
         if hidden.is_empty() {
             return;
         }
-        let (twins, siblings) = self.siblings.drain(..).partition::<Vec<_>, _>(|s| hidden.contains(&s.dot));
-        self.twins = twins;
+        let (duplicates, siblings) = self.siblings.drain(..).partition::<Vec<_>, _>(|s| hidden.contains(&s.dot));
+        self.duplicates = duplicates;
         self.siblings = siblings.into();
     }
 }
