@@ -30,7 +30,7 @@ mod asking;
 mod cover;
 mod deciding;
 mod digests;
-mod judging;
+mod evaluation;
 mod position;
 mod ranking;
 mod request;

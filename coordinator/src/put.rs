@@ -168,7 +168,7 @@ impl Write {
     fn begin(&mut self, now: Now, actions: &mut Actions) {
         if self.avoids_own_disk(&self.plan.scope.view) {
             self.hand_over(now, actions);
-        } else if self.plan.owns() && !self.is_judged_elsewhere() {
+        } else if self.plan.owns() && !self.is_evaluated_elsewhere() {
             self.coordinate_unless_stopping(now, actions);
         } else if self.is_sent_to_fallback() {
             self.coordinate_as_fallback(actions);

@@ -68,8 +68,8 @@ impl Trials {
         self.each(|trial| acknowledged_ms(trial, w))
     }
 
-    fn each(&self, judge: impl FnMut(&[Delays]) -> f64) -> Sorted {
-        Sorted::new(self.delays.chunks_exact(self.n).map(judge).collect())
+    fn each(&self, evaluate: impl FnMut(&[Delays]) -> f64) -> Sorted {
+        Sorted::new(self.delays.chunks_exact(self.n).map(evaluate).collect())
     }
 }
 

@@ -21,7 +21,7 @@
 //!   row. If it may have been acknowledged, it is kept as a late write.
 //!
 //! A node calls [`DataDirectory::open`] and [`Store::open`], then asks its peers what they remember of it
-//! ([`DiskRecords::record_of`] on their side). It calls [`judge_start`], [`DataDirectory::join`] and [`Store::begin`],
+//! ([`DiskRecords::record_of`] on their side). It calls [`assess_start`], [`DataDirectory::join`] and [`Store::begin`],
 //! merges the rows that its peers returned, calls [`DiskRecords::note_all_reported`] and [`Partitions::install`], and serves.
 //! [`Store::tick`] runs once a second, and [`Store::close`] at the end. Every message to a peer carries a
 //! [`DiskReport`].
@@ -66,7 +66,7 @@ pub use directory::copy_room::DiskFigures;
 pub use directory::files::replace_with_room;
 pub use directory::migration::MigrationProgress;
 pub use directory::old_disks::{OldDisks, OldObjects};
-pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, judge_start};
+pub use directory::starts::{ReportedDisk, Start, StartHistory, StartVerdict, assess_start};
 pub use directory::{DataDirectory, FORMAT, SEEDS_FILE, folders_set_aside};
 pub use error::{DirectoryError, StoreError};
 pub use hints::{Hint, HintCount, HintPage, KeyHints, Omission};
@@ -96,7 +96,7 @@ pub use rows::sibling_sizes::SiblingSizes;
 pub use scan::{IoMode, ScanPage};
 pub use status::StoreStatus;
 
-pub use crate::versions::row::register::{Judgement, Operation};
+pub use crate::versions::row::register::{Operation, RegisterOutcome};
 pub use crate::versions::{
     Attempt, BlindPut, Change, Condition, Expiration, Findings, LARGE_ROW_BYTES, MergeOutcome, StableContext, Ttl,
     TtlError, Updated, siblings_bytes_max,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 
-use super::judging::Rows;
+use super::evaluation::Rows;
 use super::position::Position;
 use super::stream::{ReplicaStream, Row};
 use super::{List, ListItem, ListRequest};
@@ -30,7 +30,7 @@ impl List {
                 continue;
             };
 
-            if self.has_judged(&position) {
+            if self.has_evaluated(&position) {
                 self.pass(Position::after(position, self.request.selection.order));
             } else if self.note_unclear(&position) {
                 safe = self.decidable();
@@ -59,7 +59,7 @@ impl List {
             return;
         }
 
-        let is_missed = |position: &str| self.decided.covers(position) && !self.has_judged(position);
+        let is_missed = |position: &str| self.decided.covers(position) && !self.has_evaluated(position);
         if self.streams[stream].nominations().any(is_missed) {
             reached("queries that go back for a late nomination");
             self.decided = self.request.beginning();
@@ -72,8 +72,8 @@ impl List {
     }
 
     /// Whether a query has judged the key of this position at another one.
-    fn has_judged(&self, position: &str) -> bool {
-        self.ranking.as_ref().is_some_and(|ranking| ranking.has_judged(self.request.selection.key_of(position)))
+    fn has_evaluated(&self, position: &str) -> bool {
+        self.ranking.as_ref().is_some_and(|ranking| ranking.has_evaluated(self.request.selection.key_of(position)))
     }
 
     /// Decides the key at the next position. All replicas that vote have said what they hold of it.
@@ -91,7 +91,7 @@ impl List {
             self.add_hit(&position, rows, envelope);
             position
         } else {
-            match self.request.judge_key(&position, rows) {
+            match self.request.evaluate_key(&position, rows) {
                 Some(item) => self.add_key(item, envelope),
                 None => position,
             }
@@ -114,7 +114,7 @@ impl List {
     fn add_hit(&mut self, nominated_at: &str, rows: Rows, envelope: Option<Bytes>) {
         let (Some(search), Some(ranking)) = (&self.request.selection.search, &mut self.ranking) else { return };
         let key = search.key_of(nominated_at);
-        let hit = self.request.judge_nominated(search, key, rows, self.cover.majority());
+        let hit = self.request.evaluate_nominated(search, key, rows, self.cover.majority());
 
         if hit.as_ref().is_some_and(|hit| hit.position != nominated_at) {
             reached("hits at another position than their nomination");
@@ -218,7 +218,7 @@ impl List {
         for stream in &self.streams {
             if self.ranking.is_some() {
                 // Even a row without a value counts: one replica may have the field of a document, and another its renewal.
-                candidates.extend(stream.nominations().filter(|position| !self.has_judged(position)));
+                candidates.extend(stream.nominations().filter(|position| !self.has_evaluated(position)));
             } else {
                 candidates.extend(stream.live_keys(self.request.now_us));
             }

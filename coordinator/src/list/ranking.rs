@@ -98,7 +98,7 @@ pub(super) struct Ranking {
     order: Order,
     progress: Option<Arc<QueryProgress>>,
     /// The keys that were judged, whether they are hits or not.
-    judged: HashSet<String>,
+    evaluated: HashSet<String>,
     /// A quorum has reported everything up to here, and all keys that it nominated are judged.
     through: Position,
     /// The hits up to `through`, in any order.
@@ -112,7 +112,7 @@ impl Ranking {
         let mut ranking = Self {
             order: request.selection.order,
             progress: request.progress.clone(),
-            judged: HashSet::new(),
+            evaluated: HashSet::new(),
             through: request.beginning(),
             reached: Vec::new(),
             waiting: BTreeMap::new(),
@@ -125,14 +125,14 @@ impl Ranking {
     }
 
     /// Whether further nominations of this key are to be ignored.
-    pub(super) fn has_judged(&self, key: &str) -> bool {
+    pub(super) fn has_evaluated(&self, key: &str) -> bool {
         let is_shown = |progress: &Arc<QueryProgress>| progress.shown.contains(&progress.hash_of(key));
-        self.judged.contains(key) || self.progress.as_ref().is_some_and(is_shown)
+        self.evaluated.contains(key) || self.progress.as_ref().is_some_and(is_shown)
     }
 
     /// Takes the judgement of a key.
     pub(super) fn add(&mut self, key: &str, hit: Option<ListItem>) {
-        let is_new = self.judged.insert(key.to_owned());
+        let is_new = self.evaluated.insert(key.to_owned());
         assert!(is_new, "X3: a key is judged once");
 
         let Some(hit) = hit else { return };

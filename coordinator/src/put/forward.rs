@@ -59,7 +59,7 @@ impl Write {
         self.identity.write_id = write_id.get();
         self.pause_doublings = None;
         let mut forwarding = Box::new(Forwarding::new(candidates, stall));
-        forwarding.nodes.seeks_common_node = self.goes_to_judge();
+        forwarding.nodes.seeks_common_node = self.goes_to_evaluator();
         forwarding.nodes.votes = self.votes_of_coordinator();
         forwarding.nodes.may_be_brief = self.kind.suits_brief_attempt() && self.marks_retries();
         self.phase = Phase::Forwarding(forwarding);

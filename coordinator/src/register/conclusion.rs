@@ -1,7 +1,7 @@
 //! Turns the leader's decision into an answer, once a majority has accepted it.
 
 use rondo_ring::ClusterVersion;
-use rondo_storage::store::{Judgement, Proposed};
+use rondo_storage::store::{Proposed, RegisterOutcome};
 use rondo_storage::versions::{Object, Round};
 
 use super::{Register, RegisterAction, RegisterActions, RegisterAnswer};
@@ -25,8 +25,8 @@ impl Register {
             assert!(Round::of(version.dot) <= proposed.round, "invariant: a leader confirms no later round (L2)");
             actions.push(RegisterAction::NoteVersion { dot: version.dot, confirmed_in: proposed.round });
         }
-        let answer = match &proposed.judgement {
-            Judgement::Read => Ok(RegisterAnswer::Read(ReadAnswer {
+        let answer = match &proposed.outcome {
+            RegisterOutcome::Read => Ok(RegisterAnswer::Read(ReadAnswer {
                 object: Box::new(object),
                 acks,
                 n,
@@ -34,17 +34,17 @@ impl Register {
                 is_unanimous: true,
                 store: None,
             })),
-            Judgement::Refused { etag, context } => Err(Failure::ConditionFailed {
+            RegisterOutcome::Refused { etag, context } => Err(Failure::ConditionFailed {
                 etag: etag.clone(),
                 context: context.clone(),
                 citations: Default::default(),
             }),
-            Judgement::Overtaken => Err(Failure::Overtaken),
-            Judgement::Locked(lock) => Err(Failure::Locked(lock.clone())),
-            Judgement::Intent(answer) => Ok(RegisterAnswer::Intent(*answer)),
-            Judgement::NotANumber => Err(Failure::NotANumber),
-            Judgement::Invalid(error) => Err(Failure::Document(error.clone())),
-            Judgement::Written { dot, sum } | Judgement::Replayed { dot, sum } => {
+            RegisterOutcome::Overtaken => Err(Failure::Overtaken),
+            RegisterOutcome::Locked(lock) => Err(Failure::Locked(lock.clone())),
+            RegisterOutcome::Intent(answer) => Ok(RegisterAnswer::Intent(*answer)),
+            RegisterOutcome::NotANumber => Err(Failure::NotANumber),
+            RegisterOutcome::Invalid(error) => Err(Failure::Document(error.clone())),
+            RegisterOutcome::Written { dot, sum } | RegisterOutcome::Replayed { dot, sum } => {
                 let marks_replays = self.plan.scope.view.cluster_version() >= ClusterVersion::REPLAYED_ANSWERS;
                 let version = object.register().filter(|version| version.name() == *dot);
                 let (modified_us, expires_us) =
@@ -64,7 +64,7 @@ impl Register {
                     sum: None,
                     has_counters: false,
                     citations: Default::default(),
-                    is_replayed: marks_replays && matches!(proposed.judgement, Judgement::Replayed { .. }),
+                    is_replayed: marks_replays && matches!(proposed.outcome, RegisterOutcome::Replayed { .. }),
                 };
                 Ok(RegisterAnswer::Written { write, sum: *sum })
             }

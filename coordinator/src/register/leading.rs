@@ -7,7 +7,7 @@ use rondo_ring::view::NodeList;
 use rondo_ring::{ClusterVersion, NodeId, View};
 use rondo_simulation::mutant;
 use rondo_storage::engine::Durability;
-use rondo_storage::store::{Consulted, Judgement, Operation, Proposal, Proposed, StoreError};
+use rondo_storage::store::{Consulted, Operation, Proposal, Proposed, RegisterOutcome, StoreError};
 use rondo_storage::versions::intent::IntentAnswer;
 use rondo_storage::versions::{Object, Round};
 
@@ -330,9 +330,11 @@ impl Register {
             return self.conclude(&proposed, acks, now, actions);
         }
         let Some(object) = proposed.object.clone() else { return self.fail(now, actions) };
-        let attempted_after = match proposed.judgement {
-            Judgement::Written { dot, .. } | Judgement::Replayed { dot, .. } => Some(dot.counter.saturating_sub(1)),
-            Judgement::Intent(IntentAnswer::Laid(_) | IntentAnswer::LaidInDoubt(_) | IntentAnswer::Removed) => {
+        let attempted_after = match proposed.outcome {
+            RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. } => {
+                Some(dot.counter.saturating_sub(1))
+            }
+            RegisterOutcome::Intent(IntentAnswer::Laid(_) | IntentAnswer::LaidInDoubt(_) | IntentAnswer::Removed) => {
                 Some(self.request.reached)
             }
             _ => None,

@@ -37,7 +37,7 @@ impl Obstacles {
             Ok(RegisterAnswer::Read(read)) => {
                 let intent = read.object.intent().filter(|intent| !intent.is_committed())?;
                 let expires_us = read.object.register()?.metadata.expires_us;
-                let may_pass = self.judge(intent, expires_us != 0 && expires_us <= now_us())?;
+                let may_pass = self.evaluate(intent, expires_us != 0 && expires_us <= now_us())?;
                 Some(Obstacle { lock: intent.lock.clone(), may_pass })
             }
             _ => None,
@@ -45,7 +45,7 @@ impl Obstacles {
     }
 
     /// Whether a read may pass this intent if it is undecided. `None` if the read need not care about it.
-    fn judge(&mut self, intent: &Intent, has_expired: bool) -> Option<bool> {
+    fn evaluate(&mut self, intent: &Intent, has_expired: bool) -> Option<bool> {
         let is_newer = *self.first.get_or_insert(intent.lock.serial) != intent.lock.serial;
         if has_expired {
             // The transaction may have judged the value while it lived. It must not commit after a client was told that it is gone.

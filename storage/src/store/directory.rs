@@ -146,7 +146,7 @@ impl DataDirectory {
         self.put_record(HANDED_OVER_FILE, &true)
     }
 
-    /// The starts that the directory remembers, for [`judge_start`](super::judge_start).
+    /// The starts that the directory remembers, for [`assess_start`](super::assess_start).
     pub fn starts(&self) -> StartHistory {
         self.identity.lock().starts.clone()
     }

@@ -1,6 +1,6 @@
 //! Writes of linearizable buckets: those that this node makes as the leader, and those that another leader sends.
 //!
-//! The leader [judges](judge) a request on its own copy of the key, under the key's lock. It may do so if it wrote that copy in its
+//! The leader [judges](evaluate) a request on its own copy of the key, under the key's lock. It may do so if it wrote that copy in its
 //! present round. Otherwise an earlier leader may have written a later version, so a majority must be asked first: the
 //! first touch of a key in a round.
 
@@ -27,7 +27,7 @@ use super::{Change, Inner, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::row::Sender;
-use crate::versions::row::register::{Judgement, Kept, Operation, Verdict, judge};
+use crate::versions::row::register::{Kept, Operation, RegisterOutcome, Verdict, evaluate};
 use crate::versions::{ActorId, Dot, Generation, Object, Round};
 
 pub(super) use waiters::Waiters;
@@ -61,7 +61,7 @@ pub struct Consulted {
 #[derive(Clone, Debug)]
 pub struct Proposed {
     /// The decision.
-    pub judgement: Judgement,
+    pub outcome: RegisterOutcome,
     /// The version that it is based on. `None` if the key was never written.
     pub object: Option<Bytes>,
     /// Whether a majority has this version already. Otherwise a majority must accept it first.
@@ -74,8 +74,8 @@ pub struct Proposed {
 }
 
 impl Proposed {
-    fn decided(judgement: Judgement, object: Option<Bytes>, round: Round) -> Self {
-        Self { judgement, object, is_decided: true, kept: None, round }
+    fn decided(outcome: RegisterOutcome, object: Option<Bytes>, round: Round) -> Self {
+        Self { outcome, object, is_decided: true, kept: None, round }
     }
 }
 
@@ -273,7 +273,7 @@ impl Inner {
             true => {
                 let knowledge = self.knowledge_of(&proposal.key)?;
                 let facts = knowledge.facts(access.session, now_us);
-                let verdict = judge(&current, &proposal.operation, proposal.attempted_after, &facts);
+                let verdict = evaluate(&current, &proposal.operation, proposal.attempted_after, &facts);
                 self.waiters.arbitrate(proposal, verdict.map_err(|it| self.refused(it))?, || self.clock.steady())
             }
             false => Verdict::READ,
@@ -289,16 +289,16 @@ impl Inner {
             Verdict::Write(next) => next,
             Verdict::Keep(kept) if agreed => {
                 done(Ok(()));
-                return Ok(Proposed::decided(kept.judgement, held.envelope, round));
+                return Ok(Proposed::decided(kept.outcome, held.envelope, round));
             }
-            Verdict::Keep(Kept { judgement, .. }) if first_touch.is_none() => {
+            Verdict::Keep(Kept { outcome, .. }) if first_touch.is_none() => {
                 let kept = held.object.register().map(|version| version.dot).filter(|dot| Round::of(*dot) == round);
                 let object = self.write_again(access, &proposal.key, proposal.durability(), held, done)?;
-                return Ok(Proposed { judgement, object: Some(object), is_decided: false, kept, round });
+                return Ok(Proposed { outcome, object: Some(object), is_decided: false, kept, round });
             }
             Verdict::Keep(kept) if current.register().is_none() && !has_competitor => {
                 done(Ok(()));
-                return Ok(Proposed::decided(kept.judgement, None, round));
+                return Ok(Proposed::decided(kept.outcome, None, round));
             }
             // The version may be one that an earlier leader could not complete. It becomes one of this round.
             Verdict::Keep(kept) => kept.write_again(&current),
@@ -307,9 +307,9 @@ impl Inner {
         assert_eq!(Round::of(dot), round, "invariant: a leader writes only in the round that it was promised (S8)");
         let is_later = current.register().is_none_or(|version| version.dot.counter < dot.counter);
         assert!(is_later || mutant("writes below reaped registers"), "invariant: the versions of a key ascend (L7)");
-        let judgement = next.write(&mut current, dot);
+        let outcome = next.write(&mut current, dot);
         let object = self.write_version(access, proposal, &held, &current, done)?;
-        Ok(Proposed { judgement, object: Some(object), is_decided: false, kept: None, round })
+        Ok(Proposed { outcome, object: Some(object), is_decided: false, kept: None, round })
     }
 
     /// The dot is above the `current` version even if voters with old disks have given this round to another leader as well.

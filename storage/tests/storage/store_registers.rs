@@ -18,8 +18,8 @@ use rondo_storage::Key;
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
 use rondo_storage::store::{
-    Candidacy, Change, Condition, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, StartVerdict,
-    Store, StoreError, Stored, Ttl, WriteObserver,
+    Candidacy, Change, Condition, Consulted, Group, IoMode, Operation, Proposal, Proposed, RegisterOutcome,
+    StartVerdict, Store, StoreError, Stored, Ttl, WriteObserver,
 };
 use rondo_storage::versions::register::{Bounds, NO_VALUE};
 use rondo_storage::versions::{CausalContext, ETag, Metadata, PastWrite, Receipts, Round};
@@ -108,7 +108,7 @@ fn a_leader_asks_a_majority_once_for_each_key() {
     lead(&store, &pear, 1);
     assert!(matches!(propose(&store, &first, None), Err(StoreError::FirstTouch { round: Round(1), digest: None })));
     decide(&store, &first, 1, None);
-    assert!(matches!(propose(&store, &first, None).unwrap().judgement, Judgement::Written { .. }));
+    assert!(matches!(propose(&store, &first, None).unwrap().outcome, RegisterOutcome::Written { .. }));
     lead(&store, &pear, 2);
     assert!(matches!(propose(&store, &first, None), Err(StoreError::FirstTouch { round: Round(2), .. })));
 }
@@ -122,7 +122,7 @@ fn a_new_leader_completes_the_greatest_version() {
 
     lead(&store, &pear, 2);
     let read = decide(&store, &proposal(&pear, Operation::Read), 2, version);
-    assert!(read.judgement == Judgement::Read && !read.is_decided, "a majority must accept it first: {read:?}");
+    assert!(read.outcome == RegisterOutcome::Read && !read.is_decided, "a majority must accept it first: {read:?}");
     assert_eq!(values(&store, &pear), ["on one disk"]);
 }
 
@@ -156,8 +156,8 @@ fn repeat_additions(version: ClusterVersion, remembered: usize) {
     let (store, visits) = (store_held_at(version, &Arc::default(), &TestClock::at(NOW_US)), key("visits"));
     lead(&store, &visits, 1);
     let add = |id| proposal(&visits, Operation::Add(1, Bounds::NONE, named(id, put(""))));
-    let sum = |proposed: Proposed| match proposed.judgement {
-        Judgement::Written { sum, .. } => sum,
+    let sum = |proposed: Proposed| match proposed.outcome {
+        RegisterOutcome::Written { sum, .. } => sum,
         other => panic!("{other:?}"),
     };
     assert_eq!(sum(decide(&store, &add(1), 1, None)), Some(1));
@@ -186,7 +186,10 @@ fn a_key_that_is_used_for_another_value_is_refused_even_if_the_ids_are_equal() {
     for other in [put("second"), delete()] {
         assert_eq!(propose(&store, &keyed(other), None).unwrap_err(), StoreError::IdempotencyKeyReused);
     }
-    assert_eq!(propose(&store, &keyed(put("first")), None).unwrap().judgement, Judgement::Replayed { dot, sum: None });
+    assert_eq!(
+        propose(&store, &keyed(put("first")), None).unwrap().outcome,
+        RegisterOutcome::Replayed { dot, sum: None }
+    );
 }
 
 #[test]
@@ -197,7 +200,7 @@ fn only_the_answer_to_an_earlier_request_of_the_client_is_replayed() {
         let mut change = named(id, put("green"));
         change.attempt.asked_us = asked_us;
         let proposal = Proposal { attempted_after, ..proposal(&pear, Operation::Write(change)) };
-        matches!(decide(&store, &proposal, 1, None).judgement, Judgement::Replayed { .. })
+        matches!(decide(&store, &proposal, 1, None).outcome, RegisterOutcome::Replayed { .. })
     };
     let (keyed, later_us) = (1 << 63, NOW_US + 1_000_000);
     assert!(!is_replayed(keyed, NOW_US, None), "the first attempt");
@@ -211,8 +214,8 @@ fn only_the_answer_to_an_earlier_request_of_the_client_is_replayed() {
 fn a_renewal_whose_answer_was_lost_is_neither_repeated_nor_refused() {
     let (store, door) = (store_over(&Arc::default(), 1), key("door"));
     lead(&store, &door, 1);
-    let written = decide(&store, &proposal(&door, write("ann")), 1, None).judgement;
-    let Judgement::Written { dot, .. } = written else { panic!("{written:?}") };
+    let written = decide(&store, &proposal(&door, write("ann")), 1, None).outcome;
+    let RegisterOutcome::Written { dot, .. } = written else { panic!("{written:?}") };
     let renew = |id, ttl_s| {
         let (condition, ttl) = (ETag::of([dot]).map(Condition::Renewing), Ttl::new(ttl_s).ok().map(Into::into));
         let renewal = Operation::Write(named(id, Change { condition, ttl, ..put("ann") }));
@@ -220,10 +223,10 @@ fn a_renewal_whose_answer_was_lost_is_neither_repeated_nor_refused() {
     };
     renew(1, 60);
     let (later, again) = (renew(2, 3_600), renew(1, 60));
-    assert_eq!((again.judgement, again.object), (written, later.object));
+    assert_eq!((again.outcome, again.object), (written, later.object));
     propose(&store, &proposal(&door, Operation::Write(named(3, delete()))), None).unwrap();
-    assert!(matches!(renew(1, 60).judgement, Judgement::Written { .. }));
-    assert!(matches!(renew(4, 60).judgement, Judgement::Refused { .. }));
+    assert!(matches!(renew(1, 60).outcome, RegisterOutcome::Written { .. }));
+    assert!(matches!(renew(4, 60).outcome, RegisterOutcome::Refused { .. }));
     assert_eq!(values(&store, &door), [""; 0]);
 }
 
@@ -236,7 +239,7 @@ fn a_refused_retry_changes_no_context() {
         let after =
             |id, seen| proposal(&key, Operation::Write(named(id, Change { context: Some(seen), ..put("new") })));
         let is_refused =
-            |proposal| matches!(decide(&store, &proposal, round, None).judgement, Judgement::Refused { .. });
+            |proposal| matches!(decide(&store, &proposal, round, None).outcome, RegisterOutcome::Refused { .. });
         assert!(is_refused(Proposal { attempted_after: Some(0), ..after(1, value.into_iter().collect()) }), "{name}");
         assert!(is_refused(after(2, value.into_iter().collect())), "{name}");
         assert!(!is_refused(after(3, nothing.clone())), "{name}");
@@ -246,7 +249,7 @@ fn a_refused_retry_changes_no_context() {
 }
 
 fn counter(proposed: &Proposed) -> u64 {
-    let Judgement::Written { dot, .. } = proposed.judgement else { panic!("{proposed:?}") };
+    let RegisterOutcome::Written { dot, .. } = proposed.outcome else { panic!("{proposed:?}") };
     dot.counter
 }
 
@@ -379,11 +382,11 @@ fn only_a_version_that_clients_can_tell_from_the_last_one_is_reported() {
         let proposed =
             decide(&stores[0], &Proposal { attempted_after: Some(0), ..proposal(&pear, operation) }, round, None);
         accept(&stores[1], &pear, round, &proposed.object.unwrap()).unwrap();
-        (reports.each_ref().map(|reports| reports.0.swap(0, Ordering::Relaxed)), proposed.judgement)
+        (reports.each_ref().map(|reports| reports.0.swap(0, Ordering::Relaxed)), proposed.outcome)
     };
     let replace = |id| Operation::Write(named(id, Change { condition: Some(Condition::Present), ..put("other") }));
     assert_eq!(carry_out(replace(1)).0, [0, 0], "a refusal on a key that has never existed");
-    let ([1, 1], Judgement::Written { dot, .. }) = carry_out(create(2)) else { panic!("a write is reported") };
+    let ([1, 1], RegisterOutcome::Written { dot, .. }) = carry_out(create(2)) else { panic!("a write is reported") };
     for operation in [create(3), create(2), Operation::Read] {
         assert_eq!(carry_out(operation).0, [0, 0], "a refusal, a repetition and a read");
     }

@@ -14,7 +14,7 @@ use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, Engine, EngineError, EngineStatus, MemoryEngine};
 use rondo_storage::store::{
     Change, IoMode, PartitionSyncStatus, ReportedDisk, Start, StartVerdict, Store, StoreError, StoreOptions, Stored,
-    judge_start,
+    assess_start,
 };
 use rondo_storage::versions::ActorId;
 
@@ -23,8 +23,8 @@ fn start_of(store: &Store) -> ReportedDisk {
     ReportedDisk { start: store.directory().unwrap().start(), durable: 0 }
 }
 
-fn judged(store: &Store, seen: &[Option<ReportedDisk>]) -> StartVerdict {
-    judge_start(&store.directory().unwrap().starts(), seen.iter().copied())
+fn evaluated(store: &Store, seen: &[Option<ReportedDisk>]) -> StartVerdict {
+    assess_start(&store.directory().unwrap().starts(), seen.iter().copied())
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn nothing_is_served_before_the_start_is_judged() {
     let store = machine.open();
     assert_eq!(refused(&store, &key("a"), put("1")), StoreError::NotBegun);
     assert_eq!(store.stored(&key("a")), Stored::Unknown(None));
-    assert_eq!(judged(&store, &[]), StartVerdict::Confirmed, "a new directory needs no peer");
+    assert_eq!(evaluated(&store, &[]), StartVerdict::Confirmed, "a new directory needs no peer");
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_eq!(store.stored(&key("a")), Stored::Missing);
     assert!(store.recovery().untrusted().is_empty());
@@ -50,7 +50,7 @@ fn a_confirmed_start_after_a_clean_end_goes_on_as_the_same_instance() {
 
     machine.clock.set(NOW_US - 3_600_000_000);
     let store = machine.open();
-    assert_eq!(judged(&store, &[Some(announced)]), StartVerdict::Confirmed);
+    assert_eq!(evaluated(&store, &[Some(announced)]), StartVerdict::Confirmed);
     store.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert_eq!(store.actor(), announced.start.instance);
     for name in ["a", "never written before"] {
@@ -71,7 +71,7 @@ fn after_a_crash_the_instance_is_new_and_reads_count() {
         machine.crash(store, loss);
 
         let store = machine.open();
-        let verdict = judged(&store, &[Some(announced)]);
+        let verdict = evaluated(&store, &[Some(announced)]);
         assert_eq!(verdict, StartVerdict::Confirmed);
         store.begin(verdict, q(8)).unwrap();
         assert_ne!(store.actor(), before.dot.actor);
@@ -80,7 +80,7 @@ fn after_a_crash_the_instance_is_new_and_reads_count() {
         // The peers saw the new instance with this start's counter, which confirms the next start.
         let announced = start_of(&store);
         machine.crash(store, loss);
-        assert_eq!(judged(&machine.open(), &[Some(announced)]), StartVerdict::Confirmed);
+        assert_eq!(evaluated(&machine.open(), &[Some(announced)]), StartVerdict::Confirmed);
     }
 }
 
@@ -115,7 +115,7 @@ fn an_unconfirmed_start_is_a_new_instance_whose_reads_count() {
     let before = store.actor();
     machine.stop(store);
     let store = machine.open();
-    assert_eq!(judged(&store, &[None]), StartVerdict::Unconfirmed);
+    assert_eq!(evaluated(&store, &[None]), StartVerdict::Unconfirmed);
     store.begin(StartVerdict::Unconfirmed, q(8)).unwrap();
     assert_ne!(store.actor(), before);
     assert_eq!(values(&store, &key("a")), ["1"]);
@@ -138,7 +138,7 @@ fn an_old_copy_of_the_directory_is_found_out() {
     // The node continues without the copy for two starts and reports them to its peer.
     let copied = old.open();
     let last = ReportedDisk { start: Start { counter: 3, instance: ActorId(2) }, durable: 0 };
-    let verdict = judged(&copied, &[Some(last)]);
+    let verdict = evaluated(&copied, &[Some(last)]);
     assert_eq!(verdict, StartVerdict::Stale { highest_seen: 3 });
     let before = copied.directory().unwrap().start().instance;
     copied.begin(verdict, q(8)).unwrap();
@@ -153,7 +153,7 @@ fn an_old_copy_of_the_directory_is_found_out() {
     copied.recovery().trust(&[q(8).partition_of(key("a").token())], PartitionSyncStatus::Complete).unwrap();
     old.stop(copied);
     let reopened = old.open();
-    assert_eq!(judged(&reopened, &[Some(announced)]), StartVerdict::Confirmed);
+    assert_eq!(evaluated(&reopened, &[Some(announced)]), StartVerdict::Confirmed);
     reopened.begin(StartVerdict::Confirmed, q(8)).unwrap();
     assert!(matches!(reopened.stored(&key("a")), Stored::Found(_)));
     assert_eq!((reopened.recovery().untrusted().len(), reopened.status().untrusted_partitions), (7, 7));
@@ -282,7 +282,7 @@ fn s2_dots_are_unique_across_any_history() {
         for _ in 0..12 {
             let mut announced = Vec::new();
             let store = machine.open();
-            let verdict = judged(&store, &announced);
+            let verdict = evaluated(&store, &announced);
             store.begin(verdict, q(8)).unwrap();
             announced.push(Some(start_of(&store)));
             for _ in 0..rng.next_u32() % 12 {

@@ -9,7 +9,7 @@ use crate::store_support::*;
 use rondo_ring::{NodeId, Token};
 use rondo_storage::engine::memory::CrashLoss;
 use rondo_storage::engine::{Durability, MemoryEngine};
-use rondo_storage::store::{Change, DiskRecord, StartVerdict, Store, Stored, judge_start};
+use rondo_storage::store::{Change, DiskRecord, StartVerdict, Store, Stored, assess_start};
 
 const THIS: NodeId = NodeId(1);
 const PEER: NodeId = NodeId(2);
@@ -63,7 +63,7 @@ fn an_acknowledgement_says_that_the_write_is_on_disk() {
         assert_eq!(asked(&peer).rows, []);
 
         let store = restored(&machine, store, &old);
-        let verdict = judge_start(&store.directory().unwrap().starts(), [asked(&peer).reported]);
+        let verdict = assess_start(&store.directory().unwrap().starts(), [asked(&peer).reported]);
         assert!(matches!(verdict, StartVerdict::Stale { .. }), "{verdict:?}");
     }
 }
@@ -88,7 +88,7 @@ fn a_coordinators_last_write_is_remembered_until_it_is_called_durable() {
     assert!(message((&store, THIS), (&peer, PEER)));
     assert_eq!(asked(&peer).rows, []);
     let store = restored(&machine, store, &old);
-    let verdict = judge_start(&store.directory().unwrap().starts(), [asked(&peer).reported]);
+    let verdict = assess_start(&store.directory().unwrap().starts(), [asked(&peer).reported]);
     assert!(matches!(verdict, StartVerdict::Stale { .. }), "{verdict:?}");
 }
 
@@ -104,7 +104,7 @@ fn a_plain_crash_is_no_older_copy() {
         }
         machine.crash(store, loss);
         let store = machine.open();
-        let verdict = judge_start(&store.directory().unwrap().starts(), [asked(&peer).reported]);
+        let verdict = assess_start(&store.directory().unwrap().starts(), [asked(&peer).reported]);
         assert_eq!(verdict, StartVerdict::Confirmed, "{loss:?}");
     }
 }

@@ -13,7 +13,7 @@ use rondo_ring::{Epoch, NodeId, Random};
 use rondo_storage::engine::{Durability, Engine, EngineOptions, MemoryEngine};
 use rondo_storage::store::{
     Change, DataDirectory, DirectoryError, IoMode, PartitionSyncStatus, Rebuild, StartVerdict, Store, StoreError,
-    StoreOptions, Ttl, judge_start,
+    StoreOptions, Ttl, assess_start,
 };
 
 pub(crate) fn open(dir: &Path, engine: &Arc<MemoryEngine>, reserve_bytes: u64) -> Result<Store, DirectoryError> {
@@ -26,7 +26,7 @@ fn open_with(dir: &Path, engine: &Arc<MemoryEngine>, options: &StoreOptions) -> 
         fs::create_dir_all(path).unwrap();
         Ok(engine.clone() as Arc<dyn Engine>)
     })?;
-    let verdict = judge_start(&store.directory().unwrap().starts(), []);
+    let verdict = assess_start(&store.directory().unwrap().starts(), []);
     store.begin(verdict, q(8))?;
     Ok(upgraded(store))
 }

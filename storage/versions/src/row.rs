@@ -7,7 +7,7 @@
 //! |---|---|
 //! | a client's write in an eventual bucket | [`apply`] |
 //! | an object from another node | [`merge()`] |
-//! | a client's request in a linearizable bucket | [`register::judge`] |
+//! | a client's request in a linearizable bucket | [`register::evaluate`] |
 //!
 //! A client's write takes these steps:
 //!
@@ -87,7 +87,7 @@ fn write(row: &mut Object, change: &Change, facts: &Facts<'_>) -> Result<(Update
     }
     match &change.condition {
         Some(condition) => {
-            if let Verdict::AlreadyWritten(version) = judge(condition, row, change, facts)? {
+            if let Verdict::AlreadyWritten(version) = evaluate(condition, row, change, facts)? {
                 return Ok((Updated { is_replayed: true, ..answer::of_version(row, change, version, now_us) }, false));
             }
         }
@@ -111,7 +111,7 @@ enum Verdict<'a> {
     AlreadyWritten(&'a Sibling),
 }
 
-fn judge<'a>(
+fn evaluate<'a>(
     condition: &Condition,
     row: &'a Object,
     change: &Change,

@@ -8,7 +8,7 @@ use rondo_coordinator::{CoordinatorOptions, Now, Origin, Register, RegisterReque
 use rondo_ring::Epoch;
 use rondo_storage::Key;
 use rondo_storage::store::{
-    Candidacy, Consulted, Group, IoMode, Judgement, Operation, Proposal, Proposed, Store, StoreError, Stored,
+    Candidacy, Consulted, Group, IoMode, Operation, Proposal, Proposed, RegisterOutcome, Store, StoreError, Stored,
 };
 use rondo_storage::versions::Round;
 
@@ -127,6 +127,6 @@ fn drive(key: Key, operation: Operation, origin: Origin, reply: &ReplicaReply) {
 
 fn proposed() -> Proposed {
     let [.., register] = sample_objects();
-    let judgement = Judgement::Written { dot: Round(7).dot(1), sum: None };
-    Proposed { judgement, object: Some(register.encode()), is_decided: false, kept: None, round: Round(7) }
+    let outcome = RegisterOutcome::Written { dot: Round(7).dot(1), sum: None };
+    Proposed { outcome, object: Some(register.encode()), is_decided: false, kept: None, round: Round(7) }
 }

@@ -98,7 +98,7 @@ impl Lab {
         for start in ["first", "second"] {
             let name = format!("{}, {start} start", moment.name);
             let mut nodes = Nodes::start(&self.site, data, stage.nodes(), &[], &[]);
-            let problems = judge_start(&mut nodes, history, Moment { name: &name, ..moment });
+            let problems = assess_start(&mut nodes, history, Moment { name: &name, ..moment });
             nodes.end(Signal::KILL);
             if !problems.is_empty() {
                 self.save(&state, &nodes, &problems)?;
@@ -119,7 +119,7 @@ impl Lab {
     }
 }
 
-fn judge_start(nodes: &mut Nodes, history: &History, moment: Moment<'_>) -> Vec<Problem> {
+fn assess_start(nodes: &mut Nodes, history: &History, moment: Moment<'_>) -> Vec<Problem> {
     let started = nodes.wait_ready();
     let mut problems: Vec<Problem> = set_aside(nodes, moment.name).into_iter().collect();
     match started {

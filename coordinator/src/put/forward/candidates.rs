@@ -9,7 +9,7 @@ use crate::put::{Origin, Write};
 
 impl Write {
     /// Whether every node sends the write to the same replica.
-    pub(in crate::put) fn goes_to_judge(&self) -> bool {
+    pub(in crate::put) fn goes_to_evaluator(&self) -> bool {
         self.kind.is_conditional() || self.request.locality.is_serial
     }
 
@@ -25,9 +25,9 @@ impl Write {
     }
 
     /// Whether a client's write goes to another replica although this node is a replica.
-    pub(in crate::put) fn is_judged_elsewhere(&self) -> bool {
+    pub(in crate::put) fn is_evaluated_elsewhere(&self) -> bool {
         let is_from_client = matches!(self.request.origin, Origin::Client { .. });
-        self.goes_to_judge() && is_from_client && self.judges().first() != Some(&self.plan.this)
+        self.goes_to_evaluator() && is_from_client && self.evaluators().first() != Some(&self.plan.this)
     }
 
     /// Whether another node has sent the write to this node as a fallback. It does so in a sloppy quorum if it has reached no
@@ -39,9 +39,9 @@ impl Write {
     /// The nodes that may coordinate the write. The list ends with this node if it is one of them.
     pub(in crate::put) fn coordinators(&self) -> NodeList {
         let mut nodes = if self.kind.is_conditional() {
-            self.judges()
+            self.evaluators()
         } else if self.request.locality.is_serial {
-            self.judges().into_iter().chain(self.fallbacks.available().iter().rev().copied()).collect()
+            self.evaluators().into_iter().chain(self.fallbacks.available().iter().rev().copied()).collect()
         } else if self.plan.owns() {
             NodeList::from([self.plan.this])
         } else {
@@ -57,13 +57,13 @@ impl Write {
 
     /// The replicas that may coordinate a write that this node's store has refused.
     pub(in crate::put) fn other_coordinators(&self) -> NodeList {
-        let mut replicas = if self.goes_to_judge() { self.judges() } else { self.reachable_coordinators() };
+        let mut replicas = if self.goes_to_evaluator() { self.evaluators() } else { self.reachable_coordinators() };
         replicas.retain(|replica| *replica != self.plan.this);
         replicas
     }
 
     /// The replicas that may judge a condition, in an order that is the same on every node (C13).
-    fn judges(&self) -> NodeList {
+    fn evaluators(&self) -> NodeList {
         let mut replicas = self.plan.leaders();
         replicas.retain(|replica| self.may_coordinate(*replica));
         replicas

@@ -235,15 +235,15 @@ fn a_condition_is_judged_by_the_next_replica_in_the_order_of_all_nodes() {
 
 #[test]
 fn a_serial_write_goes_to_the_judge_although_it_has_no_condition() {
-    let (of_judge, of_other, replicas) = views(0);
-    let of_replica = Arc::new(View::new(replicas[2], of_judge.topology().clone(), |_| Liveness::Up));
+    let (of_evaluator, of_other, replicas) = views(0);
+    let of_replica = Arc::new(View::new(replicas[2], of_evaluator.topology().clone(), |_| Liveness::Up));
     let first_asked = |view: &Arc<View>, is_serial| {
         let mut request = write_request(2, QuorumKind::Strict, client());
         request.locality.is_serial = is_serial;
         forwards(&DrivenWrite::start(request, view).1).pop().map(|(to, _)| to)
     };
     assert_eq!(first_asked(&of_replica, false), None);
-    let asked = [&of_judge, &of_replica, &of_other].map(|view| first_asked(view, true));
+    let asked = [&of_evaluator, &of_replica, &of_other].map(|view| first_asked(view, true));
     assert_eq!(asked, [None, Some(replicas[0]), Some(replicas[0])]);
 }
 

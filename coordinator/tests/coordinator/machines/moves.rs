@@ -312,8 +312,8 @@ fn a_new_replica_gets_the_first_version_as_it_was() {
 #[test]
 fn a_condition_is_judged_by_a_present_replica() {
     let moving = Move::new();
-    let judge = |step| moving.view(moving.outsider, step).replicas(key().token(), n())[0];
-    let view = moving.view(judge(0), 0);
+    let evaluate = |step| moving.view(moving.outsider, step).replicas(key().token(), n())[0];
+    let view = moving.view(evaluate(0), 0);
     let (mut write, actions) = put_if(&view, 2, client(), Some(Condition::Absent));
     assert!(matches!(actions.last(), Some(Action::CatchUp(..))), "{actions:?}");
     let read = voted(Object::default(), 2, 3);

@@ -6,7 +6,7 @@ use rondo_coordinator::register::{
 };
 use rondo_coordinator::{Register, RegisterRequest};
 use rondo_ring::Measurements;
-use rondo_storage::store::{Group, Judgement, Operation, Proposed};
+use rondo_storage::store::{Group, Operation, Proposed, RegisterOutcome};
 use rondo_storage::versions::Round;
 
 use super::moving_partition::{Move, widening};
@@ -34,7 +34,7 @@ fn an_outvoted_leader_does_not_wait_for_a_silent_replica() {
     let (view, _, replicas) = views(0);
     let (cut, _) = view_with_last(Liveness::Suspect);
     let proposed = Proposed {
-        judgement: Judgement::Read,
+        outcome: RegisterOutcome::Read,
         object: Some(updated().object),
         is_decided: false,
         kept: None,
@@ -272,7 +272,7 @@ fn a_refusal_needs_a_majority_but_sends_the_value_only_to_a_replica_that_lacks_i
     let (mut register, actions) = Register::start(leased_read(), &view, &CoordinatorOptions::default(), ms(0));
     let [.., RegisterAction::ProposeHere { step, .. }] = actions[..] else { panic!("{actions:?}") };
     let (object, kept) = (Some(updated().object), Some(Round(1).dot(7)));
-    let refused = Proposed { judgement: Judgement::NotANumber, object, is_decided: false, kept, round: Round(1) };
+    let refused = Proposed { outcome: RegisterOutcome::NotANumber, object, is_decided: false, kept, round: Round(1) };
     let mut on = |event| register.on_event(step, event, &view, ms(0));
     on(RegisterEvent::Durable(true));
     let actions = on(RegisterEvent::Proposed(Ok(refused)));

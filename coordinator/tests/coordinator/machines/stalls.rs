@@ -134,7 +134,7 @@ fn all_nodes_arrive_at_the_same_judge() {
             let view = measured(node, is_sick(node).then_some(node).as_slice());
             put_if(&view, 2, origin, Some(Condition::Absent))
         };
-        let judge_for = |entry| {
+        let evaluate_for = |entry| {
             let (mut write, mut actions) = start(entry, client());
             while let Some((to, _)) = asked(&actions) {
                 let Some(declined) = write_answer(&start(to, from_peer).1) else { return to };
@@ -144,6 +144,10 @@ fn all_nodes_arrive_at_the_same_judge() {
             entry
         };
         let expected = replicas.iter().copied().find(|replica| !is_sick(*replica)).unwrap_or(replicas[2]);
-        assert_eq!([replicas[0], replicas[1], replicas[2], other.this()].map(judge_for), [expected; 4], "{sick:03b}");
+        assert_eq!(
+            [replicas[0], replicas[1], replicas[2], other.this()].map(evaluate_for),
+            [expected; 4],
+            "{sick:03b}"
+        );
     }
 }

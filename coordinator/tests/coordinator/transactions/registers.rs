@@ -6,9 +6,9 @@ use bytes::Bytes;
 use rondo_coordinator::transaction::{Call, Reply};
 use rondo_coordinator::{Failure, ReadAnswer, RegisterAnswer, WriteAnswer};
 use rondo_storage::Key;
-use rondo_storage::store::{Change, Judgement, Operation, StableContext};
+use rondo_storage::store::{Change, Operation, RegisterOutcome, StableContext};
 use rondo_storage::versions::register::Bounds;
-use rondo_storage::versions::row::register::{Verdict, judge};
+use rondo_storage::versions::row::register::{Verdict, evaluate};
 use rondo_storage::versions::row::{Facts, Node, Refusal};
 use rondo_storage::versions::{ActorId, Dot, Object, PastWrite, Round};
 
@@ -94,20 +94,20 @@ impl Registers {
             is_trusted: true,
             node: &Leader { has_reaped: self.has_reaped },
         };
-        let judgement = match judge(row, operation, attempted_after, &facts) {
-            Ok(Verdict::Keep(kept)) => kept.judgement,
+        let outcome = match evaluate(row, operation, attempted_after, &facts) {
+            Ok(Verdict::Keep(kept)) => kept.outcome,
             Ok(Verdict::Write(next)) => {
                 self.sequence += 1;
-                let (before, judgement) = (row.appearance(), next.write(row, Round(1).dot(self.sequence)));
+                let (before, outcome) = (row.appearance(), next.write(row, Round(1).dot(self.sequence)));
                 let is_news = row.appearance() != before;
-                assert!(!is_news || matches!(judgement, Judgement::Written { .. }), "a watch reports {judgement:?}");
-                judgement
+                assert!(!is_news || matches!(outcome, RegisterOutcome::Written { .. }), "a watch reports {outcome:?}");
+                outcome
             }
             Err(Refusal::OutcomeForgotten) => return Err(Failure::OutcomeForgotten),
             Err(other) => panic!("{operation:?} is refused: {other:?}"),
         };
-        match judgement {
-            Judgement::Read => {
+        match outcome {
+            RegisterOutcome::Read => {
                 let object = Box::new(row.clone());
                 Ok(RegisterAnswer::Read(ReadAnswer {
                     object,
@@ -118,15 +118,15 @@ impl Registers {
                     store: None,
                 }))
             }
-            Judgement::Written { dot, sum } | Judgement::Replayed { dot, sum } => {
+            RegisterOutcome::Written { dot, sum } | RegisterOutcome::Replayed { dot, sum } => {
                 Ok(RegisterAnswer::Written { write: written(dot), sum })
             }
-            Judgement::Intent(answer) => Ok(RegisterAnswer::Intent(answer)),
-            Judgement::Locked(lock) => Err(Failure::Locked(lock)),
-            Judgement::Refused { etag, context } => {
+            RegisterOutcome::Intent(answer) => Ok(RegisterAnswer::Intent(answer)),
+            RegisterOutcome::Locked(lock) => Err(Failure::Locked(lock)),
+            RegisterOutcome::Refused { etag, context } => {
                 Err(Failure::ConditionFailed { etag, context, citations: Default::default() })
             }
-            Judgement::Invalid(error) => Err(Failure::Document(error)),
+            RegisterOutcome::Invalid(error) => Err(Failure::Document(error)),
             other => panic!("{operation:?} is judged as {other:?}"),
         }
     }

@@ -72,13 +72,13 @@ impl Decisions<Topology> {
     ///
     /// Members that are down are not waited for if a majority of the voters is left, this node included. One dead member
     /// would otherwise keep every node that restarts from voting, and so could never be replaced.
-    pub fn judge_disk(&mut self, reported: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) {
+    pub fn assess_disk(&mut self, reported: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) {
         if self.have_enough_reported(reported, down) {
             self.confirm_disk();
         }
     }
 
-    /// Whether [`judge_disk`](Self::judge_disk) confirms the disk.
+    /// Whether [`assess_disk`](Self::assess_disk) confirms the disk.
     pub fn have_enough_reported(&self, mut reported: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) -> bool {
         reported.insert(self.this);
         let mut expected = self.known().members().iter().filter(|m| m.role != Role::Lost && !down.contains(&m.id));

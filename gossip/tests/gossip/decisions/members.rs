@@ -86,7 +86,7 @@ fn the_driver_proposes_a_change_that_moves_data() {
 fn an_old_disk_votes_again_after_a_renewal_that_changes_nothing_else() {
     let mut cluster = Cluster::new(&bootstrapped(3), [1, 2, 3]);
     cluster.node(2).distrust_disk();
-    cluster.node(2).judge_disk(nodes([1, 3]), &nodes([]));
+    cluster.node(2).assess_disk(nodes([1, 3]), &nodes([]));
     assert!(!cluster.node(2).votes());
     cluster.nodes.values_mut().for_each(Decisions::renew);
     assert!(!cluster.node(1).is_proposing(), "a node that votes needs no renewal");
@@ -100,7 +100,7 @@ fn an_old_disk_votes_again_after_a_renewal_that_changes_nothing_else() {
 fn a_disk_is_confirmed_by_all_that_are_up_and_a_majority() {
     let is_confirmed = |reported: BTreeSet<NodeId>, down: BTreeSet<NodeId>| {
         let mut node = Decisions::new(NodeId(1), rondo_gossip::decisions::AcceptorState::new(bootstrapped(3)), 1);
-        node.judge_disk(reported, &down);
+        node.assess_disk(reported, &down);
         node.votes()
     };
     assert!(is_confirmed(nodes([2, 3]), nodes([])));

@@ -67,7 +67,7 @@ pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
     let (accounts, all) = additions(history);
     for (index, transaction) in history.iter().enumerate() {
         let (Some(end), balances) = (transaction.end(), &transaction.balances) else { continue };
-        let judge = |kind: Kind, what: &str, found: i128, account: &Account| {
+        let evaluate = |kind: Kind, what: &str, found: i128, account: &Account| {
             let possible = account.possible(transaction.begin, end);
             if possible.contains(&found) {
                 return Ok(());
@@ -77,10 +77,15 @@ pub(super) fn check(history: &[Transaction]) -> Result<(), Anomaly> {
             Err(Anomaly::new(kind, history, [(index, format!("has found {found} in {what}, instead of {allowed}"))]))
         };
         if accounts.len() > 1 && accounts.keys().all(|key| balances.contains_key(*key)) {
-            judge(Kind::WrongSum, "all accounts", balances.values().copied().map(i128::from).sum(), &all)?;
+            evaluate(Kind::WrongSum, "all accounts", balances.values().copied().map(i128::from).sum(), &all)?;
         }
         for (key, &balance) in balances {
-            judge(Kind::WrongBalance, key, balance.into(), accounts.get(key.as_str()).unwrap_or(&Account::default()))?;
+            evaluate(
+                Kind::WrongBalance,
+                key,
+                balance.into(),
+                accounts.get(key.as_str()).unwrap_or(&Account::default()),
+            )?;
         }
     }
     Ok(())

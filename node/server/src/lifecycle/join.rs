@@ -12,7 +12,7 @@ use rondo_gossip::{BootstrapRecord, NodeInfo};
 use rondo_host::spawn_blocking;
 use rondo_peers::Network;
 use rondo_ring::{NodeId, View};
-use rondo_storage::store::{StartVerdict, Store, judge_start};
+use rondo_storage::store::{StartVerdict, Store, assess_start};
 use rondo_text::counted;
 use tokio::sync::watch;
 
@@ -104,7 +104,7 @@ impl Joining {
         self.check_refused(records.is_empty() && others > 0)?;
         self.restores.check_names(&self.shared.membership.now().members);
         let is_restored = directory.starts().has_served() && self.restores.is_due(directory)?;
-        let verdict = match judge_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
+        let verdict = match assess_start(&directory.starts(), records.values().map(|peer| peer.reported)) {
             _ if is_restored => {
                 tracing::warn!(
                     "the settings mark this disk as restored, so it joins no read quorum until it is refilled"
@@ -116,7 +116,7 @@ impl Joining {
             StartVerdict::Confirmed if records.len() < others => StartVerdict::Unconfirmed,
             verdict => verdict,
         };
-        let verdict = successor::judge(directory, verdict)?;
+        let verdict = successor::evaluate(directory, verdict)?;
         if matches!(verdict, StartVerdict::Stale { .. }) {
             // This comes first. Once the disk admits its loss, the next start can be confirmed.
             self.shared.membership.distrust_disk().await?;

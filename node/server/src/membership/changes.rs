@@ -132,7 +132,7 @@ impl Member {
         {
             self.call_member(driver, Message::Report(Box::new(report)));
         }
-        self.chain.judge_disk(starts, reported, self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine));
+        self.chain.assess_disk(starts, reported, self.catalogue.as_mut().map(|catalogue| &mut catalogue.machine));
         self.chain.step(&facts, now);
     }
 

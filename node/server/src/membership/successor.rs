@@ -29,7 +29,7 @@ pub(crate) fn note(directory: &DataDirectory, start: u64) -> Result<(), Director
 }
 
 /// Corrects the verdict of the members' records by the start that was noted.
-pub(crate) fn judge(directory: &DataDirectory, verdict: StartVerdict) -> Result<StartVerdict, DirectoryError> {
+pub(crate) fn evaluate(directory: &DataDirectory, verdict: StartVerdict) -> Result<StartVerdict, DirectoryError> {
     let noted = directory.get_record(FILE)?;
     Ok(noted.map_or(verdict, |noted| after(noted, directory.starts().counter(), verdict)))
 }

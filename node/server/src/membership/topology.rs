@@ -202,7 +202,7 @@ impl TopologyChain {
     }
 
     /// Judges the disk, for the votes on both chains. `reported`: the members that have told all they remember of it.
-    pub(super) fn judge_disk(
+    pub(super) fn assess_disk(
         &mut self,
         starts: StartHistory,
         reported: BTreeSet<NodeId>,

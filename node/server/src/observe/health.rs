@@ -94,7 +94,7 @@ impl Observer<'_> {
         let groups = Group::all(self, &view);
         let links = Links::of(&view, &findings);
         let partitions = partitions(&view, &groups, &links, &findings, is_failing);
-        let judgement = Presence::new(&view, Some(&findings), &links, is_failing).judge(&groups);
+        let outcome = Presence::new(&view, Some(&findings), &links, is_failing).evaluate(&groups);
         let backlogs = behind::backlogs(&view, &findings);
         let mut members = with_checks(self.members(&view), &findings);
         behind::mark(&mut members, &backlogs);
@@ -106,19 +106,19 @@ impl Observer<'_> {
         let way_out = WayOut::of(&view, &Writes::of(self, &view), &findings);
         problems.extend(absence::of_members(&view, way_out, is_failing));
         problems.extend(links.problems());
-        problems.extend(judgement.problems.iter().cloned());
+        problems.extend(outcome.problems.iter().cloned());
         problems.extend(losses::problems(self.buckets, &view));
         problems.extend(conversions::problems(self.buckets));
         problems.extend(findings.values().flat_map(|found| found.problems.iter().cloned()));
         problems.extend(backlogs.values().map(|backlog| behind::problem(&view, backlog)));
-        if judgement.is_unavailable() {
+        if outcome.is_unavailable() {
             problems.extend(members_check::awaiting_refill(&view, &findings));
         }
         problems.extend(self.lasting_problems(&view));
         problems.extend(members_check::reaping_delays(&self.reaping.status(), &view));
         problems.extend(members_check::mixed_releases(&members));
 
-        let health = if judgement.is_unavailable() { Health::Unavailable } else { health(partitions, &problems) };
+        let health = if outcome.is_unavailable() { Health::Unavailable } else { health(partitions, &problems) };
         reconcile(&mut problems, health);
 
         let mut cluster = Cluster {
@@ -148,7 +148,7 @@ impl Observer<'_> {
 
         let down = absence::names_of_down(&view).len();
         let nodes = view.topology().members().iter().filter(|member| member.role != Role::Lost).count();
-        cluster.verdict_sentences = advice::verdict(&cluster, down, nodes, judgement.do_defaults_fail);
+        cluster.verdict_sentences = advice::verdict(&cluster, down, nodes, outcome.do_defaults_fail);
         cluster.verdict = cluster.verdict_sentences.join(" ");
         Some(cluster)
     }

@@ -46,7 +46,7 @@ use crate::membership::Membership;
 use crate::time::SystemClock;
 pub use backlog::{CATCH_UP_BYTES, Sent};
 pub use keys::KeyStates;
-use keys::{Arrival, Judge};
+use keys::{Arrival, VisibilityCheck};
 pub(crate) use log::ChangeLog;
 use log::ChangePage;
 use log::{KEPT, Question};
@@ -249,7 +249,7 @@ impl Watches {
             for ((scope, bucket), page) in watched.iter().zip(pages) {
                 if let Some(page) = page {
                     self.follow_witnesses(scope, bucket);
-                    bucket.take(node, page, changes_max, &self.judge(scope));
+                    bucket.take(node, page, changes_max, &self.evaluate(scope));
                 }
             }
             match (is_complete, has_changes) {
@@ -311,7 +311,7 @@ impl Watches {
     }
 
     /// Judges the writes of a bucket by its present replicas and properties.
-    fn judge(&self, scope: &Scope) -> impl Fn(&str, &[NodeId]) -> Visibility {
+    fn evaluate(&self, scope: &Scope) -> impl Fn(&str, &[NodeId]) -> Visibility {
         let (view, name, mut bucket) =
             (self.membership.now().view.clone(), &scope.bucket, self.buckets.get(&scope.bucket));
         if scope.is_provisional {
@@ -365,7 +365,7 @@ impl WatchedBucket {
     }
 
     /// Reports the changes of a node.
-    fn take(&self, node: NodeId, page: ChangePage, changes_max: usize, judge: Judge<'_>) {
+    fn take(&self, node: NodeId, page: ChangePage, changes_max: usize, evaluate: VisibilityCheck<'_>) {
         let mut state = self.state.lock();
         let position = state.position(node).upto;
         // Without a client, nothing was promised.
@@ -381,7 +381,7 @@ impl WatchedBucket {
         }
         state.keys.set_max(changes_max);
         let arrival = Arrival { at_us: state.began.elapsed().as_micros() as u64, id: state.read_upto };
-        page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, judge));
+        page.changes.iter().for_each(|change| state.keys.add(node, change, arrival, evaluate));
         for (key, object) in state.keys.events(arrival.at_us) {
             // A follower must not get what one lost disk could take back. The read for the event repairs the other replicas first.
             let is_from_feed = state.feed.is_some() && state.keys.is_early(&key);

@@ -75,7 +75,7 @@ impl DiskGuard {
     /// having room. The engine then reports a full disk.
     pub(in crate::store) fn check(&self) -> bool {
         let (available, total) = self.space().unwrap_or((u64::MAX, 0));
-        self.judge(available, total)
+        self.evaluate(available, total)
     }
 
     /// The default reserve, also used as the default for other limits.
@@ -92,7 +92,7 @@ impl DiskGuard {
         of(self.path.as_ref()?)
     }
 
-    fn judge(&self, available: u64, total: u64) -> bool {
+    fn evaluate(&self, available: u64, total: u64) -> bool {
         self.available_bytes.store(available, Ordering::Relaxed);
         let reserve = self.reserve_bytes.unwrap_or(share_of(total));
         let before = self.allowed();
@@ -155,20 +155,20 @@ mod tests {
     fn it_turns_low_at_the_reserve_and_back_with_room_to_spare() {
         let guard = DiskGuard::new(None, Some(1_000));
         assert!(!guard.is_low());
-        assert!(!guard.judge(1_000, 0) && !guard.is_low());
-        assert!(guard.judge(999, 0) && guard.is_low());
-        assert!(!guard.judge(1_249, 0) && guard.is_low());
-        assert!(guard.judge(1_250, 0) && !guard.is_low());
+        assert!(!guard.evaluate(1_000, 0) && !guard.is_low());
+        assert!(guard.evaluate(999, 0) && guard.is_low());
+        assert!(!guard.evaluate(1_249, 0) && guard.is_low());
+        assert!(guard.evaluate(1_250, 0) && !guard.is_low());
         guard.full();
         assert_eq!(guard.allowed(), AllowedWrites::Nothing);
-        assert!(guard.judge(5_000, 0) && !guard.is_low());
+        assert!(guard.evaluate(5_000, 0) && !guard.is_low());
     }
 
     #[test]
     fn deletes_have_half_of_the_reserve_for_themselves() {
         let guard = DiskGuard::new(None, Some(1_000));
         let rooms = [999, 500, 499, 624, 625, 1_249, 1_250].map(|available| {
-            guard.judge(available, 0);
+            guard.evaluate(available, 0);
             guard.allowed()
         });
         use AllowedWrites::{Deletes, Everything, Nothing};
@@ -178,9 +178,9 @@ mod tests {
     #[test]
     fn the_reserve_is_a_share_with_a_limit() {
         let guard = DiskGuard::new(None, None);
-        assert!(guard.judge(999, 20_000) && guard.is_low());
-        assert!(guard.judge(1_250, 20_000) && !guard.is_low());
-        assert!(!guard.judge((1 << 30) + 1, 1 << 50));
+        assert!(guard.evaluate(999, 20_000) && guard.is_low());
+        assert!(guard.evaluate(1_250, 20_000) && !guard.is_low());
+        assert!(!guard.evaluate((1 << 30) + 1, 1 << 50));
     }
 
     #[test]

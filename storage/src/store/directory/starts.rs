@@ -166,7 +166,7 @@ impl StartHistory {
 
 /// Judges a start by what each reachable peer remembers of this node (`None`: nothing). Ask a peer before this node
 /// reports anything about this start to it.
-pub fn judge_start(ours: &StartHistory, seen: impl IntoIterator<Item = Option<ReportedDisk>>) -> StartVerdict {
+pub fn assess_start(ours: &StartHistory, seen: impl IntoIterator<Item = Option<ReportedDisk>>) -> StartVerdict {
     let seen: Vec<ReportedDisk> = seen.into_iter().flatten().filter(|_| !mutant("believes its disk")).collect();
     let highest_seen = seen.iter().map(|seen| seen.start.counter).max().unwrap_or(0);
     let of_another = |start: Start| !ours.knows(start) && !ours.forgot(start.counter);
@@ -207,35 +207,35 @@ mod tests {
     #[test]
     fn the_start_after_the_last_one_seen_is_confirmed() {
         let seen = [seen(4, A), None, seen(2, A)];
-        assert_eq!(judge_start(&history(5), seen), StartVerdict::Confirmed);
+        assert_eq!(assess_start(&history(5), seen), StartVerdict::Confirmed);
     }
 
     #[test]
     fn a_fresh_directory_needs_no_peer() {
-        assert_eq!(judge_start(&history(1), []), StartVerdict::Confirmed);
-        assert_eq!(judge_start(&history(1), [None, None]), StartVerdict::Confirmed);
+        assert_eq!(assess_start(&history(1), []), StartVerdict::Confirmed);
+        assert_eq!(assess_start(&history(1), [None, None]), StartVerdict::Confirmed);
     }
 
     #[test]
     fn without_a_peer_that_saw_the_last_one_it_is_unconfirmed() {
-        assert_eq!(judge_start(&history(5), []), StartVerdict::Unconfirmed);
-        assert_eq!(judge_start(&history(5), [None]), StartVerdict::Unconfirmed);
-        assert_eq!(judge_start(&history(5), [seen(3, A)]), StartVerdict::Unconfirmed);
+        assert_eq!(assess_start(&history(5), []), StartVerdict::Unconfirmed);
+        assert_eq!(assess_start(&history(5), [None]), StartVerdict::Unconfirmed);
+        assert_eq!(assess_start(&history(5), [seen(3, A)]), StartVerdict::Unconfirmed);
     }
 
     #[test]
     fn a_counter_seen_already_means_an_old_copy() {
         for last in [5, 6, 900] {
-            let verdict = judge_start(&history(5), [seen(4, A), seen(last, A)]);
+            let verdict = assess_start(&history(5), [seen(4, A), seen(last, A)]);
             assert_eq!(verdict, StartVerdict::Stale { highest_seen: last });
         }
-        assert_eq!(judge_start(&history(1), [seen(1, A)]), StartVerdict::Stale { highest_seen: 1 });
+        assert_eq!(assess_start(&history(1), [seen(1, A)]), StartVerdict::Stale { highest_seen: 1 });
     }
 
     #[test]
     fn a_copy_that_counted_on_alone_is_seen_by_the_instance() {
-        assert_eq!(judge_start(&history(5), [seen(4, B)]), StartVerdict::Stale { highest_seen: 4 });
-        assert_eq!(judge_start(&history(5), [seen(3, B), seen(4, A)]), StartVerdict::Stale { highest_seen: 4 });
+        assert_eq!(assess_start(&history(5), [seen(4, B)]), StartVerdict::Stale { highest_seen: 4 });
+        assert_eq!(assess_start(&history(5), [seen(3, B), seen(4, A)]), StartVerdict::Stale { highest_seen: 4 });
     }
 
     #[test]
@@ -243,33 +243,33 @@ mod tests {
         let mut ours = history(4);
         ours.push(start(4, A), true);
         (5..9).for_each(|counter| ours.push(start(counter, B), false));
-        assert_eq!(judge_start(&ours, [seen(4, A)]), StartVerdict::Confirmed);
-        assert_eq!(judge_start(&ours, [seen(3, A)]), StartVerdict::Unconfirmed);
+        assert_eq!(assess_start(&ours, [seen(4, A)]), StartVerdict::Confirmed);
+        assert_eq!(assess_start(&ours, [seen(3, A)]), StartVerdict::Unconfirmed);
     }
 
     #[test]
     fn what_is_no_longer_remembered_confirms_nothing() {
         let mut ours = StartHistory::default();
         (1..=100).for_each(|counter| ours.push(start(counter, A), false));
-        assert_eq!(judge_start(&ours, [seen(2, B)]), StartVerdict::Unconfirmed);
-        assert_eq!(judge_start(&ours, [seen(99, A)]), StartVerdict::Confirmed);
+        assert_eq!(assess_start(&ours, [seen(2, B)]), StartVerdict::Unconfirmed);
+        assert_eq!(assess_start(&ours, [seen(99, A)]), StartVerdict::Confirmed);
         assert_eq!(ours.lived.len(), StartHistory::KEPT);
     }
 
     /// Start 3 served until its engine had written `durable`. Start 4 opens the engine at `note_opened` and is judged.
-    fn judged(opened: u64, durable: u64) -> StartVerdict {
+    fn evaluated(opened: u64, durable: u64) -> StartVerdict {
         let mut ours = history(3);
         ours.push(start(3, A), true);
         ours.count(A);
         ours.note_opened(opened);
-        judge_start(&ours, [Some(ReportedDisk { start: start(3, A), durable })])
+        assess_start(&ours, [Some(ReportedDisk { start: start(3, A), durable })])
     }
 
     #[test]
     fn an_engine_behind_what_a_peer_was_told_is_an_old_copy() {
-        assert_eq!(judged(70, 70), StartVerdict::Confirmed);
-        assert_eq!(judged(71, 70), StartVerdict::Confirmed, "a write after the last report");
-        assert_eq!(judged(69, 70), StartVerdict::Stale { highest_seen: 3 });
+        assert_eq!(evaluated(70, 70), StartVerdict::Confirmed);
+        assert_eq!(evaluated(71, 70), StartVerdict::Confirmed, "a write after the last report");
+        assert_eq!(evaluated(69, 70), StartVerdict::Stale { highest_seen: 3 });
     }
 
     /// The old copy made more writes before the peer that remembers the loss was reachable. Its engine is ahead now,
@@ -284,10 +284,10 @@ mod tests {
         ours.serve(StartVerdict::Unconfirmed, B);
         ours.count(B);
         ours.note_opened(100);
-        assert_eq!(judge_start(&ours, remembered), StartVerdict::Stale { highest_seen: 3 });
+        assert_eq!(assess_start(&ours, remembered), StartVerdict::Stale { highest_seen: 3 });
         ours.serve(StartVerdict::Stale { highest_seen: 3 }, C);
         ours.count(C);
         ours.note_opened(110);
-        assert_eq!(judge_start(&ours, remembered), StartVerdict::Unconfirmed, "the loss is known and was repaired");
+        assert_eq!(assess_start(&ours, remembered), StartVerdict::Unconfirmed, "the loss is known and was repaired");
     }
 }

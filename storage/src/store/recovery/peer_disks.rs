@@ -15,7 +15,7 @@ use super::disk_report::{DiskProgress, DiskReport};
 use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
-use crate::store::directory::starts::{ReportedDisk, StartHistory, StartVerdict, judge_start};
+use crate::store::directory::starts::{ReportedDisk, StartHistory, StartVerdict, assess_start};
 use crate::store::{DirectoryError, DiskRecords, Inner, StoreError};
 
 /// The row that stores the last report of each node.
@@ -90,10 +90,10 @@ struct State {
 impl State {
     /// Judges this node's disk by what a peer remembers of it. Returns a verdict if the disk is an older copy and this
     /// node did not know that.
-    fn judge(&mut self, from: NodeId, reported: Option<ReportedDisk>) -> Option<StartVerdict> {
+    fn evaluate(&mut self, from: NodeId, reported: Option<ReportedDisk>) -> Option<StartVerdict> {
         let has_reported_all = self.peers.get(&from).is_some_and(|peer| peer.has_reported_all);
         let instance = self.own.instance().filter(|_| !has_reported_all)?;
-        let verdict = judge_start(&self.own, [reported]);
+        let verdict = assess_start(&self.own, [reported]);
         let is_stale = matches!(verdict, StartVerdict::Stale { .. });
         is_stale.then(|| self.own.serve(verdict, instance)).map(|()| verdict)
     }
@@ -186,7 +186,7 @@ impl DiskRecords<'_> {
     pub fn on_report(&self, from: NodeId, report: &DiskReport) -> bool {
         let memory = self.disks;
         let mut state = memory.state.lock();
-        let verdict = state.judge(from, report.receiver);
+        let verdict = state.evaluate(from, report.receiver);
         let peer = state.peers.entry(from).or_default();
         let before = peer.reported;
         report.sender.into_iter().for_each(|progress| peer.on_progress(progress));

@@ -18,7 +18,7 @@ use rondo_simulation::{mutant, reached};
 use super::Proposal;
 use crate::Key;
 use crate::versions::intent::{Lock, Prepare, Role, Serial};
-use crate::versions::row::register::{Judgement, Kept, Operation, Verdict};
+use crate::versions::row::register::{Kept, Operation, RegisterOutcome, Verdict};
 
 const KEYS_MAX: usize = 1_000;
 /// For each key. Single writes lock nothing, so those that find no room pass while the key is kept free for another one.
@@ -56,7 +56,7 @@ impl Waiters {
         now: impl Fn() -> Duration,
     ) -> Verdict<'a> {
         let Some(request) = Request::of(proposal) else { return verdict };
-        if let Verdict::Keep(Kept { judgement: Judgement::Locked(lock), .. }) = &verdict {
+        if let Verdict::Keep(Kept { outcome: RegisterOutcome::Locked(lock), .. }) = &verdict {
             note(&mut self.queue_of(&proposal.key).lock(), request, lock.serial, now());
             return verdict;
         }

@@ -130,7 +130,7 @@ impl Search {
 
     /// Judges a row that was [reduced](Self::reduce), or a merge of such rows. If it is a hit, returns the terms of its position and
     /// its summary. `now_us` is the wall clock in µs since 1970.
-    pub fn judge(
+    pub fn evaluate(
         &self,
         mut row: Object,
         order: Order,

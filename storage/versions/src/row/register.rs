@@ -96,7 +96,7 @@ impl Operation {
 
 /// The leader's decision on a request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Judgement {
+pub enum RegisterOutcome {
     /// The client gets the present version. For a check: its condition holds.
     Read,
     /// The write was carried out, now or by an earlier attempt.
@@ -146,7 +146,7 @@ pub enum Verdict<'a> {
 #[derive(Debug)]
 pub struct Kept {
     /// The answer.
-    pub judgement: Judgement,
+    pub outcome: RegisterOutcome,
     memory: Option<Memory>,
 }
 
@@ -165,9 +165,9 @@ enum Origin<'a> {
     /// It is the value of this write.
     Write(&'a Change),
     /// It is the present version with the TTL of this renewal. It keeps its name.
-    Renewal(&'a Change, Judgement),
+    Renewal(&'a Change, RegisterOutcome),
     /// It is the present version, in another round or with other receipts. It keeps its name.
-    Present(Judgement),
+    Present(RegisterOutcome),
     /// It gets an intent, or comes from one.
     Intent(Box<intents::Completion>),
 }
@@ -175,11 +175,11 @@ enum Origin<'a> {
 impl Verdict<'_> {
     /// The verdict on a request that has to wait for this intent.
     pub fn locked(lock: Lock) -> Self {
-        Self::Keep(Kept { judgement: Judgement::Locked(Box::new(lock)), memory: None })
+        Self::Keep(Kept { outcome: RegisterOutcome::Locked(Box::new(lock)), memory: None })
     }
 
     /// The verdict on an operation that does not write. It needs no facts.
-    pub const READ: Self = Self::Keep(Kept { judgement: Judgement::Read, memory: None });
+    pub const READ: Self = Self::Keep(Kept { outcome: RegisterOutcome::Read, memory: None });
 }
 
 impl Kept {
@@ -187,43 +187,43 @@ impl Kept {
     /// version without a value.
     pub fn write_again(self, current: &Object) -> NextVersion<'static> {
         let version = current.register().cloned().unwrap_or_else(|| without_dot(None, Metadata::default()));
-        NextVersion { version, origin: Origin::Present(self.judgement), memory: self.memory }
+        NextVersion { version, origin: Origin::Present(self.outcome), memory: self.memory }
     }
 }
 
 impl NextVersion<'_> {
     /// Puts the version into the register under this dot, with the receipt of its request. Returns the answer.
-    pub fn write(self, current: &mut Object, dot: Dot) -> Judgement {
+    pub fn write(self, current: &mut Object, dot: Dot) -> RegisterOutcome {
         assert_eq!(dot.actor, ActorId::REGISTER, "invariant: all versions of a register have one actor");
         let Self { mut version, origin, mut memory } = self;
         version.dot = dot;
-        let judgement = match origin {
+        let outcome = match origin {
             Origin::Write(change) => {
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
                 own.counter = dot.counter;
                 memory.iter_mut().for_each(|memory| memory.note(change, dot, own.sum));
-                Judgement::Written { dot, sum: own.sum }
+                RegisterOutcome::Written { dot, sum: own.sum }
             }
-            Origin::Renewal(change, judgement) => {
+            Origin::Renewal(change, outcome) => {
                 // A script that uses one key for all its renewals keeps the receipt of the first one.
                 let is_first = |memory: &&mut Memory| memory.receipts.of(change.metadata.write_id).is_none();
                 memory.iter_mut().filter(is_first).for_each(|memory| memory.note(change, dot, None));
-                judgement
+                outcome
             }
-            Origin::Present(judgement) => judgement,
+            Origin::Present(outcome) => outcome,
             Origin::Intent(completion) => completion.complete(&mut version, current.generation, memory.as_mut()),
         };
         memory.iter().for_each(|memory| current.set_receipts(&memory.receipts));
         current.update(&current.context.clone(), version);
         debug_assert_eq!(current.siblings.len(), 1, "a register has one version");
-        judgement
+        outcome
     }
 }
 
 /// Decides what an operation does to the register `current`.
 ///
 /// `attempted_after` is set if a node has sent the request before: a counter that the key had reached by then.
-pub fn judge<'a>(
+pub fn evaluate<'a>(
     current: &Object,
     operation: &'a Operation,
     attempted_after: Option<u64>,
@@ -238,7 +238,9 @@ pub fn judge<'a>(
     let mut memory = Memory::of(current, facts);
     let earlier = match recall(&memory, current, change, attempted_after, facts) {
         // A majority must confirm that. The later line may be on this leader's disk alone, and this one on the others.
-        Err(Refusal::Overtaken) => return Ok(Verdict::Keep(Kept { judgement: Judgement::Overtaken, memory: None })),
+        Err(Refusal::Overtaken) => {
+            return Ok(Verdict::Keep(Kept { outcome: RegisterOutcome::Overtaken, memory: None }));
+        }
         earlier => earlier?,
     };
     if earlier.is_some_and(|earlier| has_only_id_of(current, operation, &earlier)) {
@@ -253,53 +255,53 @@ pub fn judge<'a>(
     if let Some(earlier) = earlier {
         let renewed = current.register().filter(|version| change.renews() && earlier.follows(version));
         let (dot, sum) = (renewed.map_or(earlier.dot, Sibling::name), earlier.sum);
-        let judgement = match is_of_earlier_request(&earlier, change, attempted_after) {
-            true => Judgement::Replayed { dot, sum },
-            false => Judgement::Written { dot, sum },
+        let outcome = match is_of_earlier_request(&earlier, change, attempted_after) {
+            true => RegisterOutcome::Replayed { dot, sum },
+            false => RegisterOutcome::Written { dot, sum },
         };
         return Ok(match repeated {
             // A majority must learn that the request was repeated, so that the receipt outlasts a further attempt.
             Some((_, version)) => {
-                Verdict::Write(NextVersion { version: version.clone(), origin: Origin::Present(judgement), memory })
+                Verdict::Write(NextVersion { version: version.clone(), origin: Origin::Present(outcome), memory })
             }
-            None => Verdict::Keep(Kept { judgement, memory }),
+            None => Verdict::Keep(Kept { outcome, memory }),
         });
     }
     Ok(match current.intent() {
         Some(intent) if !mutant("writes pass intents") => intents::locked(intent),
-        _ => judge_anew(current, operation, change, memory, facts),
+        _ => evaluate_anew(current, operation, change, memory, facts),
     })
 }
 
 /// Decides on a write that was not carried out before, and that no intent keeps out.
-fn judge_anew<'a>(
+fn evaluate_anew<'a>(
     current: &Object,
     operation: &Operation,
     change: &'a Change,
     memory: Option<Memory>,
     facts: &Facts<'_>,
 ) -> Verdict<'a> {
-    let keep = |judgement, memory| Verdict::Keep(Kept { judgement, memory });
+    let keep = |outcome, memory| Verdict::Keep(Kept { outcome, memory });
     let write = |version, origin, memory| Verdict::Write(NextVersion { version, origin, memory });
     if !is_as_expected(current, change, facts.now_us) {
         let (etag, context) = (current.etag(facts.now_us, Conflict::Siblings), current.context.clone());
-        return keep(Judgement::Refused { etag, context }, memory);
+        return keep(RegisterOutcome::Refused { etag, context }, memory);
     }
     if matches!(operation, Operation::Check(_)) {
-        return keep(Judgement::Read, memory);
+        return keep(RegisterOutcome::Read, memory);
     }
     if let Some(mut version) = current.register().filter(|_| change.renews()).cloned() {
         version.metadata.expires_us = facts.expires_us(change.expiration());
-        let judgement = Judgement::Written { dot: version.name(), sum: None };
-        return write(version, Origin::Renewal(change, judgement), memory);
+        let outcome = RegisterOutcome::Written { dot: version.name(), sum: None };
+        return write(version, Origin::Renewal(change, outcome), memory);
     }
     match new_value(operation, change, current, facts.now_us) {
         Ok(_) if change.attempt.guards_ttl && has_ttl(current, facts.now_us) => {
-            keep(Judgement::Invalid(DocumentError::RemovesTtl), memory)
+            keep(RegisterOutcome::Invalid(DocumentError::RemovesTtl), memory)
         }
         Ok(value) => write(new_version(value, change, current, facts), Origin::Write(change), memory),
-        Err(NoValue::NotANumber) => keep(Judgement::NotANumber, memory),
-        Err(NoValue::Invalid(error)) => keep(Judgement::Invalid(error), memory),
+        Err(NoValue::NotANumber) => keep(RegisterOutcome::NotANumber, memory),
+        Err(NoValue::Invalid(error)) => keep(RegisterOutcome::Invalid(error), memory),
     }
 }
 

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 use rondo_simulation::Random;
 use rondo_storage_versions::document::{Action, Edit, Path};
 use rondo_storage_versions::register::Bounds;
-use rondo_storage_versions::row::register::{Judgement, Operation, Verdict, judge};
+use rondo_storage_versions::row::register::{Operation, RegisterOutcome, Verdict, evaluate};
 use rondo_storage_versions::row::{self, Refusal};
 use rondo_storage_versions::{Change, Conflict, Dot, Object, Receipts, Round, StableContext};
 
@@ -58,12 +58,12 @@ impl Replica {
             Kind::Linearizable => {
                 self.versions += 1;
                 let addition = Operation::Add(1, Bounds::NONE, Box::new(write));
-                let judgement = match judge(&self.row, &addition, None, &facts)? {
-                    Verdict::Keep(kept) => kept.judgement,
+                let outcome = match evaluate(&self.row, &addition, None, &facts)? {
+                    Verdict::Keep(kept) => kept.outcome,
                     Verdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.versions)),
                 };
-                let (Judgement::Written { dot, .. } | Judgement::Replayed { dot, .. }) = judgement else {
-                    panic!("{judgement:?}")
+                let (RegisterOutcome::Written { dot, .. } | RegisterOutcome::Replayed { dot, .. }) = outcome else {
+                    panic!("{outcome:?}")
                 };
                 return Ok(dot);
             }

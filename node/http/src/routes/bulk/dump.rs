@@ -178,7 +178,7 @@ async fn line_of(
         let object: &Object = &read.object;
         // The key may have been written since the query found it.
         let (order, moment) = (selection.order, (now_us, bucket.conflict));
-        let is_hit = |search: &Search| search.judge(search.reduce(object.clone(), order), order, moment).is_some();
+        let is_hit = |search: &Search| search.evaluate(search.reduce(object.clone(), order), order, moment).is_some();
         if !selection.search.as_deref().is_none_or(is_hit) {
             return Vec::new();
         }

@@ -236,7 +236,7 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
             Err(failure) => return Err(failed(state, failure, &asked, RequestKind::Write)),
         };
         let earlier = idempotency_key.and_then(|name| read.object.receipts().of(name.of_renewal().id.get()));
-        let version = match judge(&asked, &read, write.change.condition.as_ref(), state.service().wall_us()) {
+        let version = match evaluate(&asked, &read, write.change.condition.as_ref(), state.service().wall_us()) {
             Ok(version) => version,
             Err(problem) => return recall_renewal(state, &asked, &read)?.ok_or(problem),
         };
@@ -264,8 +264,8 @@ async fn renew(state: &HttpState, write: Write<'_>, timing: &mut RequestTiming) 
             }
             Ok(written) => return Ok(written),
             Err(Failure::ConditionFailed { etag, context, .. }) => {
-                if let Some(replicas_us) = time_of_judge(&asked, &read, etag.as_ref(), &context) {
-                    judge(&asked, &read, write.change.condition.as_ref(), replicas_us)?;
+                if let Some(replicas_us) = time_of_evaluator(&asked, &read, etag.as_ref(), &context) {
+                    evaluate(&asked, &read, write.change.condition.as_ref(), replicas_us)?;
                 }
                 // Otherwise the next read could miss what the coordinator of the write has.
                 let mut newer = read.object.context.clone();
@@ -317,7 +317,7 @@ fn renewed_before(read: &ReadAnswer, earlier: &Receipt) -> Written {
 }
 
 /// Returns the version that gets the new TTL.
-fn judge<'a>(
+fn evaluate<'a>(
     asked: &ObjectRequest,
     read: &'a ReadAnswer,
     condition: Option<&Condition>,
@@ -335,7 +335,12 @@ fn judge<'a>(
 
 /// A time at which the object has the ETag that a replica has found without knowing further writes. The two clocks then disagree
 /// on an expiry. The replica's counts, or the renewal would be attempted again and again until they agree.
-fn time_of_judge(asked: &ObjectRequest, read: &ReadAnswer, etag: Option<&ETag>, known: &CausalContext) -> Option<u64> {
+fn time_of_evaluator(
+    asked: &ObjectRequest,
+    read: &ReadAnswer,
+    etag: Option<&ETag>,
+    known: &CausalContext,
+) -> Option<u64> {
     let mut times_us = read.object.expiries_us().flat_map(|expires_us| [expires_us - 1, expires_us]);
     let found = times_us.find(|time_us| read.object.etag(*time_us, asked.bucket.conflict).as_ref() == etag);
     found.filter(|_| read.object.context == *known)

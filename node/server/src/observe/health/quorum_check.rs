@@ -65,14 +65,14 @@ pub(super) struct Presence<'a> {
 
 /// What the requests of the buckets meet.
 #[derive(Default)]
-pub(super) struct Judgement {
+pub(super) struct QuorumAssessment {
     /// A problem for each group of buckets whose requests fail in some partition.
     pub(super) problems: Vec<Problem>,
     /// Whether requests with the default N, R and W fail, or would if there were such a bucket.
     pub(super) do_defaults_fail: bool,
 }
 
-impl Judgement {
+impl QuorumAssessment {
     /// A bucket that asks for more than the defaults does not make the cluster unavailable, and unused defaults do not either.
     pub(super) fn is_unavailable(&self) -> bool {
         self.do_defaults_fail && !self.problems.is_empty()
@@ -100,18 +100,18 @@ impl<'a> Presence<'a> {
         Self { view, serving, unwritable, behind, links }
     }
 
-    pub(super) fn judge(&self, groups: &[Group]) -> Judgement {
-        let mut judgement = Judgement::default();
+    pub(super) fn evaluate(&self, groups: &[Group]) -> QuorumAssessment {
+        let mut assessment = QuorumAssessment::default();
         for group in groups {
             let Some(problem) = self.shortfall(group) else { continue };
-            judgement.problems.extend(group.is_used.then_some(problem));
-            judgement.do_defaults_fail |= group.has_defaults;
+            assessment.problems.extend(group.is_used.then_some(problem));
+            assessment.do_defaults_fail |= group.has_defaults;
         }
-        judgement
+        assessment
     }
 
     /// Counts a partition as whole if it has all replicas in every bucket, and as below its quorum if it makes the cluster
-    /// [unavailable](Judgement::is_unavailable).
+    /// [unavailable](QuorumAssessment::is_unavailable).
     pub(super) fn partitions(&self, groups: &[Group]) -> Partitions {
         let groups = Vec::from_iter(groups.iter().map(|group| (group, self.sites(group.quorums))));
         let is_whole = |partition| {

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use rondo_ring::NodeId;
 use rondo_storage::versions::Object;
 
-use super::keys::{Arrival, Judge};
+use super::keys::{Arrival, VisibilityCheck};
 use super::log::Change;
 use super::place::Point;
 use super::{KeyStates, WatchEvent};
@@ -46,14 +46,14 @@ impl Backlog {
     }
 
     /// Adds changes that are sorted by their stamps.
-    pub(super) fn add(&mut self, changes: &[(NodeId, Change)], judge: Judge<'_>) {
+    pub(super) fn add(&mut self, changes: &[(NodeId, Change)], evaluate: VisibilityCheck<'_>) {
         self.fit_to(changes);
         for tie in changes.chunk_by(|(_, one), (_, next)| one.stamp == next.stamp) {
             let subjects = BTreeSet::from_iter(tie.iter().map(|(_, change)| (&change.key, change.expired_us)));
             for (node, change) in tie {
                 let index = subjects.range(..(&change.key, change.expired_us)).count();
                 if !self.start.skips(change.stamp, index, subjects.len()) {
-                    self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, judge);
+                    self.keys.add(*node, change, Arrival { at_us: change.stamp, id: 0 }, evaluate);
                     self.queue.push_back((Point::before(change.stamp, index, subjects.len()), change.clone()));
                 }
             }
@@ -182,12 +182,13 @@ mod tests {
 
     /// Reads the changes after a point in pages of ten stamps, with three replicas and R = 2.
     fn read(all: &[(NodeId, Change)], reporting: Reporting, start: Point) -> Vec<(WatchEvent, Point)> {
-        let judge = |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
+        let evaluate =
+            |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
         let (mut backlog, mut events) = (Backlog::new(reporting, start), Vec::new());
         let last = all.last().unwrap().1.stamp;
         for after in (start.stamp..last).step_by(10) {
             let page = all.iter().filter(|(_, change)| (after + 1..=after + 10).contains(&change.stamp));
-            backlog.add(&Vec::from_iter(page.cloned()), &judge);
+            backlog.add(&Vec::from_iter(page.cloned()), &evaluate);
             events.extend(backlog.events(if after + 10 < last { after } else { u64::MAX }, after + 10));
         }
         assert!(backlog.queue.is_empty() && backlog.due.is_empty());

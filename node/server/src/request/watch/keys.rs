@@ -20,7 +20,7 @@ const PATIENCE_US: u64 = 5_000_000;
 const WAITING_OF_KEY_MAX: usize = 1_024;
 
 /// Judges a write of a key by the nodes that have it.
-pub(super) type Judge<'a> = &'a dyn Fn(&str, &[NodeId]) -> Visibility;
+pub(super) type VisibilityCheck<'a> = &'a dyn Fn(&str, &[NodeId]) -> Visibility;
 
 /// When a report arrives.
 #[derive(Clone, Copy, Debug)]
@@ -97,10 +97,10 @@ impl KeyStates {
     }
 
     /// Adds what a node has of a key after a write.
-    pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, judge: Judge<'_>) {
+    pub(super) fn add(&mut self, node: NodeId, change: &Change, arrival: Arrival, evaluate: VisibilityCheck<'_>) {
         let (key, None, Ok(object)) = (&change.key, change.expired_us, Object::decode(&change.object)) else { return };
         if self.sent.get(key).is_some_and(|sent| sent.object.dominates(&object)) {
-            return self.add_late(node, key, &object, judge);
+            return self.add_late(node, key, &object, evaluate);
         }
         let mut writes = self.waiting.remove(key).unwrap_or_default();
         if !writes.iter().any(|write| write.object.context == object.context && write.object == object) {
@@ -115,7 +115,7 @@ impl KeyStates {
             let mut visibility = Visibility::Partial;
             if !write.holders.contains(&node) && object.dominates(&write.object) {
                 write.holders.push(node);
-                visibility = judge(key, &write.holders);
+                visibility = evaluate(key, &write.holders);
             }
             let is_due = std::mem::take(&mut is_crowded) || visibility > Visibility::Partial;
             if is_due {
@@ -127,13 +127,13 @@ impl KeyStates {
     }
 
     /// Adds a report of writes that had their event. Repeats the event if it was early.
-    fn add_late(&mut self, node: NodeId, key: &str, object: &Object, judge: Judge<'_>) {
+    fn add_late(&mut self, node: NodeId, key: &str, object: &Object, evaluate: VisibilityCheck<'_>) {
         let Some(sent) = self.sent.get_mut(key) else { return };
         let Some(holders) = sent.early.as_mut().filter(|holders| !holders.contains(&node)) else { return };
         if object.dominates(&sent.object) {
             holders.push(node);
         }
-        sent.early.take_if(|holders| judge(key, holders) == Visibility::Everywhere);
+        sent.early.take_if(|holders| evaluate(key, holders) == Visibility::Everywhere);
         self.due.push((key.to_owned(), sent.object.clone()));
     }
 
@@ -255,8 +255,9 @@ mod tests {
     /// Reports a state of a key with three replicas and R = 2. Returns the states of the events.
     fn report(keys: &mut KeyStates, node: usize, key: &str, object: &Object, at_us: u64) -> Vec<Object> {
         let change = Change { stamp: at_us, key: key.into(), object: object.encode(), expired_us: None };
-        let judge = |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
-        keys.add(NodeId(node as u128), &change, Arrival { at_us, id: at_us }, &judge);
+        let evaluate =
+            |_: &str, has: &[NodeId]| if has.len() > 1 { Visibility::Everywhere } else { Visibility::Partial };
+        keys.add(NodeId(node as u128), &change, Arrival { at_us, id: at_us }, &evaluate);
         keys.events(at_us).into_iter().map(|(_, object)| object).collect()
     }
 

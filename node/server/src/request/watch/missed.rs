@@ -91,7 +91,7 @@ impl Watches {
             }
             let mut changes = reading.complete();
             changes.retain(|(_, change)| change.key.starts_with(&prefix));
-            backlog.add(&changes, &self.judge(&scope));
+            backlog.add(&changes, &self.evaluate(&scope));
             let read_upto = reading.positions.values().copied().min().unwrap_or(id);
             // At the end of the logs, all events are due. If one is early, a live one follows.
             let due = backlog.events(reading.complete_upto(), read_upto).into_iter();

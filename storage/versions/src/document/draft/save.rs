@@ -59,7 +59,7 @@ impl<'a> Draft<'a> {
         for (&leaf, verdict) in sent.iter().zip(verdicts) {
             let kind = match verdict {
                 Verdict::Unchanged if !mutant("writes unchanged fields") => None,
-                Verdict::Unknown if !starts_anew => self.judge(leaf, may_be_removed)?,
+                Verdict::Unknown if !starts_anew => self.evaluate(leaf, may_be_removed)?,
                 _ => Some(Kind::Value),
             };
             match kind {
@@ -80,7 +80,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Decides on a value at a path of which the context does not tell what the client has seen. `None` leaves the field alone.
-    fn judge(&self, leaf: &Node<'_>, may_be_removed: bool) -> Result<Option<Kind>, DocumentError> {
+    fn evaluate(&self, leaf: &Node<'_>, may_be_removed: bool) -> Result<Option<Kind>, DocumentError> {
         match shown::node(entries::here(self.held, leaf.path), false, |entry| self.life.shows(entry)) {
             // Changed or not, the document shows what the client sends.
             Some(shown) if spelling::is_same(shown.value.as_deref(), leaf.value.as_deref()) => Ok(None),

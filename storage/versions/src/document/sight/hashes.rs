@@ -200,11 +200,11 @@ impl Hashes {
             }
             confirmed.extend((of_gone_values.len() < before).then_some(leaf));
         }
-        let judge = |leaf: &&Node<'_>| match confirmed.binary_search_by_key(&leaf.path, |seen| seen.path) {
+        let evaluate = |leaf: &&Node<'_>| match confirmed.binary_search_by_key(&leaf.path, |seen| seen.path) {
             Ok(place) => Verdict::of_values(confirmed[place], leaf),
             Err(_) => Verdict::unchanged_if(self.of_leaf(leaf).any(|hash| of_gone_values.binary_search(&hash).is_ok())),
         };
-        sent.iter().map(judge).collect()
+        sent.iter().map(evaluate).collect()
     }
 
     /// The different hashes that a sight can have for this value.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use rondo_simulation::{mutant, reached};
 
 use super::{
-    Facts, Judgement, Kept, Memory, NextVersion, Origin, Refusal, Verdict, is_as_expected, judge_anew, without_dot,
+    Facts, Kept, Memory, NextVersion, Origin, Refusal, RegisterOutcome, Verdict, evaluate_anew, is_as_expected,
+    without_dot,
 };
 use crate::intent::{Action, Effect, Intent, IntentAnswer, IntentId, Lock, Prepare, Purpose, Role, Serial, Step};
 use crate::{ActorId, Attempt, Change, Dot, Generation, Metadata, Object, Receipt, Round, Sibling};
@@ -29,7 +30,7 @@ impl Completion {
         version: &mut Sibling,
         generation: Generation,
         memory: Option<&mut Memory>,
-    ) -> Judgement {
+    ) -> RegisterOutcome {
         let dot = version.dot;
         let receipt = match self {
             Self::Lay(mut intent, laid) => {
@@ -40,7 +41,7 @@ impl Completion {
                 }
                 assert!(version.metadata.intent.is_none(), "invariant: a key has one intent at a time (N1)");
                 version.metadata.intent = Some(Arc::new(intent));
-                return Judgement::Intent(laid(serial));
+                return RegisterOutcome::Intent(laid(serial));
             }
             Self::Write(receipt) => {
                 let own = version.metadata.past_writes.last_mut().expect("invariant: a new version names its write");
@@ -54,16 +55,16 @@ impl Completion {
             receipts.make_room();
         }
         receipts.add(receipt);
-        Judgement::Written { dot: version.name(), sum: receipt.sum }
+        RegisterOutcome::Written { dot: version.name(), sum: receipt.sum }
     }
 }
 
-fn keep(judgement: Judgement) -> Verdict<'static> {
-    Verdict::Keep(Kept { judgement, memory: None })
+fn keep(outcome: RegisterOutcome) -> Verdict<'static> {
+    Verdict::Keep(Kept { outcome, memory: None })
 }
 
 fn answer(answer: IntentAnswer) -> Verdict<'static> {
-    keep(Judgement::Intent(answer))
+    keep(RegisterOutcome::Intent(answer))
 }
 
 /// The verdict on a request that has met this intent.
@@ -108,7 +109,7 @@ pub(super) fn prepare<'a>(current: &Object, prepare: &'a Prepare, facts: &Facts<
         Past::Committed(earlier) => Ok(repeat(current, change, earlier, memory)),
         Past::New if is_recall => Ok(answer(IntentAnswer::New)),
         Past::Unknown if is_recall => Err(Refusal::OutcomeForgotten),
-        past @ (Past::New | Past::Unknown) => Ok(judge_line(current, prepare, change, past, facts)),
+        past @ (Past::New | Past::Unknown) => Ok(evaluate_line(current, prepare, change, past, facts)),
     }
 }
 
@@ -138,11 +139,11 @@ fn repeat(current: &Object, change: &Change, earlier: Receipt, mut memory: Memor
         return answer(IntentAnswer::Repeated);
     }
     memory.note_retry(earlier);
-    let origin = Origin::Present(Judgement::Intent(IntentAnswer::Repeated));
+    let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Repeated));
     Verdict::Write(NextVersion { version: present_version(current), origin, memory: Some(memory) })
 }
 
-fn judge_line<'a>(
+fn evaluate_line<'a>(
     current: &Object,
     prepare: &Prepare,
     change: &'a Change,
@@ -150,10 +151,10 @@ fn judge_line<'a>(
     facts: &Facts<'_>,
 ) -> Verdict<'a> {
     assert!(current.intent().is_none(), "invariant: a line is judged only on a key without an intent (N1)");
-    let effect = match judge_anew(current, &prepare.line, change, None, facts) {
+    let effect = match evaluate_anew(current, &prepare.line, change, None, facts) {
         Verdict::Write(NextVersion { version, origin: Origin::Write(_), .. }) => Effect::Write(version),
         Verdict::Write(NextVersion { version, .. }) => Effect::Renewal(version),
-        Verdict::Keep(Kept { judgement: Judgement::Read, .. }) => Effect::Nothing,
+        Verdict::Keep(Kept { outcome: RegisterOutcome::Read, .. }) => Effect::Nothing,
         refused @ Verdict::Keep(_) => return refused,
     };
     if prepare.purpose == Purpose::Trial {
@@ -208,7 +209,7 @@ pub(super) fn take(
         }
         (Action::Commit(_), Role::Committed(_)) => {
             let sum = present.metadata.past_writes.last().and_then(|own| own.sum);
-            keep(Judgement::Written { dot: present.name(), sum })
+            keep(RegisterOutcome::Written { dot: present.name(), sum })
         }
         (Action::Abort, Role::Undecided) => remove(present),
         (Action::Abort, Role::Committed(_)) if mutant("aborts after a commit") => remove(present),
@@ -250,7 +251,7 @@ fn apply(
 fn remove(present: &Sibling) -> Verdict<'static> {
     let mut version = present.clone();
     version.metadata.intent = None;
-    let origin = Origin::Present(Judgement::Intent(IntentAnswer::Removed));
+    let origin = Origin::Present(RegisterOutcome::Intent(IntentAnswer::Removed));
     Verdict::Write(NextVersion { version, origin, memory: None })
 }
 
@@ -259,7 +260,7 @@ fn result(current: &Object, request: u64) -> Verdict<'static> {
     let Some(earlier) = current.receipts().of(request) else { return answer(IntentAnswer::Gone) };
     // A renewal has kept the name of its version.
     let dot: Dot = current.register().filter(|version| earlier.follows(version)).map_or(earlier.dot, Sibling::name);
-    keep(Judgement::Written { dot, sum: earlier.sum })
+    keep(RegisterOutcome::Written { dot, sum: earlier.sum })
 }
 
 /// Like [`result`], but waits for a secondary of that transaction. Another key may have shown the receipt first (N5).
@@ -279,7 +280,7 @@ fn commit_without_primary(
     facts: &Facts<'_>,
 ) -> Result<Verdict<'static>, Refusal> {
     if mutant("commits without its primary") {
-        return Ok(keep(Judgement::Written { dot: Round(0).dot(1), sum: None }));
+        return Ok(keep(RegisterOutcome::Written { dot: Round(0).dot(1), sum: None }));
     }
     let receipts = current.receipts();
     if receipts.of(step.request).is_some() {

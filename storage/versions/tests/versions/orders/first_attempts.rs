@@ -87,11 +87,11 @@ struct Search<'a> {
 fn violation(scenario: &Scenario, rule: Rule) -> Option<Shown> {
     let mut search = Search { scenario, rule, replicas: Replicas::new(scenario) };
     let (mut open, mut known) = (VecDeque::from([State::default()]), HashSet::new());
-    let (mut judged, promise) = (HashSet::new(), scenario.promise.unwrap());
+    let (mut evaluated, promise) = (HashSet::new(), scenario.promise.unwrap());
     while let Some(state) = open.pop_front() {
         let healed = state.replicas.into_iter().reduce(|held, other| search.merged(held, other)).unwrap();
         let acknowledged = Vec::from_iter((0..scenario.steps.len()).map(|it| search.is_acknowledged(&state, it)));
-        if judged.insert((healed.row, acknowledged.clone())) {
+        if evaluated.insert((healed.row, acknowledged.clone())) {
             let ops = scenario.steps.iter().zip(acknowledged).filter(|(_, is_done)| *is_done).map(|(step, _)| step.op);
             let shown = search.replicas.shown(healed.row, Moment::default());
             if !promise(&shown, &Vec::from_iter(ops)) {
@@ -100,7 +100,7 @@ fn violation(scenario: &Scenario, rule: Rule) -> Option<Shown> {
         }
         open.extend(search.successors(state).into_iter().filter(|next| known.insert(*next)));
     }
-    assert!(judged.iter().any(|(_, all)| !all.contains(&false)), "no order acknowledges all requests");
+    assert!(evaluated.iter().any(|(_, all)| !all.contains(&false)), "no order acknowledges all requests");
     None
 }
 

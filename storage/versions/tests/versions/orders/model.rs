@@ -92,7 +92,7 @@ impl Model<'_> {
     }
 
     /// Compares what a reader gets with the history of its replica.
-    pub(super) fn judge(&self, shown: &Shown, history: History, second: u64) -> Result<(), String> {
+    pub(super) fn evaluate(&self, shown: &Shown, history: History, second: u64) -> Result<(), String> {
         if let Some(promise) = self.0.promise {
             let known = Vec::from_iter(self.ops(history.known));
             return if promise(shown, &known) { Ok(()) } else { Err(format!("the promise is broken after {known:?}")) };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use rondo_storage_versions::document::{Action, Edit, JsonPatch};
 use rondo_storage_versions::register::Bounds;
 use rondo_storage_versions::row::Facts;
-use rondo_storage_versions::row::register::{Judgement, Operation, Verdict, judge};
+use rondo_storage_versions::row::register::{Operation, RegisterOutcome, Verdict, evaluate};
 use rondo_storage_versions::{Change, Condition, ETag, Expiration, Object, Round, StableContext};
 
 use crate::rows::{Instance, SECOND, change, check_and_catch, id_of_key};
@@ -76,13 +76,13 @@ impl Leader {
         let operation = self.operation(request, is_repeated);
         let (instance, stable) = (Instance::new(1, 0), StableContext::default());
         let facts = Facts { has_exact_writes: self.has_exact_writes, ..instance.facts(NOW_US, &stable) };
-        let judgement = match judge(&self.row, &operation, None, &facts).unwrap() {
-            Verdict::Keep(kept) => kept.judgement,
+        let outcome = match evaluate(&self.row, &operation, None, &facts).unwrap() {
+            Verdict::Keep(kept) => kept.outcome,
             Verdict::Write(next) => next.write(&mut self.row, Round(1).dot(self.sent.len() as u32)),
         };
         self.row = Object::decode(&self.row.encode()).unwrap();
-        match judgement {
-            Judgement::Written { sum, .. } | Judgement::Replayed { sum, .. } => Ok(sum),
+        match outcome {
+            RegisterOutcome::Written { sum, .. } | RegisterOutcome::Replayed { sum, .. } => Ok(sum),
             _ => Err(()),
         }
     }
@@ -161,7 +161,7 @@ fn fail_over(earlier: u32, is_carried_out: bool, later: u32, [first_us, second_u
         (change.metadata.write_id, change.attempt.asked_us, sequence) = (id, asked_us, sequence + 1);
         let operation = Operation::Add(1, Bounds::NONE, Box::new(change));
         let facts = Facts { has_exact_writes: true, ..instance.facts(now_us, &stable) };
-        if let Verdict::Write(next) = judge(&row, &operation, attempted_after, &facts).ok()? {
+        if let Verdict::Write(next) = evaluate(&row, &operation, attempted_after, &facts).ok()? {
             next.write(&mut row, Round(1).dot(sequence));
         }
         row.number(now_us)

@@ -61,14 +61,14 @@ enum Move {
 
 /// Returns the number of states, or the shortest way to a violation.
 pub(super) fn every_order(scenario: &Scenario) -> Result<usize, String> {
-    let (replicas, model, judged) = (Replicas::new(scenario), Model(scenario), HashSet::new());
-    let mut search = Search { scenario, replicas, model, judged, first: Replica::default(), accepted: 0 };
+    let (replicas, model, evaluated) = (Replicas::new(scenario), Model(scenario), HashSet::new());
+    let mut search = Search { scenario, replicas, model, evaluated, first: Replica::default(), accepted: 0 };
     let first = search.first_state()?;
     // Each state has the one before it, and the move between them.
     let (mut states, mut known) = (vec![(first, None)], HashSet::from([first]));
     let mut visited = 0;
     while let Some(&(state, _)) = states.get(visited) {
-        search.judge(&state).map_err(|violation| search.explain(&states, visited, None, &violation))?;
+        search.evaluate(&state).map_err(|violation| search.explain(&states, visited, None, &violation))?;
         for next in search.moves(&state) {
             let after = search.make(state, next).map_err(|it| search.explain(&states, visited, Some(next), &it))?;
             if after != state && known.insert(after) {
@@ -91,7 +91,7 @@ struct Search<'a> {
     model: Model<'a>,
     /// What all replicas had at the beginning.
     first: Replica,
-    judged: HashSet<(Replica, u64)>,
+    evaluated: HashSet<(Replica, u64)>,
     /// The requests that some order has accepted.
     accepted: u16,
 }
@@ -238,12 +238,12 @@ impl Search<'_> {
         replicas
     }
 
-    fn judge(&mut self, state: &State) -> Result<(), String> {
+    fn evaluate(&mut self, state: &State) -> Result<(), String> {
         let Moment { second, .. } = state.moment;
         for (replica, held) in state.replicas.into_iter().enumerate() {
-            if self.judged.insert((held, second)) {
+            if self.evaluated.insert((held, second)) {
                 let shown = self.replicas.shown(held.row, state.moment);
-                let verdict = self.model.judge(&shown, held.history, second);
+                let verdict = self.model.evaluate(&shown, held.history, second);
                 verdict.map_err(|violation| {
                     format!("{violation}; owner {replica} shows {:?} in {}", shown.values, shown.json)
                 })?;

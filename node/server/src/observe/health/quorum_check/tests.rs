@@ -31,14 +31,14 @@ pub(in crate::observe::health) fn regions(this: u128, members: u8, down: &[u128]
 }
 
 /// The problems, whether the cluster is unavailable, and the partitions that are whole and below their quorum.
-fn judged(view: &View, findings: &BTreeMap<NodeId, Findings>, groups: &[Group]) -> (Vec<String>, bool, [u32; 2]) {
+fn evaluated(view: &View, findings: &BTreeMap<NodeId, Findings>, groups: &[Group]) -> (Vec<String>, bool, [u32; 2]) {
     let links = Links::of(view, findings);
     let presence = Presence::new(view, Some(findings), &links, |_| false);
-    let (judgement, Partitions { all_owners, below_quorum, .. }) =
-        (presence.judge(groups), presence.partitions(groups));
+    let (assessment, Partitions { all_owners, below_quorum, .. }) =
+        (presence.evaluate(groups), presence.partitions(groups));
     let problems =
-        judgement.problems.iter().cloned().chain(links.problems()).map(|problem| problem.to_string()).collect();
-    (problems, judgement.is_unavailable(), [all_owners, below_quorum])
+        assessment.problems.iter().cloned().chain(links.problems()).map(|problem| problem.to_string()).collect();
+    (problems, assessment.is_unavailable(), [all_owners, below_quorum])
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_replica_that_waits_for_its_refill_is_no_reader() {
     let with = |untrusted: &[u16], partly: &[(u16, u8)]| {
         let reach = Some(Reach { partly_trusted: partly.iter().copied().collect(), ..Reach::default() });
         let findings = [(NodeId(2), Findings { untrusted: untrusted.into(), reach, ..Findings::default() })];
-        judged(&view(3, 3, &[3]), &findings.into(), &[defaults(3)]).0
+        evaluated(&view(3, 3, &[3]), &findings.into(), &[defaults(3)]).0
     };
     assert_eq!(with(&[3, 9], &[(9, 2)]), ["2 of 16 partitions of buckets with the default N, R and W cannot be read"]);
     assert!(with(&[], &[]).is_empty() && with(&[3], &[(3, 3)]).is_empty());
@@ -60,7 +60,7 @@ fn full(members: &[u128]) -> BTreeMap<NodeId, Findings> {
 
 #[test]
 fn a_replica_that_stores_nothing_counts_for_reads_but_not_for_writes() {
-    let with = |members| judged(&view(3, 3, &[]), &full(members), &[defaults(3)]);
+    let with = |members| evaluated(&view(3, 3, &[]), &full(members), &[defaults(3)]);
     let problem = "16 of 16 partitions of buckets with the default N, R and W cannot be written";
     assert_eq!(with(&[2]), (vec![], false, [0, 0]));
     assert_eq!(with(&[2, 3]), (vec![problem.into()], true, [0, 16]));
@@ -105,30 +105,30 @@ fn every_kind_of_bucket_needs_enough_disks() {
 #[test]
 fn a_sloppy_write_fails_without_fallbacks() {
     let group = Group { quorums: Quorums { is_sloppy: true, ..defaults(3).quorums }, ..own("b", 3, QUORUM) };
-    let (problems, ..) = judged(&view(3, 3, &[2, 3]), &BTreeMap::new(), &[group]);
+    let (problems, ..) = evaluated(&view(3, 3, &[2, 3]), &BTreeMap::new(), &[group]);
     assert_eq!(problems, ["16 of 16 partitions of bucket b cannot be written"]);
 }
 
 #[test]
 fn full_disks_fail_the_local_quorums_of_their_own_region() {
-    let (problems, ..) = judged(&regions(1, 6, &[]), &full(&[4, 5]), &[own("carts", 6, LOCAL)]);
+    let (problems, ..) = evaluated(&regions(1, 6, &[]), &full(&[4, 5]), &[own("carts", 6, LOCAL)]);
     assert_eq!(problems, ["4 of 4 partitions of bucket carts cannot be written in us"]);
 }
 
 #[test]
 fn replicas_beyond_the_default_n_are_missed_by_their_buckets() {
     let (view, none) = (regions(1, 6, &[4, 5, 6]), BTreeMap::new());
-    assert_eq!(judged(&view, &none, &[defaults(3)]), (vec![], false, [4, 0]));
-    assert_eq!(judged(&view, &none, &[defaults(3), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
+    assert_eq!(evaluated(&view, &none, &[defaults(3)]), (vec![], false, [4, 0]));
+    assert_eq!(evaluated(&view, &none, &[defaults(3), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
 }
 
 #[test]
 fn unused_defaults_do_not_fail() {
     let (none, unused) = (BTreeMap::new(), |n| Group { is_used: false, ..defaults(n) });
     for (view, n) in [(regions(1, 6, &[4, 5, 6]), 6), (regions(4, 6, &[1, 2, 3]), 3)] {
-        assert_eq!(judged(&view, &none, &[unused(n), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
+        assert_eq!(evaluated(&view, &none, &[unused(n), own("carts", 6, LOCAL)]), (vec![], false, [0, 0]));
         for groups in [[defaults(n), own("carts", 6, LOCAL)], [unused(n), own("carts", 6, QUORUM)]] {
-            let (problems, is_unavailable, partitions) = judged(&view, &none, &groups);
+            let (problems, is_unavailable, partitions) = evaluated(&view, &none, &groups);
             assert_eq!((problems.len(), is_unavailable, partitions), (1, true, [0, 4]));
         }
     }
@@ -148,7 +148,7 @@ fn every_region_finds_the_broken_link_between_two() {
         let groups = [defaults(7), own("home", 3, QUORUM)];
         let problems = ["4 of 4 partitions of bucket home cannot be read in za", "the link between eu and za is down"];
         assert_eq!(
-            judged(&view, &(1..=7).map(found).collect(), &groups),
+            evaluated(&view, &(1..=7).map(found).collect(), &groups),
             (problems.map(String::from).into(), false, [0, 0])
         );
     }

@@ -38,7 +38,7 @@ impl Watches {
                 }
                 Some(Round::Changes { changes, has_more }) => {
                     let mut rest = backlog.take().unwrap_or_else(begin);
-                    rest.add(&changes, &self.judge(&scope));
+                    rest.add(&changes, &self.evaluate(&scope));
                     drop(changes);
                     let (read_upto, place_of) = (reading.read_upto(), self.places(&reading));
                     // At the end all events are due. If reads do not show a write yet, further replicas will get entries for it.

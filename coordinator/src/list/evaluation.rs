@@ -12,12 +12,18 @@ pub(super) type Rows = SmallVec<Object, 3>;
 
 impl ListRequest {
     /// Judges a key of a listing without an index.
-    pub(super) fn judge_key(&self, key: &str, rows: Rows) -> Option<ListItem> {
+    pub(super) fn evaluate_key(&self, key: &str, rows: Rows) -> Option<ListItem> {
         self.shown(key, &merged(rows)?)
     }
 
     /// Judges a key that an index has nominated. The hit can have any position after the client's cursor.
-    pub(super) fn judge_nominated(&self, search: &Search, key: &str, rows: Rows, majority: usize) -> Option<ListItem> {
+    pub(super) fn evaluate_nominated(
+        &self,
+        search: &Search,
+        key: &str,
+        rows: Rows,
+        majority: usize,
+    ) -> Option<ListItem> {
         if mutant("believes the entries of an index") {
             return self.first_hit(key, rows);
         }
@@ -47,7 +53,7 @@ impl ListRequest {
 
     fn hit_anywhere(&self, key: &str, row: Object) -> Option<ListItem> {
         let search = self.selection.search.as_ref()?;
-        let (terms, summary) = search.judge(row, self.selection.order, (self.now_us, self.conflict))?;
+        let (terms, summary) = search.evaluate(row, self.selection.order, (self.now_us, self.conflict))?;
         Some(ListItem { position: terms + key, ..self.shown(key, &summary)? })
     }
 
