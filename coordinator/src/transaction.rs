@@ -59,7 +59,7 @@ use rondo_storage::versions::intent::{Action, Intent, IntentId, Serial, Step};
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::register::RegisterAnswer;
-use reading::{Round, Sighting};
+use reading::{Observation, Round};
 use refusing::Inquiry;
 use retries::Committer;
 
@@ -193,7 +193,7 @@ struct Entry {
     /// Whether the key may have forgotten an earlier attempt when it took that intent.
     is_in_doubt: bool,
     /// The last read of an unlocked key.
-    sighting: Option<Sighting>,
+    observation: Option<Observation>,
     written: Option<WriteAnswer>,
 }
 

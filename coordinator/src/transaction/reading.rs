@@ -35,13 +35,13 @@ const SHARING_PAUSE: Duration = Duration::from_millis(5);
 
 /// How a key appeared in a round.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sighting {
+pub(super) struct Observation {
     appearance: Appearance,
     /// When that round began.
     after: Now,
 }
 
-impl Sighting {
+impl Observation {
     /// Whether the key has certainly not changed since.
     fn still_holds(&self, appearance: Appearance, now: Now) -> bool {
         // A key that was written, deleted and reaped appears as before. The receipt of the delete delays that by its window.
@@ -72,7 +72,7 @@ pub(super) struct Round {
 impl Transaction {
     /// Whether the unlocked keys need a read to compare with. A single check does not: it holds at the instant of its read.
     pub(super) fn needs_first_round(&self) -> bool {
-        let is_unseen = self.entries.iter().any(|entry| !entry.locks && entry.sighting.is_none());
+        let is_unseen = self.entries.iter().any(|entry| !entry.locks && entry.observation.is_none());
         is_unseen && self.compares()
     }
 
@@ -110,7 +110,7 @@ impl Transaction {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
         self.deferred = self.entries_where(|entry| entry.locks);
-        self.entries.iter_mut().for_each(|entry| (entry.locks, entry.sighting) = (false, None));
+        self.entries.iter_mut().for_each(|entry| (entry.locks, entry.observation) = (false, None));
         Turn { pause: SHARING_PAUSE, ..self.begin(moment) }
     }
 
@@ -175,7 +175,7 @@ impl Transaction {
             if let Some(refusal) = self.entries[entry].refusal(&read, round.began.wall_us) {
                 return self.abort(Ending::Refused(self.failure(entry, Err(refusal), Outcome::NotApplied)), moment);
             }
-            self.note_sighting(entry, read.object.appearance(), &mut round, moment.now);
+            self.note_observation(entry, read.object.appearance(), &mut round, moment.now);
             round.reads.extend((self.kind == Kind::Reads).then_some(read));
         }
         if round.reads.iter().map(|read| read.object.values_bytes()).sum::<usize>() > READ_BYTES_MAX {
@@ -184,9 +184,9 @@ impl Transaction {
         self.read_on(round, moment)
     }
 
-    fn note_sighting(&mut self, entry: usize, appearance: Appearance, round: &mut Round, now: Now) {
+    fn note_observation(&mut self, entry: usize, appearance: Appearance, round: &mut Round, now: Now) {
         let is_compared = round.validates && !self.entries[entry].locks && self.compares();
-        let earlier = self.entries[entry].sighting.replace(Sighting { appearance, after: round.began.now });
+        let earlier = self.entries[entry].observation.replace(Observation { appearance, after: round.began.now });
         if is_compared && !earlier.is_some_and(|earlier| earlier.still_holds(appearance, now)) {
             round.changed.push(entry);
         }

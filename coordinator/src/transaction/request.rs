@@ -178,7 +178,16 @@ impl TransactionRequest {
             // If a power cut took an intent from a majority, half of the transaction would remain.
             change.durability = Durability::Fsync;
 
-            Entry { line: place, key, operation, locks, held: None, is_in_doubt: false, sighting: None, written: None }
+            Entry {
+                line: place,
+                key,
+                operation,
+                locks,
+                held: None,
+                is_in_doubt: false,
+                observation: None,
+                written: None,
+            }
         };
         let mut entries = Vec::from_iter(self.lines.into_iter().enumerate().map(entry));
         entries.sort_by_key(|entry| entry.key.name());

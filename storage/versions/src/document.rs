@@ -28,7 +28,7 @@
 //! | **exact** | Written in the form of cluster version 8 or later, in which a write is refused rather than guessed. | `author.rs` |
 //! | **draft** | A document while a write changes it. | `draft.rs` |
 //! | **behind** | The author lacks writes that the client has seen. | `draft.rs` |
-//! | **sight** | What a client has seen beyond its context: hashes of the values, and the totals of the counters. It is part of the token. | `sight.rs` |
+//! | **sight** | What a client has seen beyond its context: hashes of the values, and the totals of the counters. It is part of the token. | `seen_fields.rs` |
 //! | **intact** | A stored field that the client has seen, and that no write has changed since. | `draft/save.rs` |
 //! | **save** | A PUT with a context. It is **partial** if it leaves some values unchanged, and so writes only the others. | `draft/save.rs` |
 //! | **torn** | An object of which a removal would leave only a **fragment**: what a concurrent partial PUT has written. | `merge.rs` |
@@ -56,8 +56,8 @@ mod json_patch;
 mod life;
 mod merge;
 mod path;
+mod seen_fields;
 mod shown;
-mod sight;
 mod spelling;
 mod write;
 
@@ -74,15 +74,15 @@ pub(crate) use json::Cursor;
 pub use json::{Fields, Selected, select, select_each};
 pub use json_patch::{JsonPatch, Mismatch};
 pub use path::Path;
+pub use seen_fields::note_counters;
 pub use shown::Conflicts;
-pub use sight::note_counters;
 
 use super::wire::{Length, Reader, Sink};
 use super::{ActorId, CausalContext, Dot, EnvelopeError, Metadata, Object, Sibling, envelope};
 use entries::{Entries, Entry, Kind};
 use json_patch::{OPERATIONS_MAX, PARTS_MAX};
 use life::Life;
-use sight::Room;
+use seen_fields::Room;
 
 /// The maximum number of objects and arrays that enclose a value.
 pub const DEPTH_MAX: usize = 32;
@@ -224,21 +224,25 @@ impl Object {
     }
 
     /// What a client that reads the document must send back beside its context `seen` (D3). Empty for a plain value.
-    pub fn sight(&self, seen: &CausalContext) -> Vec<u8> {
-        self.sight_at(ClusterVersion::HIGHEST, seen)
+    pub fn seen_fields(&self, seen: &CausalContext) -> Vec<u8> {
+        self.seen_fields_at(ClusterVersion::HIGHEST, seen)
     }
 
-    /// The [sight](Self::sight) in the form that all members of a cluster with this version can read.
-    pub fn sight_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
+    /// The [sight](Self::seen_fields) in the form that all members of a cluster with this version can read.
+    pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext) -> Vec<u8> {
         let Some(shown) = self.siblings.first().filter(|_| self.is_document()) else { return Vec::new() };
         let last_life = self.context_of_last_life().filter(|last| !last.covers(seen));
-        sight::of_entries(&self.entries().to_vec(), last_life.as_ref(), Room::beside(version, seen, &shown.metadata))
+        seen_fields::of_entries(
+            &self.entries().to_vec(),
+            last_life.as_ref(),
+            Room::beside(version, seen, &shown.metadata),
+        )
     }
 
-    /// The [sight](Self::sight) for a client that gets a 404, if the object is a document that has expired.
-    pub fn sight_of_expiry(&self, now_us: u64) -> Option<Vec<u8>> {
+    /// The [sight](Self::seen_fields) for a client that gets a 404, if the object is a document that has expired.
+    pub fn seen_fields_of_expiry(&self, now_us: u64) -> Option<Vec<u8>> {
         let expired = self.siblings.first().filter(|version| self.is_document() && version.has_expired(now_us))?;
-        Some(sight::of_expiry(expired.metadata.expires_us))
+        Some(seen_fields::of_expiry(expired.metadata.expires_us))
     }
 
     /// The whole number that a document shows at this path, if any.

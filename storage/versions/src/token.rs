@@ -23,9 +23,9 @@ pub enum TokenError {
 
 /// The format of a token with only a context.
 const VERSION: u8 = 1;
-/// The format in which the [sight](super::Object::sight) of a document, or the [citations](super::Object::citations) of
+/// The format in which the [sight](super::Object::seen_fields) of a document, or the [citations](super::Object::citations) of
 /// another object, precede the context, with their length.
-const VERSION_WITH_SIGHT: u8 = 2;
+const VERSION_WITH_SEEN_FIELDS: u8 = 2;
 const KEY_HASH_BYTES: usize = 8;
 /// Room for a token with a few ranges. A longer one makes its buffer grow.
 const USUAL_BYTES: usize = 128;
@@ -54,12 +54,12 @@ pub struct ContextTokens {
 fn content(signed: &[u8]) -> Option<(CausalContext, &[u8])> {
     let (head, rest) = signed.split_first_chunk::<HEAD_BYTES>()?;
     let mut reader = Reader::new(rest);
-    let sight = match head[0] {
+    let seen_fields = match head[0] {
         VERSION => &[][..],
-        VERSION_WITH_SIGHT => reader.sized().ok()?,
+        VERSION_WITH_SEEN_FIELDS => reader.sized().ok()?,
         _ => return None,
     };
-    Some((CausalContext::decode(&rest[rest.len() - reader.remaining()..]).ok()?, sight))
+    Some((CausalContext::decode(&rest[rest.len() - reader.remaining()..]).ok()?, seen_fields))
 }
 
 impl ContextTokens {
@@ -96,18 +96,18 @@ impl ContextTokens {
         self.sealed(key, context, &[])
     }
 
-    /// Like [`seal`](Self::seal), with the [sight](super::Object::sight) of a document if there is room for both.
-    pub fn seal_with_sight(&self, key: &Key, context: &CausalContext, sight: &[u8]) -> String {
-        let fits = context.encoded_len() + size_of::<u16>() + sight.len() <= Self::CONTEXT_BYTES_MAX;
-        if fits { self.sealed(key, context, sight) } else { self.seal(key, context) }
+    /// Like [`seal`](Self::seal), with the [sight](super::Object::seen_fields) of a document if there is room for both.
+    pub fn seal_with_seen_fields(&self, key: &Key, context: &CausalContext, seen_fields: &[u8]) -> String {
+        let fits = context.encoded_len() + size_of::<u16>() + seen_fields.len() <= Self::CONTEXT_BYTES_MAX;
+        if fits { self.sealed(key, context, seen_fields) } else { self.seal(key, context) }
     }
 
-    fn sealed(&self, key: &Key, context: &CausalContext, sight: &[u8]) -> String {
-        let mut bytes = Vec::with_capacity(USUAL_BYTES + sight.len());
-        bytes.push(if sight.is_empty() { VERSION } else { VERSION_WITH_SIGHT });
+    fn sealed(&self, key: &Key, context: &CausalContext, seen_fields: &[u8]) -> String {
+        let mut bytes = Vec::with_capacity(USUAL_BYTES + seen_fields.len());
+        bytes.push(if seen_fields.is_empty() { VERSION } else { VERSION_WITH_SEEN_FIELDS });
         bytes.extend_from_slice(&self.key_hash(key));
-        if !sight.is_empty() {
-            bytes.put_sized(sight);
+        if !seen_fields.is_empty() {
+            bytes.put_sized(seen_fields);
         }
         context.encode_into(&mut bytes);
         let mac = self.mac(&bytes);
@@ -117,13 +117,13 @@ impl ContextTokens {
 
     /// Decodes a client's token. Its content is read only after it has been authenticated.
     pub fn open(&self, key: &Key, token: &str) -> Result<CausalContext, TokenError> {
-        self.open_with_sight(key, token).map(|(context, _)| context)
+        self.open_with_seen_fields(key, token).map(|(context, _)| context)
     }
 
     /// Like [`open`](Self::open). Also returns the sight, which is empty if the token has none.
-    pub fn open_with_sight(&self, key: &Key, token: &str) -> Result<(CausalContext, Bytes), TokenError> {
+    pub fn open_with_seen_fields(&self, key: &Key, token: &str) -> Result<(CausalContext, Bytes), TokenError> {
         match (self.open_own(key, token), &self.other) {
-            (Err(TokenError::Forged), Some(other)) => other.open_with_sight(key, token),
+            (Err(TokenError::Forged), Some(other)) => other.open_with_seen_fields(key, token),
             (opened, _) => opened,
         }
     }
@@ -138,11 +138,11 @@ impl ContextTokens {
         if !bool::from(self.mac(signed).ct_eq(mac)) {
             return Err(TokenError::Forged);
         }
-        let (context, sight) = content(signed).ok_or(TokenError::Forged)?;
+        let (context, seen_fields) = content(signed).ok_or(TokenError::Forged)?;
         if signed[1..HEAD_BYTES] != self.key_hash(key) {
             return Err(TokenError::Foreign);
         }
-        Ok((context, Bytes::copy_from_slice(sight)))
+        Ok((context, Bytes::copy_from_slice(seen_fields)))
     }
 
     /// Decodes a token without the secret, and so without any check. Only for a program that has just got it from a node.
@@ -181,6 +181,6 @@ mod tests {
             URL_SAFE_NO_PAD.encode(bytes)
         };
         assert_eq!(tokens.open(&key, &with_version(VERSION)), Ok(CausalContext::default()));
-        assert_eq!(tokens.open(&key, &with_version(VERSION_WITH_SIGHT + 1)), Err(TokenError::Forged));
+        assert_eq!(tokens.open(&key, &with_version(VERSION_WITH_SEEN_FIELDS + 1)), Err(TokenError::Forged));
     }
 }

@@ -57,7 +57,7 @@ pub(super) fn put_edit(out: &mut Vec<u8>, edit: &Edit) {
     }
     out.push(u8::from(edit.keeps_ttl));
     out.extend_from_slice(&edit.bytes_max.to_le_bytes());
-    put_bytes(out, &edit.sight);
+    put_bytes(out, &edit.seen_fields);
 }
 
 pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireError> {
@@ -76,7 +76,7 @@ pub(super) fn take_edit(input: &mut Bytes, value: &[u8]) -> Result<Edit, WireErr
     };
     let action = action.ok_or(WireError::Value("edit"))?;
     let (keeps_ttl, bytes_max) = (take_u8(input)? != 0, take_u32(input)?);
-    Ok(Edit { action, keeps_ttl, bytes_max, sight: take_bytes(input, "sight", TEXT_BYTES_MAX)? })
+    Ok(Edit { action, keeps_ttl, bytes_max, seen_fields: take_bytes(input, "sight", TEXT_BYTES_MAX)? })
 }
 
 pub(super) fn put_error(out: &mut Vec<u8>, error: &DocumentError) {

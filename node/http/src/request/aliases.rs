@@ -155,7 +155,8 @@ impl Translation<'_> {
 
     fn is_context(&self, text: &str) -> bool {
         let key = path::key(self.found.rest(self.parts.uri.path())).ok();
-        key.zip(self.state.service().tokens()).is_some_and(|(key, tokens)| tokens.open_with_sight(&key, text).is_ok())
+        key.zip(self.state.service().tokens())
+            .is_some_and(|(key, tokens)| tokens.open_with_seen_fields(&key, text).is_ok())
     }
 
     /// Reads the header as the handler would.

@@ -227,25 +227,26 @@ impl<'a> Draft<'a> {
         let (upto, taken) = self.counter_at(entry.path).taken_of(run);
         // The counter that follows a tally is that of its head.
         let first_left = run.origin.max(upto.saturating_add(2));
-        let may_have_any = self.sight.note(run.id()).map_or(!self.sight.has_all_runs(), |total| total != taken);
+        let may_have_any =
+            self.seen_fields.note(run.id()).map_or(!self.seen_fields.has_all_runs(), |total| total != taken);
         // The answer to an increment may cover that one alone, in the middle of its run.
         may_have_any && self.author.seen.is_none_or(|seen| seen.has_any(first_left, entry.dot))
     }
 
     /// Whether the client may have seen a run that has not arrived here. Nothing tells to which counter it belongs.
     pub(super) fn lacks_runs(&self) -> bool {
-        self.is_behind && (self.has_seen_other_runs() || self.sight.has_further_runs())
+        self.is_behind && (self.has_seen_other_runs() || self.seen_fields.has_further_runs())
     }
 
     fn has_seen_other_runs(&self) -> bool {
         let runs = || self.held.iter().filter(|entry| entry.kind == Kind::Tally).map(|entry| Tally::of(*entry).run);
-        self.sight.runs().any(|id| !runs().any(|run| run.id() == id))
+        self.seen_fields.runs().any(|id| !runs().any(|run| run.id() == id))
     }
 
     /// Removes those increments of a tally that a client with a context has seen.
     pub(super) fn take_seen(&mut self, tally: &Tally<'_>, seen: &CausalContext) -> Result<(), DocumentError> {
         let entry = tally.entry;
-        let (is_seen, total) = (self.has_seen(&entry), self.sight.note(tally.run.id()));
+        let (is_seen, total) = (self.has_seen(&entry), self.seen_fields.note(tally.run.id()));
         let part = match is_seen {
             true => SeenPart::All,
             false if self.has_seen_part_of(&entry) => SeenPart::Beginning,
@@ -271,12 +272,12 @@ impl<'a> Draft<'a> {
     fn can_take_exactly(&self, tally: &Tally<'_>, part: SeenPart, seen: &CausalContext) -> bool {
         // Ann resets the counter with the context of her last increment, which has no totals, and Bob has added to the same tally.
         // Either his increments would be lost, or hers would stay.
-        if part == SeenPart::Beginning && self.sight.note(tally.run.id()).is_none() {
+        if part == SeenPart::Beginning && self.seen_fields.note(tally.run.id()).is_none() {
             return false;
         }
         // Ann has seen a run that a node of release 0.2 has since added to a tally of its own. That part would outlast her reset.
         let counter = self.counter_at(tally.entry.path);
-        if part != SeenPart::All && self.sight.runs().any(|id| counter.has_receipt(id)) {
+        if part != SeenPart::All && self.seen_fields.runs().any(|id| counter.has_receipt(id)) {
             return false;
         }
         // Folded tallies can only go together, and another replica may be folding those that are due. If Ann has seen only some of
@@ -284,7 +285,7 @@ impl<'a> Draft<'a> {
         let due = self.due_for_fold(&counter).into_iter().map(|it| it.entry);
         let has_seen_whole_fold = due.chain(counter.carries.iter().map(|it| it.entry)).all(|it| self.has_seen(&it));
         let may_have_seen_folded =
-            || if self.sight.has_all_runs() { self.has_seen_other_runs() } else { !seen.is_empty() };
+            || if self.seen_fields.has_all_runs() { self.has_seen_other_runs() } else { !seen.is_empty() };
         has_seen_whole_fold || part == SeenPart::Nothing && !may_have_seen_folded()
     }
 

@@ -10,7 +10,7 @@ use super::duplicates::{self, Trace};
 use super::entries::{self, Entries, Entry, Kind, varints};
 use super::head::fields_dot;
 use super::life::Life;
-use super::sight::Sight;
+use super::seen_fields::SeenFields;
 use super::{Action, Author, DocumentError, Edit, Fields, Footing, Path, path, shown};
 use crate::{CausalContext, Dot, Metadata, Object, Receipts, envelope};
 
@@ -27,7 +27,7 @@ pub(super) struct Draft<'a> {
     pub(super) author: &'a Author<'a>,
     pub(super) footing: Footing,
     edit: &'a Edit,
-    pub(super) sight: &'a Sight,
+    pub(super) seen_fields: &'a SeenFields,
     receipts: Receipts,
     /// The other attempts of the requests that the client has seen.
     duplicates: CausalContext,
@@ -52,7 +52,7 @@ impl<'a> Draft<'a> {
         object: &Object,
         held: &'a [Entry<'a>],
         life: &'a Life,
-        (edit, sight): (&'a Edit, &'a Sight),
+        (edit, seen_fields): (&'a Edit, &'a SeenFields),
         author: &'a Author<'a>,
         footing: Footing,
     ) -> Self {
@@ -65,7 +65,7 @@ impl<'a> Draft<'a> {
             author,
             footing,
             edit,
-            sight,
+            seen_fields,
             duplicates: author.seen.map(|seen| duplicates::of_seen(seen, &receipts)).unwrap_or_default(),
             receipts,
             is_alive: held.iter().any(|entry| life.shows(entry)),

@@ -7,7 +7,7 @@ use rondo_simulation::mutant;
 
 use super::entries::{self, Entry, Kind};
 use super::head::Head;
-use super::sight::Sight;
+use super::seen_fields::SeenFields;
 use super::{Author, DocumentError, Fields, JsonPatch, Path, path, shown};
 use crate::{ActorId, CausalContext, Dot, Metadata, Object};
 
@@ -40,15 +40,15 @@ pub struct Edit {
     pub keeps_ttl: bool,
     /// The most bytes to which the document may grow.
     pub bytes_max: u32,
-    /// The [sight](Object::sight) that came with the client's context. Empty if there was none.
-    pub sight: Bytes,
+    /// The [sight](Object::seen_fields) that came with the client's context. Empty if there was none.
+    pub seen_fields: Bytes,
 }
 
 impl Edit {
     /// An edit without a limit, of which only a replacement and a refresh set the TTL.
     pub fn new(action: Action) -> Self {
         let keeps_ttl = !matches!(action, Action::Replace(_) | Action::Refresh);
-        Self { action, keeps_ttl, bytes_max: u32::MAX, sight: Bytes::new() }
+        Self { action, keeps_ttl, bytes_max: u32::MAX, seen_fields: Bytes::new() }
     }
 
     /// Whether it takes something away and puts nothing in its place.
@@ -77,7 +77,7 @@ impl Edit {
     pub(crate) fn time(&self, held: &Object, now_us: u64) -> u64 {
         let expires_us = held.siblings.first().map_or(0, |version| version.metadata.expires_us);
         let is_near = (now_us..=now_us.saturating_add(CLOCKS_APART_US_MAX)).contains(&expires_us);
-        if is_near && Sight::read(&self.sight).has_expired(expires_us) { expires_us } else { now_us }
+        if is_near && SeenFields::read(&self.seen_fields).has_expired(expires_us) { expires_us } else { now_us }
     }
 
     /// Whether a blind write would have replaced something of `other`. `written` is the object with that write.

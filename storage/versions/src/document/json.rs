@@ -14,7 +14,7 @@ pub(super) use select::place;
 pub use select::{Selected, select, select_each};
 
 use super::entries::{Entries, Entry, Kind};
-use super::sight::{self, Room};
+use super::seen_fields::{self, Room};
 use super::{DEPTH_MAX, DocumentError, FIELDS_MAX, path};
 use crate::{ActorId, CausalContext, Dot, Metadata};
 
@@ -43,14 +43,14 @@ impl Fields {
         self.0.bytes()
     }
 
-    /// See [`Object::sight`](crate::Object::sight).
-    pub fn sight(&self) -> Vec<u8> {
-        self.sight_at(ClusterVersion::HIGHEST, &CausalContext::default(), &Metadata::default())
+    /// See [`Object::seen_fields`](crate::Object::seen_fields).
+    pub fn seen_fields(&self) -> Vec<u8> {
+        self.seen_fields_at(ClusterVersion::HIGHEST, &CausalContext::default(), &Metadata::default())
     }
 
     /// The sight for a response that also has this context and this metadata, in a cluster of this version.
-    pub fn sight_at(&self, version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Vec<u8> {
-        sight::of_fields(&self.0.to_vec(), Room::beside(version, seen, metadata))
+    pub fn seen_fields_at(&self, version: ClusterVersion, seen: &CausalContext, metadata: &Metadata) -> Vec<u8> {
+        seen_fields::of_fields(&self.0.to_vec(), Room::beside(version, seen, metadata))
     }
 
     /// `null`: what a member with that value is.

@@ -6,7 +6,7 @@ use super::draft::Draft;
 use super::entries::{Entries, Entry, Kind};
 use super::head::fields_dot;
 use super::life::Life;
-use super::sight::Sight;
+use super::seen_fields::SeenFields;
 use super::{Action, Author, Document, DocumentError, Edit, FIELDS_MAX, Footing, duplicates, merge, shown};
 use crate::wire::Length;
 use crate::{CausalContext, Dot, Object, Receipt};
@@ -27,22 +27,22 @@ impl Object {
     ) -> Result<(CausalContext, Receipt), DocumentError> {
         assert!(author.dot.actor == author.head.actor && author.dot < author.head, "the head follows the fields");
         assert!(!footing.is_exact || fields_dot(author.head) == author.dot, "a receipt names both dots");
-        let mut sight = Sight::read(&edit.sight);
+        let mut seen_fields = SeenFields::read(&edit.seen_fields);
         // A PUT removes what its client has taken out of the document that it got. The fields of an ended life were not in that.
         // If they went one by one, a renewal could bring back only the member that another PUT has changed (D5).
-        let got = if matches!(edit.action, Action::Replace(_)) { sight.leave_ended_lives() } else { None };
+        let got = if matches!(edit.action, Action::Replace(_)) { seen_fields.leave_ended_lives() } else { None };
         let author = &Author { seen: author.seen.map(|seen| got.as_ref().unwrap_or(seen)), ..*author };
         let held = self.counted_entries(author.dot);
         let held = held.to_vec();
         let life = Life::of(held.iter().copied()).at(author.now_us);
-        let mut draft = Draft::new(self, &held, &life, (edit, &sight), author, footing);
+        let mut draft = Draft::new(self, &held, &life, (edit, &seen_fields), author, footing);
         let mut entries = draft.finish(&self.context)?;
         // Ann's PUT has changed `count`, and Bob removes the object without having seen that. He would leave only her `count`. So
         // the write is drafted again, and spares the object (D5).
         let partial = merge::entries_of_partial_puts(&held, |mark| life.has(mark) && !draft.has_seen(mark));
         let torn = merge::torn_objects(&partial, &held, &entries.to_vec(), |path| edit.action.removes_object(path));
         if !torn.is_empty() {
-            draft = Draft::new(self, &held, &life, (edit, &sight), author, footing).sparing(torn);
+            draft = Draft::new(self, &held, &life, (edit, &seen_fields), author, footing).sparing(torn);
             entries = draft.finish(&self.context)?;
         }
         // What a PUT leaves out may have gone with its whole object, by a write that its client has seen and this node has not.

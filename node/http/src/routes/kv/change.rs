@@ -275,7 +275,7 @@ async fn note_retry(
         ));
     }
     let refused = |_| Problem::parameter("repeats", context, "a context from a response for this key");
-    let (seen, _) = asked.tokens.open_with_sight(&asked.key, context).map_err(refused)?;
+    let (seen, _) = asked.tokens.open_with_seen_fields(&asked.key, context).map_err(refused)?;
     if asked.bucket.holds_documents() {
         // The first attempt may have gone to another site.
         asked.options.r = asked.options.r.at_least_quorum(asked.bucket.n, ConsistencyLevel::Quorum);

@@ -91,14 +91,14 @@ pub(super) async fn conflicts_and_token(
     asked: &ObjectRequest,
     object: Box<Object>,
 ) -> (usize, String) {
-    let (version, seen) = (sight_version(state), asked.seen(&object).into_owned());
+    let (version, seen) = (seen_fields_version(state), asked.seen(&object).into_owned());
     let bytes = object.document_bytes();
-    let (count, sight, seen) =
-        aside(bytes, move || (object.conflicts().count(), object.sight_at(version, &seen), seen)).await;
-    (count, asked.tokens.seal_with_sight(&asked.key, &seen, &sight))
+    let (count, seen_fields, seen) =
+        aside(bytes, move || (object.conflicts().count(), object.seen_fields_at(version, &seen), seen)).await;
+    (count, asked.tokens.seal_with_seen_fields(&asked.key, &seen, &seen_fields))
 }
 
 /// The cluster version that decides the form of a sight. Any member may get the sight back, and all can read the first form.
-pub(crate) fn sight_version(state: &HttpState) -> ClusterVersion {
+pub(crate) fn seen_fields_version(state: &HttpState) -> ClusterVersion {
     state.view().map_or(ClusterVersion::FIRST, |view| view.cluster_version())
 }

@@ -398,13 +398,17 @@ pub(crate) fn context_of(state: &HttpState, asked: &ObjectRequest, read: &ReadAn
     if !read.object.is_document() {
         return seal(asked, read, &seen, now_us);
     }
-    asked.tokens.seal_with_sight(&asked.key, &seen, &read.object.sight_at(documents::sight_version(state), &seen))
+    asked.tokens.seal_with_seen_fields(
+        &asked.key,
+        &seen,
+        &read.object.seen_fields_at(documents::seen_fields_version(state), &seen),
+    )
 }
 
 /// The token for a context from this read.
 fn seal(asked: &ObjectRequest, read: &ReadAnswer, context: &CausalContext, now_us: u64) -> String {
-    let notes = read.object.sight_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
-    asked.tokens.seal_with_sight(&asked.key, context, &notes)
+    let notes = read.object.seen_fields_of_expiry(now_us).unwrap_or_else(|| read.citations(now_us).0.into());
+    asked.tokens.seal_with_seen_fields(&asked.key, context, &notes)
 }
 
 fn find_version<'a>(wanted: &ETag, live: &[&'a Sibling]) -> Option<&'a Sibling> {

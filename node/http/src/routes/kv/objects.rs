@@ -158,8 +158,8 @@ impl ObjectRequest {
 /// What a request says about the JSON in a value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DocumentOptions {
-    /// What came with the context. See [`Object::sight`](rondo_storage::versions::Object::sight).
-    pub(crate) sight: Bytes,
+    /// What came with the context. See [`Object::seen_fields`](rondo_storage::versions::Object::seen_fields).
+    pub(crate) seen_fields: Bytes,
     /// Whether the request sets the TTL of a key that exists.
     pub(crate) sets_ttl: bool,
     /// Whether it has asked to keep that.
@@ -236,7 +236,7 @@ pub(crate) fn failed(state: &HttpState, failure: Failure, asked: &ObjectRequest,
         // Clients that were generated from an earlier release expect a context in every 409 of a PUT.
         Failure::Document(error @ DocumentError::ContextTooOld) => {
             let refused = asked.context.clone().unwrap_or_default();
-            let token = asked.tokens.seal_with_sight(&asked.key, &refused, &asked.document.sight);
+            let token = asked.tokens.seal_with_seen_fields(&asked.key, &refused, &asked.document.seen_fields);
             telling(Problem::from(error).member("context", &token), Outcome::NotApplied)
         }
         Failure::Document(error) => telling(error.into(), Outcome::NotApplied),
@@ -303,7 +303,7 @@ fn too_many_siblings(
     citations: &Citations,
     asked: &ObjectRequest,
 ) -> Problem {
-    let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
+    let token = asked.tokens.seal_with_seen_fields(&asked.key, context, &citations.0);
     let why = if count > max.into() {
         counted(max, "is allowed", "are allowed")
     } else {
@@ -323,7 +323,7 @@ pub(crate) fn condition_failed(
     citations: &Citations,
     asked: &ObjectRequest,
 ) -> Problem {
-    let token = asked.tokens.seal_with_sight(&asked.key, context, &citations.0);
+    let token = asked.tokens.seal_with_seen_fields(&asked.key, context, &citations.0);
     let detail = match etag {
         Some(_) if !asked.document.if_fields.is_empty() => {
             "a field is missing or does not have the value that the condition expects"

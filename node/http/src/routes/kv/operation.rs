@@ -129,7 +129,7 @@ impl<'a> Write<'a> {
         };
         let edit = edit.map(|edit| {
             let bytes_max = u32::try_from(asked.value_bytes_max(state)).unwrap_or(u32::MAX);
-            Box::new(Edit { bytes_max, sight: asked.document.sight.clone(), ..edit })
+            Box::new(Edit { bytes_max, seen_fields: asked.document.seen_fields.clone(), ..edit })
         });
         let (value, metadata) = content.unzip();
         let change = Box::new(Change {

@@ -182,8 +182,9 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         let bucket = node.bucket(self.key.bucket());
         let options = self.options.request_options(self.query, &bucket, node.http_limits())?;
         let tokens = node.context_tokens()?;
-        let (context, sight) = self.options.context.map(|token| opened(&tokens, &self.key, token)).transpose()?.unzip();
-        let document = self.document_options(sight.unwrap_or_default())?;
+        let (context, seen_fields) =
+            self.options.context.map(|token| opened(&tokens, &self.key, token)).transpose()?.unzip();
+        let document = self.document_options(seen_fields.unwrap_or_default())?;
         let removes_ttl = document.sets_ttl && options.ttl.is_none();
         if removes_ttl && node.cluster_version()? < ClusterVersion::RICH_UPDATES {
             let name = if self.query.has("ttl") { "ttl" } else { "Rondo-Ttl" };
@@ -218,7 +219,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         (self.verb != Verb::Get && !has_condition).then_some(Mistake::EmptyCondition(name))
     }
 
-    fn document_options(&self, sight: Bytes) -> Result<DocumentOptions, Problem> {
+    fn document_options(&self, seen_fields: Bytes) -> Result<DocumentOptions, Problem> {
         let wants_conflicts = self.query.has("conflicts");
         if wants_conflicts && self.field.is_some() {
             return Err(Problem::parameter("conflicts", "true", "conflicts or field, not both"));
@@ -226,7 +227,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
         let allowed = "a JSON Pointer such as /items/tea, with ~1 for / and ~0 for ~";
         let names = |pointer| Path::names_of(pointer).ok_or_else(|| Problem::parameter("field", pointer, allowed));
         Ok(DocumentOptions {
-            sight,
+            seen_fields,
             sets_ttl: self.options.ttl.is_some() || self.query.has("ttl"),
             keeps_ttl: self.keeps_ttl,
             field: self.field.map(names).transpose()?.unwrap_or_default(),
@@ -237,7 +238,7 @@ impl<'a, 'q> KeyRequest<'a, 'q> {
 }
 
 fn opened(tokens: &ContextTokens, key: &Key, token: &str) -> Result<(CausalContext, Bytes), Problem> {
-    tokens.open_with_sight(key, token).map_err(|error| {
+    tokens.open_with_seen_fields(key, token).map_err(|error| {
         let shown: String = token.chars().take(100).collect();
         let detail = format!("Rondo-Context: {error}");
         Problem::new(Kind::BadContext, detail)

@@ -21,7 +21,7 @@ use crate::request::conditions::PreferredReturn;
 use crate::request::content_negotiation::ResponseFormat;
 use crate::request::params::RequestKind;
 use crate::request::read_conditions::ReadConditions;
-use crate::routes::kv::documents::sight_version;
+use crate::routes::kv::documents::seen_fields_version;
 use crate::routes::kv::final_rejection::{self, ExpectedETags};
 use crate::routes::kv::get::NotRead;
 use crate::routes::kv::majority::Need;
@@ -48,10 +48,10 @@ pub(crate) struct Written {
 
 impl Written {
     /// The sight for the response to the PUT of a document with these fields.
-    async fn sight(&self, state: &HttpState, fields: Fields) -> Vec<u8> {
+    async fn seen_fields(&self, state: &HttpState, fields: Fields) -> Vec<u8> {
         let shown = self.content.as_deref().map(|(_, metadata)| metadata.clone()).unwrap_or_default();
-        let (version, seen) = (sight_version(state), self.answer.context.clone());
-        aside(fields.bytes(), move || fields.sight_at(version, &seen, &shown)).await
+        let (version, seen) = (seen_fields_version(state), self.answer.context.clone());
+        aside(fields.bytes(), move || fields.seen_fields_at(version, &seen, &shown)).await
     }
 }
 
@@ -81,12 +81,12 @@ pub(crate) async fn answer(state: &HttpState, write: Write<'_>, timing: &mut Req
         let is_replayed = written.answer.is_replayed;
         return Ok(Reply { is_representation: true, is_replayed, warning: asked.warning.clone(), ..read });
     }
-    let mut sight = if let Some(fields) = sent { written.sight(state, fields).await } else { Vec::new() };
+    let mut seen_fields = if let Some(fields) = sent { written.seen_fields(state, fields).await } else { Vec::new() };
     if written.answer.has_counters {
-        document::note_counters(&mut sight);
+        document::note_counters(&mut seen_fields);
     }
-    sight.extend_from_slice(&answer_citations(state, asked, &written.answer).0);
-    Ok(reply(asked, kind, written, &sight))
+    seen_fields.extend_from_slice(&answer_citations(state, asked, &written.answer).0);
+    Ok(reply(asked, kind, written, &seen_fields))
 }
 
 /// The receipts that the token of a write's answer cites. After a weak write, a majority may still lack those of the request.
@@ -98,8 +98,8 @@ pub(crate) fn answer_citations(state: &HttpState, asked: &ObjectRequest, answer:
 /// The receipts that the client's token cites (V14). They stand in the place of a document's sight.
 fn citations(state: &HttpState, asked: &ObjectRequest) -> Bytes {
     let has_receipts = || state.view().is_ok_and(|view| view.cluster_version() >= ClusterVersion::EXACT_WRITES);
-    let cites = !asked.document.sight.is_empty() && !asked.bucket.holds_documents() && has_receipts();
-    if cites { asked.document.sight.clone() } else { Bytes::new() }
+    let cites = !asked.document.seen_fields.is_empty() && !asked.bucket.holds_documents() && has_receipts();
+    if cites { asked.document.seen_fields.clone() } else { Bytes::new() }
 }
 
 /// Carries out a write.
@@ -367,7 +367,7 @@ async fn read_back(
     .await
 }
 
-fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8]) -> Reply {
+fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, seen_fields: &[u8]) -> Reply {
     let WriteAnswer { dot, context, siblings, modified_us, expires_us, acks, n, hinted, sloppy, sum, .. } =
         written.answer;
     let is_replayed = written.answer.is_replayed;
@@ -385,7 +385,7 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8])
         is_replayed,
         payload,
         etag: ETag::of(leaves_value.then_some(dot)),
-        context: Some(asked.tokens.seal_with_sight(&asked.key, &context, sight)),
+        context: Some(asked.tokens.seal_with_seen_fields(&asked.key, &context, seen_fields)),
         acks: Some(Acks { count: acks, n, hinted, sloppy }),
         siblings: has_siblings.then_some(siblings as usize),
         conflicts: 0,
@@ -398,7 +398,7 @@ fn reply(asked: &ObjectRequest, kind: WriteKind, written: Written, sight: &[u8])
 /// The answer to a delete that has stored nothing, because its key does not exist.
 fn deleted_nothing(asked: &ObjectRequest, read: &ReadAnswer) -> Reply {
     Reply {
-        context: Some(asked.tokens.seal_with_sight(&asked.key, &asked.seen(&read.object), &[])),
+        context: Some(asked.tokens.seal_with_seen_fields(&asked.key, &asked.seen(&read.object), &[])),
         acks: Some(Acks { count: read.acks, n: read.n, hinted: 0, sloppy: read.sloppy }),
         warning: asked.warning.clone(),
         ..Reply::default()

@@ -5,8 +5,8 @@ use rondo_simulation::{mutant, reached};
 
 use super::Draft;
 use crate::document::entries::{self, Entry, Kind};
+use crate::document::seen_fields::Verdict;
 use crate::document::shown::{self, Node};
-use crate::document::sight::Verdict;
 use crate::document::{DocumentError, Fields, merge, path, spelling};
 
 impl<'a> Draft<'a> {
@@ -49,9 +49,9 @@ impl<'a> Draft<'a> {
     /// Divides the values into those to be written, each with its kind, and the unchanged ones.
     fn changes<'n>(&self, sent: &[&'n Node<'n>]) -> Result<Changes<'n>, DocumentError> {
         let is_intact = |entry: &Entry<'_>| self.is_intact(entry);
-        let verdicts = self.sight.compare(sent, &shown::nodes_where(self.held, is_intact));
+        let verdicts = self.seen_fields.compare(sent, &shown::nodes_where(self.held, is_intact));
         // With nothing to compare it with, a value in doubt counts as changed. The client of a 404 has such a context.
-        let knows_nothing = || self.sight.is_empty() && !self.has_seen_any(&[]);
+        let knows_nothing = || self.seen_fields.is_empty() && !self.has_seen_any(&[]);
         let starts_anew = !self.is_alive || knows_nothing();
         let may_be_removed = self.shown_at(&[]).any(|entry| entry.kind == Kind::FieldRemoved && !self.has_seen(&entry));
         assert_eq!(verdicts.len(), sent.len(), "a value without a verdict would be lost");
@@ -73,7 +73,7 @@ impl<'a> Draft<'a> {
     /// Whether the entry is a field that the client has seen, and that no write has changed since.
     fn is_intact(&self, entry: &Entry<'_>) -> bool {
         // A value that has expired since the read still shows what the client has seen, if its own hash confirms that.
-        let is_stored = if self.sight.has_each_value() { entry.kind.is_field() } else { self.life.shows(entry) };
+        let is_stored = if self.seen_fields.has_each_value() { entry.kind.is_field() } else { self.life.shows(entry) };
         // Ann has read 5 + 10, and the tally has grown to 11. The plain 5 is still there, but it is not what she has read.
         let has_grown = || self.shown_at(entry.path).any(|it| self.has_seen_part_of(&it));
         is_stored && self.has_seen(entry) && !has_grown()
@@ -134,7 +134,7 @@ impl<'a> Draft<'a> {
         let is_deleted = self.life.heads.iter().any(|head| head.is_deletion && !self.author.has_seen(head.dot));
         let has_expired = !self.is_alive && !is_deleted;
         // Ann has only taken members out. That is a change like any other, so the rest is written whole.
-        let has_removed_values = || unchanged.len() < self.sight.values();
+        let has_removed_values = || unchanged.len() < self.seen_fields.values();
         has_expired || has_removed_values()
     }
 
@@ -147,7 +147,7 @@ impl<'a> Draft<'a> {
         if !may_lack_members {
             return false;
         }
-        let has_only_added = unchanged.len() >= self.sight.values();
+        let has_only_added = unchanged.len() >= self.seen_fields.values();
         if has_only_added {
             return false;
         }
@@ -162,7 +162,7 @@ impl<'a> Draft<'a> {
         let left = self.shown_at(path).filter(|entry| entry.kind == Kind::Object && self.author.has_seen(entry.dot));
         // If this node is behind, the entry may only have yet to arrive.
         let can_tell = self.footing.is_exact && !self.is_behind;
-        can_tell && left.count() < self.sight.object_entries(path)
+        can_tell && left.count() < self.seen_fields.object_entries(path)
     }
 
     /// Whether others may have removed only members of the object, which must not return.
@@ -172,7 +172,7 @@ impl<'a> Draft<'a> {
     /// object would bring back a member that he has removed.
     fn may_have_been_emptied(&self, object: &[u8], unchanged: &[&Node<'_>]) -> bool {
         let exists = |path: &[u8]| self.fields_within(path).next().is_some();
-        let had_no_entry = self.sight.is_complete() && self.sight.object_entries(object) == 0;
+        let had_no_entry = self.seen_fields.is_complete() && self.seen_fields.object_entries(object) == 0;
         let has_lost_member = || unchanged.iter().any(|leaf| leaf.path.starts_with(object) && !exists(leaf.path));
         had_no_entry && exists(object) && has_lost_member()
     }

@@ -144,7 +144,7 @@ impl<'a> Replicas<'a> {
         let Applied { row, updated, .. } = applied;
         assert_eq!(updated.object, row.encode());
         let mut notes = match change.edit.as_ref().map(|edit| &edit.action) {
-            Some(Action::Replace(fields)) => fields.sight(),
+            Some(Action::Replace(fields)) => fields.seen_fields(),
             Some(_) => Vec::new(),
             // No other replica has acknowledged the write, so the answer also cites what the request has cited.
             None => updated.citations.with(&change.attempt.citations).0.into(),
@@ -269,8 +269,8 @@ impl<'a> Replicas<'a> {
         let document = self.shown(row, moment).json;
         let Citations(citations) = object.weak_citations(now_us);
         let notes = match document {
-            Value::Null => object.sight_of_expiry(now_us).unwrap_or(citations.into()),
-            _ => object.sight(&context),
+            Value::Null => object.seen_fields_of_expiry(now_us).unwrap_or(citations.into()),
+            _ => object.seen_fields(&context),
         };
         let names = object.shown(now_us, self.scenario.bucket.conflict).map(|version| version.name()).collect();
         let token = Token { context: (&context).into(), notes: notes.into(), names, document };
@@ -344,7 +344,7 @@ fn edit(step: Step, token: &Token) -> Edit {
         other => panic!("{other:?} is no edit"),
     };
     let edit = Edit::new(action);
-    Edit { keeps_ttl: edit.keeps_ttl && step.until_s.is_none(), sight: token.notes.clone(), ..edit }
+    Edit { keeps_ttl: edit.keeps_ttl && step.until_s.is_none(), seen_fields: token.notes.clone(), ..edit }
 }
 
 fn with_field(mut document: Value, field: &str, value: Value) -> Value {

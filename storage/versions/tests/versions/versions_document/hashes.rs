@@ -30,8 +30,8 @@ fn account(further: usize, balance: u64) -> Value {
 /// What a GET gives a client in a cluster of this version.
 fn read(replicas: &Replicas, version: ClusterVersion) -> Token {
     let seen = replicas.copies[0].seen().into_owned();
-    let sight = replicas.copies[0].sight_at(version, &seen);
-    (seen, sight)
+    let seen_fields = replicas.copies[0].seen_fields_at(version, &seen);
+    (seen, seen_fields)
 }
 
 #[test]
@@ -118,8 +118,8 @@ fn two_clients_can_change_the_same_field_among_256() {
 #[test]
 fn before_cluster_version_9_a_sight_keeps_its_bytes() {
     let fields = Fields::of_document(account(0, OLD).to_string().as_bytes()).unwrap();
-    let sight = fields.sight_at(VERSIONS[0], &CausalContext::default(), &Metadata::default());
-    assert_eq!(sight, [1, 55, 94, 42, 187, 0, 0, 0, 0, 0, 0, 0, 128, 2]);
+    let seen_fields = fields.seen_fields_at(VERSIONS[0], &CausalContext::default(), &Metadata::default());
+    assert_eq!(seen_fields, [1, 55, 94, 42, 187, 0, 0, 0, 0, 0, 0, 0, 128, 2]);
 }
 
 /// A default nginx has 4 KiB for the head of a response. The other headers of a read take less than 700 bytes.
@@ -136,9 +136,9 @@ fn a_context_leaves_room_for_the_other_headers() {
                 replicas.crash(0);
             }
         }
-        let (seen, sight) = read(&replicas, ClusterVersion::LONG_HASHES);
-        let token = tokens.seal_with_sight(&key, &seen, &sight);
-        assert_eq!(tokens.open_with_sight(&key, &token), Ok((seen, sight.into())));
+        let (seen, seen_fields) = read(&replicas, ClusterVersion::LONG_HASHES);
+        let token = tokens.seal_with_seen_fields(&key, &seen, &seen_fields);
+        assert_eq!(tokens.open_with_seen_fields(&key, &token), Ok((seen, seen_fields.into())));
         assert!(token.len() + metadata <= 4_096 - 700, "{} characters for {values} and {counters}", token.len());
     }
 }

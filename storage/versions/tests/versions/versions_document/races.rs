@@ -156,7 +156,7 @@ fn another_spelling_is_no_change() {
         for [stored, sent] in pairs {
             let mut replicas = Replicas::after(&put(format!(r#"{{{others}"v":{stored},"note":1}}"#)));
             let copy = &replicas.copies[0];
-            let token = (copy.context.clone(), copy.sight(&copy.context));
+            let token = (copy.context.clone(), copy.seen_fields(&copy.context));
             replicas.write(0, &patch(json!({"v": null})));
             replicas.write(0, &put(format!(r#"{{{others}"v":{sent},"note":2}}"#)).having(&token));
             assert_eq!(replicas.json(0)["v"].is_null(), is_same, "{stored} and {sent}");

@@ -38,8 +38,8 @@ pub(super) fn add(name: &str, amount: i64) -> Request {
 }
 
 impl Request {
-    pub(super) fn having(mut self, (seen, sight): &Token) -> Self {
-        (self.seen, self.edit.sight) = (Some(seen.clone()), sight.clone().into());
+    pub(super) fn having(mut self, (seen, seen_fields): &Token) -> Self {
+        (self.seen, self.edit.seen_fields) = (Some(seen.clone()), seen_fields.clone().into());
         self
     }
 
@@ -112,11 +112,12 @@ impl Replicas {
             Err(refusal) => panic!("{refusal:?}"),
         };
         self.copies[at] = row;
-        let mut sight = if let Action::Replace(fields) = &request.edit.action { fields.sight() } else { Vec::new() };
+        let mut seen_fields =
+            if let Action::Replace(fields) = &request.edit.action { fields.seen_fields() } else { Vec::new() };
         if updated.has_counters {
-            note_counters(&mut sight);
+            note_counters(&mut seen_fields);
         }
-        Ok((updated.context, sight))
+        Ok((updated.context, seen_fields))
     }
 
     #[track_caller]
@@ -171,9 +172,9 @@ impl Replicas {
     /// The same for a GET that may have a context.
     pub(super) fn token_after(&self, at: usize, earlier: Option<&Token>) -> Token {
         let copy = &self.copies[at];
-        let expiry = copy.sight_of_expiry(self.now_us).unwrap_or_default();
+        let expiry = copy.seen_fields_of_expiry(self.now_us).unwrap_or_default();
         let context = copy.seen_after(earlier.map(|(context, _)| context)).into_owned();
-        let sight = if self.json(at).is_null() { expiry } else { copy.sight(&context) };
-        (context, sight)
+        let seen_fields = if self.json(at).is_null() { expiry } else { copy.seen_fields(&context) };
+        (context, seen_fields)
     }
 }

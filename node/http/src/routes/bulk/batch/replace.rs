@@ -50,7 +50,7 @@ pub(super) async fn replace(
         true => write_at_once(state, &mut asked, &line, &found, timing).await?,
         false => one_by_one::write(state, &mut asked, &line, &found, timing).await?,
     };
-    let token = asked.tokens.seal_with_sight(&asked.key, &context, &citations.0);
+    let token = asked.tokens.seal_with_seen_fields(&asked.key, &context, &citations.0);
     Ok(Reply { etag: ETag::of(dots), context: Some(token), is_replayed, ..Reply::default() })
 }
 
@@ -108,7 +108,7 @@ impl Found {
         let read = get::fetch(state, asked, timing).await;
         let read = read.map_err(|failure| failed(state, failure, asked, RequestKind::Write));
         let read = read.map_err(|problem| Need::Replacement.explain(state, asked, problem))?;
-        asked.document.sight = read.citations(line.now_us).0.into();
+        asked.document.seen_fields = read.citations(line.now_us).0.into();
         Ok(Self { read, ids })
     }
 

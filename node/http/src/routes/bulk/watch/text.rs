@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::problem::Problem;
 use crate::router::json_text;
-use crate::routes::kv::documents::sight_version;
+use crate::routes::kv::documents::seen_fields_version;
 use crate::routes::kv::siblings::rfc3339;
 use crate::state::HttpState;
 
@@ -44,9 +44,13 @@ pub(super) fn change(state: &HttpState, bucket: &str, event: &WatchEvent, object
     let conflict = service.bucket(bucket).conflict;
     let (key, tokens) = (Key::new(bucket, &event.key), service.tokens());
     let seen = object.seen();
-    let has_sight = object.is_document() && matches!(extra, Extra::Values(_));
-    let sight = if has_sight { object.sight_at(sight_version(state), &seen) } else { object.citations().0.into() };
-    let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_sight(&key, &seen, &sight));
+    let has_seen_fields = object.is_document() && matches!(extra, Extra::Values(_));
+    let seen_fields = if has_seen_fields {
+        object.seen_fields_at(seen_fields_version(state), &seen)
+    } else {
+        object.citations().0.into()
+    };
+    let context = key.ok().zip(tokens).map(|(key, tokens)| tokens.seal_with_seen_fields(&key, &seen, &seen_fields));
     let shown: Vec<&Sibling> = object.shown(now_us, conflict).collect();
     let kind = match shown.len() {
         // A client removes the key after an `expire`. So the end of one sibling is reported by what is left.

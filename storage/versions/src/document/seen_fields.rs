@@ -39,7 +39,7 @@ const HIDDEN_RUNS: u64 = VALUES + 4;
 const LAST_LIFE: u64 = VALUES + 5;
 
 #[derive(Debug, Default)]
-pub(super) struct Sight {
+pub(super) struct SeenFields {
     hashes: Hashes,
     notes: Vec<(u64, i64)>,
     /// See [`LAST_LIFE`]. `None` if the client's context has no more than that.
@@ -73,12 +73,12 @@ pub(super) fn of_fields(fields: &[Entry<'_>], room: Room) -> Vec<u8> {
 }
 
 /// Completes the sight for the answer to a write, if the document [has counters](crate::Object::has_counters).
-pub fn note_counters(sight: &mut Vec<u8>) {
-    if sight.is_empty() {
-        sight.put_varint(0);
+pub fn note_counters(seen_fields: &mut Vec<u8>) {
+    if seen_fields.is_empty() {
+        seen_fields.put_varint(0);
     }
-    sight.put_u64(FURTHER_RUNS);
-    sight.put_varint(0);
+    seen_fields.put_u64(FURTHER_RUNS);
+    seen_fields.put_varint(0);
 }
 
 /// Encodes the sight of a client that has got a 404 because of this expiry time.
@@ -149,7 +149,7 @@ fn object_id(path: &[u8]) -> u64 {
     xxh3_64(path) | VALUES
 }
 
-impl Sight {
+impl SeenFields {
     /// Reads what [`encode`] writes. Anything else says nothing.
     pub(super) fn read(bytes: &[u8]) -> Self {
         let read = |mut reader: Reader<'_>| {
