@@ -47,7 +47,7 @@ pub(crate) struct Forwarder {
     /// The votes that the node needs which carries out the request.
     pub(crate) votes: Votes,
     /// The node that was asked last.
-    turn: Option<Turn>,
+    turn: Option<ForwardAttempt>,
     /// Whether the next attempt may be brief.
     pub(crate) may_be_brief: bool,
     /// Set while the last attempt is a brief one.
@@ -65,7 +65,7 @@ struct BriefAttempt {
 
 /// The time in which one node has the request.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct ForwardAttempt {
     node: NodeId,
     began: Now,
     asks: u8,
@@ -123,9 +123,9 @@ impl Forwarder {
             true => (now + patience / 2, timers.comparison_interval()),
             false => (now + patience, timers.retry_pause()),
         };
-        let new = Turn { node: to, began: now, asks: 0, patience, excused: Now::ZERO, compare_at, interval };
+        let new = ForwardAttempt { node: to, began: now, asks: 0, patience, excused: Now::ZERO, compare_at, interval };
         let turn = self.turn.filter(|turn| turn.node == to).unwrap_or(new);
-        self.turn = Some(Turn { asks: turn.asks.saturating_add(1), compare_at, ..turn });
+        self.turn = Some(ForwardAttempt { asks: turn.asks.saturating_add(1), compare_at, ..turn });
 
         // Not at first: if the node hangs, no other one can be asked before this time is over.
         patience = patience.max(turn.excused.min(CLIENT_PATIENCE_MIN));
@@ -159,7 +159,7 @@ impl Forwarder {
     }
 
     /// The turn of a node whose reply is outstanding, and which was not passed over.
-    fn open_turn(&self) -> Option<Turn> {
+    fn open_turn(&self) -> Option<ForwardAttempt> {
         self.turn.filter(|turn| self.may_begin == Some(turn.node) && self.waiting.contains(&turn.node))
     }
 
@@ -197,7 +197,7 @@ impl Forwarder {
         }
 
         let excused = self.excused(turn.node, plan, measure);
-        self.turn = Some(Turn { excused, ..turn });
+        self.turn = Some(ForwardAttempt { excused, ..turn });
         self.next_ask_at = self.due_at.max(turn.began + excused).max(now.min(self.next_ask_at));
     }
 
@@ -241,7 +241,7 @@ impl Forwarder {
         if !self.seeks_common_node {
             return false;
         }
-        let is_due = |turn: &Turn| match setback {
+        let is_due = |turn: &ForwardAttempt| match setback {
             Setback::Expired => now < turn.began + turn.patience.max(turn.excused) && !mutant("takes slow for silent"),
             Setback::Unfinished => turn.excused > turn.patience && now < turn.began + turn.excused,
         };

@@ -121,7 +121,7 @@ pub type TransactionResult = Result<TransactionAnswer, TransactionFailure>;
 
 /// What the driver does next, in this order.
 #[derive(Clone, Debug, Default)]
-pub struct Turn {
+pub struct TransactionStep {
     /// The answer for the client. Exactly one turn has it. The calls that follow only tidy up.
     pub answer: Option<TransactionResult>,
     /// The time to wait before the calls.
@@ -258,7 +258,7 @@ const OPTIMISTIC_RESTARTS_MAX: u32 = 1;
 
 impl Transaction {
     /// Starts a request that has passed its [check](TransactionRequest::check). `random` must differ for each call.
-    pub fn start(request: TransactionRequest, terms: Terms, random: u64, moment: Moment) -> (Self, Turn) {
+    pub fn start(request: TransactionRequest, terms: Terms, random: u64, moment: Moment) -> (Self, TransactionStep) {
         assert!(terms.checks_at_once > 0, "invariant: each turn makes progress");
         let (kind, deadline) = (request.kind(), request.deadline);
         let (id, entries) = request.into_entries(terms.cluster_version);
@@ -283,7 +283,7 @@ impl Transaction {
     }
 
     /// Handles the replies to the calls of the last turn, in their order.
-    pub fn on_replies(&mut self, replies: Vec<Reply>, moment: Moment) -> Turn {
+    pub fn on_replies(&mut self, replies: Vec<Reply>, moment: Moment) -> TransactionStep {
         assert_eq!(replies.len(), self.asked.len(), "invariant: each call has one reply");
         let mut replies = Vec::from_iter(std::mem::take(&mut self.asked).into_iter().zip(replies));
         let mut only_reply = || replies.pop().expect("invariant: a step of the primary is one call").1;
@@ -299,20 +299,20 @@ impl Transaction {
             Phase::Removing(sequel) => self.go_on(sequel, moment),
             Phase::Inquiring(inquiry) => self.on_inquired(replies, inquiry),
             Phase::Recalling(committer) => self.on_recalled(replies, committer),
-            Phase::Releasing => Turn::default(),
+            Phase::Releasing => TransactionStep::default(),
         }
     }
 
     /// Begins an attempt.
-    fn begin(&mut self, moment: Moment) -> Turn {
+    fn begin(&mut self, moment: Moment) -> TransactionStep {
         assert!(self.entries.iter().all(|entry| entry.held.is_none()), "invariant: an attempt begins without intents");
         if moment.now >= self.deadline {
-            return Turn::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
+            return TransactionStep::last(Err(TransactionFailure::not_applied(None, Cause::Contended)));
         }
         if self.needs_first_round() { self.read_first_round(moment) } else { self.lock_keys(moment) }
     }
 
-    fn begin_again(&mut self, moment: Moment) -> Turn {
+    fn begin_again(&mut self, moment: Moment) -> TransactionStep {
         reached("transactions begun again");
         self.attempt = self.attempt.wrapping_add(1);
         self.conflicts = 0;
@@ -372,14 +372,14 @@ impl Transaction {
     }
 
     /// Makes a call for each of these entries.
-    fn ask(&mut self, phase: Phase, entries: Vec<usize>, call: impl Fn(&Self, usize) -> Call) -> Turn {
+    fn ask(&mut self, phase: Phase, entries: Vec<usize>, call: impl Fn(&Self, usize) -> Call) -> TransactionStep {
         let calls = entries.iter().map(|&entry| call(self, entry)).collect();
         (self.phase, self.asked) = (phase, entries);
-        Turn { calls, ..Turn::default() }
+        TransactionStep { calls, ..TransactionStep::default() }
     }
 
     /// Takes a step with the intent of each of these entries.
-    fn ask_for_step(&mut self, phase: Phase, entries: Vec<usize>, action: &Action) -> Turn {
+    fn ask_for_step(&mut self, phase: Phase, entries: Vec<usize>, action: &Action) -> TransactionStep {
         self.ask(phase, entries, |this, entry| Call::step(&this.id_of(entry), this.id, action.clone()))
     }
 
@@ -432,7 +432,7 @@ impl Entry {
     }
 }
 
-impl Turn {
+impl TransactionStep {
     /// The same turn, after this answer.
     fn after(self, answer: TransactionResult) -> Self {
         assert!(self.answer.is_none(), "invariant: a client gets one answer");

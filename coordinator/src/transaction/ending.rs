@@ -6,7 +6,9 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::versions::intent::{Action, IntentAnswer};
 
 use super::retries::Committer;
-use super::{Call, Ending, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure, Turn};
+use super::{
+    Call, Ending, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure, TransactionStep,
+};
 use crate::Now;
 use crate::answer::{Failure, Outcome, WriteAnswer};
 use crate::register::RegisterAnswer;
@@ -15,7 +17,7 @@ use crate::register::RegisterAnswer;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Transaction {
-    pub(super) fn commit(&mut self, was_attempted: bool) -> Turn {
+    pub(super) fn commit(&mut self, was_attempted: bool) -> TransactionStep {
         assert!(self.is_known_to_be_new(), "invariant: a request commits once (N8)");
         let is_held = self.entries.iter().all(|entry| entry.held.is_some() || !entry.writes());
         assert!(is_held, "invariant: each write of a commit has its intent (N4)");
@@ -26,7 +28,7 @@ impl Transaction {
         })
     }
 
-    pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: Moment) -> Turn {
+    pub(super) fn on_commit(&mut self, reply: Reply, was_attempted: bool, moment: Moment) -> TransactionStep {
         let may_have_committed = match &reply {
             Ok(RegisterAnswer::Written { .. }) => {
                 reached("transactions committed");
@@ -51,32 +53,34 @@ impl Transaction {
         }
         if moment.now + RETRY_PAUSE >= self.deadline {
             // Only the primary knows what becomes of the secondaries. A request that meets them asks it.
-            return Turn::last(Err(self.failure(self.primary, reply, Outcome::Unknown)));
+            return TransactionStep::last(Err(self.failure(self.primary, reply, Outcome::Unknown)));
         }
-        Turn { pause: RETRY_PAUSE, ..self.commit(true) }
+        TransactionStep { pause: RETRY_PAUSE, ..self.commit(true) }
     }
 
-    fn apply(&mut self, secondaries: Vec<usize>) -> Turn {
+    fn apply(&mut self, secondaries: Vec<usize>) -> TransactionStep {
         if secondaries.is_empty() || mutant("releases the primary early") {
             let release = self.ask_for_step(Phase::Releasing, vec![self.primary], &Action::Remove);
             return release.after(Ok(TransactionAnswer::Written(self.results())));
         }
         if mutant("answers at the commit") {
-            return Turn::last(Ok(TransactionAnswer::Written(self.results())));
+            return TransactionStep::last(Ok(TransactionAnswer::Written(self.results())));
         }
         self.ask_for_step(Phase::Applying, secondaries, &Action::Apply)
     }
 
-    pub(super) fn on_applied(&mut self, replies: Vec<(usize, Reply)>, now: Now) -> Turn {
+    pub(super) fn on_applied(&mut self, replies: Vec<(usize, Reply)>, now: Now) -> TransactionStep {
         let (failed, applied): (Vec<_>, Vec<_>) = replies.into_iter().partition(|(_, reply)| reply.is_err());
         applied.into_iter().for_each(|(entry, reply)| self.note_result(entry, reply));
         match failed.first() {
             None => self.apply(Vec::new()),
             // The transaction has happened. But a listing could lack a part of it, so it is no success yet (N5).
             Some((entry, reply)) if now + RETRY_PAUSE >= self.deadline => {
-                Turn::last(Err(self.failure(*entry, reply.clone(), Outcome::Unknown)))
+                TransactionStep::last(Err(self.failure(*entry, reply.clone(), Outcome::Unknown)))
             }
-            Some(_) => Turn { pause: RETRY_PAUSE, ..self.apply(failed.iter().map(|(entry, _)| *entry).collect()) },
+            Some(_) => {
+                TransactionStep { pause: RETRY_PAUSE, ..self.apply(failed.iter().map(|(entry, _)| *entry).collect()) }
+            }
         }
     }
 
@@ -95,21 +99,21 @@ impl Transaction {
     }
 
     /// Answers with a failure at once, and then removes the intents. No commit of this attempt may be under way.
-    pub(super) fn fail(&mut self, failure: TransactionFailure) -> Turn {
-        let turn = if self.holds_primary() { self.abort_primary(Ending::Failed) } else { Turn::default() };
+    pub(super) fn fail(&mut self, failure: TransactionFailure) -> TransactionStep {
+        let turn = if self.holds_primary() { self.abort_primary(Ending::Failed) } else { TransactionStep::default() };
         turn.after(Err(failure))
     }
 
     /// Ends an attempt that has sent no commit.
-    pub(super) fn abort(&mut self, ending: Ending, moment: Moment) -> Turn {
+    pub(super) fn abort(&mut self, ending: Ending, moment: Moment) -> TransactionStep {
         if self.holds_primary() { self.abort_primary(ending) } else { self.conclude(ending, moment) }
     }
 
-    fn abort_primary(&mut self, ending: Ending) -> Turn {
+    fn abort_primary(&mut self, ending: Ending) -> TransactionStep {
         self.ask_for_step(Phase::Aborting(ending), vec![self.primary], &Action::Abort)
     }
 
-    pub(super) fn on_abort(&mut self, reply: Reply, ending: Ending, moment: Moment) -> Turn {
+    pub(super) fn on_abort(&mut self, reply: Reply, ending: Ending, moment: Moment) -> TransactionStep {
         match (reply, ending) {
             (_, Ending::Failed) => self.remove_secondaries(Sequel::End, moment),
             (Ok(RegisterAnswer::Intent(IntentAnswer::Removed)), ending) => self.conclude(ending, moment),
@@ -124,12 +128,12 @@ impl Transaction {
     }
 
     /// Another request has aborted this attempt.
-    fn on_lost_primary(&mut self, moment: Moment) -> Turn {
+    fn on_lost_primary(&mut self, moment: Moment) -> TransactionStep {
         self.was_aborted = true;
         self.remove_secondaries(Sequel::BeginAgain, moment)
     }
 
-    fn conclude(&mut self, ending: Ending, moment: Moment) -> Turn {
+    fn conclude(&mut self, ending: Ending, moment: Moment) -> TransactionStep {
         match ending {
             Ending::Answer(answer) => self.remove_secondaries(Sequel::End, moment).after(answer),
             Ending::Refused(refusal) => self.refuse(refusal, moment),
@@ -140,7 +144,7 @@ impl Transaction {
     }
 
     /// Removes the secondaries of a primary that is gone, or will never commit. If that fails, a request or the sweeper does it (N4).
-    pub(super) fn remove_secondaries(&mut self, sequel: Sequel, moment: Moment) -> Turn {
+    pub(super) fn remove_secondaries(&mut self, sequel: Sequel, moment: Moment) -> TransactionStep {
         let secondaries = self.held_after(self.primary);
         if secondaries.is_empty() {
             return self.go_on(sequel, moment);
@@ -148,10 +152,10 @@ impl Transaction {
         self.ask_for_step(Phase::Removing(sequel), secondaries, &Action::Remove)
     }
 
-    pub(super) fn go_on(&mut self, sequel: Sequel, moment: Moment) -> Turn {
+    pub(super) fn go_on(&mut self, sequel: Sequel, moment: Moment) -> TransactionStep {
         self.entries.iter_mut().for_each(|entry| entry.held = None);
         match sequel {
-            Sequel::End => Turn::default(),
+            Sequel::End => TransactionStep::default(),
             Sequel::Inquire(inquiry) => self.inquire(inquiry),
             Sequel::BeginAgain => self.begin_again(moment),
             Sequel::Recall(committer) => self.recall(committer),

@@ -4,7 +4,7 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::{Action, IntentAnswer, Prepare, Purpose};
 
-use super::{Call, Cause, Ending, Kind, Moment, Phase, Reply, Transaction, TransactionFailure, Turn};
+use super::{Call, Cause, Ending, Kind, Moment, Phase, Reply, Transaction, TransactionFailure, TransactionStep};
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
 
@@ -19,7 +19,7 @@ struct Findings {
 
 impl Transaction {
     /// Lays the intents of an attempt, if it needs any.
-    pub(super) fn lock_keys(&mut self, moment: Moment) -> Turn {
+    pub(super) fn lock_keys(&mut self, moment: Moment) -> TransactionStep {
         match self.entries.iter().position(|entry| entry.locks) {
             Some(lowest) => {
                 self.primary = lowest;
@@ -36,7 +36,7 @@ impl Transaction {
     }
 
     /// Prepares one entry, however long its key is locked. But a reader does not wait for its primary.
-    fn wait_for(&mut self, entry: usize) -> Turn {
+    fn wait_for(&mut self, entry: usize) -> TransactionStep {
         let holds_higher = !self.held_after(entry).is_empty() && !mutant("waits with higher keys");
         assert!(!holds_higher, "invariant: a transaction that waits holds no higher key (N7)");
         let waits = self.kind == Kind::Writes || entry != self.primary;
@@ -59,7 +59,7 @@ impl Transaction {
         (self.conflicts > 1 || self.kind != Kind::Writes) && !mutant("gives way for ever")
     }
 
-    pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: Moment) -> Turn {
+    pub(super) fn on_prepared(&mut self, replies: Vec<(usize, Reply)>, moment: Moment) -> TransactionStep {
         let had_precedence = self.has_precedence();
         let Findings { is_repeated, refused, failed, locked } = self.note_prepared(replies);
         if is_repeated {
@@ -120,7 +120,7 @@ impl Transaction {
         found
     }
 
-    fn give_way(&mut self, locked: usize) -> Turn {
+    fn give_way(&mut self, locked: usize) -> TransactionStep {
         let higher = self.held_after(locked);
         if higher.is_empty() || mutant("waits with higher keys") {
             return self.wait_for(locked);
@@ -129,7 +129,7 @@ impl Transaction {
         self.ask_for_step(Phase::GivingWay(locked), higher, &Action::Remove)
     }
 
-    pub(super) fn on_given_way(&mut self, replies: Vec<(usize, Reply)>, locked: usize) -> Turn {
+    pub(super) fn on_given_way(&mut self, replies: Vec<(usize, Reply)>, locked: usize) -> TransactionStep {
         for (entry, reply) in replies {
             // The next prepare could get the same intent back, and the removal could take effect after the primary has listed it.
             if reply.is_err() {

@@ -12,7 +12,7 @@ use rondo_storage::versions::{Conflict, Receipt};
 
 use super::{
     Call, Cause, Ending, Entry, Kind, Moment, Phase, READ_BYTES_MAX, Reply, Transaction, TransactionAnswer,
-    TransactionFailure, Turn,
+    TransactionFailure, TransactionStep,
 };
 use crate::Now;
 use crate::answer::{Failure, Outcome, ReadAnswer};
@@ -81,41 +81,41 @@ impl Transaction {
         self.kind == Kind::Reads || checks > 1 && !mutant("reads several checks once")
     }
 
-    pub(super) fn read_first_round(&mut self, moment: Moment) -> Turn {
+    pub(super) fn read_first_round(&mut self, moment: Moment) -> TransactionStep {
         self.read_on(self.round(false, moment), moment)
     }
 
     /// Reads the intent that keeps a reader from laying its primary.
-    pub(super) fn probe(&mut self) -> Turn {
+    pub(super) fn probe(&mut self) -> TransactionStep {
         let look = |this: &Self, entry: usize| Call { is_held: true, ..Call::read(&this.entries[entry].key) };
         self.ask(Phase::Probing, vec![self.primary], look)
     }
 
     /// Behind a writer, the reader keeps asking for the key, or it would lose its place among the waiters (N14).
-    pub(super) fn on_probed(&mut self, reply: Reply, moment: Moment) -> Turn {
+    pub(super) fn on_probed(&mut self, reply: Reply, moment: Moment) -> TransactionStep {
         let Ok(RegisterAnswer::Read(read)) = reply else {
             return self.fail(self.failure(self.primary, reply, Outcome::NotApplied));
         };
         match read.object.intent() {
             _ if mutant("shares the locks of writers") => self.read_under_other_locks(moment),
             Some(intent) if !intent.writes() && !intent.is_committed() => self.read_under_other_locks(moment),
-            Some(_) => Turn { pause: POLLING_PAUSE, ..self.lock_keys(moment) },
+            Some(_) => TransactionStep { pause: POLLING_PAUSE, ..self.lock_keys(moment) },
             None => self.lock_keys(moment),
         }
     }
 
     /// Tries once more without locks. Another reader holds the lowest contended key, so the keys stand still for this one too.
     /// Readers that waited for each other would take turns, and keep the writers out for that long.
-    fn read_under_other_locks(&mut self, moment: Moment) -> Turn {
+    fn read_under_other_locks(&mut self, moment: Moment) -> TransactionStep {
         assert!(!self.holds_primary(), "invariant: a transaction without its primary has no intents (N2)");
         reached("reads under the locks of others");
         self.deferred = self.entries_where(|entry| entry.locks);
         self.entries.iter_mut().for_each(|entry| (entry.locks, entry.observation) = (false, None));
-        Turn { pause: SHARING_PAUSE, ..self.begin(moment) }
+        TransactionStep { pause: SHARING_PAUSE, ..self.begin(moment) }
     }
 
     /// Reads the unlocked keys while all other keys have their intents.
-    pub(super) fn validate(&mut self, moment: Moment) -> Turn {
+    pub(super) fn validate(&mut self, moment: Moment) -> TransactionStep {
         let is_prepared = self.entries.iter().all(|entry| entry.locks == entry.held.is_some());
         assert!(is_prepared, "invariant: checks are validated after the intents are laid (N10)");
         self.read_on(self.round(true, moment), moment)
@@ -135,7 +135,7 @@ impl Transaction {
     }
 
     /// Reads the next keys of a round, or ends it.
-    fn read_on(&mut self, mut round: Round, moment: Moment) -> Turn {
+    fn read_on(&mut self, mut round: Round, moment: Moment) -> TransactionStep {
         if round.open.is_empty() {
             return if round.validates { self.on_validated(round, moment) } else { self.on_first_round(round, moment) };
         }
@@ -153,7 +153,12 @@ impl Transaction {
         })
     }
 
-    pub(super) fn on_reads(&mut self, mut replies: Vec<(usize, Reply)>, mut round: Round, moment: Moment) -> Turn {
+    pub(super) fn on_reads(
+        &mut self,
+        mut replies: Vec<(usize, Reply)>,
+        mut round: Round,
+        moment: Moment,
+    ) -> TransactionStep {
         if self.kind != Kind::Reads {
             // So that a refusal names the first line.
             replies.sort_by_key(|(entry, _)| self.entries[*entry].line);
@@ -192,16 +197,16 @@ impl Transaction {
         }
     }
 
-    fn on_first_round(&mut self, round: Round, moment: Moment) -> Turn {
+    fn on_first_round(&mut self, round: Round, moment: Moment) -> TransactionStep {
         round.contended.iter().for_each(|&entry| self.entries[entry].locks = true);
         let is_enough = self.entries.len() == 1 || mutant("reads several keys once");
         if self.kind == Kind::Reads && is_enough {
-            return Turn::last(Ok(self.read_at(round.reads, moment.wall_us)));
+            return TransactionStep::last(Ok(self.read_at(round.reads, moment.wall_us)));
         }
         self.lock_keys(moment)
     }
 
-    fn on_validated(&mut self, round: Round, moment: Moment) -> Turn {
+    fn on_validated(&mut self, round: Round, moment: Moment) -> TransactionStep {
         if !round.contended.is_empty() || !round.changed.is_empty() {
             return self.on_invalidated(round, moment);
         }
@@ -216,7 +221,7 @@ impl Transaction {
     }
 
     /// Reads once more, or chooses the keys that the next attempt locks.
-    fn on_invalidated(&mut self, round: Round, moment: Moment) -> Turn {
+    fn on_invalidated(&mut self, round: Round, moment: Moment) -> TransactionStep {
         let Round { contended, changed, mut changed_before, .. } = round;
         changed_before.push(changed);
         if contended.is_empty() && changed_before.len() < self.terms.validations_max {

@@ -9,7 +9,7 @@ use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::{IntentAnswer, Prepare, Purpose};
 
 use super::retries::{Committer, any_is};
-use super::{Call, Entry, Moment, Phase, Reply, Sequel, Transaction, TransactionFailure, Turn};
+use super::{Call, Entry, Moment, Phase, Reply, Sequel, Transaction, TransactionFailure, TransactionStep};
 use crate::answer::{Failure, Outcome};
 
 /// What is still to be asked about a refusal.
@@ -26,7 +26,7 @@ pub(super) struct Inquiry {
 
 impl Transaction {
     /// Ends an attempt of which this line was refused.
-    pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: Moment) -> Turn {
+    pub(super) fn refuse(&mut self, refusal: TransactionFailure, moment: Moment) -> TransactionStep {
         let is_new = self.is_known_to_be_new();
         let mut trials = self
             .entries_where(|entry| Some(entry.line) < refusal.line && entry.held.is_none() && entry.can_be_refused());
@@ -46,7 +46,7 @@ impl Transaction {
     }
 
     /// Asks without laying intents. The calls may wait, because the transaction holds no key any more (N7).
-    pub(super) fn inquire(&mut self, inquiry: Inquiry) -> Turn {
+    pub(super) fn inquire(&mut self, inquiry: Inquiry) -> TransactionStep {
         if !inquiry.trials.is_empty() {
             reached("trials of earlier lines");
         }
@@ -55,7 +55,7 @@ impl Transaction {
         let calls = trials.chain(inquiry.witnesses.iter().map(question)).collect();
         self.asked = [&inquiry.trials[..], &inquiry.witnesses].concat();
         self.phase = Phase::Inquiring(inquiry);
-        Turn { calls, ..Turn::default() }
+        TransactionStep { calls, ..TransactionStep::default() }
     }
 
     fn trial(&self, entry: usize) -> Call {
@@ -64,7 +64,7 @@ impl Transaction {
         Call { waits: true, ..Call::new(key, Operation::Prepare(Box::new(trial))) }
     }
 
-    pub(super) fn on_inquired(&mut self, mut replies: Vec<(usize, Reply)>, inquiry: Inquiry) -> Turn {
+    pub(super) fn on_inquired(&mut self, mut replies: Vec<(usize, Reply)>, inquiry: Inquiry) -> TransactionStep {
         if any_is(&replies, IntentAnswer::Repeated) {
             reached("refusals of transactions that had committed");
             return self.recall(Committer::Earlier);
@@ -76,15 +76,15 @@ impl Transaction {
             Some(self.failure(*entry, reply.clone(), Outcome::NotApplied))
         };
         if let Some(reused) = first_failure(&testimony, |failure| *failure == Failure::IdempotencyKeyReused) {
-            return Turn::last(Err(reused));
+            return TransactionStep::last(Err(reused));
         }
         if !is_new {
             // A key that has not answered may know more at the next retry.
             let silent = first_failure(&testimony, |failure| *failure != Failure::OutcomeForgotten);
-            return Turn::last(Err(silent.unwrap_or_else(|| self.forgotten())));
+            return TransactionStep::last(Err(silent.unwrap_or_else(|| self.forgotten())));
         }
         // A line that could not be judged fails the transaction too, because it may be the first that does not hold.
-        Turn::last(Err(first_failure(&replies, |_| true).unwrap_or(inquiry.refusal)))
+        TransactionStep::last(Err(first_failure(&replies, |_| true).unwrap_or(inquiry.refusal)))
     }
 }
 

@@ -10,7 +10,8 @@ use rondo_storage::versions::Metadata;
 use rondo_storage::versions::intent::{Action, IntentAnswer, IntentId, Prepare, Purpose, Serial};
 
 use super::{
-    Call, Entry, Kind, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure, Turn,
+    Call, Entry, Kind, Moment, Phase, Reply, Sequel, Transaction, TransactionAnswer, TransactionFailure,
+    TransactionStep,
 };
 use crate::answer::{Failure, Outcome};
 use crate::register::RegisterAnswer;
@@ -64,7 +65,7 @@ impl Transaction {
     }
 
     /// Asks the written keys about a commit whose primary is gone without a receipt, which may have been forgotten.
-    pub(super) fn doubt(&mut self, failure: TransactionFailure, moment: Moment) -> Turn {
+    pub(super) fn doubt(&mut self, failure: TransactionFailure, moment: Moment) -> TransactionStep {
         let witnesses = self.entries_where(|entry| entry.writes() && self.can_ask_any_key());
         if witnesses.is_empty() {
             return self.on_doubted(&[], failure, moment);
@@ -83,7 +84,7 @@ impl Transaction {
         replies: &[(usize, Reply)],
         failure: TransactionFailure,
         moment: Moment,
-    ) -> Turn {
+    ) -> TransactionStep {
         if any_is(replies, IntentAnswer::Repeated) {
             self.remove_secondaries(Sequel::Recall(Committer::This), moment)
         } else if any_is(replies, IntentAnswer::New) {
@@ -94,7 +95,7 @@ impl Transaction {
     }
 
     /// Collects the results of a transaction that has committed. Each key answers once its line is applied (N5).
-    pub(super) fn recall(&mut self, committer: Committer) -> Turn {
+    pub(super) fn recall(&mut self, committer: Committer) -> TransactionStep {
         let writes = self.entries_where(Entry::writes);
         if writes.is_empty() {
             return self.on_recalled(Vec::new(), committer);
@@ -106,15 +107,15 @@ impl Transaction {
     }
 
     /// The transaction has taken effect, whether or not its keys still know their results.
-    pub(super) fn on_recalled(&mut self, replies: Vec<(usize, Reply)>, committer: Committer) -> Turn {
+    pub(super) fn on_recalled(&mut self, replies: Vec<(usize, Reply)>, committer: Committer) -> TransactionStep {
         for (entry, reply) in replies {
             if reply.is_err() {
                 // A listing could lack this line, so it is no success yet (N5).
-                return Turn::last(Err(self.failure(entry, reply, Outcome::Unknown)));
+                return TransactionStep::last(Err(self.failure(entry, reply, Outcome::Unknown)));
             }
             self.note_result(entry, reply);
         }
-        Turn::last(Ok(match committer {
+        TransactionStep::last(Ok(match committer {
             Committer::This => TransactionAnswer::Written(self.results()),
             Committer::Earlier => TransactionAnswer::Replayed(self.results()),
         }))

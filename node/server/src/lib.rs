@@ -95,7 +95,7 @@ pub use problem::{
 pub use request::steps::Answered;
 pub use request::transaction::{ReadyTransaction, TransactionStatus, Transactions};
 pub use request::watch::{
-    CATCH_UP_BYTES, KeyStates, Missed, Place, Sent, Subscription, WatchEvent, WatchRefused, Watches,
+    CATCH_UP_BYTES, KeyStates, Missed, Sent, Subscription, WatchEvent, WatchPosition, WatchRefused, Watches,
 };
 pub use service::admin::{Admin, MemberTransfers, MovePlan};
 pub use service::bucket_change::{BucketRequest, ChangedBucket};

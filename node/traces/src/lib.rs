@@ -53,7 +53,7 @@ pub fn finish() {
 
 /// The place of a span in its trace, as in `traceparent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct SpanPosition {
     /// The id of the trace. Not 0.
     pub trace: u128,
     /// The id of the span. Not 0.
@@ -68,9 +68,9 @@ pub struct Span(opentelemetry_sdk::trace::Span);
 
 impl Span {
     /// Begins to record work under `parent`, or in a new trace. `None` if it is not to be recorded.
-    pub fn begin(name: &'static str, parent: Option<Place>) -> Option<Self> {
+    pub fn begin(name: &'static str, parent: Option<SpanPosition>) -> Option<Self> {
         let (_, tracer) = TRACER.get()?;
-        let context = parent.map_or_else(Context::new, |Place { trace, span, flags }| {
+        let context = parent.map_or_else(Context::new, |SpanPosition { trace, span, flags }| {
             let (trace, span) = (TraceId::from(trace), SpanId::from(span));
             let remote = SpanContext::new(trace, span, TraceFlags::new(flags), true, TraceState::default());
             Context::new().with_remote_span_context(remote)
@@ -80,10 +80,10 @@ impl Span {
     }
 
     /// The parent of what other nodes do for this work.
-    pub fn place(&self) -> Place {
+    pub fn place(&self) -> SpanPosition {
         let context = self.0.span_context();
         let (trace, span) = (context.trace_id().to_bytes(), context.span_id().to_bytes());
-        Place {
+        SpanPosition {
             trace: u128::from_be_bytes(trace),
             span: u64::from_be_bytes(span),
             flags: context.trace_flags().to_u8(),
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn without_a_collector_nothing_is_recorded() {
-        assert!(Span::begin("get", Some(Place { trace: 1, span: 2, flags: 1 })).is_none());
+        assert!(Span::begin("get", Some(SpanPosition { trace: 1, span: 2, flags: 1 })).is_none());
         finish();
     }
 }

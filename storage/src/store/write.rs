@@ -21,7 +21,7 @@ use super::partitions::summary::Head;
 use super::recovery::read_eligibility::UntrustedPartitions;
 use super::recovery::troubled_keys;
 use super::rows::heads::{Found, OldValues};
-use super::rows::in_flight::{EnteredWrite, Turn};
+use super::rows::in_flight::{EnteredWrite, WritePeriod};
 use super::rows::index::{Counters, IndexChange, IndexEntries};
 use super::rows::large_json::Sent;
 use super::rows::stripes::{StripeGuard, notify};
@@ -107,7 +107,7 @@ struct WriteInFlight {
     after: Option<u64>,
     /// The highest counter of each storage instance in the new object.
     counters: Counters,
-    turn: Turn,
+    turn: WritePeriod,
     /// Set for a write with an fsync.
     sync_point: Option<SyncPoint>,
     /// The hints in the same batch, for replicas that are down.

@@ -64,7 +64,7 @@ const PAST_WRITE_BYTES_MIN: usize = 8 + 1 + 1 + 1;
 
 /// Where an encoded version stands.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum VersionLocation {
     Row,
     /// Inside an intent. Such a version has no intent of its own.
     Intent,
@@ -144,7 +144,7 @@ pub(crate) fn decode_verified(envelope: &Bytes) -> Result<Object, EnvelopeError>
         if siblings.last().is_some_and(|before| before.dot >= dot) {
             return Err(EnvelopeError::Content("siblings out of order"));
         }
-        siblings.push(read_sibling(&mut reader, dot, envelope, Place::Row)?);
+        siblings.push(read_sibling(&mut reader, dot, envelope, VersionLocation::Row)?);
     }
     reader.end()?;
     Ok(Object::from_parts(generation, siblings, context, receipts))
@@ -319,7 +319,7 @@ pub(crate) fn read_sibling(
     reader: &mut Reader<'_>,
     dot: Dot,
     whole: &Bytes,
-    place: Place,
+    place: VersionLocation,
 ) -> Result<Sibling, EnvelopeError> {
     let flags = reader.u8()?;
     let has = |flag: u8| flags & flag != 0;
@@ -327,7 +327,7 @@ pub(crate) fn read_sibling(
     if has(MORE_FLAGS) && (more == 0 || more & !(OVERWRITE | RENEWED | REWRITTEN | SITE | INTENT | RESTORED) != 0) {
         return Err(EnvelopeError::Content("unknown flags"));
     }
-    if more & INTENT != 0 && (place == Place::Intent || dot.actor != ActorId::REGISTER) {
+    if more & INTENT != 0 && (place == VersionLocation::Intent || dot.actor != ActorId::REGISTER) {
         return Err(EnvelopeError::Content("an intent where there can be none"));
     }
     let modified_us = reader.u64()?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rondo_coordinator::transaction::{
     Call, Cause, Line, Manner, Obstacles, Progress, Reply, Resolution, Terms, Transaction, TransactionAnswer,
-    TransactionRequest, TransactionResult, Turn, VALIDATIONS_MAX, Waiter,
+    TransactionRequest, TransactionResult, TransactionStep, VALIDATIONS_MAX, Waiter,
 };
 use rondo_coordinator::{Failure, Outcome};
 use rondo_ring::ClusterVersion;
@@ -16,7 +16,7 @@ use super::registers::{BEGINNING_US, KEYS, Registers, addition, number};
 use super::world::{START, terms, write_id};
 use super::{A, B, C};
 
-struct Running(Transaction, Turn);
+struct Running(Transaction, TransactionStep);
 
 fn add(key: usize, amount: i64) -> (usize, Operation) {
     (key, addition(amount, 0))

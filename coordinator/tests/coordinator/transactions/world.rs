@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rondo_coordinator::transaction::{
     Call, Cause, Line, Manner, Moment, Obstacle, Obstacles, Progress, Reply, Resolution, Terms, Transaction,
-    TransactionAnswer, TransactionRequest, TransactionResult, Turn,
+    TransactionAnswer, TransactionRequest, TransactionResult, TransactionStep,
 };
 use rondo_coordinator::{Failure, Outcome, RegisterAnswer};
 use rondo_ring::ClusterVersion;
@@ -192,7 +192,7 @@ impl Client {
                 _ => Told::Unknown,
             });
         };
-        let Turn { answer, calls, pause } = Rc::make_mut(machine).on_replies(replies, moment);
+        let TransactionStep { answer, calls, pause } = Rc::make_mut(machine).on_replies(replies, moment);
         // A reader that polls a locked key would get the same reply until a key changes.
         let polls = |call: &Call| !pause.is_zero() && matches!(call.operation, Operation::Prepare(_));
         let task = |call| Task { waits_at: polls(&call).then_some(sequence), ..Task::new(call) };

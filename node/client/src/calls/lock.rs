@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout, timeout_at};
 
-use self::queue::Place;
+use self::queue::QueueEntry;
 use crate::attempts::{Limit, Patience, Pauses};
 use crate::{Client, Error, ErrorKind, Request, Result, Version};
 
@@ -84,7 +84,7 @@ impl Locking {
         }
         let (until, renewal_error) = (watch::Sender::new(Instant::now()), watch::Sender::new(None));
         let mut lease = Lease { of: self, fence: 0, version: Version::default(), taken: None, until, renewal_error };
-        let mut place = Place::new(lease.client(), &lease.of.bucket, &lease.of.name)?;
+        let mut place = QueueEntry::new(lease.client(), &lease.of.bucket, &lease.of.name)?;
         if let Err(error) = lease.wait(&mut place).await {
             place.leave().await;
             return Err(error);
@@ -162,7 +162,7 @@ struct Lease {
 }
 
 impl Lease {
-    async fn wait(&mut self, place: &mut Place) -> Result<()> {
+    async fn wait(&mut self, place: &mut QueueEntry) -> Result<()> {
         let (began, mut pauses) = (Instant::now(), Pauses::default());
         while let Err(error) = self.attempt(place).await {
             let (left, is_locked) = (self.of.wait.saturating_sub(began.elapsed()), error.kind() == ErrorKind::Locked);
@@ -190,7 +190,7 @@ impl Lease {
         Ok(())
     }
 
-    async fn attempt(&mut self, place: &mut Place) -> Result<()> {
+    async fn attempt(&mut self, place: &mut QueueEntry) -> Result<()> {
         if !place.is_behind() {
             self.check_bucket().await?;
         }

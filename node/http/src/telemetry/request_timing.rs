@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use rondo_coordinator::Trace;
-use rondo_traces::Place;
+use rondo_traces::SpanPosition;
 use tracing::field::DisplayValue;
 
 /// What a handler records about a request for `Server-Timing` and the log.
@@ -25,8 +25,8 @@ pub(crate) struct RequestTiming {
 
 impl RequestTiming {
     /// Allocates nothing for a request without a trace.
-    pub(crate) fn new(parent: Option<Place>, request_id: &str) -> Self {
-        let trace = parent.map(|Place { trace: trace_id, span: parent_id, flags }| {
+    pub(crate) fn new(parent: Option<SpanPosition>, request_id: &str) -> Self {
+        let trace = parent.map(|SpanPosition { trace: trace_id, span: parent_id, flags }| {
             Arc::new(Trace { trace_id, parent_id, flags, request_id: request_id.into() })
         });
         Self::of(trace)

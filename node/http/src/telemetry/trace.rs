@@ -1,7 +1,7 @@
 //! Reads `traceparent` (W3C Trace Context, section 3.2). A malformed header is ignored. Rondo never creates one.
 
 use http::{HeaderMap, HeaderValue};
-use rondo_traces::Place;
+use rondo_traces::SpanPosition;
 
 /// The `traceparent` of a request that has exactly one, and a valid one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,8 +24,8 @@ impl<'a> TraceParent<'a> {
     }
 
     /// The place of the client's span.
-    pub(crate) fn place(self) -> Place {
-        Place { trace: self.trace_id, span: self.parent_id, flags: self.flags }
+    pub(crate) fn place(self) -> SpanPosition {
+        SpanPosition { trace: self.trace_id, span: self.parent_id, flags: self.flags }
     }
 
     /// Version 0 ends after these fields. A later version may have more of them. Version 255 is invalid.

@@ -8,7 +8,7 @@ use rondo_ring::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::pool::{Pool, Turn};
+use super::pool::{ConnectionChoice, Pool};
 use super::{Answer, Limits};
 use crate::ROUTE_CONTROL;
 use crate::connection::Connection;
@@ -49,12 +49,12 @@ impl Call {
         let steps = Steps::new(&self.pool.network, self.expects, self.limits.step);
         loop {
             match self.pool.turn(&self.address, self.expects, &steps).await.ok_or(PeerError::HandshakeTimedOut)? {
-                Turn::Reuse(connection) => match self.post(connection).await {
+                ConnectionChoice::Reuse(connection) => match self.post(connection).await {
                     // The peer has closed the connection while it was idle.
                     Err(PeerError::NotSent) if self.is_awaited() => {}
                     answer => return answer,
                 },
-                Turn::Dial => {
+                ConnectionChoice::Dial => {
                     let opened = self.dial(&steps).await;
                     self.pool.on_dialled(&self.address, &steps, opened.as_ref().ok().map(|opened| opened.node));
                     return self.post(opened?).await;

@@ -35,7 +35,7 @@ pub(super) struct Pool {
 }
 
 /// How a message gets its connection.
-pub(super) enum Turn {
+pub(super) enum ConnectionChoice {
     Reuse(Connection),
     Dial,
 }
@@ -92,8 +92,13 @@ impl Pool {
     }
 
     /// Waits for an idle connection, or until a handshake with these steps may begin. `None` if that takes longer than a step may.
-    /// After [`Turn::Dial`], the caller must call [`on_dialled`](Self::on_dialled).
-    pub(super) async fn turn(&self, address: &str, expects: Option<NodeId>, steps: &Arc<Steps>) -> Option<Turn> {
+    /// After [`ConnectionChoice::Dial`], the caller must call [`on_dialled`](Self::on_dialled).
+    pub(super) async fn turn(
+        &self,
+        address: &str,
+        expects: Option<NodeId>,
+        steps: &Arc<Steps>,
+    ) -> Option<ConnectionChoice> {
         loop {
             let (mut changes, paused_until) = {
                 let mut addresses = self.addresses.lock();
@@ -101,11 +106,11 @@ impl Pool {
                 // If a connection leads to another node than expected, a new one shows which node is there now.
                 to.idle.retain(|idle| !idle.is_closed() && expects.is_none_or(|node| node == idle.node));
                 if let Some(connection) = to.idle.pop() {
-                    return Some(Turn::Reuse(connection));
+                    return Some(ConnectionChoice::Reuse(connection));
                 }
                 let Some(paused_until) = to.paused_until(self.network.options().connect_timeout) else {
                     to.dials.push(Dial { began: Instant::now(), steps: Arc::clone(steps) });
-                    return Some(Turn::Dial);
+                    return Some(ConnectionChoice::Dial);
                 };
                 (to.changed.subscribe(), paused_until)
             };

@@ -8,20 +8,24 @@ use rondo_antientropy::{AntiEntropyOptions, Throttle};
 use tokio::time::sleep;
 
 /// Held during the pause before a page.
-type Turn = tokio::sync::Mutex<()>;
+type PauseLock = tokio::sync::Mutex<()>;
 
 /// Lets the pages that this node asks for take turns. If they paused side by side, they would arrive at the same moment,
 /// and clients would wait for all of them.
 pub(crate) struct Pace {
     throttle: Mutex<Throttle>,
-    copies: Turn,
+    copies: PauseLock,
     /// Other work has turns of its own, or each of its pages would wait for those of all partitions that are copied.
-    others: Turn,
+    others: PauseLock,
 }
 
 impl Pace {
     pub(crate) fn new(options: &AntiEntropyOptions) -> Self {
-        Self { throttle: Mutex::new(Throttle::new(options)), copies: Turn::default(), others: Turn::default() }
+        Self {
+            throttle: Mutex::new(Throttle::new(options)),
+            copies: PauseLock::default(),
+            others: PauseLock::default(),
+        }
     }
 
     /// See [`Throttle::observe`].
@@ -56,7 +60,7 @@ impl Pace {
     }
 }
 
-async fn wait(turn: &Turn, pause: impl Fn() -> Duration) {
+async fn wait(turn: &PauseLock, pause: impl Fn() -> Duration) {
     if !pause().is_zero() {
         let _turn = turn.lock().await;
         sleep(pause()).await;

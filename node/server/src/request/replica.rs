@@ -19,7 +19,7 @@ use rondo_storage::versions::counted_siblings_bytes;
 use crate::base::budget::{Budget, Reservation};
 use crate::request::drive::Driver;
 use crate::request::register;
-use rondo_traces::{Place, Span};
+use rondo_traces::{Span, SpanPosition};
 
 /// Delivered hints are refused above this number of batches in the writer's queue: an eighth of its default limit.
 const BACKLOG_MAX: usize = 512;
@@ -49,7 +49,7 @@ pub(crate) fn receive(
 
 /// Records the operation in the trace of the client's request, until its reply.
 fn traced(request: &ReplicaRequest, trace: Option<&Trace>, reply: ReplyTo) -> ReplyTo {
-    let place = trace.map(|trace| Place { trace: trace.trace_id, span: trace.parent_id, flags: trace.flags });
+    let place = trace.map(|trace| SpanPosition { trace: trace.trace_id, span: trace.parent_id, flags: trace.flags });
     let name = match TrafficClass::of(request) {
         TrafficClass::Read => "replica read",
         TrafficClass::Write => "replica write",

@@ -51,7 +51,7 @@ pub(crate) use log::ChangeLog;
 use log::ChangePage;
 use log::{KEPT, Question};
 pub use missed::Missed;
-pub use place::Place;
+pub use place::WatchPosition;
 pub(crate) use question::WatchQuestion;
 use scope::Scope;
 pub use subscription::Subscription;

@@ -14,13 +14,13 @@ use super::regions::REGIONS;
 use crate::common::{n, node, partitions};
 
 /// The keys of all buckets with one N, in one partition.
-type Place = (PartitionId, u8);
+type ReplicaSlot = (PartitionId, u8);
 
 struct Node {
     installed: Arc<Topology>,
     serves: bool,
     /// The writes that the node holds.
-    writes: BTreeMap<Place, BTreeSet<usize>>,
+    writes: BTreeMap<ReplicaSlot, BTreeSet<usize>>,
     /// The partitions that it has copied without later sources, each with the greatest N for which its reads count (T11).
     partial: BTreeMap<PartitionId, u8>,
 }
@@ -30,7 +30,7 @@ impl Node {
         Self { installed, serves: true, writes: BTreeMap::new(), partial: BTreeMap::new() }
     }
 
-    fn counts(&self, (partition, bucket): Place) -> bool {
+    fn counts(&self, (partition, bucket): ReplicaSlot) -> bool {
         self.partial.get(&partition).is_none_or(|most| bucket <= *most)
     }
 }
@@ -39,7 +39,7 @@ impl Node {
 #[derive(Clone, Copy, Debug)]
 struct Write {
     id: usize,
-    place: Place,
+    place: ReplicaSlot,
     w: usize,
     /// The region of a client that writes and reads at `local-quorum` instead. `w` is then the smallest majority that it needed.
     region: Option<&'static str>,
@@ -258,7 +258,7 @@ impl World {
         }
     }
 
-    fn copy_bucket(&mut self, place: Place, id: NodeId, sources: impl Iterator<Item = NodeId>) {
+    fn copy_bucket(&mut self, place: ReplicaSlot, id: NodeId, sources: impl Iterator<Item = NodeId>) {
         for source in sources {
             let held = self.nodes[&source].writes.get(&place).cloned().unwrap_or_default();
             self.nodes.get_mut(&id).unwrap().writes.entry(place).or_default().extend(held);
@@ -268,7 +268,7 @@ impl World {
     /// The nodes that serve and accept an operation, in random order. `accepts` gets the node's own placement.
     fn accepting(
         &self,
-        place: Place,
+        place: ReplicaSlot,
         random: &mut Random,
         accepts: impl Fn(NodeId, Placement<'_>) -> bool,
     ) -> Vec<NodeId> {

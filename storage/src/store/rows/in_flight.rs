@@ -23,19 +23,19 @@ pub(in crate::store) struct InFlightWrites {
 
 /// The turn in which a write is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::store) struct Turn(usize);
+pub(in crate::store) struct WritePeriod(usize);
 
 /// All writes that had begun before some moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EarlierWrites {
-    last: Turn,
+    last: WritePeriod,
 }
 
 /// A write in flight. It is done when this is dropped, so a write that fails on the way needs no clean-up.
 #[derive(Debug)]
 pub(in crate::store) struct EnteredWrite<'a> {
     writes: &'a InFlightWrites,
-    turn: Turn,
+    turn: WritePeriod,
 }
 
 impl InFlightWrites {
@@ -49,26 +49,26 @@ impl InFlightWrites {
     }
 
     /// Counts a write that no fence refuses, until [`leave`](Self::leave).
-    pub(in crate::store) fn begin(&self) -> Turn {
+    pub(in crate::store) fn begin(&self) -> WritePeriod {
         loop {
             let turn = self.turn.load(Ordering::SeqCst);
             self.counts[turn % 2].fetch_add(1, Ordering::SeqCst);
             // If the turn has ended meanwhile, its counter may have been found empty, or belong to a later turn.
             if self.turn.load(Ordering::SeqCst) == turn {
-                return Turn(turn);
+                return WritePeriod(turn);
             }
-            self.leave(Turn(turn));
+            self.leave(WritePeriod(turn));
         }
     }
 
     /// Call this when a write and everything that depends on it are done.
-    pub(in crate::store) fn leave(&self, turn: Turn) {
+    pub(in crate::store) fn leave(&self, turn: WritePeriod) {
         self.counts[turn.0 % 2].fetch_sub(1, Ordering::SeqCst);
     }
 
     /// All writes that have begun by now, and possibly some that begin a little later.
     pub(in crate::store) fn earlier(&self) -> EarlierWrites {
-        EarlierWrites { last: Turn(self.turn.load(Ordering::SeqCst)) }
+        EarlierWrites { last: WritePeriod(self.turn.load(Ordering::SeqCst)) }
     }
 
     /// Returns true if all these writes are done. Never waits. Other callers may ask for other writes at the same time.
@@ -90,7 +90,7 @@ impl InFlightWrites {
 
 impl EnteredWrite<'_> {
     /// Keeps the write in flight until [`InFlightWrites::leave`] is called with the returned turn.
-    pub(in crate::store) fn into_turn(self) -> Turn {
+    pub(in crate::store) fn into_turn(self) -> WritePeriod {
         let turn = self.turn;
         std::mem::forget(self);
         turn

@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use super::{Action, Effect, Intent, IntentId, KEYS_MAX, Lock, Role, Serial, Step};
-use crate::envelope::{Place, put_sibling, read_sibling};
+use crate::envelope::{VersionLocation, put_sibling, read_sibling};
 use crate::wire::{Reader, Sink};
 use crate::{ActorId, Dot, EnvelopeError, Generation, Key, Receipt, Round, Series};
 
@@ -87,7 +87,7 @@ pub(crate) fn put_intent(sink: &mut impl Sink, intent: &Intent) {
 pub(crate) fn read_intent(reader: &mut Reader<'_>, whole: &Bytes) -> Result<Intent> {
     let (lock, attempt, receipt) = (read_lock(reader)?, reader.u64()?, read_receipt(reader)?);
     let (kind, dot) = (reader.u8()?, Dot { actor: ActorId::REGISTER, counter: lock.serial.counter });
-    let mut version = || read_sibling(reader, dot, whole, Place::Intent);
+    let mut version = || read_sibling(reader, dot, whole, VersionLocation::Intent);
     let effect = match kind & !BLOCKS_READS {
         0 => Effect::Nothing,
         1 => Effect::Write(version()?),

@@ -6,7 +6,7 @@ use rondo_linearizability::transactions::Transaction;
 use rondo_simulation::Random;
 use serde_json::{Value, json};
 
-use super::round::{Place, Round};
+use super::round::{BucketAndKey, Round};
 use super::{BUCKETS, Data};
 
 /// The lowest number in a list. All have four digits, so the size in a listing tells the length of a list.
@@ -124,14 +124,14 @@ impl Round {
 }
 
 impl Draft<'_> {
-    fn some_places(&mut self, count: usize) -> Vec<Place> {
+    fn some_places(&mut self, count: usize) -> Vec<BucketAndKey> {
         let mut places = self.round.places.clone();
         self.random.shuffle(&mut places);
         places.truncate(count);
         places
     }
 
-    fn push(&mut self, (bucket, key): &Place, mut line: Value) {
+    fn push(&mut self, (bucket, key): &BucketAndKey, mut line: Value) {
         (line["bucket"], line["key"]) = (json!(bucket), json!(key));
         self.lines.push(line);
     }
@@ -184,7 +184,7 @@ impl Draft<'_> {
         FIRST_ITEM + self.round.requests() as i64
     }
 
-    fn append(&mut self, place: &Place) {
+    fn append(&mut self, place: &BucketAndKey) {
         let steps = ["/items/-", "/last"].map(|path| json!({ "op": "add", "path": path, "value": self.item() }));
         self.push(place, json!({ "op": "patch", "json_patch": steps }));
         self.effect.appends.insert(place.1.clone(), self.item());
@@ -226,7 +226,7 @@ impl Draft<'_> {
         self.some_places(usize::MAX).iter().for_each(|place| self.add(place, FUNDS));
     }
 
-    fn add(&mut self, place: &Place, amount: i64) {
+    fn add(&mut self, place: &BucketAndKey, amount: i64) {
         self.push(place, json!({ "op": "add", "add": amount, "min": 0 }));
         self.effect.additions.insert(place.1.clone(), amount);
     }

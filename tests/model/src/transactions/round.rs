@@ -7,13 +7,13 @@ use super::requests::{Request, balance_in, key_in, list_in};
 use super::{ANSWERED, BALANCED, BUCKETS, Call, Data, LISTED, Mix, SERIALIZABLE};
 
 /// A bucket and a key. The key alone is unique.
-pub(super) type Place = (&'static str, String);
+pub(super) type BucketAndKey = (&'static str, String);
 
 #[derive(Debug)]
 pub(super) struct Round {
     pub(super) number: usize,
     pub(super) data: Data,
-    pub(super) places: Vec<Place>,
+    pub(super) places: Vec<BucketAndKey>,
     /// Each request, with the moment at which its outcome became known.
     history: Vec<(Transaction, u64)>,
     /// The answers that are wrong by themselves: the moment, the promise and the explanation.
@@ -31,7 +31,7 @@ impl Round {
     }
 
     /// The place of a line or of its result.
-    pub(super) fn place(&self, line: &Value) -> &Place {
+    pub(super) fn place(&self, line: &Value) -> &BucketAndKey {
         self.places.iter().find(|(_, key)| line["key"] == *key).expect("a result has the key of its line")
     }
 

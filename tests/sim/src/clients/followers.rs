@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rondo_model::{HttpRequest, HttpResponse};
-use rondo_server::Place;
+use rondo_server::WatchPosition;
 use serde_json::{Map, Value, json};
 
 use crate::history::At;
@@ -133,7 +133,7 @@ impl Follower {
     }
 
     fn is_provisional(&self) -> bool {
-        self.id.as_ref().and_then(|id| id.parse::<Place>().ok()).is_some_and(|place| !place.is_from_feed())
+        self.id.as_ref().and_then(|id| id.parse::<WatchPosition>().ok()).is_some_and(|place| !place.is_from_feed())
     }
 
     /// Goes by the kind of the event alone, like the script of the manual.

@@ -15,7 +15,7 @@ const SKIPPED_TIMES_MAX: usize = 4;
 
 /// Where a piece stands in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum PiecePosition {
     Alone,
     InArray,
     InEnvelope,
@@ -28,7 +28,7 @@ pub(crate) enum Place {
 pub(crate) struct Piece {
     /// Its first line, counted from 1.
     pub(crate) line: u64,
-    pub(crate) place: Place,
+    pub(crate) place: PiecePosition,
     /// Cut off at one byte more than the limit.
     pub(crate) text: Vec<u8>,
 }
@@ -50,7 +50,7 @@ pub(crate) struct Scanner {
     /// Tells by the text of an object up to a `[` whether records follow.
     is_envelope: fn(&[u8]) -> bool,
     line: u64,
-    place: Place,
+    place: PiecePosition,
     envelope: Vec<u8>,
     /// What was read after a damaged line before the damage showed.
     ahead: Option<Piece>,
@@ -58,7 +58,7 @@ pub(crate) struct Scanner {
 
 impl Scanner {
     pub(crate) fn new(source: Text, bytes_max: usize, is_envelope: fn(&[u8]) -> bool) -> Self {
-        Self { source, bytes_max, is_envelope, line: 1, place: Place::Alone, envelope: Vec::new(), ahead: None }
+        Self { source, bytes_max, is_envelope, line: 1, place: PiecePosition::Alone, envelope: Vec::new(), ahead: None }
     }
 
     /// Takes every further object for a record.
@@ -80,20 +80,20 @@ impl Scanner {
             let first = self.skip_space()?;
             let mut piece = Piece { line: self.line, place: self.place, text: Vec::new() };
             match (first, self.place) {
-                (None, Place::Alone) => return Ok(None),
+                (None, PiecePosition::Alone) => return Ok(None),
                 (None, _) => return Err(self.broken("the file is cut off: its array is not closed")),
-                (Some(b'['), Place::Alone) => self.enter(Place::InArray),
-                (Some(b']'), Place::InArray) => self.enter(Place::Alone),
+                (Some(b'['), PiecePosition::Alone) => self.enter(PiecePosition::InArray),
+                (Some(b']'), PiecePosition::InArray) => self.enter(PiecePosition::Alone),
                 (Some(b','), _) => self.source.consume(1),
-                (Some(b']'), Place::InEnvelope) => {
-                    (piece.place, piece.text) = (Place::Envelope, std::mem::take(&mut self.envelope));
-                    self.place = Place::Alone;
+                (Some(b']'), PiecePosition::InEnvelope) => {
+                    (piece.place, piece.text) = (PiecePosition::Envelope, std::mem::take(&mut self.envelope));
+                    self.place = PiecePosition::Alone;
                     self.scan(&mut piece, Nesting { depth: 2, ..Nesting::default() })?;
                     return Ok(Some(piece));
                 }
-                (Some(b'{'), _) | (Some(_), Place::Alone) => {
+                (Some(b'{'), _) | (Some(_), PiecePosition::Alone) => {
                     if self.scan(&mut piece, Nesting::default())? == Step::OpensArray {
-                        (self.place, self.envelope) = (Place::InEnvelope, piece.text);
+                        (self.place, self.envelope) = (PiecePosition::InEnvelope, piece.text);
                     } else if !rondo_text::without_mark(&piece.text).is_empty() {
                         return Ok(Some(piece));
                     }
@@ -105,7 +105,7 @@ impl Scanner {
         }
     }
 
-    fn enter(&mut self, place: Place) {
+    fn enter(&mut self, place: PiecePosition) {
         self.source.consume(1);
         self.place = place;
     }
@@ -123,7 +123,7 @@ impl Scanner {
 
     /// Appends to the piece until it ends, or turns out to be an envelope.
     fn scan(&mut self, piece: &mut Piece, mut nesting: Nesting) -> Result<Step, Broken> {
-        nesting.is_alone = piece.place == Place::Alone;
+        nesting.is_alone = piece.place == PiecePosition::Alone;
         let mut skipped = 0;
         loop {
             let buffer = self.source.fill_buf().map_err(|error| Broken::unreadable(self.line, error))?;
@@ -137,7 +137,7 @@ impl Scanner {
                 let what = format!("the line is too long: the limit is {} bytes", self.bytes_max);
                 return Err(Broken { line: piece.line, what });
             }
-            let may_be_envelope = piece.place == Place::Alone && piece.text.len() <= ENVELOPE_BYTES_MAX;
+            let may_be_envelope = piece.place == PiecePosition::Alone && piece.text.len() <= ENVELOPE_BYTES_MAX;
             match step {
                 Step::OpensArray if may_be_envelope && (self.is_envelope)(&piece.text) => return Ok(step),
                 Step::OpensArray | Step::Continues => {}

@@ -6,7 +6,7 @@ use std::io::BufRead;
 use serde::de::IgnoredAny;
 
 use super::fields::explain;
-use super::scanner::{Piece, Place};
+use super::scanner::{Piece, PiecePosition};
 use super::{Broken, Text, pointer};
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
@@ -176,7 +176,7 @@ impl List {
         while let Some(part) = self.walker.next()? {
             let line = self.walker.line;
             if part.depth > self.steps.len() {
-                let piece = Piece { line, place: Place::InArray, text: self.walker.take()? };
+                let piece = Piece { line, place: PiecePosition::InArray, text: self.walker.take()? };
                 return Ok(Some((part.is_member.then_some(part.name), piece)));
             }
             if part.depth == 0 {

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::bulk::input::fields::{Fields, object, short};
-use crate::bulk::input::scanner::Place;
+use crate::bulk::input::scanner::PiecePosition;
 
 /// DynamoDB's own limit for maps and lists within each other.
 const DEPTH_MAX: usize = 32;
@@ -13,8 +13,8 @@ const DEPTH_MAX: usize = 32;
 const ATTRIBUTE_BYTES_MAX: usize = 8 << 20;
 
 /// Converts an item, with or without its wrapper.
-pub(super) fn item(fields: &Fields<'_>, place: Place) -> Result<String, String> {
-    let converted = match wrapped(fields).filter(|_| place != Place::InEnvelope) {
+pub(super) fn item(fields: &Fields<'_>, place: PiecePosition) -> Result<String, String> {
+    let converted = match wrapped(fields).filter(|_| place != PiecePosition::InEnvelope) {
         Some(item) => map(&Fields::parse(item.get())?, 0),
         None => map(fields, 0),
     };

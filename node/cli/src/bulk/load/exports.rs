@@ -8,7 +8,7 @@ use super::arguments::Format;
 use super::dynamodb;
 use super::record::Entry;
 use crate::bulk::input::fields::{Fields, object, quoted, short};
-use crate::bulk::input::scanner::Place;
+use crate::bulk::input::scanner::PiecePosition;
 
 const ETCD_ENVELOPE: [&str; 4] = ["header", "kvs", "more", "count"];
 const ETCD: [&str; 6] = ["key", "value", "create_revision", "mod_revision", "version", "lease"];
@@ -36,12 +36,12 @@ pub(super) fn begun_envelope(start: &[u8]) -> Option<Format> {
 }
 
 /// Tells by its fields which store has exported an object.
-pub(super) fn recognise(fields: &Fields<'_>, place: Place) -> Option<Format> {
+pub(super) fn recognise(fields: &Fields<'_>, place: PiecePosition) -> Option<Format> {
     let has = |name: &str, known: &[&str]| fields.has(name) && fields.only(known).is_ok();
     let has_revision = || matches!(fields.read::<Fields<'_>>("header"), Ok(Some(header)) if header.has("revision"));
     if has("mod_revision", &ETCD) || (has("header", &ETCD_ENVELOPE) && has_revision()) {
         Some(Format::Etcd)
-    } else if place == Place::InArray && has("flags", &CONSUL) && fields.has("key") {
+    } else if place == PiecePosition::InArray && has("flags", &CONSUL) && fields.has("key") {
         Some(Format::Consul)
     } else {
         dynamodb::wrapped(fields).map(|_| Format::Dynamodb)

@@ -8,7 +8,7 @@ use super::key_parts::KeyParts;
 use super::record::{Entry, Found, NOT_UTF8, RECORD_BYTES_MAX, Reading};
 use super::{dynamodb, exports, keys};
 use crate::bulk::input::fields::{Fields, short};
-use crate::bulk::input::scanner::{Piece, Place, Scanner};
+use crate::bulk::input::scanner::{Piece, PiecePosition, Scanner};
 use crate::bulk::input::walker::{List, Walker};
 use crate::bulk::input::{Broken, Text, pointer};
 
@@ -131,11 +131,12 @@ impl Objects {
             None => self.decide(&fields, piece.place, options)?,
         };
         // etcd leaves an empty array out.
-        if piece.place == Place::Envelope || (format == Format::Etcd && fields.has("header")) {
+        if piece.place == PiecePosition::Envelope || (format == Format::Etcd && fields.has("header")) {
             return self.end_page(&fields).map(|()| None);
         }
         self.has_namespaces |= format == Format::Consul && (fields.has("namespace") || fields.has("partition"));
-        self.may_be_consul = self.may_be_consul && piece.place == Place::InArray && exports::may_be_consul(&fields);
+        self.may_be_consul =
+            self.may_be_consul && piece.place == PiecePosition::InArray && exports::may_be_consul(&fields);
         match format {
             Format::Consul if options.format.is_some() && !options.key.is_empty() && options.value.is_none() => {
                 let key = self.key_parts.join(&keys::named(&fields, &options.key_names())?)?;
@@ -160,15 +161,15 @@ impl Objects {
     }
 
     /// Returns the format of the first record. If each record had its own, only some values of a file would be decoded.
-    fn decide(&mut self, fields: &Fields<'_>, place: Place, options: &ReadOptions) -> Result<Format, String> {
+    fn decide(&mut self, fields: &Fields<'_>, place: PiecePosition, options: &ReadOptions) -> Result<Format, String> {
         if let Some(plain @ (Format::Json | Format::Dump)) = self.format {
             return Ok(plain);
         }
         let export = match (&self.source, place) {
-            (Source::Whole(scanner), Place::InEnvelope) => exports::begun_envelope(scanner.envelope()),
-            (_, Place::Envelope) => Some(if fields.has("Items") { Format::Dynamodb } else { Format::Etcd }),
+            (Source::Whole(scanner), PiecePosition::InEnvelope) => exports::begun_envelope(scanner.envelope()),
+            (_, PiecePosition::Envelope) => Some(if fields.has("Items") { Format::Dynamodb } else { Format::Etcd }),
             // Consul does not need `flags` in each record.
-            (_, Place::InArray) if self.format == Some(Format::Consul) => self.format,
+            (_, PiecePosition::InArray) if self.format == Some(Format::Consul) => self.format,
             _ => exports::recognise(fields, place),
         };
         if let (None, None, Source::Whole(scanner)) = (self.format, export, &mut self.source) {

@@ -33,7 +33,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// One client's place in the queue of a lock.
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     client: Client,
     bucket: String,
     name: String,
@@ -48,7 +48,7 @@ pub(super) struct Place {
     moved: Instant,
 }
 
-impl Place {
+impl QueueEntry {
     pub(super) fn new(client: Client, bucket: &str, name: &str) -> Result<Self> {
         let tickets = Tickets { client: client.clone(), bucket: bucket.into(), key: format!("{TICKETS}{name}") };
         let (bucket, name, id, moved) = (bucket.into(), name.into(), random_name()?, Instant::now());
@@ -171,7 +171,7 @@ fn in_order<'a>(queued: &[&'a str], tickets: &'a [String]) -> Vec<&'a str> {
 }
 
 /// A call that is cancelled gives up its place at once.
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         if let (true, Ok(runtime)) = (self.is_waiting, tokio::runtime::Handle::try_current()) {
             runtime.spawn(self.client.delete(&self.bucket, &sign(&self.id)).into_future());

@@ -18,7 +18,7 @@ use rondo_coordinator::{
     ConsistencyLevel, Failure, ListAnswer, ListItem, ListRequest, ListVotes, Now, QueryProgress, QuorumKind, Trace,
 };
 use rondo_ring::KeyGroup;
-use rondo_server::{Place, Reservation, Subscription};
+use rondo_server::{Reservation, Subscription, WatchPosition};
 use rondo_storage::store::Selection;
 use rondo_text::counted;
 use serde::Serialize;
@@ -146,7 +146,7 @@ pub(crate) async fn answer(call: Call<'_>) -> Result<Response<Body>, Problem> {
     let group = asked.scope.selection.group(&asked.bucket).map(KeyGroup::token);
     let watched = if is_watched { Some(watch::subscribe(state, &asked.bucket, group).await?) } else { None };
     // A provisional id leads to a gap. The id in a cursor may not, so its pages must be as safe as the first one was.
-    let has_feed_id = asked.scope.watch_id.is_some_and(|id| Place::of_id(id).is_from_feed());
+    let has_feed_id = asked.scope.watch_id.is_some_and(|id| WatchPosition::of_id(id).is_from_feed());
     // A follower may go on from an older id than that of its listing. So only one that asks for it gets less than a majority.
     let names_its_quorum = headers.r.or(headers.quorum).is_some() || query.has("r") || query.has("quorum");
     let is_lenient = names_its_quorum && !has_feed_id;

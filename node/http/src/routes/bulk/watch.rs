@@ -13,7 +13,7 @@ use http::{HeaderMap, Response};
 use rondo_lines::Spelling;
 use rondo_ring::{KeyGroup, Token};
 use rondo_server::panics::contained;
-use rondo_server::{Place, Subscription, WatchEvent, WatchRefused};
+use rondo_server::{Subscription, WatchEvent, WatchPosition, WatchRefused};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, interval_at};
 
@@ -49,7 +49,7 @@ struct Watcher {
     with_expiries: bool,
     pieces: BodySender,
     /// Everything up to this place was sent.
-    place: Place,
+    place: WatchPosition,
     /// Set while it catches up.
     running: Option<Running>,
     remembered: Option<Remembered>,
@@ -101,7 +101,7 @@ pub(crate) async fn watch(Call { state, parts, rest, id, .. }: Call<'_>) -> Resu
         group,
         with_expiries: query.has("expiry"),
         pieces,
-        place: after.unwrap_or(Place::of_id(events.id)),
+        place: after.unwrap_or(WatchPosition::of_id(events.id)),
         running: None,
         remembered: None,
         held_until: None,
@@ -146,18 +146,18 @@ pub(crate) async fn subscribe(state: &HttpState, bucket: &str, group: Option<Tok
 }
 
 /// The id of the last event that the client got. An empty header counts as absent.
-fn last_event_id(headers: &HeaderMap) -> Result<Option<Place>, Problem> {
+fn last_event_id(headers: &HeaderMap) -> Result<Option<WatchPosition>, Problem> {
     let value = headers.get(LAST_EVENT_ID).filter(|value| !value.is_empty());
     value.map(|value| event_id(LAST_EVENT_ID, value.to_str().unwrap_or_default())).transpose()
 }
 
-fn event_id(name: &str, text: &str) -> Result<Place, Problem> {
+fn event_id(name: &str, text: &str) -> Result<WatchPosition, Problem> {
     text.parse()
         .map_err(|()| Problem::parameter(name, text, "the id of an earlier event, or the watch_id of a listing"))
 }
 
 impl Watcher {
-    async fn begin(&mut self, events: &Subscription, after: Option<Place>) -> Result<(), Stopped> {
+    async fn begin(&mut self, events: &Subscription, after: Option<WatchPosition>) -> Result<(), Stopped> {
         // The first bytes tell the client that every later write will follow.
         self.send_comment("watching").await?;
         let Some(after) = after else { return Ok(()) };
@@ -165,7 +165,7 @@ impl Watcher {
         // A conversion has given every key another ETag. Kept changes have begun a new period for that, which is a gap too.
         let keeps_changes = self.reader.state.service().bucket(&self.reader.bucket).keep_changes.is_some();
         if !keeps_changes && self.converted_us.is_some_and(|converted_us| after.id < converted_us) {
-            self.place = Place::of_id(events.id);
+            self.place = WatchPosition::of_id(events.id);
             return self.send(text::gap(events.id)).await;
         }
         self.send_missed(events).await
@@ -248,7 +248,7 @@ impl Watcher {
     }
 
     /// Sends events, each with the place after it.
-    async fn send_events(&mut self, mut events: Vec<(Arc<WatchEvent>, Place)>) -> Result<(), Stopped> {
+    async fn send_events(&mut self, mut events: Vec<(Arc<WatchEvent>, WatchPosition)>) -> Result<(), Stopped> {
         let Reader { state, bucket, .. } = &self.reader;
         let keeps_changes = state.service().bucket(bucket).keep_changes.is_some();
         let with_expiries = self.with_expiries || keeps_changes;
@@ -330,7 +330,7 @@ mod tests {
             let headers = HeaderMap::from_iter([("last-event-id".parse().unwrap(), HeaderValue::from_static(value))]);
             last_event_id(&headers).map_err(|problem| problem.kind())
         };
-        assert_eq!((read("17"), read("")), (Ok(Some(Place::of_id(17))), Ok(None)));
+        assert_eq!((read("17"), read("")), (Ok(Some(WatchPosition::of_id(17))), Ok(None)));
         for bad in ["x", "-1", "+1", "1.5", "99999999999999999999"] {
             assert_eq!(read(bad), Err(Kind::BadParameter), "{bad}");
         }

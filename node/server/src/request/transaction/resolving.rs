@@ -14,7 +14,7 @@ use rondo_simulation::{mutant, reached};
 use rondo_storage::Key;
 use rondo_storage::store::Operation;
 use rondo_storage::versions::intent::{Action, IntentAnswer, Lock, Role};
-use rondo_traces::{Place, Span};
+use rondo_traces::{Span, SpanPosition};
 
 use crate::request::drive::Driver;
 use crate::request::register::without_replicas;
@@ -48,7 +48,7 @@ pub(crate) struct Errand {
 /// Records a step or a wait in the trace of a request, until the result is dropped.
 pub(super) fn span(trace: Option<&Trace>, name: &'static str) -> Option<Span> {
     let Trace { trace_id, parent_id, flags, .. } = *trace?;
-    Span::begin(name, Some(Place { trace: trace_id, span: parent_id, flags }))
+    Span::begin(name, Some(SpanPosition { trace: trace_id, span: parent_id, flags }))
 }
 
 impl Driver {

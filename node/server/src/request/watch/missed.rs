@@ -9,19 +9,19 @@ use tokio::task::JoinSet;
 
 use super::backlog::{Backlog, Reporting, Sent};
 use super::log::{Change, ChangePage};
-use super::place::{Place, Point};
+use super::place::{Point, WatchPosition};
 use super::{Scope, Subscription, WatchEvent, Watches, Witnesses};
 
 /// A part of what a client has missed.
 pub enum Missed {
     /// Some events, each with the place from which the client goes on after it.
-    Events(Vec<(Arc<WatchEvent>, Place)>),
+    Events(Vec<(Arc<WatchEvent>, WatchPosition)>),
     /// There are no events up to this place.
-    Passed(Place),
+    Passed(WatchPosition),
     /// Writes up to this id may be missing.
     Gap(u64),
     /// That was all.
-    End(Place, Box<Sent>),
+    End(WatchPosition, Box<Sent>),
 }
 
 /// The logs of a bucket while they are read.
@@ -46,7 +46,7 @@ struct Reading {
 impl Watches {
     /// Reads what the logs of all members have after a place for the keys with a prefix, in parts. Kept changes end without
     /// [`Missed::End`] if too few replicas answer. The ids are of the same kind as those of the client's `live` subscription.
-    pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: Place) -> mpsc::Receiver<Missed> {
+    pub fn missed(self: &Arc<Self>, live: &Subscription, prefix: &str, after: WatchPosition) -> mpsc::Receiver<Missed> {
         let (parts, received) = mpsc::channel(1);
         let scope = if live.is_provisional() { live.scope.clone() } else { self.scope_of(&live.scope.bucket, prefix) };
         let (this, prefix) = (self.clone(), prefix.to_owned());
@@ -97,14 +97,14 @@ impl Watches {
             let due = backlog.events(reading.complete_upto(), read_upto).into_iter();
             let events = Vec::from_iter(due.map(|(event, point)| {
                 let id = point.stamp.max(id);
-                (Arc::new(WatchEvent { id, ..event }), Place::of_id(id))
+                (Arc::new(WatchEvent { id, ..event }), WatchPosition::of_id(id))
             }));
             if !events.is_empty() {
                 parts.send(Missed::Events(events)).await?;
             }
             id = backlog.point(read_upto).stamp.max(id);
         }
-        parts.send(Missed::End(Place::of_id(id), Box::new(backlog.into_sent()))).await
+        parts.send(Missed::End(WatchPosition::of_id(id), Box::new(backlog.into_sent()))).await
     }
 }
 

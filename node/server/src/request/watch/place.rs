@@ -72,13 +72,13 @@ pub(super) struct Cursor {
 
 /// All that a client needs to go on. As text, it is an id or the field `resume` of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct WatchPosition {
     /// The client has everything up to this id, whichever members answer.
     pub id: u64,
     pub(super) cursor: Option<Cursor>,
 }
 
-impl Place {
+impl WatchPosition {
     /// The place that says no more than its id.
     pub fn of_id(id: u64) -> Self {
         Self { id, cursor: None }
@@ -101,7 +101,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for WatchPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.cursor {
             Some(Cursor { point: Point { stamp, passed, tied }, members }) => {
@@ -112,7 +112,7 @@ impl fmt::Display for Place {
     }
 }
 
-impl FromStr for Place {
+impl FromStr for WatchPosition {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
@@ -148,11 +148,12 @@ mod tests {
 
     #[test]
     fn a_place_is_read_as_it_is_written() {
-        let place = Place { id: 7_042, cursor: Some(Cursor { point: Point::before(10, 1, 2), members: u64::MAX }) };
-        assert_eq!((place.to_string().parse(), "7042".parse()), (Ok(place), Ok(Place::of_id(7_042))));
+        let place =
+            WatchPosition { id: 7_042, cursor: Some(Cursor { point: Point::before(10, 1, 2), members: u64::MAX }) };
+        assert_eq!((place.to_string().parse(), "7042".parse()), (Ok(place), Ok(WatchPosition::of_id(7_042))));
         assert_eq!([9_042, 10_042].map(|id| place.with_id(id).is_beyond_id()), [true, false]);
         for bad in ["", "1-", "1-2", "1-2-70000-3-4", "1-2-3-4-+5", "1-2-3-4-5-6"] {
-            assert_eq!(bad.parse::<Place>(), Err(()), "{bad}");
+            assert_eq!(bad.parse::<WatchPosition>(), Err(()), "{bad}");
         }
     }
 }

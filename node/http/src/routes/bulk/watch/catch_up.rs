@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rondo_server::{Missed, Place, Sent, Subscription, WatchEvent};
+use rondo_server::{Missed, Sent, Subscription, WatchEvent, WatchPosition};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -19,7 +19,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A turn, and the place at which it began.
 pub(super) struct Running {
     turn: CatchUpTurn,
-    first: Place,
+    first: WatchPosition,
 }
 
 /// What was sent of missed events, and when. Live events may be among them.
@@ -85,7 +85,7 @@ impl Watcher {
             match missed.recv().await.ok_or(Stopped::Ended)? {
                 Missed::Events(events) => self.send_events(events).await?,
                 Missed::Gap(oldest) => {
-                    self.place = Place::of_id(oldest);
+                    self.place = WatchPosition::of_id(oldest);
                     // Writes may be lost, so a key can go back to what the client has got before.
                     self.reader.ahead.clear();
                     self.send(text::gap(oldest)).await?;

@@ -7,7 +7,7 @@ use tokio::sync::mpsc::{self, error::SendError};
 use tokio::time::sleep;
 
 use super::super::backlog::{Backlog, Reporting};
-use super::super::place::{Cursor, Place, Point};
+use super::super::place::{Cursor, Point, WatchPosition};
 use super::super::{FAILED_PAUSE, Missed, Scope, WatchEvent, Watches};
 use super::reading::{Reading, Round};
 
@@ -20,7 +20,7 @@ impl Watches {
         self: Arc<Self>,
         scope: Scope,
         prefix: String,
-        after: Place,
+        after: WatchPosition,
         parts: mpsc::Sender<Missed>,
     ) -> Result<(), SendError<Missed>> {
         let Some(began_us) = self.period_of(&scope) else { return Ok(()) };
@@ -61,7 +61,7 @@ impl Watches {
     }
 
     /// Gives the place of a client that has the events before a point, after the last round of this reading.
-    fn places(&self, reading: &Reading) -> impl Fn(Point) -> Place + use<> {
+    fn places(&self, reading: &Reading) -> impl Fn(Point) -> WatchPosition + use<> {
         let view = self.membership.now().view.clone();
         let has_exact_places = view.is_some_and(|view| view.cluster_version() >= ClusterVersion::EXACT_PLACES);
         let (began_us, members) = (reading.progress().began_us, reading.answered());
@@ -71,7 +71,7 @@ impl Watches {
             let whole = Point::after(point.stamp.saturating_sub(lag).max(first_stamp));
             let id = if has_exact_places && lag == 0 { point } else { whole }.id(began_us);
             let is_beyond_id = has_exact_places && Point::of_id(id, began_us) < Some(point);
-            Place { id, cursor: is_beyond_id.then_some(Cursor { point, members }) }
+            WatchPosition { id, cursor: is_beyond_id.then_some(Cursor { point, members }) }
         }
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::log::Change;
-use super::super::place::{Cursor, Place, Point};
+use super::super::place::{Cursor, Point, WatchPosition};
 use super::super::{Scope, Watches, Witnesses};
 use super::Progress;
 use super::coverage::{Coverage, Quorums};
@@ -142,7 +142,7 @@ impl Reading {
     }
 
     /// Goes on from a client's place.
-    pub(super) async fn begin_after(&mut self, place: Place) -> Option<Round> {
+    pub(super) async fn begin_after(&mut self, place: WatchPosition) -> Option<Round> {
         let (view, keep) = self.basis()?;
         let pages = self.ask(&view, |_| NO_CHANGES).await;
         let oldest = self.watches.store.clock().now_us().saturating_sub(keep.after(0));
