@@ -20,7 +20,7 @@ const GONE: Duration = Duration::from_secs(20);
 #[derive(Debug)]
 pub struct Child(std::process::Child);
 
-/// Creates a command without the `RONDO_…` and `OTEL_…` variables of this process (H4). Those variables configure the tests, not the
+/// Creates a command without the `RONDO_…` and `OTEL_…` variables of this process (J4). Those variables configure the tests, not the
 /// program.
 pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);

@@ -19,7 +19,7 @@ use crate::wait::{eventually, holds};
 const SETTLED: Duration = Duration::from_secs(30);
 /// The voters wait for further changes for 2 to 10 s. A small cluster then moves its partitions within seconds.
 const MOVED: Duration = Duration::from_secs(120);
-/// Settings with which a node that waits for the CPU does not look faulty (H5).
+/// Settings with which a node that waits for the CPU does not look faulty (J5).
 const PATIENT: [(&str, &str); 8] = [
     ("RONDO_PEER_TIMEOUT_MIN_MS", "60000"),
     ("RONDO_GOSSIP__SUSPICION_MIN_MS", "60000"),
@@ -221,7 +221,7 @@ impl Cluster {
         Self::builder(nodes).start()
     }
 
-    /// Prepares a cluster whose timeouts are a minute long, so that it works on a busy machine (H5). It takes as long to
+    /// Prepares a cluster whose timeouts are a minute long, so that it works on a busy machine (J5). It takes as long to
     /// declare a node down.
     pub fn builder(nodes: usize) -> Builder {
         Self::with_default_settings(nodes).envs(&QUICKER).envs(&PATIENT)

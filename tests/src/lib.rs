@@ -1,13 +1,13 @@
 //! Harness of the black-box tests: real `rondo` processes, sockets and disks.
 //!
-//! - **H1** Nothing is fixed. Every cluster has its own loopback address or its [own ports](own_ports), and every
+//! - **J1** Nothing is fixed. Every cluster has its own loopback address or its [own ports](own_ports), and every
 //!   directory is temporary.
-//! - **H2** Tests do not sleep for a guessed time. They wait for a condition, with a deadline ([`eventually`]).
+//! - **J2** Tests do not sleep for a guessed time. They wait for a condition, with a deadline ([`eventually`]).
 //!   Where the passing of time is itself the condition, they say so ([`for_a_while`]).
-//! - **H3** Nothing is left over. Dropping a [`Cluster`] kills its processes. If the test fails, it also prints the
+//! - **J3** Nothing is left over. Dropping a [`Cluster`] kills its processes. If the test fails, it also prints the
 //!   ends of their logs.
-//! - **H4** A child process inherits no `RONDO_…` variable from the environment of the tests.
-//! - **H5** A busy machine is not a fault. Nodes wait a minute for each other, unless the test asks for
+//! - **J4** A child process inherits no `RONDO_…` variable from the environment of the tests.
+//! - **J5** A busy machine is not a fault. Nodes wait a minute for each other, unless the test asks for
 //!   [`Cluster::for_faults`]. A test that asserts a short time limit is named `timed_…`, and runs apart from other work.
 
 pub mod advice;

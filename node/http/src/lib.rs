@@ -5,14 +5,14 @@
 //! id, and finds its row in `routes::table`. The row names the scope, the admission class and the handler, which checks the
 //! request and calls the [`Service`](rondo_server::Service).
 //!
-//! - **H1** Every response is a success of the contract or `application/problem+json`. The only exceptions are errors
+//! - **Y1** Every response is a success of the contract or `application/problem+json`. The only exceptions are errors
 //!   that hyper answers itself.
-//! - **H2** A request is carried out as it was sent, or refused with the name of the part that is wrong. No parameter
+//! - **Y2** A request is carried out as it was sent, or refused with the name of the part that is wrong. No parameter
 //!   and no `Rondo-…` header is ignored. What is valid but probably not meant is in `mistake`.
-//! - **H3** Everything that a client can make the node hold or wait for has a limit in
+//! - **Y3** Everything that a client can make the node hold or wait for has a limit in
 //!   [`HttpLimits`](rondo_config::HttpLimits).
-//! - **H4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
-//! - **H5** A node that is not admitted yet answers only for its probes, pages and log. No handler sees its empty catalogue.
+//! - **Y4** Paths are not resolved and names are not normalised: a key is exactly the bytes that were encoded.
+//! - **Y5** A node that is not admitted yet answers only for its probes, pages and log. No handler sees its empty catalogue.
 //!
 //! Deliberately absent: queues in front of the handlers (a request above a limit gets a 429), and JSON around a single
 //! value.

@@ -20,7 +20,7 @@
 //! assert_eq!(violation.reason, Some(Reason::LostWrite));
 //! ```
 //!
-//! How the search works, and why it may leave out most orders, is in `search.rs` (L1 to L6).
+//! How the search works, and why it may leave out most orders, is in `search.rs` (M1 to M6).
 //!
 //! [`transactions`] checks histories in which a request has several keys.
 

@@ -1,4 +1,4 @@
-//! What can happen next. The rules L1 to L6 are in `search.rs`.
+//! What can happen next. The rules M1 to M6 are in `search.rs`.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ struct Waiting<'a> {
     slot: usize,
     index: usize,
     step: &'a Step,
-    /// Whether it rides along (L3).
+    /// Whether it rides along (M3).
     is_finished: bool,
 }
 
@@ -67,7 +67,7 @@ impl<'a> Moves<'a> {
         moves
     }
 
-    /// Returns what has happened after the finished writes have as well, with their followers and witnesses: L3. The
+    /// Returns what has happened after the finished writes have as well, with their followers and witnesses: M3. The
     /// leader is left out: it is the step that the others ride on.
     fn riding(&self, leader: Option<usize>) -> Slots {
         let mut done = self.from.done.clone();
@@ -81,7 +81,7 @@ impl<'a> Moves<'a> {
         done
     }
 
-    /// Lets the steps happen that the state makes possible, and that do not change it: L1.
+    /// Lets the steps happen that the state makes possible, and that do not change it: M1.
     fn witness(&self, done: &mut Slots, state: State) {
         let is_witness = |one: &&Waiting<'_>| one.step.effect == Effect::Keep && one.step.guard.accepts(state);
         self.waiting.iter().filter(is_witness).for_each(|one| done.insert(one.slot));
@@ -99,7 +99,7 @@ impl<'a> Moves<'a> {
         Some(Configuration { state, done, spent: self.from.spent.clone() })
     }
 
-    /// Returns true if another step should happen instead: L2.
+    /// Returns true if another step should happen instead: M2.
     fn is_preceded(&self, step: &Step) -> bool {
         let state = self.from.state;
         self.waiting.iter().any(|other| {
@@ -110,7 +110,7 @@ impl<'a> Moves<'a> {
         })
     }
 
-    /// Returns true if the rules L3 and L4 allow the step to happen by itself.
+    /// Returns true if the rules M3 and M4 allow the step to happen by itself.
     fn is_worth_trying(&self, one: &Waiting<'_>) -> bool {
         match one.step.effect {
             Effect::Keep => false,
@@ -153,7 +153,7 @@ impl<'a> Moves<'a> {
         (!is_lost).then_some(next)
     }
 
-    /// Returns true if a certain step requires a state that cannot come back: L6. `left` is that state. On a counter
+    /// Returns true if a certain step requires a state that cannot come back: M6. `left` is that state. On a counter
     /// that only rises, it can be any lower number.
     fn is_dead_end(&self, next: &Configuration, left: State) -> bool {
         let (outlook, moment) = (self.now.outlook, self.now.moment);

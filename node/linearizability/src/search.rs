@@ -8,29 +8,29 @@
 //! There can still be exponentially many configurations. Some rules leave out most of them. For each rule: if an order
 //! of the remaining steps exists from a configuration that is left out, one exists from a configuration that is kept.
 //!
-//! - **L1** *A step without an effect happens as soon as it can.* It changes nothing for the others, and everything
+//! - **M1** *A step without an effect happens as soon as it can.* It changes nothing for the others, and everything
 //!   that must come before it has ended.
-//! - **L2** *Of two open steps that lead from this state to the same state, the one that ends first happens first.* The
+//! - **M2** *Of two open steps that lead from this state to the same state, the one that ends first happens first.* The
 //!   other one can take its place later. For that it must be possible there: both have the same condition, or the first
 //!   one is possible only in this state, so that it is the state there as well.
-//! - **L3** *Finished writes ride along.* Take an open write without a condition. It is finished if every step that can
+//! - **M3** *Finished writes ride along.* Take an open write without a condition. It is finished if every step that can
 //!   see its value has begun, and if no step can replace the value on a condition. Directly before another write
 //!   without a condition, the finished write and its witnesses can happen at once, and the next write hides them. A
 //!   later place is never needed: without them, the steps around that place notice nothing, because the next step with
 //!   an effect has no condition. So a finished write happens by itself only if it ends now, or if the ending step is
 //!   its witness. The same holds for a chain: a write, the only step that requires its value and replaces it, and so
 //!   on.
-//! - **L4** *A step that need not happen does so only if an open step with a condition accepts the new state.*
+//! - **M4** *A step that need not happen does so only if an open step with a condition accepts the new state.*
 //!   Otherwise the next step with an effect has no condition, and without the first step everything stays as it is. A
 //!   step with an end is also tried at its end, if a step that begins later can see its state.
-//! - **L5** *Of two configurations that differ only in the steps without an end that have happened, the one with fewer
+//! - **M5** *Of two configurations that differ only in the steps without an end that have happened, the one with fewer
 //!   is enough.* These steps can stay out for ever.
-//! - **L6** *A state that is still required is not left for good.* A certain step requires it, and no step can lead
+//! - **M6** *A state that is still required is not left for good.* A certain step requires it, and no step can lead
 //!   back to it. On a counter that only rises, that holds for all lower numbers. Every addition returned its sum, so
 //!   hardly a choice is left.
 //!
-//! Why L1 to L5 hold together: take an order from a configuration to the end of the history that has as few effects as
-//! possible before the step that ends now, and sort it as in L2. Its first step that does not ride along is one that
+//! Why M1 to M5 hold together: take an order from a configuration to the end of the history that has as few effects as
+//! possible before the step that ends now, and sort it as in M2. Its first step that does not ride along is one that
 //! the search tries. From there the rest of the order is possible without the riders, and needs fewer effects.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -1,11 +1,11 @@
 //! Reads a storage engine of format 1: a commit log, and for each keyspace the tables of `lsm-tree` 3.1.
 //! `docs/internals/formats.md` describes the files.
 //!
-//! - **O1** No file is written, so the release that wrote them can still open them.
-//! - **O2** Of intact files, the rows are those which that release reads, also after it was killed.
-//! - **O3** Damage costs only the block or record that has it, as long as the next one can be found. It is always
+//! - **W1** No file is written, so the release that wrote them can still open them.
+//! - **W2** Of intact files, the rows are those which that release reads, also after it was killed.
+//! - **W3** Damage costs only the block or record that has it, as long as the next one can be found. It is always
 //!   reported by [`OldEngine::damage`]. An error of the disk is no damage, but a [`ReadError`].
-//! - **O4** Memory holds one segment of the log, the keys that were in the memtables, and one block of each table that
+//! - **W4** Memory holds one segment of the log, the keys that were in the memtables, and one block of each table that
 //!   spans the current key.
 //!
 //! The library itself is not used. It removes files when it opens a tree, ends a scan at the first damage, and has

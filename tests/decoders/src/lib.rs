@@ -2,9 +2,9 @@
 //!
 //! Each target is a function that takes any bytes and panics if a rule is broken:
 //!
-//! - **F1** No input makes a decoder panic. None makes it take long, or allocate much more than the input has.
-//! - **F2** A decoder reads back what its encoder writes.
-//! - **F3** What a decoder accepts, it accepts again after it was encoded, with the same meaning.
+//! - **Z1** No input makes a decoder panic. None makes it take long, or allocate much more than the input has.
+//! - **Z2** A decoder reads back what its encoder writes.
+//! - **Z3** What a decoder accepts, it accepts again after it was encoded, with the same meaning.
 //!
 //! A checksum or an authentication would refuse nearly every input. So the targets put it right first, as the format
 //! documents it. They also pass decoded values on to the code that works with them.
@@ -93,7 +93,7 @@ pub fn run(check: fn(&[u8]), bytes: &[u8]) {
     assert!(largest <= allowed, "{largest} bytes are allocated at once for an input of {} bytes", bytes.len());
 }
 
-/// Checks F3. `recode` decodes bytes, and encodes the result. It returns `None` if the bytes are refused.
+/// Checks Z3. `recode` decodes bytes, and encodes the result. It returns `None` if the bytes are refused.
 fn check_recoding(bytes: &[u8], recode: impl Fn(&[u8]) -> Option<Vec<u8>>) {
     if let Some(encoded) = recode(bytes) {
         assert_eq!(recode(&encoded).as_ref(), Some(&encoded), "{bytes:x?} changes when it is encoded");

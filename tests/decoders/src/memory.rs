@@ -1,4 +1,4 @@
-//! Measures how much memory is requested at once, for rule F1. A request alone costs nothing, so a limit on the memory in
+//! Measures how much memory is requested at once, for rule Z1. A request alone costs nothing, so a limit on the memory in
 //! use would not notice it.
 
 #![allow(unsafe_code, reason = "an allocator is unsafe by definition")]

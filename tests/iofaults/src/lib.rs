@@ -4,11 +4,11 @@
 //! Meanwhile the n-th call of one class has a fault, or the run ends there. The classes come from a run without faults,
 //! so they include the calls of libraries. After every run these invariants must hold:
 //!
-//! - **D1** Every acknowledged write and delete is there, also if the process ends at any later moment.
-//! - **D2** No healthy data is set aside.
-//! - **D3** An answer takes less than five seconds, and the program serves again as soon as the disk works. Otherwise
+//! - **I1** Every acknowledged write and delete is there, also if the process ends at any later moment.
+//! - **I2** No healthy data is set aside.
+//! - **I3** An answer takes less than five seconds, and the program serves again as soon as the disk works. Otherwise
 //!   the program ends and logs the reason.
-//! - **D4** The program starts again, twice.
+//! - **I4** The program starts again, twice.
 //!
 //! The model is `SQLite`'s anomaly testing (sqlite.org/testing.html).
 //!

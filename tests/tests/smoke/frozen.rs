@@ -6,7 +6,7 @@ use rondo_tests::{Cluster, RawClient, for_a_while};
 
 use crate::{read_keys, write_keys};
 
-/// H5. With the default timeouts, these requests get 503 after two seconds.
+/// J5. With the default timeouts, these requests get 503 after two seconds.
 #[test]
 fn with_longer_timeouts_requests_wait_for_a_frozen_replica() {
     let cluster = Cluster::start(3);

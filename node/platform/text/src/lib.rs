@@ -1,9 +1,9 @@
 //! Reads text as people save and type it: files, request bodies, headers, flags and variables. It also
 //! words the counts in messages.
 //!
-//! - **T1** A spelling that can mean only one thing is understood.
-//! - **T2** A spelling that can mean two things is refused, such as `1M` or `1,500`.
-//! - **T3** Keys, values and names are no words. They keep their letter case and their white space.
+//! - **U1** A spelling that can mean only one thing is understood.
+//! - **U2** A spelling that can mean two things is refused, such as `1M` or `1,500`.
+//! - **U3** Keys, values and names are no words. They keep their letter case and their white space.
 
 mod encoding;
 mod hex;

@@ -283,7 +283,7 @@ impl Pods {
         cluster["cluster_id"].as_str().unwrap().into()
     }
 
-    /// Sends quorum requests through these pods before, during and after `event`. None may fail or take long (K1).
+    /// Sends quorum requests through these pods before, during and after `event`. None may fail or take long (Q1).
     /// Returns the results, with the keys that were written.
     #[track_caller]
     pub(crate) fn under_load(&mut self, through: &[usize], bucket: &str, event: impl FnOnce(&mut Self)) -> LoadResult {
@@ -299,7 +299,7 @@ impl Pods {
         result
     }
 
-    /// Reads every key at quorum through one pod (K2).
+    /// Reads every key at quorum through one pod (Q2).
     #[track_caller]
     pub(crate) fn verify(&self, through: usize, bucket: &str, seen: &LoadResult) {
         assert!(!seen.written.is_empty());

@@ -19,7 +19,7 @@ fn program() -> Option<Vec<&'static str>> {
     [vec!["docker", "compose"], vec!["docker-compose"]].into_iter().find(|command| runs(command))
 }
 
-/// A project with ports that the engine chooses. It is removed at the end, with its volumes (K4).
+/// A project with ports that the engine chooses. It is removed at the end, with its volumes (Q4).
 struct Project {
     program: Vec<&'static str>,
     name: String,

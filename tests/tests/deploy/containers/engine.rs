@@ -52,7 +52,7 @@ pub(crate) fn choosing_a_subnet() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A container, volume or network that is removed at the end (K4).
+/// A container, volume or network that is removed at the end (Q4).
 #[derive(Debug)]
 pub(crate) struct Owned {
     kind: &'static str,

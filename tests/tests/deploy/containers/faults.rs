@@ -1,4 +1,4 @@
-//! Kills, pauses, cuts off, moves and stops one pod after the other, under load through the other pods (K1, K2).
+//! Kills, pauses, cuts off, moves and stops one pod after the other, under load through the other pods (Q1, Q2).
 
 use super::cluster::Pods;
 

@@ -84,7 +84,7 @@ fn import(name: &str, fill: impl FnOnce(&Path)) {
     });
 }
 
-/// Makes an image, and removes what is left without a name: the previous image and the stages of the build (K4).
+/// Makes an image, and removes what is left without a name: the previous image and the stages of the build (Q4).
 fn replace(name: &str, make: impl FnOnce()) {
     let nameless = || try_docker(["images", "--quiet", "--no-trunc", "--filter", "dangling=true"]).unwrap_or_default();
     let before = nameless();

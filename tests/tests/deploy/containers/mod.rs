@@ -2,10 +2,10 @@
 //! as the services of `compose.yaml`. Each test has its own network and names. `make containers` runs the tests.
 //! They need Linux and a container engine with a `docker` command.
 //!
-//! - **K1** No quorum request through a live node fails while another is killed, paused, cut off, moved or stopped.
-//! - **K2** Acknowledged writes are there afterwards, whatever addresses the nodes have by then.
-//! - **K3** A pod that lost its volume does not found a cluster, and gets its place back.
-//! - **K4** A test leaves nothing in the engine.
+//! - **Q1** No quorum request through a live node fails while another is killed, paused, cut off, moved or stopped.
+//! - **Q2** Acknowledged writes are there afterwards, whatever addresses the nodes have by then.
+//! - **Q3** A pod that lost its volume does not found a cluster, and gets its place back.
+//! - **Q4** A test leaves nothing in the engine.
 
 #![cfg(target_os = "linux")]
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "test helpers")]

@@ -1,4 +1,4 @@
-//! Changed addresses, and a lost volume (K2, K3).
+//! Changed addresses, and a lost volume (Q2, Q3).
 
 use std::time::Duration;
 

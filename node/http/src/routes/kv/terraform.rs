@@ -3,13 +3,13 @@
 //! A state is the object `{name}`. Its lock is the object `{name}.tflock`, with what the client says about itself. A
 //! client creates the lock, reads the state, uploads a new one and deletes the lock.
 //!
-//! - **T1** One client at a time has the lock. It is created only if there is none, and is never replaced.
-//! - **T2** The next client that gets the lock reads every upload that succeeded before.
-//! - **T3** An upload never replaces a state that was stored after its client lost the lock.
+//! - **Y6** One client at a time has the lock. It is created only if there is none, and is never replaced.
+//! - **Y7** The next client that gets the lock reads every upload that succeeded before.
+//! - **Y8** An upload never replaces a state that was stored after its client lost the lock.
 //!
 //! No single step can check the lock and write the state, because they are two objects. `force-unlock` can give the
-//! lock to another client between the two. For T3, an upload replaces only the version of the state that was there
-//! before the check. For T2, it checks the lock again after the write, and fails if the lock is gone.
+//! lock to another client between the two. For Y8, an upload replaces only the version of the state that was there
+//! before the check. For Y7, it checks the lock again after the write, and fails if the lock is gone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
