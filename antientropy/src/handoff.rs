@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rondo_backoff::Backoff;
 use rondo_ring::{Epoch, NodeId};
 
 /// Maximum number of targets that are served at the same time.
@@ -154,7 +155,7 @@ struct Delivery {
     narrowed_at: Duration,
     /// Nothing is sent before this time, because the target was busy.
     paused_until: Duration,
-    retry_after: Duration,
+    backoff: Backoff,
     delivered: usize,
     failed: bool,
     route: DeliveryRoute,
@@ -171,7 +172,7 @@ impl Default for Delivery {
             window: WINDOW_FIRST,
             narrowed_at: Duration::ZERO,
             paused_until: Duration::ZERO,
-            retry_after: RETRY_MIN,
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             delivered: 0,
             failed: false,
             route: DeliveryRoute::None,
@@ -198,7 +199,7 @@ impl Handoff {
             let delivery = self.deliveries.entry(target).or_default();
             if reach > delivery.route {
                 // The target can be reached again, so earlier failures no longer matter.
-                delivery.retry_after = RETRY_MIN;
+                delivery.backoff.reset();
                 delivery.paused_until = now;
                 if matches!(delivery.phase, DeliveryPhase::Resting(_)) {
                     delivery.phase = DeliveryPhase::Resting(now);
@@ -314,7 +315,7 @@ impl Delivery {
     fn rest(&mut self, now: Duration) {
         let pause = match (self.failed, self.delivered) {
             (false, 1..) => {
-                self.retry_after = RETRY_MIN;
+                self.backoff.reset();
                 Duration::ZERO
             }
             (false, 0) if self.route != DeliveryRoute::Target => IDLE_PAUSE,
@@ -323,11 +324,9 @@ impl Delivery {
             (_, delivered) => {
                 if delivered > 0 {
                     // The target answers, so what failed is tried again soon.
-                    self.retry_after = RETRY_MIN;
+                    self.backoff.reset();
                 }
-                let pause = self.retry_after;
-                self.retry_after = (pause * 2).min(RETRY_MAX);
-                pause
+                self.backoff.next_pause()
             }
         };
         self.phase = DeliveryPhase::Resting(now + pause);

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
 use rondo_ring::NodeId;
 use rondo_ring::view::Distances;
 
@@ -206,12 +207,14 @@ impl Schedule {
             peer.sync_status.last_success = Some(now);
         }
         let roots = Duration::from_secs(1) * outcome.roots as u32 / ROOTS_PER_SECOND;
-        let patience = 2_u32.saturating_pow(peer.fruitless_rounds).min(BACKOFF_FACTOR_MAX);
+        let lengthened = |pause: Duration| {
+            Backoff::new(pause, pause.saturating_mul(BACKOFF_FACTOR_MAX)).pause(peer.fruitless_rounds)
+        };
         peer.due = match () {
             () if progress => now,
-            () if !outcome.succeeded => now + RETRY_AFTER * patience,
-            () if repaired => now + interval * patience,
-            () if incomplete => now + (RETRY_AFTER * patience).min(interval).max(roots),
+            () if !outcome.succeeded => now + lengthened(RETRY_AFTER),
+            () if repaired => now + lengthened(interval),
+            () if incomplete => now + lengthened(RETRY_AFTER).min(interval).max(roots),
             () => now + interval.max(roots),
         };
         if outcome.succeeded && !progress && !incomplete {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use rondo_backoff::Backoff;
 use rondo_ring::topology::Handover;
 use rondo_ring::{Epoch, NodeId, PartitionId};
 use rondo_storage::Key;
@@ -83,8 +84,7 @@ pub struct Exchange {
     pub(super) obstacle: Option<Obstacle>,
     /// The share that is done, from 0 to 1.
     pub(super) share: f64,
-    /// The pause after the last failure.
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Exchange {
@@ -100,8 +100,9 @@ impl Exchange {
     }
 
     fn new(partition: PartitionId, peer: NodeId, since: Epoch, purpose: Purpose) -> Self {
-        let (outcome, pause) = (Outcome::Running, Duration::ZERO);
-        Self { partition, peer, since, purpose, outcome, obstacle: None, share: 0.0, pause }
+        let outcome = Outcome::Running;
+        let backoff = Backoff::new(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+        Self { partition, peer, since, purpose, outcome, obstacle: None, share: 0.0, backoff }
     }
 
     /// The partition whose rows move, and the topology in which it began to move.
@@ -128,7 +129,7 @@ impl Exchange {
         let action = match next {
             _ if !self.is_due(pair) => None,
             Ok(action) => Some(action),
-            Err(_) => self.is_copy().then(|| Action::Wait(self.next_pause())),
+            Err(_) => self.is_copy().then(|| Action::Wait(self.backoff.next_pause())),
         };
         self.outcome = match action {
             None => Outcome::Failed,
@@ -137,11 +138,6 @@ impl Exchange {
             Some(_) => Outcome::Running,
         };
         action.unwrap_or(Action::Finish)
-    }
-
-    fn next_pause(&mut self) -> Duration {
-        self.pause = (2 * self.pause).clamp(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
-        self.pause
     }
 
     /// Whether the partition is where it was when the exchange began, and the other node still a source.

@@ -8,13 +8,14 @@
 
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
+
 use super::{Step, Task, Write};
 use crate::message::{Refusal, ReplicaReply};
 use crate::{Action, Actions, Now};
 
-/// The pause before a replica is asked again. It doubles with each wake-up, up to [`DOUBLINGS_MAX`] times.
-const PAUSE: Duration = Duration::from_millis(20);
-const DOUBLINGS_MAX: u8 = 4;
+/// The pause before a replica is asked again. It doubles with each wake-up.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 impl Write {
     /// Whether the replica may accept the same write later, and the client still waits.
@@ -33,7 +34,8 @@ impl Write {
     /// Schedules another attempt. The replica, which may be this node, still counts as one that has not replied.
     pub(super) fn schedule_retry(&mut self, refused: Step, now: Now, actions: &mut Actions) {
         self.steps.follow_up(refused, Task::AskAgain);
-        let pause = PAUSE * (1 << *self.pause_doublings.get_or_insert(0));
+        let doublings = *self.pause_doublings.get_or_insert(0);
+        let pause = BACKOFF.pause(doublings.into());
         actions.push(Action::WakeAt((now + pause).min(self.request.deadline)));
     }
 
@@ -43,7 +45,7 @@ impl Write {
             return self.give_up_retries(now, actions);
         }
         let Some(doublings) = &mut self.pause_doublings else { return };
-        *doublings = (*doublings + 1).min(DOUBLINGS_MAX);
+        *doublings = doublings.saturating_add(1);
         let (is_paused_here, mut others) = self.take_paused();
         others.retain(|paused| self.plan.takes_writes(paused.node));
         for paused in others {

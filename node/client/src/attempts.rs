@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use backon::{BackoffBuilder, ExponentialBuilder};
 use parking_lot::Mutex;
+use rondo_backoff::Backoff;
 use tokio::time::{sleep, timeout};
 
 use crate::error::Reach;
@@ -60,20 +60,22 @@ pub(crate) enum Limit {
 }
 
 /// Random pauses that double from about 15 ms to about 750 ms.
-pub(crate) struct Pauses(backon::ExponentialBackoff);
+pub(crate) struct Pauses(Backoff);
 
 impl Default for Pauses {
     fn default() -> Self {
-        let delays = ExponentialBuilder::new().with_min_delay(Duration::from_millis(10)).with_max_delay(Self::MAX);
-        Self(delays.with_jitter().without_max_times().build())
+        Self(Backoff::new(Duration::from_millis(10), Duration::from_millis(500)))
     }
 }
 
 impl Pauses {
-    const MAX: Duration = Duration::from_millis(500);
-
+    /// Returns the next pause, lengthened by a random share of itself so that clients do not retry in step.
     pub(crate) fn next(&mut self) -> Duration {
-        self.0.next().unwrap_or(Self::MAX)
+        let pause = self.0.next_pause();
+        let random = getrandom::u32().unwrap_or_default();
+        let share = f64::from(random) / f64::from(u32::MAX);
+
+        pause + pause.mul_f64(share)
     }
 }
 

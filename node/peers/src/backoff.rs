@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
+
 /// Doubles from `min` to `max` with the number of consecutive failures (at least 1). `random` picks a point in the
 /// upper half of the result, so that the workers of many nodes do not all reconnect to a restarted node at once.
 pub(super) fn pause(min: Duration, max: Duration, failures: u32, random: u32) -> Duration {
-    let doubled = min.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(max);
+    let doubled = Backoff::new(min, max).pause(failures.saturating_sub(1));
     let half = doubled / 2;
     half + half.mul_f64(f64::from(random) / f64::from(u32::MAX))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use rondo_backoff::Backoff;
 use rondo_client::{Client, Entry, Error, ErrorKind};
 use rondo_platform::file;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -100,7 +101,7 @@ impl FollowArgs {
         written.retry_at = None;
         let is_done = hook::run(line, &[("RONDO_BUCKET", name.bucket), ("RONDO_KEY", name.key)], &written.value).await;
         if !is_done && self.retries.is_none_or(|retries| written.failures < retries) {
-            let pause = (PAUSE * 2_u32.saturating_pow(written.failures)).min(RETRY_PAUSE_MAX);
+            let pause = Backoff::new(PAUSE, RETRY_PAUSE_MAX).pause(written.failures);
             say(&format!("rondo: retrying in {} s", pause.as_secs()));
             (written.failures, written.retry_at) = (written.failures + 1, Some(Instant::now() + pause));
         }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rondo_backoff::Backoff;
+
 use http::StatusCode;
 use parking_lot::Mutex;
 
@@ -15,7 +17,7 @@ const CLUSTER: &str = "Rondo-Cluster";
 const CHECK_WITHIN: Duration = Duration::from_secs(1);
 /// The time between two checks of a member that cannot be used. It doubles up to the maximum.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(PAUSE_MIN, Duration::from_secs(60));
 
 /// A member, with connections of its own.
 pub(crate) struct Member {
@@ -27,7 +29,7 @@ pub(crate) struct Member {
 #[derive(Clone, Copy)]
 enum Standing {
     Usable,
-    Avoided { check_at: Instant, next_pause: Duration },
+    Avoided { check_at: Instant, backoff: Backoff },
 }
 
 /// The question whether an address belongs to a member that takes clients. It has no access token.
@@ -46,7 +48,7 @@ impl Member {
 
         let check = Arc::new(Check { endpoint, cluster: cluster.into(), transport: shared.clone() });
         let transport = shared.guarded(guard(check.clone()));
-        let standing = Standing::Avoided { check_at: Instant::now(), next_pause: PAUSE_MIN };
+        let standing = Standing::Avoided { check_at: Instant::now(), backoff: BACKOFF };
         Some(Arc::new(Self { check, transport, standing: standing.into() }))
     }
 
@@ -61,10 +63,11 @@ impl Member {
     /// Whether requests can go there. If not, begins a check when one is due.
     pub(super) fn is_usable(self: &Arc<Self>) -> bool {
         let mut standing = self.standing.lock();
-        let Standing::Avoided { check_at, next_pause } = *standing else { return true };
+        let Standing::Avoided { check_at, mut backoff } = *standing else { return true };
         let now = Instant::now();
         if check_at <= now {
-            *standing = Standing::Avoided { check_at: now + next_pause, next_pause: PAUSE_MAX.min(2 * next_pause) };
+            let check_at = now + backoff.next_pause();
+            *standing = Standing::Avoided { check_at, backoff };
             let member = self.clone();
             tokio::spawn(async move {
                 if member.check.passes().await {
@@ -79,7 +82,7 @@ impl Member {
     pub(crate) fn avoid(&self) {
         let mut standing = self.standing.lock();
         if let Standing::Usable = *standing {
-            *standing = Standing::Avoided { check_at: Instant::now() + PAUSE_MIN, next_pause: PAUSE_MIN };
+            *standing = Standing::Avoided { check_at: Instant::now() + PAUSE_MIN, backoff: BACKOFF };
         }
     }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
@@ -29,7 +30,7 @@ pub async fn accept(
     mut dispatch: impl FnMut(std::net::TcpStream, ConnectionPermit),
 ) {
     let limit = ConnectionLimit::new(http.limits.connections);
-    let mut pause = PAUSE_MIN;
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -38,7 +39,7 @@ pub async fn accept(
         };
         match accepted {
             Ok((stream, client)) => {
-                pause = PAUSE_MIN;
+                backoff.reset();
                 match limit.take(client.ip()) {
                     Some((permit, found)) => {
                         match found {
@@ -54,9 +55,9 @@ pub async fn accept(
             // The error concerns only this connection.
             Err(error) if is_of_one_connection(&error) => {}
             Err(error) => {
+                let pause = backoff.next_pause();
                 tracing::warn!(%error, pause_ms = pause.as_millis(), "cannot accept client connections; retrying");
                 tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
+
 use crate::problem::Problem;
 
 /// How often a step is attempted. Each attempt has the timeout of the request.
@@ -14,13 +16,12 @@ pub(crate) async fn retried<T, F>(attempt: impl Fn() -> F) -> Result<T, Problem>
 where
     F: Future<Output = Result<T, Problem>>,
 {
-    let mut pause = PAUSE;
+    let mut backoff = Backoff::new(PAUSE, Duration::MAX);
     for _ in 1..ATTEMPTS_MAX {
         match attempt().await {
-            Err(problem) if problem.kind().is_retryable() => tokio::time::sleep(pause).await,
+            Err(problem) if problem.kind().is_retryable() => tokio::time::sleep(backoff.next_pause()).await,
             result => return result,
         }
-        pause *= 2;
     }
     attempt().await
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
 use rondo_gossip::bootstrap;
 use rondo_gossip::catalogue::Catalogue;
 use rondo_gossip::decisions::{
@@ -87,8 +88,8 @@ pub(super) struct TopologyChain {
     next_renewal: Duration,
     /// No proposal begins before this time, because the last one found no majority.
     next_proposal: Duration,
-    /// The pause after the last proposal without a majority.
-    pause: Duration,
+    /// The pauses after proposals without a majority.
+    backoff: Backoff,
     /// The last conflict that was logged.
     conflict: Option<Conflict>,
     /// The recovery under way.
@@ -122,7 +123,7 @@ impl TopologyChain {
             reports_to_driver: false,
             next_renewal: Duration::ZERO,
             next_proposal: Duration::ZERO,
-            pause: Duration::ZERO,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             conflict: None,
             recovery: None,
             recovered: None,
@@ -248,7 +249,8 @@ impl TopologyChain {
     /// Notes which members are down. One that is back may complete a majority, so a proposal waits no longer.
     pub(super) fn note_down(&mut self, down: &BTreeSet<NodeId>, now: Duration) {
         if self.down.difference(down).next().is_some() {
-            (self.pause, self.next_proposal) = (Duration::ZERO, now);
+            self.backoff.reset();
+            self.next_proposal = now;
         }
         self.down.clone_from(down);
     }
@@ -256,7 +258,8 @@ impl TopologyChain {
     /// Notes the topology that was in force until now. A recovery has given up the voters that proposals were waiting for.
     pub(super) fn note_replaced(&mut self, before: &Topology) {
         if before.epoch().recovery() < self.in_force.epoch().recovery() {
-            (self.pause, self.next_proposal) = (Duration::ZERO, Duration::ZERO);
+            self.backoff.reset();
+            self.next_proposal = Duration::ZERO;
         }
     }
 
@@ -264,10 +267,12 @@ impl TopologyChain {
     fn on_outcome(&mut self, outcome: &Outcome<Topology>, now: Duration) {
         match outcome {
             Outcome::NoMajority | Outcome::Unconfirmed(_) => {
-                self.pause = (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
-                self.next_proposal = now + self.pause;
+                self.next_proposal = now + self.backoff.next_pause();
             }
-            Outcome::Chosen(_) => (self.pause, self.next_proposal) = (Duration::ZERO, now),
+            Outcome::Chosen(_) => {
+                self.backoff.reset();
+                self.next_proposal = now;
+            }
         }
     }
 

@@ -11,7 +11,7 @@ use super::omissions::Omissions;
 use super::{HintCount, HintRow, QueuedHint, ROWS_AT_ONCE, row};
 use crate::engine::{Engine, EngineError, Keyspace};
 use crate::store::StoreError;
-use crate::store::recovery::backoff::Backoff;
+use crate::store::recovery::backoff::RetrySchedule;
 use crate::store::status::add_one;
 
 /// The ledger, limit and counters of a store's hints.
@@ -23,7 +23,7 @@ pub(in crate::store) struct HintAccount {
     /// True if no hint is admitted. It is read while the ledger is locked.
     pub(super) is_closed: AtomicBool,
     /// The pause after the hints could not be counted.
-    backoff: Mutex<Backoff>,
+    backoff: Mutex<RetrySchedule>,
     pub(in crate::store) counters: HintCounters,
     pub(super) omissions: Omissions,
 }
@@ -84,7 +84,7 @@ impl HintAccount {
             );
             self.counters.lost.fetch_add(lost, Ordering::Relaxed);
             ledger.replace(counted);
-            *pause = Backoff::default();
+            *pause = RetrySchedule::default();
             self.is_certain.store(true, Ordering::SeqCst);
         }
     }

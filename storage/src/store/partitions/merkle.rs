@@ -14,7 +14,7 @@ use rondo_ring::{PartitionCount, PartitionId, Token};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::store::Merkle;
-use crate::store::recovery::backoff::Backoff;
+use crate::store::recovery::backoff::RetrySchedule;
 use crate::versions::ActorId;
 
 /// The number of leaves of all partitions, as a power of two, within the limits per partition.
@@ -57,7 +57,7 @@ type Noted = (u64, Option<u64>);
 struct Tree {
     state: State,
     /// The pause after the failures since the tree was last ready.
-    backoff: Backoff,
+    backoff: RetrySchedule,
     root: u64,
     leaves: Vec<u64>,
     /// The highest counter of each storage instance in any row that was counted, sorted. It covers all rows if the tree
@@ -181,7 +181,7 @@ impl Trees {
 
     /// The number of trees whose last scan failed.
     pub(in crate::store) fn failed(&self) -> usize {
-        self.trees.iter().filter(|tree| tree.lock().backoff != Backoff::default()).count()
+        self.trees.iter().filter(|tree| tree.lock().backoff != RetrySchedule::default()).count()
     }
 
     /// Discards a tree because rows of the partition were lost.
@@ -223,7 +223,7 @@ impl Trees {
         let noted = noted.take().unwrap_or_default();
         match &page.upto {
             Some(upto) => *counted = upto.clone(),
-            None => (tree.state, tree.backoff) = (State::Ready, Backoff::default()),
+            None => (tree.state, tree.backoff) = (State::Ready, RetrySchedule::default()),
         }
         let read = page.rows.into_iter().filter(|(row, _)| !noted.contains_key(row));
         let read = read.map(|(row, digest)| (row, Some(digest)));
@@ -296,7 +296,7 @@ pub(in crate::store) struct SavedTree {
 
 impl Default for Tree {
     fn default() -> Self {
-        let (state, backoff) = (State::Unbuilt, Backoff::default());
+        let (state, backoff) = (State::Unbuilt, RetrySchedule::default());
         Self { state, backoff, root: 0, leaves: Vec::new(), counters: Vec::new(), changed: None }
     }
 }

@@ -1,6 +1,9 @@
 //! Retries after a failure, with a pause that doubles.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rondo_backoff::Backoff;
 
 /// The longest pause in seconds.
 pub(super) const SECONDS_MAX: u64 = 64;
@@ -19,22 +22,24 @@ impl SecondsClock {
     }
 }
 
-/// The pause after a failure: no retry before the second `until`.
+/// When work that has failed may run again: not before the second `until`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::store) struct Backoff {
+pub(in crate::store) struct RetrySchedule {
     until: u64,
-    seconds: u64,
+    failures: u32,
 }
 
-impl Backoff {
+impl RetrySchedule {
     /// The next, longer pause after another failure.
     pub(in crate::store) fn longer(self, now: u64) -> Self {
         self.longer_up_to(now, SECONDS_MAX)
     }
 
     pub(in crate::store) fn longer_up_to(self, now: u64, seconds_max: u64) -> Self {
-        let seconds = (self.seconds * 2).clamp(1, seconds_max);
-        Self { until: now + seconds, seconds }
+        let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(seconds_max));
+        let pause = backoff.pause(self.failures);
+
+        Self { until: now + pause.as_secs(), failures: self.failures.saturating_add(1) }
     }
 
     pub(in crate::store) fn is_over(self, now: u64) -> bool {
@@ -48,7 +53,7 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_a_minute() {
-        let (mut pause, mut now, mut tried) = (Backoff::default(), 0, Vec::new());
+        let (mut pause, mut now, mut tried) = (RetrySchedule::default(), 0, Vec::new());
         while now < 300 {
             if pause.is_over(now) {
                 tried.push(now);

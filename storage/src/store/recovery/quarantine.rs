@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
 use serde::{Deserialize, Serialize};
 
-use super::backoff::Backoff;
+use super::backoff::RetrySchedule;
 use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace};
 use crate::store::directory::lifecycle::Lifecycle;
@@ -44,7 +44,7 @@ pub enum PartitionSyncStatus {
 pub(in crate::store) struct QuarantineReader {
     pass: Option<QuarantinePass>,
     /// The pause after a failed pass.
-    backoff: Backoff,
+    backoff: RetrySchedule,
 }
 
 /// One pass over an engine that was moved aside.
@@ -89,7 +89,7 @@ impl QuarantineReader {
         let pass = pass.map_or_else(|| QuarantinePass::begin(lifecycle, &path), Ok);
         match pass.and_then(|pass| pass.advance(store, lifecycle)) {
             Ok((step, pass)) => {
-                *self = Self { pass, backoff: Backoff::default() };
+                *self = Self { pass, backoff: RetrySchedule::default() };
                 step
             }
             Err(error) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::in_flight::EarlierWrites;
 use crate::engine::{EngineError, Keyspace, Rows};
-use crate::store::recovery::backoff::Backoff;
+use crate::store::recovery::backoff::RetrySchedule;
 use crate::store::{Inner, Rebuild, StoreError};
 
 /// What a [`PagedPass`] looks for, and what it does with the rows.
@@ -63,12 +63,12 @@ impl Cursor {
 pub(in crate::store) struct PagedPass<J: Job> {
     job: J,
     running: Option<(J::Subject, Cursor)>,
-    backoff: Backoff,
+    backoff: RetrySchedule,
 }
 
 impl<J: Job> PagedPass<J> {
     pub(in crate::store) fn new(job: J) -> Self {
-        Self { job, running: None, backoff: Backoff::default() }
+        Self { job, running: None, backoff: RetrySchedule::default() }
     }
 
     /// Works on the next page. Returns [`Rebuild::Finished`] if no pass is due, and during a pause.
@@ -90,7 +90,7 @@ impl<J: Job> PagedPass<J> {
             false => Err(EngineError::Write("a write failed during the pass".into()).into()),
         };
         match page {
-            Ok(()) if cursor.next.is_none() => self.backoff = Backoff::default(),
+            Ok(()) if cursor.next.is_none() => self.backoff = RetrySchedule::default(),
             Ok(()) => self.running = Some((subject, Cursor { queued: Some(store.in_flight.earlier()), ..cursor })),
             Err(error) => {
                 self.job.postpone(store, subject, &error);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
 use rondo_coordinator::{Failure, Holdup, Now};
 use rondo_ring::View;
 
@@ -23,8 +24,9 @@ where
     F: Future<Output = Result<T, Failure>>,
 {
     let until = driver.clock.now() + PATIENCE;
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(FIRST_PAUSE, Duration::MAX);
     loop {
+        let pause = backoff.next_pause();
         let view = (driver.newest_view)().ok_or(Holdup::Replicas)?;
         match vital(attempt(view, driver.clock.now() + ATTEMPT_MAX)).await {
             Ok(answer) => return Ok(answer),
@@ -35,6 +37,5 @@ where
             }
             Err(_) => tokio::time::sleep(pause).await,
         }
-        pause *= 2;
     }
 }

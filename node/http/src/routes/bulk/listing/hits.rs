@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rondo_backoff::Backoff;
 use rondo_coordinator::{ListAnswer, ListRequest, Now, QueryProgress};
 use rondo_server::aside;
 use rondo_storage::Key;
@@ -32,12 +33,14 @@ impl ListingRequest {
         as_lines: bool,
         timing: &mut RequestTiming,
     ) -> Result<ListAnswer, Problem> {
-        let (until, mut pause) = (state.service().now() + PATIENCE.min(self.options.timeout), PAUSE);
+        let until = state.service().now() + PATIENCE.min(self.options.timeout);
+        let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
+
         loop {
+            let pause = backoff.next_pause();
             match self.first_page(state, as_lines, timing).await {
                 Err(problem) if problem.kind() == Kind::IndexBuilding && state.service().now() + pause < until => {
                     tokio::time::sleep(pause).await;
-                    pause = PAUSE_MAX.min(2 * pause);
                 }
                 page => return page,
             }
