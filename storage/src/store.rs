@@ -30,6 +30,7 @@ mod buckets;
 mod directory;
 mod error;
 mod facts;
+mod features;
 pub mod feed;
 mod hints;
 mod indexes;
@@ -50,7 +51,6 @@ mod write;
 
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -105,17 +105,22 @@ pub use crate::versions::{
 use crate::Key;
 use crate::engine::{DiskEngine, Engine, EngineError, EngineOptions};
 use crate::versions::{ActorId, Object};
+use buckets::BucketState;
 use directory::disk_space;
 use directory::lifecycle::Lifecycle;
+use features::ClusterFeatures;
+use hints::HintAccount;
+use indexes::LocalIndexes;
 use partitions::merkle::Trees;
 use partitions::{fence, stable};
-use reclaim::removed_receipts::RemovedReceipts;
 use reclaim::sweep::Sweep;
-use recovery::read_eligibility::{ReadEligibility, UntrustedPartitions};
-use recovery::{backoff, peer_disks, rebuild, troubled_keys};
-use rows::in_flight::InFlightWrites;
-use rows::session::Session;
-use rows::{clock, session, stripes, sync_progress, value_cache};
+use recovery::read_eligibility::UntrustedPartitions;
+use recovery::{RecoveryState, peer_disks, rebuild};
+use register::RegisterState;
+use rows::session::{DotSource, Session};
+use rows::sibling_sizes::SiblingLimits;
+use rows::{WritePath, session, value_cache};
+use status::Counters;
 
 /// The state of a key on this disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -154,56 +159,47 @@ impl ServingState {
     }
 }
 
-struct Inner {
+/// The state that the [`Store`], its handles and the callbacks of queued writes share.
+///
+/// Each part is defined in the module of its subject, with the methods that need only that part. The methods of this type
+/// are the operations that span several parts, such as reading, writing and reaping a row.
+///
+/// Fields are dropped in this order. The engine must come before the life cycle, which keeps the data directory locked.
+struct StoreCore {
     engine: Arc<dyn Engine>,
     clock: ClusterClock,
+    /// Set by [`Store::begin`].
     serving: OnceLock<ServingState>,
-    session: Mutex<Session>,
-    dots: clock::DotClock,
-    stripes: stripes::Stripes,
-    value_cache: value_cache::ValueCache,
-    leases: rounds::Leases,
-    latest_versions: rounds::LatestVersions,
-    waiters: register::Waiters,
-    /// The number of [`RegisterSnapshot`]s that exist.
-    snapshots: AtomicU64,
-    sync_progress: sync_progress::SyncProgress,
-    in_flight: InFlightWrites,
-    buckets: arc_swap::ArcSwap<BucketRules>,
-    indexes: indexes::LocalIndexes,
-    departures: indexes::Departures,
-    /// See [`Store::set_agreed_time`].
-    agreed_us: AtomicU64,
-    /// Whether rows may have the formats of cluster version 8.
-    has_exact_writes: AtomicBool,
-    /// Whether the cluster version has reached `FALLBACK_RECEIPTS`.
-    has_fallback_receipts: AtomicBool,
-    removed_receipts: RemovedReceipts,
-    seconds: backoff::SecondsClock,
-    eligibility: ReadEligibility,
-    guard: disk_space::DiskGuard,
-    hints: hints::HintAccount,
-    counters: status::Counters,
-    troubled: troubled_keys::TroubledKeys,
-    sibling_sizes: SiblingSizes,
-    /// See [`Store::limit_siblings`].
-    siblings_bytes_max: AtomicUsize,
-    peer_disks: peer_disks::PeerDisks,
+    features: ClusterFeatures,
+    dots: DotSource,
+    siblings: SiblingLimits,
+    registers: RegisterState,
+    indexes: LocalIndexes,
+    hints: HintAccount,
+    recovery: RecoveryState,
+    counters: Counters,
+    /// `None` for a store without a data directory.
     lifecycle: Option<Lifecycle>,
-    observer: OnceLock<Arc<dyn WriteObserver>>,
-    ledger: feed::Ledger,
-    sizes: buckets::sizes::SizeTable,
+    writes: WritePath,
+    buckets: BucketState,
+}
+
+impl StoreCore {
+    /// The state that exists once the store has begun to serve.
+    fn serving(&self) -> Result<&ServingState, StoreError> {
+        self.serving.get().ok_or(StoreError::NotBegun)
+    }
 }
 
 /// The limits for writes: disk space and hints.
 struct WriteLimits {
     guard: disk_space::DiskGuard,
-    hints: hints::HintAccount,
+    hints: HintAccount,
 }
 
 /// The storage of one node. Share it through an `Arc`. It reads and writes objects itself, and lends out its other parts.
 pub struct Store {
-    inner: Arc<Inner>,
+    core: Arc<StoreCore>,
     passes: Mutex<rebuild::Passes>,
     sweep: Sweep,
     upkeep: Mutex<indexes::Upkeep>,
@@ -242,10 +238,10 @@ impl Store {
         guard.measure_copy_room(&*engine);
         let (peer_disks, value_cache) =
             (peer_disks::PeerDisks::open(&*engine)?, value_cache::ValueCache::new(options.recent_bytes));
-        let hints = hints::HintAccount::open(&*engine, options.hint_bytes.unwrap_or(guard.share_bytes()));
+        let hints = HintAccount::open(&*engine, options.hint_bytes.unwrap_or(guard.share_bytes()));
         let store =
             Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, Some(lifecycle));
-        store.inner.indexes.load(&*store.inner.engine)?;
+        store.core.indexes.load(&*store.core.engine)?;
         Ok(store)
     }
 
@@ -298,16 +294,16 @@ impl Store {
         let guard = disk_space::DiskGuard::new(None, None);
         let (peer_disks, value_cache) =
             (peer_disks::PeerDisks::open(&*engine).unwrap_or_default(), value_cache::ValueCache::new(0));
-        let hints = hints::HintAccount::open(&*engine, guard.share_bytes());
+        let hints = HintAccount::open(&*engine, guard.share_bytes());
         let actor = starts.instance().expect("the history contains this start");
         let store = Self::new(engine, clock, actor, peer_disks, WriteLimits { guard, hints }, value_cache, None);
-        store.inner.indexes.load(&*store.inner.engine).unwrap_or_default();
-        store.inner.peer_disks.begin(starts);
-        let trees = Trees::new(partitions, store.inner.is_empty());
-        store.inner.serve(actor, trees).expect("invariant: a store without a directory writes no files");
-        let trusting = store.inner.eligibility.remove(partitions, distrusted, |_| Ok::<_, Infallible>(()));
+        store.core.indexes.load(&*store.core.engine).unwrap_or_default();
+        store.core.recovery.begin_checking_reports(starts);
+        let trees = Trees::new(partitions, scan::has_no_objects(&*store.core.engine));
+        store.core.serve(actor, trees).expect("invariant: a store without a directory writes no files");
+        let trusting = store.core.recovery.eligibility.remove(partitions, distrusted, |_| Ok::<_, Infallible>(()));
         trusting.unwrap_or_else(|never| match never {});
-        let serving = store.inner.serving.get().expect("invariant: the store serves");
+        let serving = store.core.serving.get().expect("invariant: the store serves");
         distrusted.iter().for_each(|partition| serving.stable.suspend(*partition));
         store.follow_cluster_version(version);
         store
@@ -325,68 +321,51 @@ impl Store {
         let untrusted =
             lifecycle.as_ref().map_or(UntrustedPartitions::Nothing, |lifecycle| lifecycle.directory.untrusted());
         let counter = lifecycle.as_ref().map_or(0, Lifecycle::counter);
-        let inner = Inner {
-            session: Mutex::new(Session::new(engine.generation(), actor)),
-            dots: clock::DotClock::new(counter),
-            ledger: feed::Ledger::load(&*engine, &*clock),
-            sizes: buckets::sizes::SizeTable::load(&*engine, clock.now_us()),
-            departures: indexes::Departures::new(clock.steady()),
+        // A store without a directory has no members to agree with.
+        let agreed_us = if lifecycle.is_some() { 0 } else { u64::MAX };
+
+        let core = StoreCore {
+            dots: DotSource::new(&*engine, actor, counter),
+            buckets: BucketState::load(&*engine, &*clock),
+            indexes: LocalIndexes::new(clock.steady()),
             engine,
-            clock: ClusterClock::new(clock),
+            clock: ClusterClock::new(clock, agreed_us),
             serving: OnceLock::new(),
-            stripes: stripes::Stripes::new(counter),
-            value_cache,
-            leases: rounds::Leases::default(),
-            latest_versions: rounds::LatestVersions::default(),
-            waiters: register::Waiters::default(),
-            snapshots: AtomicU64::new(0),
-            sync_progress: sync_progress::SyncProgress::new(),
-            in_flight: InFlightWrites::default(),
-            buckets: arc_swap::ArcSwap::default(),
-            indexes: indexes::LocalIndexes::default(),
-            // A store without a directory has no members to agree with.
-            agreed_us: AtomicU64::new(if lifecycle.is_some() { 0 } else { u64::MAX }),
-            has_exact_writes: AtomicBool::new(false),
-            has_fallback_receipts: AtomicBool::new(false),
-            removed_receipts: RemovedReceipts::default(),
-            seconds: backoff::SecondsClock::default(),
-            eligibility: ReadEligibility::new(untrusted),
-            guard,
+            features: ClusterFeatures::default(),
+            writes: WritePath::new(guard, value_cache, counter),
+            siblings: SiblingLimits::unlimited(),
+            registers: RegisterState::default(),
             hints,
-            counters: status::Counters::default(),
-            troubled: troubled_keys::TroubledKeys::default(),
-            sibling_sizes: SiblingSizes::default(),
-            siblings_bytes_max: AtomicUsize::new(usize::MAX),
-            peer_disks,
+            recovery: RecoveryState::new(untrusted, peer_disks),
+            counters: Counters::default(),
             lifecycle,
-            observer: OnceLock::new(),
         };
         let sweep = Sweep::default();
         let passes = Mutex::new(rebuild::Passes::new(sweep.clone()));
-        Self { inner: Arc::new(inner), passes, sweep, upkeep: Mutex::default() }
+        Self { core: Arc::new(core), passes, sweep, upkeep: Mutex::default() }
     }
 
     /// Carries out the verdict on this start, durably, and begins to serve. A second call does nothing.
     pub fn begin(&self, verdict: StartVerdict, partitions: PartitionCount) -> Result<(), DirectoryError> {
-        let (Some(lifecycle), None) = (&self.inner.lifecycle, self.inner.serving.get()) else { return Ok(()) };
-        let trees = lifecycle.begin(verdict, partitions, &*self.inner.engine)?;
-        let trees = trees.unwrap_or_else(|| Trees::new(partitions, self.inner.is_empty()));
-        self.inner.eligibility.set(lifecycle.directory.untrusted());
-        self.inner.serve(lifecycle.directory.start().instance, trees)?;
+        let (Some(lifecycle), None) = (&self.core.lifecycle, self.core.serving.get()) else { return Ok(()) };
+        let trees = lifecycle.begin(verdict, partitions, &*self.core.engine)?;
+        let trees = trees.unwrap_or_else(|| Trees::new(partitions, scan::has_no_objects(&*self.core.engine)));
+        self.core.recovery.eligibility.set(lifecycle.directory.untrusted());
+        self.core.serve(lifecycle.directory.start().instance, trees)?;
         // From here on the reports of peers are judged, which needs the partitions.
-        self.inner.peer_disks.begin(lifecycle.directory.starts());
+        self.core.recovery.begin_checking_reports(lifecycle.directory.starts());
         Ok(())
     }
 
     /// Sets the time that the members agree on, in µs since 1970. Values that have expired by then are dropped, and
     /// none before the first call. Call it at least every second.
     pub fn set_agreed_time(&self, agreed_us: u64) {
-        self.inner.agreed_us.store(agreed_us, Ordering::Relaxed);
+        self.core.clock.set_agreed(agreed_us);
     }
 
     /// The data directory, or `None` for a store over an engine.
     pub fn directory(&self) -> Option<&Arc<DataDirectory>> {
-        self.inner.lifecycle.as_ref().map(|lifecycle| &lifecycle.directory)
+        self.core.lifecycle.as_ref().map(|lifecycle| &lifecycle.directory)
     }
 
     /// Reads the published state of a key for a request. May wait for the disk.
@@ -394,23 +373,23 @@ impl Store {
     /// `planned` is the epoch of the topology with which the request was planned. The only error is
     /// [`StoreError::Moved`]: the key's partition has moved on since, and what this node holds is no vote (S5).
     pub fn read(&self, key: &Key, planned: Epoch) -> Result<Stored, StoreError> {
-        self.inner.unless_moved(key, planned, self.stored(key))
+        self.core.unless_moved(key, planned, self.stored(key))
     }
 
     /// Like [`read`](Self::read), but returns [`StoreError::NeedsDisk`] if it would have to wait for the disk (S4).
     pub fn try_read(&self, key: &Key, planned: Epoch) -> Result<Stored, StoreError> {
-        let stored = self.inner.read(key, IoMode::NonBlocking).ok_or(StoreError::NeedsDisk)?;
-        self.inner.unless_moved(key, planned, stored)
+        let stored = self.core.read(key, IoMode::NonBlocking).ok_or(StoreError::NeedsDisk)?;
+        self.core.unless_moved(key, planned, stored)
     }
 
     /// The published state of a key, whatever the topology. For inspections and tests. May wait for the disk.
     pub fn stored(&self, key: &Key) -> Stored {
-        self.inner.read(key, IoMode::Blocking).unwrap_or(Stored::Unknown(None))
+        self.core.read(key, IoMode::Blocking).unwrap_or(Stored::Unknown(None))
     }
 
     /// The storage instance for which this store currently makes dots. It changes after a failed write.
     pub fn actor(&self) -> ActorId {
-        self.inner.session().actor
+        self.core.dots.session(&*self.core.engine).actor
     }
 
     /// Decodes the object. `None` if there is no envelope or it is invalid.
@@ -430,39 +409,39 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<ScanPage, StoreError> {
-        self.inner.scan(tokens, after, rows_max, bytes_max)
+        self.core.scan(tokens, after, rows_max, bytes_max)
     }
 
     /// Returns the published envelope of a row, even if this node's reads do not count. For anti-entropy, which only
     /// merges. Does not use the cache of recent values.
     pub fn row(&self, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.inner.published_row(row)
+        self.core.published_row(row)
     }
 
     /// Makes all earlier writes durable, including those with the durability `Interval`. `done` gets an error if this
     /// fails, or if one of those writes fails in the queue. A write that had failed before the call changes nothing: its
     /// own callback got the error.
     pub fn sync(&self, done: WriteCallback) -> Result<(), EngineError> {
-        self.inner.sync(done)
+        self.core.sync(done)
     }
 
     /// Whether a write of the key waits for the disk.
     pub fn is_writing(&self, key: &Key) -> bool {
-        self.inner.stripes.is_queued(key)
+        self.core.writes.stripes.is_queued(key)
     }
 
     /// All writes that have begun by now. Wait for them with [`are_done`](Self::are_done).
     pub fn earlier_writes(&self) -> EarlierWrites {
-        self.inner.in_flight.earlier()
+        self.core.writes.in_flight.earlier()
     }
 
     /// Returns true if all these writes are on disk or have failed. Never waits.
     pub fn are_done(&self, earlier: EarlierWrites) -> bool {
-        self.inner.in_flight.are_done(earlier)
+        self.core.writes.in_flight.are_done(earlier)
     }
 
     /// The number of batches that wait for the engine's writer. Work that is not urgent should wait while it is high.
     pub fn backlog(&self) -> usize {
-        self.inner.engine.backlog()
+        self.core.engine.backlog()
     }
 }

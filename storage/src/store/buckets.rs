@@ -5,3 +5,43 @@ pub(super) mod deleted_keys;
 pub(super) mod generations;
 pub(super) mod late_writes;
 pub(super) mod sizes;
+
+use std::sync::Arc;
+
+use arc_swap::{ArcSwap, Guard};
+
+use super::WallClock;
+use super::feed::Ledger;
+use crate::engine::Engine;
+use generations::BucketRules;
+use sizes::SizeTable;
+
+/// The rules of the buckets, and the accounts that some rules need: one for change feeds, and one for quotas.
+pub(super) struct BucketState {
+    rules: ArcSwap<BucketRules>,
+    /// The stamps and gaps of the change feeds.
+    pub(super) ledger: Ledger,
+    sizes: SizeTable,
+}
+
+impl BucketState {
+    /// Reads the accounts from the engine. No rule is known until [`replace_rules`](Self::replace_rules).
+    pub(super) fn load(engine: &dyn Engine, clock: &dyn WallClock) -> Self {
+        let ledger = Ledger::load(engine, clock);
+        let sizes = SizeTable::load(engine, clock.now_us());
+        Self { rules: ArcSwap::default(), ledger, sizes }
+    }
+
+    /// The rules that are in force.
+    pub(super) fn rules(&self) -> Guard<Arc<BucketRules>> {
+        self.rules.load()
+    }
+
+    /// Puts new rules into force, and returns the previous ones.
+    fn replace_rules(&self, engine: &dyn Engine, rules: &Arc<BucketRules>) -> Arc<BucketRules> {
+        self.ledger.note_coming_rules(engine, &self.rules.load(), rules);
+        let before = self.rules.swap(rules.clone());
+        self.ledger.note_ended_periods(&before, rules);
+        before
+    }
+}

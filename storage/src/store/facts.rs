@@ -1,53 +1,27 @@
 //! Connects the store with the [rules of a row](crate::versions::row): gives them their facts, and takes their refusals.
 
-use std::sync::atomic::Ordering;
-
 use super::partitions::stable::KeyContexts;
 use super::reclaim::removed_receipts::Removal;
-use super::status::add_one;
-use super::{Inner, ServingState, Session, StoreError};
+use super::status::{Counters, add_one};
+use super::{ServingState, Session, StoreCore, StoreError};
 use crate::Key;
 use crate::versions::row::{Facts, Node, Refusal};
 
 /// What this node knows of a key beside its row.
 pub(super) struct Knowledge<'a> {
-    store: &'a Inner,
+    store: &'a StoreCore,
     serving: &'a ServingState,
     key: &'a Key,
     contexts: KeyContexts,
 }
 
-impl Inner {
+impl<'a> Knowledge<'a> {
     /// Call it while the key is locked, and after its row was read (S7).
-    pub(super) fn knowledge_of<'a>(&'a self, key: &'a Key) -> Result<Knowledge<'a>, StoreError> {
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
-        Ok(Knowledge { store: self, serving, key, contexts: serving.stable.with_expected(key) })
+    pub(super) fn of(store: &'a StoreCore, key: &'a Key) -> Result<Self, StoreError> {
+        let serving = store.serving()?;
+        Ok(Self { store, serving, key, contexts: serving.stable.with_expected(key) })
     }
 
-    /// Counts a refusal, and returns it as an error.
-    pub(super) fn refused(&self, refusal: Refusal) -> StoreError {
-        match refusal {
-            Refusal::TooManySiblings { count, max, context, citations } => {
-                add_one(&self.counters.too_many_siblings);
-                StoreError::TooManySiblings { count, max, context, citations }
-            }
-            Refusal::ConditionFailed { etag, context, citations } => {
-                add_one(&self.counters.conditions_failed);
-                StoreError::ConditionFailed { etag, context, citations }
-            }
-            Refusal::Document(error) => StoreError::Document(error),
-            Refusal::Behind(missing) => StoreError::Behind(missing),
-            Refusal::IdempotencyKeyReused => StoreError::IdempotencyKeyReused,
-            Refusal::OutcomeForgotten => StoreError::OutcomeForgotten,
-            Refusal::Overtaken => StoreError::Overtaken,
-            Refusal::Distrusted => StoreError::Distrusted,
-            Refusal::Late => StoreError::Late,
-            Refusal::NoDotLeft => StoreError::Damaged,
-        }
-    }
-}
-
-impl Knowledge<'_> {
     /// The facts for a write of this session's instance at this time.
     pub(super) fn facts(&self, session: Session, now_us: u64) -> Facts<'_> {
         Facts {
@@ -56,8 +30,8 @@ impl Knowledge<'_> {
             knows_after: session.knows_after,
             stable: &self.contexts.stable,
             expected: self.contexts.expected.as_deref(),
-            has_exact_writes: self.store.has_exact_writes.load(Ordering::Relaxed),
-            has_fallback_receipts: self.store.has_fallback_receipts.load(Ordering::Relaxed),
+            has_exact_writes: self.store.features.has_exact_writes(),
+            has_fallback_receipts: self.store.features.has_fallback_receipts(),
             is_trusted: self.store.is_trusted(self.key.token(), self.key.bucket()),
             node: self,
         }
@@ -68,7 +42,7 @@ impl Node for Knowledge<'_> {
     fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
         // If the partition is lost later, this instance must not go on (S2).
         self.serving.used_partitions.note(self.serving.trees.partitions().partition_of(self.key.token()));
-        self.store.dots.next(above, now_us)
+        self.store.dots.next_counter(above, now_us)
     }
 
     fn ttl_begins_us(&self, now_us: u64) -> u64 {
@@ -84,20 +58,44 @@ impl Node for Knowledge<'_> {
     }
 
     fn removed_until_us(&self, reapable_us: u64) -> u64 {
-        let until_us = |removal| self.store.removed_receipts.until_us(self.key, removal);
+        let until_us = |removal| self.store.writes.removed_receipts.until_us(self.key, removal);
         let (reaped_us, ended_us) = (until_us(Removal::Reaped), until_us(Removal::Ended));
-        let ended_us = ended_us.max(self.store.gate(self.key.bucket()).rule.widened_us);
+        let ended_us = ended_us.max(self.store.buckets.gate(self.key.bucket()).rule.widened_us);
 
         // The other replicas may have reaped a row that this node has never had.
-        let is_whole = self.contexts.expected.is_none() && self.store.eligibility.covers(self.key.token());
+        let is_whole = self.contexts.expected.is_none() && self.store.recovery.eligibility.covers(self.key.token());
         ended_us.max(if is_whole { reaped_us.min(reapable_us) } else { reapable_us })
     }
 
     fn siblings_bytes_max(&self) -> usize {
-        self.store.siblings_bytes_max.load(Ordering::Relaxed)
+        self.store.siblings.bytes_max()
     }
 
     fn has_ended_request(&self, id: u64) -> bool {
-        self.store.removed_receipts.has_ended_request(self.key, id, || self.store.clock.now_us())
+        self.store.writes.removed_receipts.has_ended_request(self.key, id, || self.store.clock.now_us())
+    }
+}
+
+impl Counters {
+    /// Counts a refusal, and returns it as an error.
+    pub(super) fn refused(&self, refusal: Refusal) -> StoreError {
+        match refusal {
+            Refusal::TooManySiblings { count, max, context, citations } => {
+                add_one(&self.too_many_siblings);
+                StoreError::TooManySiblings { count, max, context, citations }
+            }
+            Refusal::ConditionFailed { etag, context, citations } => {
+                add_one(&self.conditions_failed);
+                StoreError::ConditionFailed { etag, context, citations }
+            }
+            Refusal::Document(error) => StoreError::Document(error),
+            Refusal::Behind(missing) => StoreError::Behind(missing),
+            Refusal::IdempotencyKeyReused => StoreError::IdempotencyKeyReused,
+            Refusal::OutcomeForgotten => StoreError::OutcomeForgotten,
+            Refusal::Overtaken => StoreError::Overtaken,
+            Refusal::Distrusted => StoreError::Distrusted,
+            Refusal::Late => StoreError::Late,
+            Refusal::NoDotLeft => StoreError::Damaged,
+        }
     }
 }

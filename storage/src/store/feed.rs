@@ -18,9 +18,10 @@ use rondo_ring::PartitionCount;
 use rondo_simulation::mutant;
 use serde::{Deserialize, Serialize};
 
+use super::buckets::BucketState;
 use super::partitions::merkle::ReplacedRow;
 use super::write::Cause;
-use super::{Inner, Store, StoreError, Ttl};
+use super::{Store, StoreCore, StoreError, Ttl};
 use crate::Key;
 use crate::engine::Write;
 use crate::versions::Object;
@@ -62,25 +63,29 @@ pub(super) fn last_change_us(object: &Object) -> Option<u64> {
 
 /// The kept changes on this disk (S11).
 pub struct ChangeFeed<'a> {
-    inner: &'a std::sync::Arc<Inner>,
+    core: &'a std::sync::Arc<StoreCore>,
 }
 
-impl ChangeFeed<'_> {
+impl<'a> ChangeFeed<'a> {
+    pub(super) fn of(core: &'a std::sync::Arc<StoreCore>) -> Self {
+        Self { core }
+    }
+
     /// Whether a dead row that every replica has seen stays only because its change is kept. Each replica needs it for that time,
     /// also one whose disk is refilled.
     pub fn keeps_row(&self, key: &Key, object: &Object) -> bool {
-        self.inner.keeps_settled_row(key, object)
+        self.core.keeps_settled_row(key, object)
     }
 }
 
 impl Store {
     /// See [`ChangeFeed`].
     pub fn change_feed(&self) -> ChangeFeed<'_> {
-        ChangeFeed { inner: &self.inner }
+        ChangeFeed::of(&self.core)
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// The entries for a new envelope in a bucket that keeps changes. The write must be in flight.
     pub(super) fn feed_change(&self, key: &Key, envelope: &Bytes, replaced: ReplacedRow, cause: Cause) -> Vec<Write> {
         let entries = Entries::of(key.bucket());
@@ -91,7 +96,7 @@ impl Inner {
             return Vec::new();
         };
         let now_us = self.clock.now_us();
-        let stamp = self.ledger.next_stamp(now_us);
+        let stamp = self.buckets.ledger.next_stamp(now_us);
         let written = |object| vec![entries.change(Kind::Write, stamp, key.key(), object, None)];
         match cause {
             Cause::Write => written(object),
@@ -103,7 +108,7 @@ impl Inner {
             // The key is being written, or its former replicas differ. Readers may have got either state.
             Cause::Copy(Some(_)) if replaced != ReplacedRow::Nothing => written(object),
             Cause::Copy(Some(origin)) => match origin.stamp_of(&object, now_us) {
-                Some(earlier) => self.moved_change(key, object, earlier),
+                Some(earlier) => self.buckets.moved_change(&self.clock, key, object, earlier),
                 None => written(object),
             },
             Cause::Upkeep => Vec::new(),
@@ -111,9 +116,21 @@ impl Inner {
     }
 
     fn partitions(&self) -> Result<PartitionCount, StoreError> {
-        Ok(self.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions())
+        Ok(self.serving()?.trees.partitions())
     }
 
+    /// See [`ChangeFeed::keeps_row`].
+    pub(super) fn keeps_settled_row(&self, key: &Key, object: &Object) -> bool {
+        let keeps_changes = self.buckets.gate(key.bucket()).rule.keep_changes.is_some();
+        self.serving.get().filter(|_| keeps_changes).is_some_and(|serving| {
+            let stable = serving.stable.of(key);
+            stable.can_reap(object)
+                && last_change_us(object).is_some_and(|time| self.buckets.keeps_dead_row(key, time, stable.expired_us))
+        })
+    }
+}
+
+impl BucketState {
     /// Whether a row without a value that was last changed at this time must stay. New replicas learn of the change only
     /// by copying it.
     pub(super) fn keeps_dead_row(&self, key: &Key, changed_us: u64, now_us: u64) -> bool {
@@ -121,17 +138,7 @@ impl Inner {
         keep.is_some_and(|keep| changed_us > horizon_us(keep, now_us))
     }
 
-    /// See [`ChangeFeed::keeps_row`].
-    pub(super) fn keeps_settled_row(&self, key: &Key, object: &Object) -> bool {
-        let keeps_changes = self.gate(key.bucket()).rule.keep_changes.is_some();
-        self.serving.get().filter(|_| keeps_changes).is_some_and(|serving| {
-            let stable = serving.stable.of(key);
-            stable.can_reap(object)
-                && last_change_us(object).is_some_and(|time| self.keeps_dead_row(key, time, stable.expired_us))
-        })
-    }
-
     fn keeps_any_changes(&self) -> bool {
-        self.buckets.load().by_bucket.values().any(|rule| rule.keep_changes.is_some())
+        self.rules().by_bucket.values().any(|rule| rule.keep_changes.is_some())
     }
 }

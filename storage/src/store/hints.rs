@@ -31,11 +31,12 @@ pub use omissions::Omission;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
+use super::facts::Knowledge;
 use super::rows::stripes::{StripeGuard, notify};
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::KeyAccess;
-use super::{Change, Findings, Hints, Inner, Session, StoreError, Stored, Updated, WriteCallback};
+use super::{Change, Findings, Hints, Session, StoreCore, StoreError, Stored, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::Object;
@@ -118,43 +119,43 @@ impl Hints<'_> {
         planned: Epoch,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
-        let inner = self.inner;
+        let core = self.core;
         let room = AllowedWrites::for_values([&change.value]);
-        inner.check_space(room)?;
+        core.check_space(room)?;
         if change.condition.is_some() {
             // A condition refers to the data of the replicas.
             return Err(StoreError::Distrusted);
         }
-        let access = inner.access(key, planned, IoMode::Blocking)?;
+        let access = core.access(key, planned, IoMode::Blocking)?;
         access.room.set(room);
         access.gate.check_kind(change)?;
         access.gate.check_author(&change.metadata)?;
         access.gate.check(Writer::Eventual, None)?;
-        let kept = inner.stored_hints(&access, key, &inner.candidates(targets), IoMode::Blocking)?;
+        let kept = core.stored_hints(&access, key, &core.candidates(targets), IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let mut held = Object::empty(access.gate.generation());
         kept.iter().filter_map(|(_, hint)| hint.as_ref()).for_each(|hint| held.merge(hint.object.clone()));
         let standing_in = access.session.for_fallback(access.stripe.hints_forgotten_upto());
         // No replica can be asked for what the hints lack.
         let change = &Change { findings: Findings { is_final: true, ..change.findings.clone() }, ..change.clone() };
-        let knowledge = inner.knowledge_of(key)?;
-        let facts = knowledge.facts(standing_in, inner.clock.now_us());
-        let mut updated = apply_to_hints(held.clone(), change, &facts).map_err(|it| inner.refused(it))?;
+        let knowledge = Knowledge::of(core, key)?;
+        let facts = knowledge.facts(standing_in, core.clock.now_us());
+        let mut updated = apply_to_hints(held.clone(), change, &facts).map_err(|it| core.counters.refused(it))?;
         let mut rows: SmallVec<HintRow, 1> = SmallVec::new();
         for (target, hint) in kept.into_iter().filter(|(target, _)| targets.contains(target)) {
-            match inner.hint(target, key, &updated.object, None, hint) {
+            match core.hint(target, key, &updated.object, None, hint) {
                 Ok(row) => rows.push(row),
                 Err(error) => {
-                    inner.withdraw(&rows);
+                    core.withdraw(&rows);
                     return Err(error);
                 }
             }
         }
         updated.hinted = u8::try_from(rows.len()).unwrap_or(u8::MAX);
-        inner.queue_hints(access, key, rows, change.durability, done)?;
+        core.queue_hints(access, key, rows, change.durability, done)?;
         tell(|| held);
         tell(|| (key.clone(), change.clone(), updated.clone()));
-        add_one(&inner.counters.updates);
+        add_one(&core.counters.updates);
         Ok(updated)
     }
 
@@ -168,20 +169,20 @@ impl Hints<'_> {
         durability: Durability,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let inner = self.inner;
+        let core = self.core;
         let object = Object::decode(incoming)?;
         let room = AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value));
-        inner.check_space(room).inspect_err(|_| self.omit(target, inner.clock.now_us()))?;
-        let access = inner.access(key, Epoch::ANY, IoMode::Blocking)?;
+        core.check_space(room).inspect_err(|_| self.omit(target, core.clock.now_us()))?;
+        let access = core.access(key, Epoch::ANY, IoMode::Blocking)?;
         access.room.set(room);
         access.gate.check(Writer::Eventual, Some(object.generation))?;
-        let kept = inner.stored_hints(&access, key, &[target], IoMode::Blocking)?;
+        let kept = core.stored_hints(&access, key, &[target], IoMode::Blocking)?;
         let Some(done) = claim() else { return Err(StoreError::GivenUp) };
         let held = kept.into_iter().next().and_then(|(_, held)| held);
-        let row = inner.hint(target, key, incoming, Some(&object), held)?;
-        let queued = inner.queue_hints(access, key, SmallVec::from([row]), durability, done);
+        let row = core.hint(target, key, incoming, Some(&object), held)?;
+        let queued = core.queue_hints(access, key, SmallVec::from([row]), durability, done);
         if queued == Err(StoreError::LowDisk) {
-            self.omit(target, inner.clock.now_us());
+            self.omit(target, core.clock.now_us());
         }
         queued
     }
@@ -189,32 +190,32 @@ impl Hints<'_> {
     /// Whether a coordinator may keep a hint of a write that it has stored itself. No client waits for such a hint, so it
     /// needs the room of a copy. Without that, the write is left to anti-entropy. Does not wait for the disk.
     pub fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
-        self.inner.admit_missed_write(target, envelope)
+        self.core.admit_missed_write(target, envelope)
     }
 
     /// Removes a hint if it still is the version with this digest (H4), and returns whether it was. `done` is called
     /// when the removal is on disk.
     pub fn remove(&self, target: NodeId, key: &Key, digest: u64, done: WriteCallback) -> Result<bool, StoreError> {
-        let inner = self.inner;
+        let core = self.core;
         let row = row::row_of(target, key.row());
-        let access = inner.access(key, Epoch::ANY, IoMode::Blocking)?;
-        let held = inner.stored_hint(&access, &row, IoMode::Blocking)?;
+        let access = core.access(key, Epoch::ANY, IoMode::Blocking)?;
+        let held = core.stored_hint(&access, &row, IoMode::Blocking)?;
         let Some(held) = held.filter(|held| Object::digest(&held.envelope) == Some(digest)) else {
             done(Ok(()));
             return Ok(false);
         };
         let bytes = (row.len() + row::HEADER + held.envelope.len()) as u64;
         let removes = Some(HintEntry { target, token: key.token(), bytes, since_us: held.since_us });
-        access.stripe.forget_hint(inner.dots.last());
+        access.stripe.forget_hint(core.dots.last_counter());
         let removal = HintRow { row, value: Bytes::new(), adds: None, removes };
-        inner.queue_hints(access, key, SmallVec::from([removal]), Durability::Fsync, done)?;
+        core.queue_hints(access, key, SmallVec::from([removal]), Durability::Fsync, done)?;
         Ok(true)
     }
 
     /// The time when the oldest hint of the partition, or of all partitions, was stored, in µs since 1970. Never later
     /// than the actual time (H5).
     pub fn oldest(&self, partition: Option<PartitionId>) -> Option<u64> {
-        let partitions = self.inner.serving.get()?.trees.partitions();
+        let partitions = self.core.serving.get()?.trees.partitions();
         self.account.oldest(partitions, partition)
     }
 
@@ -234,7 +235,7 @@ impl Hints<'_> {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Whether this node keeps a hint in the partition of the key.
     pub(super) fn keeps_hints(&self, key: &Key) -> bool {
         let partitions = self.serving.get().map(|serving| serving.trees.partitions());
@@ -251,7 +252,7 @@ impl Inner {
     /// See [`Hints::admit_missed_write`].
     fn admit_missed_write(&self, target: NodeId, envelope: &Bytes) -> bool {
         let is_delete = |object: Object| object.siblings.iter().all(|sibling| sibling.value.is_none());
-        if self.guard.copies.take(envelope.len()) || Object::decode(envelope).is_ok_and(is_delete) {
+        if self.writes.guard.copies.take(envelope.len()) || Object::decode(envelope).is_ok_and(is_delete) {
             return true;
         }
         self.hints.omissions.note(target, self.clock.now_us());
@@ -335,7 +336,7 @@ impl Inner {
             Ok(value) => value,
             Err(EngineError::Damaged(_)) => {
                 self.counters.note_damage();
-                access.stripe.forget_hint(self.dots.last());
+                access.stripe.forget_hint(self.dots.last_counter());
                 None
             }
             Err(error) => return Err(error.into()),
@@ -343,7 +344,7 @@ impl Inner {
         let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
         let held = row::decode(&value);
         if held.is_none() {
-            access.stripe.forget_hint(self.dots.last());
+            access.stripe.forget_hint(self.dots.last_counter());
         }
         Ok(held)
     }
@@ -365,19 +366,19 @@ impl Inner {
         let KeyAccess { stripe, session, entered, room, .. } = access;
         let mut batch = Batch::new();
         let queued = self.push_hints(&stripe, session, rows, durability, &mut batch);
-        let (inner, token, undo, turn) = (self.clone(), key.token(), queued.clone(), entered.into_turn());
+        let (core, token, undo, turn) = (self.clone(), key.token(), queued.clone(), entered.into_turn());
         let finish = Box::new(move |result: Result<(), EngineError>| {
-            inner.finish_hints(token, &queued, &result);
-            inner.in_flight.leave(turn);
+            core.finish_hints(token, &queued, &result);
+            core.writes.in_flight.leave(turn);
             done(result);
         });
         let interval = durability == Durability::Interval;
-        self.sync_progress.begin(interval);
+        self.writes.sync_progress.begin(interval);
         let submitted = self.submit(room.get(), session.generation, batch, durability, finish);
-        self.sync_progress.end(interval);
+        self.writes.sync_progress.end(interval);
         if let Err(error) = submitted {
             self.withdraw_hints(&stripe, &undo);
-            self.in_flight.leave(turn);
+            self.writes.in_flight.leave(turn);
             return Err(StoreError::of_refused_batch(error));
         }
         Ok(())
@@ -431,10 +432,10 @@ impl Inner {
                 (Ok(()), false) | (Err(_), true) => self.hints.end(),
                 (Err(_), false) => self.hints.take_back(hint),
             }
-            notify(self.stripes.finish(token, hint.id, |_, _, _| ()), result);
+            notify(self.writes.stripes.finish(token, hint.id, |_, _, _| ()), result);
         }
         if matches!(result, Err(EngineError::DiskFull)) {
-            self.guard.full();
+            self.writes.guard.full();
         }
     }
 }

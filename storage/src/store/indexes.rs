@@ -12,6 +12,7 @@ mod upkeep;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -30,7 +31,6 @@ pub(super) use upkeep::Upkeep;
 const FIRST_BYTE: u8 = 1;
 
 /// What this node knows of its indexes.
-#[derive(Default)]
 pub(super) struct LocalIndexes {
     table: Mutex<Table>,
     /// The part of the table that writes need, by bucket.
@@ -38,6 +38,8 @@ pub(super) struct LocalIndexes {
     /// Spares the writes of a node without indexes the look into `maintained`.
     maintains_any: AtomicBool,
     are_lean: AtomicBool,
+    /// The positions in the indexes that keys have left lately. Writes add to them, and queries read them.
+    pub(super) departures: Departures,
 }
 
 #[derive(Default)]
@@ -56,6 +58,17 @@ struct Table {
 pub(super) struct Ready(u64);
 
 impl LocalIndexes {
+    /// Knows no index until [`load`](Self::load). `now` is the time of the steady clock.
+    pub(super) fn new(now: Duration) -> Self {
+        Self {
+            table: Mutex::default(),
+            maintained: ArcSwap::default(),
+            maintains_any: AtomicBool::new(false),
+            are_lean: AtomicBool::new(false),
+            departures: Departures::new(now),
+        }
+    }
+
     /// Reads the progress at a start. Fails only if the disk does: it is then unknown which entries the writes have to keep up
     /// to date.
     pub(super) fn load(&self, engine: &dyn Engine) -> Result<(), EngineError> {
@@ -143,7 +156,7 @@ fn concerns_indexes(damage: &Damage) -> bool {
 impl Indexes<'_> {
     /// Sets the indexes that the catalogue has. [`advance`](Self::advance) builds the new ones, and removes all others.
     pub fn follow(&self, wanted: BTreeSet<IndexId>) {
-        let mut table = self.inner.indexes.table.lock();
+        let mut table = self.core.indexes.table.lock();
         for id in &wanted {
             table.held.entry(id.clone()).or_default();
         }
@@ -152,13 +165,13 @@ impl Indexes<'_> {
 
     /// Whether this node has no index, nor the remains of one.
     pub fn is_empty(&self) -> bool {
-        let table = self.inner.indexes.table.lock();
+        let table = self.core.indexes.table.lock();
         table.held.is_empty() && !table.is_incomplete
     }
 
     /// The indexes of the catalogue that are not ready here, each with how much of it is built, in percent.
     pub fn unfinished(&self) -> Vec<(IndexId, u8)> {
-        let table = self.inner.indexes.table.lock();
+        let table = self.core.indexes.table.lock();
         let held = table.wanted.iter().flatten().filter_map(|id| table.held.get_key_value(id));
         held.filter(|(_, it)| it.phase != Phase::Ready).map(|(id, it)| (id.clone(), it.percent())).collect()
     }

@@ -12,7 +12,7 @@ use rondo_ring::{Epoch, PartitionId, PartitionSet};
 use rondo_simulation::{mutant, reached};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{IndexId, Inner, Store, StoreError};
+use super::{IndexId, Store, StoreCore, StoreError};
 use crate::index::Search;
 use crate::key::check_bucket;
 use crate::versions::Object;
@@ -148,7 +148,7 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<ListPage, StoreError> {
-        self.inner.list(&mut RowReader::for_page(&self.inner, range), planned, rows_max, bytes_max)
+        self.core.list(&mut RowReader::for_page(&self.core, range), planned, rows_max, bytes_max)
     }
 
     /// Returns the [digest](ListPage::digest) of the page that [`list`](Self::list) would return, without reading large values.
@@ -159,13 +159,13 @@ impl Store {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<u64, StoreError> {
-        let mut reader = RowReader::for_digest(&self.inner, range);
-        let page = self.inner.list(&mut reader, planned, rows_max, bytes_max)?;
+        let mut reader = RowReader::for_digest(&self.core, range);
+        let page = self.core.list(&mut reader, planned, rows_max, bytes_max)?;
         Ok(page.digest_with(|key| reader.digest_of_unread(key)))
     }
 }
 
-impl Inner {
+impl StoreCore {
     fn list(
         &self,
         reader: &mut RowReader<'_>,
@@ -247,7 +247,7 @@ impl Inner {
     fn has_skipped(&self, range: &ListRange, search: &Search) -> Result<bool, StoreError> {
         let selection = range.selection.skipped_by(search);
         let first = Walk::new(&*self.engine, &ListRange { selection, ..range.clone() }).next();
-        Ok(first.map_err(|error| self.damaged_or(error))? != Step::End)
+        Ok(first.map_err(|error| self.counters.damaged_or(error))? != Step::End)
     }
 
     fn fill(
@@ -270,7 +270,7 @@ impl Inner {
         }
 
         page.through = loop {
-            let key = match names.next().map_err(|error| self.damaged_or(error))? {
+            let key = match names.next().map_err(|error| self.counters.damaged_or(error))? {
                 Step::Key(key) => key,
                 Step::Stopped(key) => break Some(key),
                 Step::End => break None,

@@ -20,7 +20,7 @@ use super::rows::large_json::Sent;
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use super::{Inner, MergeOutcome, Store, StoreError, WriteCallback};
+use super::{MergeOutcome, Store, StoreCore, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Durability, EngineError};
 use crate::versions::register::Appearance;
@@ -69,7 +69,7 @@ impl Store {
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
         let from = (Sender::Any, Cause::Write, Space::Free);
-        self.inner.merge(key, incoming, base, from, durability, planned, mode, claim)
+        self.core.merge(key, incoming, base, from, durability, planned, mode, claim)
     }
 
     /// Like [`merge`](Self::merge), for a row that anti-entropy brings. Like every copy, it is refused as
@@ -82,7 +82,7 @@ impl Store {
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
         let from = (Sender::Any, Cause::Write, Space::Copies);
-        self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
+        self.core.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
     /// Like [`merge_repair`](Self::merge_repair), for a node that copies the row from a replica because it lacks some: what it has not
@@ -107,7 +107,7 @@ impl Store {
         done: WriteCallback,
     ) -> Result<MergeOutcome, StoreError> {
         let from = (Sender::Source, Cause::Copy(origin), Space::Copies);
-        self.inner.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
+        self.core.merge(key, incoming, None, from, durability, Epoch::ANY, IoMode::Blocking, |_| Some(done))
     }
 
     /// Like [`merge`](Self::merge), for a version of a register that a majority has: every replica may have it.
@@ -120,7 +120,7 @@ impl Store {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
         let from = (Sender::Witness, Cause::Write, Space::Free);
-        self.inner.merge(key, incoming, None, from, Durability::Fsync, planned, mode, |_| claim())
+        self.core.merge(key, incoming, None, from, Durability::Fsync, planned, mode, |_| claim())
     }
 }
 
@@ -139,7 +139,7 @@ fn writer(sender: Sender, planned: Epoch) -> Writer {
     }
 }
 
-impl Inner {
+impl StoreCore {
     #[allow(clippy::too_many_arguments, reason = "the arguments of the public functions, and who calls")]
     pub(super) fn merge(
         self: &Arc<Self>,
@@ -152,20 +152,20 @@ impl Inner {
         mode: IoMode,
         claim: impl FnOnce(ConcurrentDots) -> Option<WriteCallback>,
     ) -> Result<MergeOutcome, StoreError> {
-        let (inner, mut object) = (self, Object::decode(incoming)?);
+        let (core, mut object) = (self, Object::decode(incoming)?);
         // Another replica may drop an expired value later than this one. Here it would be dropped again.
-        let has_dropped_values = object.drop_expired(inner.dropped_until_us());
+        let has_dropped_values = object.drop_expired(core.dropped_until_us());
         let needed = match space {
             Space::Copies | Space::Free => {
                 AllowedWrites::for_values(object.siblings.iter().map(|sibling| &sibling.value))
             }
             Space::Reserve => AllowedWrites::Nothing,
         };
-        let is_short = object.register().is_some() && inner.check_space(needed).is_err();
-        inner.check_space(if is_short { AllowedWrites::Deletes } else { needed })?;
+        let is_short = object.register().is_some() && core.check_space(needed).is_err();
+        core.check_space(if is_short { AllowedWrites::Deletes } else { needed })?;
         let old_values = OldValues::ReplacedBy(&object);
         let (access, state) =
-            inner.admit_for(key, writer(sender, planned), Some(object.generation), old_values, planned, mode)?;
+            core.admit_for(key, writer(sender, planned), Some(object.generation), old_values, planned, mode)?;
         if is_short && !resolves_intent(&state, &object) {
             return Err(StoreError::LowDisk);
         }
@@ -173,29 +173,29 @@ impl Inner {
         if !resolves_intent(&state, &object) {
             access.room.set(needed);
         }
-        inner.check_json(&access, key, &state, Sent::Envelope(incoming), mode)?;
+        core.recovery.troubled.check_json(&access, key, &state, Sent::Envelope(incoming), mode)?;
         if access.gate.has_ended(&object) {
-            inner.note_removal(&access, key, &object, Removal::Ended)?;
-            inner.keep_late_write(&access, key, &object, claim(None).ok_or(StoreError::GivenUp)?)?;
+            core.note_removal(&access, key, &object, Removal::Ended)?;
+            core.keep_late_write(&access, key, &object, claim(None).ok_or(StoreError::GivenUp)?)?;
             return Ok(MergeOutcome::Unchanged);
         }
         if let Sender::Leader { n, round } = sender
             && !mutant("accepts from any leader")
         {
-            inner.check_promise(key, n, round)?;
+            core.serving()?.rounds.check_promise(&core.recovery.eligibility, key, n, round)?;
         }
         let is_register = access.gate.is_register(&object);
-        let contexts = &inner.serving.get().ok_or(StoreError::NotBegun)?.stable;
+        let contexts = &core.serving()?.stable;
         let KeyContexts { stable, expected } = contexts.with_expected(key);
         // A replica lacks such a row only if it has lost it, so that is no proof that it was replaced.
         let is_missed =
-            sender == Sender::Any && matches!(state, StoredState::Nothing) && inner.keeps_settled_row(key, &object);
+            sender == Sender::Any && matches!(state, StoredState::Nothing) && core.keeps_settled_row(key, &object);
         let sender = if is_missed { Sender::Source } else { sender };
-        let cause = if sender == Sender::Source { cause } else { inner.cause_of_merge(&state, &object) };
+        let cause = if sender == Sender::Source { cause } else { core.cause_of_merge(&state, &object) };
         let (row, old) = OldRow::take_apart(state);
         let base = if base.map(ReplacedRow::Digest) == Some(old.replaced) { Base::HeldRow } else { Base::Unknown };
-        let merged =
-            row::merge(row, object, sender, base, &stable, expected.as_deref()).map_err(|it| inner.refused(it))?;
+        let merged = row::merge(row, object, sender, base, &stable, expected.as_deref())
+            .map_err(|it| core.counters.refused(it))?;
         let as_sent = || match sender {
             _ if has_dropped_values => None,
             // Rows of a page have buffers of their own.
@@ -205,11 +205,13 @@ impl Inner {
         };
         let Some(joined) = MergedObject::new(old, merged, as_sent) else {
             claim(None).ok_or(StoreError::GivenUp)?(Ok(()));
-            add_one(&inner.counters.unchanged);
+            add_one(&core.counters.unchanged);
             return Ok(MergeOutcome::Unchanged);
         };
         // This comes before a register is left to its leader, which would send it like the write of a client.
-        if matches!(space, Space::Copies) && joined.takes_room(needed) && !inner.guard.copies.take(joined.object.len())
+        if matches!(space, Space::Copies)
+            && joined.takes_room(needed)
+            && !core.writes.guard.copies.take(joined.object.len())
         {
             return Err(StoreError::LowDisk);
         }
@@ -219,15 +221,11 @@ impl Inner {
         let mut done = claim(joined.concurrent).ok_or(StoreError::GivenUp)?;
         if let Some(queued_write) = joined.already_stored {
             // A copy is less durable than any write of a client.
-            let may_be_a_copy = sender != Sender::Source && inner.sync_progress.has_unsynced_copies();
-            match inner.wait_for(
-                &access,
-                queued_write,
-                if may_be_a_copy { Durability::Fsync } else { durability },
-                done,
-            ) {
+            let may_be_a_copy = sender != Sender::Source && core.writes.sync_progress.has_unsynced_copies();
+            match core.wait_for(&access, queued_write, if may_be_a_copy { Durability::Fsync } else { durability }, done)
+            {
                 Ok(merged) => {
-                    add_one(&inner.counters.unchanged);
+                    add_one(&core.counters.unchanged);
                     return Ok(merged);
                 }
                 // The object is written once more, as durably as it is asked for.
@@ -237,21 +235,21 @@ impl Inner {
         if joined.replaced == ReplacedRow::Unreadable {
             // The incoming object may lack a write that was acknowledged here. The readable row would count as a vote,
             // so the partition is distrusted until it has been refilled.
-            inner.record_lost_row(key)?;
+            core.record_lost_row(key)?;
         }
         let MergedObject { replaced, object, mut index, .. } = joined;
-        index.forget_unless(inner.eligibility.covers(key.token()));
+        index.forget_unless(core.recovery.eligibility.covers(key.token()));
         let row = QueuedRow { replaced, object, durability, hints: SmallVec::new(), index, cause };
-        inner.commit(access, key, row, done)?;
+        core.commit(access, key, row, done)?;
         contexts.note_merge(key);
-        add_one(&inner.counters.merges);
+        add_one(&core.counters.merges);
         Ok(MergeOutcome::Queued)
     }
 
     fn cause_of_merge(&self, held: &StoredState, incoming: &Object) -> Cause {
         // Replicas shrink an expired document at different moments, and repairs go both ways. Watches have had its expiry long ago.
         let brings_no_news = |document: &Object| {
-            let noted_us = self.dropped_until_us().min(self.unnoted_expiries_us().saturating_sub(1));
+            let noted_us = self.dropped_until_us().min(self.buckets.unnoted_expiries_us().saturating_sub(1));
             document.siblings.iter().any(|version| version.has_expired(noted_us))
                 && document.context.covers(&incoming.context)
         };
@@ -290,7 +288,7 @@ impl Inner {
                 }
                 Err(done) => Err(done),
             },
-            None if needs_fsync && !self.sync_progress.all_synced() => Err(done),
+            None if needs_fsync && !self.writes.sync_progress.all_synced() => Err(done),
             None => {
                 done(Ok(()));
                 Ok(MergeOutcome::Unchanged)
@@ -299,7 +297,7 @@ impl Inner {
     }
 
     pub(super) fn record_lost_row(&self, key: &Key) -> Result<(), StoreError> {
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+        let serving = self.serving()?;
         let partition = serving.trees.partitions().partition_of(key.token());
         self.record_loss(serving, &[partition]).map_err(|error| EngineError::Write(error.to_string()).into())
     }

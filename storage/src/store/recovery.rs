@@ -12,15 +12,46 @@ pub(super) mod troubled_keys;
 
 use std::collections::BTreeMap;
 
-use rondo_ring::{PartitionId, ReplicationFactor, Token};
+use rondo_ring::{PartitionId, ReplicationFactor};
 
-use super::{DirectoryError, Inner, PartitionSyncStatus, Recovery, Stability};
+use super::{DirectoryError, DiskRecords, PartitionSyncStatus, Recovery, Stability, StartHistory, Store};
 use crate::engine::{EngineError, ScrubProgress};
+use peer_disks::PeerDisks;
+use read_eligibility::{ReadEligibility, UntrustedPartitions};
+use troubled_keys::TroubledKeys;
+
+/// What this node knows about lost and damaged data, on its own disk and on those of its peers.
+pub(super) struct RecoveryState {
+    /// The partitions whose reads count.
+    pub(super) eligibility: ReadEligibility,
+    /// The keys whose rows are very large or cannot be decoded.
+    pub(super) troubled: TroubledKeys,
+    /// What the peers have reported about their disks.
+    peer_disks: PeerDisks,
+}
+
+impl RecoveryState {
+    pub(super) fn new(untrusted: UntrustedPartitions, peer_disks: PeerDisks) -> Self {
+        Self { eligibility: ReadEligibility::new(untrusted), troubled: TroubledKeys::default(), peer_disks }
+    }
+
+    /// Lets the store check the reports of peers against this history of its own starts.
+    pub(super) fn begin_checking_reports(&self, starts: StartHistory) {
+        self.peer_disks.begin(starts);
+    }
+}
+
+impl Store {
+    /// See [`DiskRecords`].
+    pub fn peer_disks(&self) -> DiskRecords<'_> {
+        DiskRecords { disks: &self.core.recovery.peer_disks, core: &self.core }
+    }
+}
 
 impl Recovery<'_> {
     /// The partitions whose reads do not count, sorted.
     pub fn untrusted(&self) -> Vec<PartitionId> {
-        self.inner.eligibility.untrusted()
+        self.core.recovery.eligibility.untrusted()
     }
 
     /// Trusts partitions again after a refill, when the data of every other replica has been merged here durably.
@@ -34,46 +65,38 @@ impl Recovery<'_> {
         };
         let refilled: Vec<_> = partitions.iter().copied().filter(is_refilled).collect();
         if status != PartitionSyncStatus::Complete && !refilled.is_empty() {
-            self.inner.note_gap_of_unknown_buckets();
+            self.store.change_feed().note_gap_of_unknown_buckets();
         }
-        self.inner.eligibility.add(&refilled, |untrusted| self.inner.save_untrusted(untrusted))?;
-        Stability { inner: self.inner }.accept_copies(&refilled);
+        self.core.recovery.eligibility.add(&refilled, |untrusted| self.core.save_untrusted(untrusted))?;
+        Stability { core: self.core }.accept_copies(&refilled);
         Ok(())
     }
 
     /// Trusts partitions for the buckets with up to this N, when the data of their other replicas has been merged here durably.
     /// That has no effect where more data was lost meanwhile.
     pub fn trust_partly(&self, partitions: &[PartitionId], n: ReplicationFactor) {
-        self.inner.eligibility.add_partly(partitions, n.get());
+        self.core.recovery.eligibility.add_partly(partitions, n.get());
     }
 
     /// The untrusted partitions whose reads count for small buckets, each with the greatest such N.
     pub fn partly_trusted(&self) -> BTreeMap<PartitionId, u8> {
-        self.inner.eligibility.partly()
+        self.core.recovery.eligibility.partly()
     }
 
     /// Distrusts partitions until they are refilled, durably, because they were copied without some of their sources. Waits for
     /// the disk.
     pub fn distrust(&self, partitions: &[PartitionId]) -> Result<(), DirectoryError> {
-        self.inner.serving.get().map_or(Ok(()), |serving| self.inner.record_loss(serving, partitions))
+        self.core.serving.get().map_or(Ok(()), |serving| self.core.record_loss(serving, partitions))
     }
 
-    /// Reads and checks the next part of the files, about `bytes_max` bytes. Waits for the disk. [`tick`](super::Store::tick)
+    /// Reads and checks the next part of the files, about `bytes_max` bytes. Waits for the disk. [`tick`](Store::tick)
     /// handles the damage that it finds.
     pub fn scrub(&self, bytes_max: u64) -> Result<ScrubProgress, EngineError> {
-        self.inner.engine.scrub(bytes_max)
+        self.core.engine.scrub(bytes_max)
     }
 
     /// The size of the files that a whole [`scrub`](Self::scrub) reads.
     pub fn table_bytes(&self) -> u64 {
-        self.inner.engine.status().table_bytes
-    }
-}
-
-impl Inner {
-    /// Whether reads of a bucket count in the partition of this token.
-    pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
-        let n = || self.serving.get().map_or(u8::MAX, |serving| serving.stable.n_of(bucket));
-        self.eligibility.covers_bucket(token, n)
+        self.core.engine.status().table_bytes
     }
 }

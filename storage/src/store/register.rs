@@ -8,6 +8,7 @@ pub(super) mod snapshot;
 mod waiters;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, ReplicationFactor};
@@ -16,21 +17,23 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::Writer;
 use super::directory::disk_space::AllowedWrites;
+use super::facts::Knowledge;
 use super::merge::Space;
 use super::partitions::merkle::ReplacedRow;
+use super::rounds::{LatestVersions, Leases};
 use super::rows::index::{IndexChange, IndexEntries};
 use super::rows::large_json::Sent;
 use super::scan::IoMode;
 use super::status::add_one;
 use super::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use super::{Change, Inner, Registers, StoreError, WriteCallback};
+use super::{Change, Registers, Store, StoreCore, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::Durability;
 use crate::versions::row::Sender;
 use crate::versions::row::register::{Kept, Operation, RegisterOutcome, Verdict, evaluate};
 use crate::versions::{ActorId, Dot, Generation, Object, Round};
 
-pub(super) use waiters::Waiters;
+use waiters::Waiters;
 
 /// A request for the leader.
 #[derive(Clone, Debug)]
@@ -126,6 +129,36 @@ impl Held {
     }
 }
 
+/// What this node keeps in memory for registers. The promises are kept by partition, in [`Rounds`](super::rounds::Rounds).
+#[derive(Default)]
+pub(super) struct RegisterState {
+    leases: Leases,
+    latest_versions: LatestVersions,
+    waiters: Waiters,
+    /// The number of [`RegisterSnapshot`](snapshot::RegisterSnapshot)s that exist.
+    snapshots: AtomicU64,
+}
+
+impl RegisterState {
+    /// Whether a backup holds a snapshot of the registers.
+    pub(super) fn has_snapshots(&self) -> bool {
+        self.snapshots.load(Ordering::SeqCst) > 0
+    }
+
+    /// Called when a linearizable bucket changes its generation or its mode.
+    pub(super) fn forget_latest_versions(&self) {
+        self.latest_versions.clear();
+    }
+}
+
+impl Store {
+    /// See [`Registers`].
+    pub fn registers(&self) -> Registers<'_> {
+        let state = &self.core.registers;
+        Registers { leases: &state.leases, latest: &state.latest_versions, core: &self.core }
+    }
+}
+
 impl Registers<'_> {
     /// Carries out a request as the leader of the key (S8). `consulted` is needed after a [`StoreError::FirstTouch`]. See
     /// [`update`](crate::store::Store::update) for `planned`, `mode` and `claim`.
@@ -141,16 +174,16 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Proposed, StoreError> {
-        let (inner, key) = (self.inner, &proposal.key);
-        inner.check_space(proposal.room())?;
-        let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
-        let (access, state) = inner.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
+        let (core, key) = (self.core, &proposal.key);
+        core.check_space(proposal.room())?;
+        let serving = core.serving()?;
+        let (access, state) = core.admit(key, Writer::Leader(proposal.n), None, planned, mode)?;
         if let Some(change) = proposal.change() {
             access.gate.check_author(&change.metadata)?;
         }
         access.room.set(proposal.room());
-        inner.check_json(&access, key, &state, Sent::Change(proposal.change()), mode)?;
-        if !inner.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
+        core.recovery.troubled.check_json(&access, key, &state, Sent::Change(proposal.change()), mode)?;
+        if !core.recovery.eligibility.covers_bucket(key.token(), || proposal.n.get()) {
             return Err(StoreError::Distrusted);
         }
         let round =
@@ -162,17 +195,17 @@ impl Registers<'_> {
         }
 
         let held = Held::of(state, access.gate.generation())?;
-        if inner.engine.generation() != access.session.generation {
+        if core.engine.generation() != access.session.generation {
             // A write has failed since. It may have been the latest version of this key.
             return Err(StoreError::NotLeader(round));
         }
         if held.round() == Some(round) || mutant("judges alone") {
-            return inner.decide(access, proposal, round, held, None, claim);
+            return core.decide(access, proposal, round, held, None, claim);
         }
         let digest = held.envelope.as_ref().and_then(|envelope| Object::digest(envelope));
         let consulted = consulted.filter(|consulted| consulted.round == round);
         let consulted = consulted.ok_or(StoreError::FirstTouch { round, digest })?;
-        inner.decide(access, proposal, round, held, Some((consulted, digest)), claim)
+        core.decide(access, proposal, round, held, Some((consulted, digest)), claim)
     }
 
     /// Writes a version that the leader of a round sends, unless a later one is here. See [`update`](crate::store::Store::update) for the
@@ -193,7 +226,7 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
         let from = (Sender::Leader { n, round }, Cause::Write, Space::Free);
-        self.inner.merge(key, object, None, from, durability, planned, mode, |_| claim()).map(drop)
+        self.core.merge(key, object, None, from, durability, planned, mode, |_| claim()).map(drop)
     }
 
     /// Like [`accept`](Self::accept), even if the free space is below the reserve.
@@ -209,7 +242,7 @@ impl Registers<'_> {
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
         let from = (Sender::Leader { n, round }, Cause::Write, Space::Reserve);
-        self.inner.merge(key, object, None, from, Durability::Fsync, planned, mode, |_| claim()).map(drop)
+        self.core.merge(key, object, None, from, Durability::Fsync, planned, mode, |_| claim()).map(drop)
     }
 
     /// Like [`accept`](Self::accept), for a version that is here already, or was replaced by a later one.
@@ -227,22 +260,22 @@ impl Registers<'_> {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<(), StoreError> {
-        let (inner, behind) = (self.inner, || StoreError::Behind([dot].into_iter().collect()));
-        let (access, state) = inner.admit(key, Writer::Leader(n), None, planned, mode)?;
+        let (core, behind) = (self.core, || StoreError::Behind([dot].into_iter().collect()));
+        let (access, state) = core.admit(key, Writer::Leader(n), None, planned, mode)?;
         if !mutant("accepts from any leader") {
-            inner.check_promise(key, n, Round::of(dot))?;
+            core.serving()?.rounds.check_promise(&core.recovery.eligibility, key, n, Round::of(dot))?;
         }
         let held = Held::of(state, access.gate.generation()).map_err(|_| behind())?;
         if held.object.register().is_none_or(|version| version.dot.counter < dot.counter) {
             return Err(behind());
         }
         // A copy is less durable than any write of a client.
-        let durability = if inner.sync_progress.has_unsynced_copies() { Durability::Fsync } else { durability };
-        inner.write_again(access, key, durability, held, claim().ok_or(StoreError::GivenUp)?).map(drop)
+        let durability = if core.writes.sync_progress.has_unsynced_copies() { Durability::Fsync } else { durability };
+        core.write_again(access, key, durability, held, claim().ok_or(StoreError::GivenUp)?).map(drop)
     }
 }
 
-impl Inner {
+impl StoreCore {
     fn decide(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -271,10 +304,12 @@ impl Inner {
         }
         let verdict = match proposal.operation.writes() {
             true => {
-                let knowledge = self.knowledge_of(&proposal.key)?;
+                let knowledge = Knowledge::of(self, &proposal.key)?;
                 let facts = knowledge.facts(access.session, now_us);
                 let verdict = evaluate(&current, &proposal.operation, proposal.attempted_after, &facts);
-                self.waiters.arbitrate(proposal, verdict.map_err(|it| self.refused(it))?, || self.clock.steady())
+                self.registers
+                    .waiters
+                    .arbitrate(proposal, verdict.map_err(|it| self.counters.refused(it))?, || self.clock.steady())
             }
             false => Verdict::READ,
         };
@@ -314,7 +349,7 @@ impl Inner {
 
     /// The dot is above the `current` version even if voters with old disks have given this round to another leader as well.
     fn next_dot(&self, proposal: &Proposal, round: Round, current: &Object) -> Result<Dot, StoreError> {
-        let (key, serving) = (&proposal.key, self.serving.get().ok_or(StoreError::NotBegun)?);
+        let (key, serving) = (&proposal.key, self.serving()?);
         let stable = serving.stable.of(key).seen.highest(ActorId::REGISTER);
         let above = stable.max(current.register().map_or(0, |version| version.dot.counter));
         Ok(round.dot(serving.rounds.next(serving.rounds.group(key.token(), proposal.n), round, above)?))
@@ -331,7 +366,7 @@ impl Inner {
     ) -> Result<Bytes, StoreError> {
         let (key, replaced, before) = (&proposal.key, held.replaced(), IndexEntries::of(&held.object));
         let mut index = IndexChange { before: Some(before), after: IndexEntries::of(object) };
-        index.forget_unless(self.eligibility.covers(key.token()));
+        index.forget_unless(self.recovery.eligibility.covers(key.token()));
         let cause = Cause::of_register(held.object.appearance(), object.appearance());
         let (object, durability) = (object.encode(), proposal.durability());
         let row = QueuedRow { replaced, object: object.clone(), durability, hints: SmallVec::new(), index, cause };

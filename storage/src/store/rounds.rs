@@ -17,7 +17,8 @@ use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{EarlierWrites, Inner, Registers, ServingState, StoreError, WriteCallback};
+use super::recovery::read_eligibility::ReadEligibility;
+use super::{EarlierWrites, Registers, StoreError, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::versions::{ActorId, Dot, Round};
@@ -176,6 +177,36 @@ impl Rounds {
         });
         next.ok_or(StoreError::NotLeader(round))
     }
+
+    /// Writes all promises again, because their rows are damaged. Waits until they are on disk.
+    pub(super) fn write_all_promises(&self, engine: &dyn Engine) -> Result<(), StoreError> {
+        let (sender, written) = std::sync::mpsc::channel();
+        for partition in (0..self.partitions.get()).map(PartitionId) {
+            let groups = self.of(partition);
+            if groups.iter().any(|group| group.promised > Round(0)) {
+                let sender = sender.clone();
+                // The receiver is gone if an earlier row has failed.
+                let done = Box::new(move |result| drop(sender.send(result)));
+                write_promises(engine, partition, &groups, done)?;
+            }
+        }
+        drop(sender);
+        Ok(written.into_iter().collect::<Result<(), EngineError>>()?)
+    }
+
+    /// Returns an error unless this node has promised the round of a leader that sends a version.
+    pub(super) fn check_promise(
+        &self,
+        eligibility: &ReadEligibility,
+        key: &Key,
+        n: ReplicationFactor,
+        round: Round,
+    ) -> Result<(), StoreError> {
+        if !eligibility.covers_bucket(key.token(), || n.get()) {
+            return Err(StoreError::Distrusted);
+        }
+        self.check(self.group(key.token(), n), round)
+    }
 }
 
 fn round_of(counter: u64) -> Round {
@@ -198,12 +229,12 @@ fn row_of(partition: PartitionId) -> Bytes {
 impl Registers<'_> {
     /// The group of a key in a bucket with this N. `None` before [`begin`](crate::store::Store::begin).
     pub fn group(&self, token: Token, n: ReplicationFactor) -> Option<Group> {
-        Some(self.inner.serving.get()?.rounds.group(token, n))
+        Some(self.core.serving.get()?.rounds.group(token, n))
     }
 
     /// The highest round that this node has promised to any leader of the group.
     pub fn promised(&self, group: Group) -> Round {
-        self.inner.serving.get().map_or(Round(0), |serving| serving.rounds.get(group).promised)
+        self.core.serving.get().map_or(Round(0), |serving| serving.rounds.get(group).promised)
     }
 
     /// Promises a round: from now on, no version of a lower round is written here. The promise is made once `done` was
@@ -224,12 +255,12 @@ impl Registers<'_> {
         planned: Epoch,
         done: WriteCallback,
     ) -> Result<EarlierWrites, StoreError> {
-        let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
+        let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
         // Counted, so that a new replica of the partition takes this promise over.
-        let accepts = || self.inner.accepts_write(token, planned);
-        let entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
-        if candidacy == Candidacy::New && !self.inner.eligibility.covers_bucket(token, || group.n.get()) {
+        let accepts = || self.core.accepts_write(token, planned);
+        let entered = self.core.writes.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
+        if candidacy == Candidacy::New && !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) {
             return Err(StoreError::Distrusted);
         }
         let mut groups = serving.rounds.of(group.partition);
@@ -238,12 +269,12 @@ impl Registers<'_> {
             return Err(StoreError::Outvoted(promised));
         }
         if candidacy != Candidacy::Elected {
-            self.leases.check(group, &mut groups[place(group)].granted, self.inner.clock.steady())?;
+            self.leases.check(group, &mut groups[place(group)].granted, self.core.clock.steady())?;
         }
         groups[place(group)].promised = round;
-        self.inner.write_promises(group.partition, &groups, done)?;
+        write_promises(&*self.core.engine, group.partition, &groups, done)?;
         drop((groups, entered));
-        Ok(self.inner.in_flight.earlier())
+        Ok(self.core.writes.in_flight.earlier())
     }
 
     /// Notes that another node acts as the leader of a round (L7).
@@ -251,7 +282,7 @@ impl Registers<'_> {
     /// # Errors
     /// [`StoreError::Outvoted`] if the round has a different leader. It names the next round, so that the node holds an election.
     pub fn note_leader(&self, group: Group, round: Round, node: NodeId) -> Result<(), StoreError> {
-        let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
+        let serving = self.core.serving()?;
         serving.rounds.token(group)?;
         let rounds = &mut serving.rounds.of(group.partition)[place(group)];
         let has_competitor = rounds.leading.is_some_and(|own| own.round == round)
@@ -266,19 +297,19 @@ impl Registers<'_> {
 
     /// The rounds that this node has promised in a partition, one for each N.
     pub fn promises(&self, partition: PartitionId) -> Vec<Round> {
-        let groups = self.inner.serving.get().map(|serving| *serving.rounds.of(partition));
+        let groups = self.core.serving.get().map(|serving| *serving.rounds.of(partition));
         groups.iter().flatten().map(|group| group.promised).collect()
     }
 
     /// Makes the promises of a replica whose place this node takes. They are on disk after the next [`sync`](crate::store::Store::sync),
     /// if the [`generation`](crate::store::Store::generation) is still the same.
     pub fn take_over_promises(&self, partition: PartitionId, rounds: &[Round]) -> Result<(), StoreError> {
-        let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
+        let mut groups = self.core.serving()?.rounds.of(partition);
         for (group, round) in groups.iter_mut().zip(rounds) {
             group.promised = group.promised.max(*round);
-            group.granted.forget(self.inner.clock.steady());
+            group.granted.forget(self.core.clock.steady());
         }
-        let engine = &self.inner.engine;
+        let engine = &self.core.engine;
         Ok(engine.submit_copy(engine.generation(), promises_row(partition, &groups), Box::new(|_| {}))?)
     }
 
@@ -286,18 +317,23 @@ impl Registers<'_> {
     /// its round goes on above it, and those of lower rounds are outvoted. That is durable once the
     /// [earlier writes](crate::store::Store::earlier_writes) are done, if this node still has the same storage instance.
     pub fn seal(&self, partition: PartitionId, counter: u64) -> Result<(), StoreError> {
-        let mut groups = self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.of(partition);
+        let mut groups = self.core.serving()?.rounds.of(partition);
         for group in groups.iter_mut() {
             (group.promised, group.sealed) = (group.promised.max(round_of(counter)), group.sealed.max(counter));
         }
-        let (turn, inner) = (self.inner.in_flight.begin(), self.inner.clone());
-        let written = self.inner.write_promises(partition, &groups, Box::new(move |_| inner.in_flight.leave(turn)));
-        written.inspect_err(|_| self.inner.in_flight.leave(turn))
+        let (turn, core) = (self.core.writes.in_flight.begin(), self.core.clone());
+        let written = write_promises(
+            &*self.core.engine,
+            partition,
+            &groups,
+            Box::new(move |_| core.writes.in_flight.leave(turn)),
+        );
+        written.inspect_err(|_| self.core.writes.in_flight.leave(turn))
     }
 
     /// Notes that a promise has been made: everything from lower rounds is on disk.
     pub fn note_promise(&self, group: Group, round: Round) {
-        if let Some(serving) = self.inner.serving.get() {
+        if let Some(serving) = self.core.serving.get() {
             let settled = &mut serving.rounds.of(group.partition)[place(group)].settled;
             *settled = round.max(*settled);
         }
@@ -306,13 +342,13 @@ impl Registers<'_> {
     /// Returns whether this node has promised exactly this round, so that what it holds is a vote for its leader. Call it
     /// after the value was read.
     pub fn has_promised(&self, group: Group, round: Round) -> Result<(), StoreError> {
-        self.inner.serving.get().ok_or(StoreError::NotBegun)?.rounds.get(group).follows(round)
+        self.core.serving()?.rounds.get(group).follows(round)
     }
 
     /// The round in which this node leads the group, for requests that are planned with this epoch.
     pub fn leads(&self, group: Group, planned: Epoch) -> Option<Round> {
-        let generation = self.inner.session().generation;
-        self.inner.serving.get()?.rounds.led(group, planned, generation).ok()
+        let generation = self.core.dots.session(&*self.core.engine).generation;
+        self.core.serving.get()?.rounds.led(group, planned, generation).ok()
     }
 
     /// Makes this node the leader of a round that a majority has promised it. `planned`: the epoch of these replicas.
@@ -320,8 +356,8 @@ impl Registers<'_> {
     /// Its versions begin at a random number below 2³¹. Rounds repeat in a cluster that was restored from a backup or from
     /// snapshots, and an ETag from before must not match there.
     pub fn lead(&self, group: Group, round: Round, planned: Epoch) {
-        let Some(serving) = self.inner.serving.get() else { return };
-        let (session, now_us) = (self.inner.session(), self.inner.clock.now_us());
+        let Some(serving) = self.core.serving.get() else { return };
+        let (session, now_us) = (self.core.dots.session(&*self.core.engine), self.core.clock.now_us());
         let (generation, sequence) =
             (session.generation, (xxh3_64_with_seed(&now_us.to_le_bytes(), session.actor.0) >> 33) as u32);
         let sequence = if mutant("begins each round at zero") { 0 } else { sequence };
@@ -333,39 +369,12 @@ impl Registers<'_> {
     }
 }
 
-impl Inner {
-    /// Writes all promises again, because their rows are damaged. Waits until they are on disk.
-    pub(super) fn write_all_promises(&self, serving: &ServingState) -> Result<(), StoreError> {
-        let (sender, written) = std::sync::mpsc::channel();
-        for partition in (0..serving.rounds.partitions.get()).map(PartitionId) {
-            let groups = serving.rounds.of(partition);
-            if groups.iter().any(|group| group.promised > Round(0)) {
-                let sender = sender.clone();
-                // The receiver is gone if an earlier row has failed.
-                let done = Box::new(move |result| drop(sender.send(result)));
-                self.write_promises(partition, &groups, done)?;
-            }
-        }
-        drop(sender);
-        Ok(written.into_iter().collect::<Result<(), EngineError>>()?)
-    }
-
-    /// The caller holds the lock of the groups, so that the engine gets the rows in their order.
-    fn write_promises(
-        &self,
-        partition: PartitionId,
-        groups: &[GroupRounds; N_VALUES],
-        done: WriteCallback,
-    ) -> Result<(), StoreError> {
-        Ok(self.engine.submit(self.engine.generation(), promises_row(partition, groups), Durability::Fsync, done)?)
-    }
-
-    /// Returns an error unless this node has promised the round of a leader that sends a version.
-    pub(super) fn check_promise(&self, key: &Key, n: ReplicationFactor, round: Round) -> Result<(), StoreError> {
-        let rounds = &self.serving.get().ok_or(StoreError::NotBegun)?.rounds;
-        if !self.eligibility.covers_bucket(key.token(), || n.get()) {
-            return Err(StoreError::Distrusted);
-        }
-        rounds.check(rounds.group(key.token(), n), round)
-    }
+/// The caller holds the lock of the groups, so that the engine gets the rows in their order.
+fn write_promises(
+    engine: &dyn Engine,
+    partition: PartitionId,
+    groups: &[GroupRounds; N_VALUES],
+    done: WriteCallback,
+) -> Result<(), StoreError> {
+    Ok(engine.submit(engine.generation(), promises_row(partition, groups), Durability::Fsync, done)?)
 }

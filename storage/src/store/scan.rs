@@ -6,9 +6,9 @@ use bytes::Bytes;
 use rondo_ring::Token;
 
 use super::rows::heads::{EngineRow, Found};
-use super::{Inner, StoreError, Stored};
+use super::{StoreCore, StoreError, Stored};
 use crate::Key;
-use crate::engine::{EngineError, Keyspace};
+use crate::engine::{Engine, EngineError, Keyspace};
 use crate::versions::{Generation, Object};
 
 /// The number of rows per scan of the engine.
@@ -49,7 +49,7 @@ pub(super) fn bounds(first: Token, last: Token, after: Option<&[u8]>) -> (Vec<u8
     (from, to)
 }
 
-impl Inner {
+impl StoreCore {
     /// Reads a key. A row that cannot be read, or that may be older than an acknowledged write, is unknown (S3).
     pub(super) fn read(&self, key: &Key, mode: IoMode) -> Option<Stored> {
         let look_up = || self.row(key, mode).map(Found::<Infallible, _>::Row);
@@ -64,11 +64,11 @@ impl Inner {
         look_up: impl FnOnce() -> Option<Found<T, EngineRow>>,
     ) -> Option<Found<T>> {
         tracing::trace!(target: "rondo::step", "read {key:?}");
-        if let Some(envelope) = self.value_cache.get(key.row()) {
+        if let Some(envelope) = self.writes.value_cache.get(key.row()) {
             return Some(Found::Row(self.counted(key, Stored::Found(envelope))));
         }
 
-        let moment = self.value_cache.is_enabled().then(|| self.stripes.version(key.token())).flatten();
+        let moment = self.writes.value_cache.is_enabled().then(|| self.writes.stripes.version(key.token())).flatten();
         let found = match look_up()? {
             Found::InSummary(answer) => return Some(Found::InSummary(answer)),
             Found::Row(row) => self.verified(row),
@@ -79,7 +79,7 @@ impl Inner {
             let row = Bytes::copy_from_slice(key.row());
             let copy =
                 if envelope.len() > COPIED_BYTES_MAX { envelope.clone() } else { Bytes::copy_from_slice(envelope) };
-            self.stripes.if_unchanged(key.token(), moment, || self.value_cache.put(row, copy));
+            self.writes.stripes.if_unchanged(key.token(), moment, || self.writes.value_cache.put(row, copy));
         }
         Some(Found::Row(self.counted(key, found)))
     }
@@ -108,13 +108,13 @@ impl Inner {
                 Err(StoreError::Damaged)
             }
             Ok(found) => Ok(found),
-            Err(error) => Err(self.damaged_or(error)),
+            Err(error) => Err(self.counters.damaged_or(error)),
         }
     }
 
     fn counted(&self, key: &Key, found: Stored) -> Stored {
         let bucket = key.bucket();
-        let has_ended = |envelope: &Bytes| Generation::of(envelope) < self.gate(bucket).generation();
+        let has_ended = |envelope: &Bytes| Generation::of(envelope) < self.buckets.gate(bucket).generation();
         let found =
             if matches!(&found, Stored::Found(envelope) if has_ended(envelope)) { Stored::Missing } else { found };
         match found {
@@ -143,7 +143,7 @@ impl Inner {
             IoMode::NonBlocking => self.engine.get_from_memory(Keyspace::Objects, key.row())?,
             IoMode::Blocking => self.engine.get(Keyspace::Objects, key.row()),
         };
-        row.iter().flatten().for_each(|envelope| self.note_read(key, envelope));
+        row.iter().flatten().for_each(|envelope| self.recovery.troubled.note_read(&self.siblings, key, envelope));
         Some(row)
     }
 
@@ -160,7 +160,7 @@ impl Inner {
         while page.rows.len() < rows_max && bytes < bytes_max {
             let wanted = (rows_max - page.rows.len()).min(ROWS_AT_ONCE);
             let rows = self.engine.scan_bytes(Keyspace::Objects, &from, to.as_deref(), wanted, bytes_max - bytes);
-            let rows = rows.map_err(|error| self.damaged_or(error))?;
+            let rows = rows.map_err(|error| self.counters.damaged_or(error))?;
             if rows.is_empty() {
                 page.complete = true;
                 break;
@@ -177,7 +177,7 @@ impl Inner {
                     }
                     Err(_) => {
                         page.damaged += 1;
-                        self.troubled.note_undecodable(&row);
+                        self.recovery.troubled.note_undecodable(&row);
                         self.counters.note_damage();
                     }
                 }
@@ -187,13 +187,14 @@ impl Inner {
         Ok(page)
     }
 
-    pub(super) fn damaged_or(&self, error: EngineError) -> StoreError {
-        match error {
-            EngineError::Damaged(_) => {
-                self.counters.note_damage();
-                StoreError::Damaged
-            }
-            other => StoreError::Engine(other),
-        }
+    /// Whether reads of a bucket count in the partition of this token.
+    pub(super) fn is_trusted(&self, token: Token, bucket: &str) -> bool {
+        let n = || self.serving.get().map_or(u8::MAX, |serving| serving.stable.n_of(bucket));
+        self.recovery.eligibility.covers_bucket(token, n)
     }
+}
+
+/// Whether the engine has no objects. False if it cannot be read.
+pub(super) fn has_no_objects(engine: &dyn Engine) -> bool {
+    engine.scan(Keyspace::Objects, &[], None, 1).is_ok_and(|rows| rows.is_empty())
 }

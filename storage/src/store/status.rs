@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rondo_text::counted;
 
-use super::Store;
-use crate::engine::EngineStatus;
+use super::{Store, StoreError};
+use crate::engine::{EngineError, EngineStatus};
 use crate::versions::ActorId;
 
 /// The state and counters of the store, for metrics and operators. Totals count since the start.
@@ -129,6 +129,17 @@ impl Counters {
     pub(super) fn note_damage(&self) {
         add_one(&self.damaged);
     }
+
+    /// Converts an error of the engine, and counts it if it is damage.
+    pub(super) fn damaged_or(&self, error: EngineError) -> StoreError {
+        match error {
+            EngineError::Damaged(_) => {
+                self.note_damage();
+                StoreError::Damaged
+            }
+            other => StoreError::Engine(other),
+        }
+    }
 }
 
 pub(super) fn add_one(counter: &AtomicU64) {
@@ -139,44 +150,44 @@ impl Store {
     /// The bytes that moves and repairs may add. Negative if the disk is beyond their limit, and `None` if the file system does
     /// not tell its size. Does not wait for the disk.
     pub fn copy_room_bytes(&self) -> Option<i64> {
-        let engine = self.inner.engine.status();
-        self.inner.guard.copies.bytes(engine.data_bytes())
+        let engine = self.core.engine.status();
+        self.core.writes.guard.copies.bytes(engine.data_bytes())
     }
 
     /// The state and counters of the store.
     pub fn status(&self) -> StoreStatus {
-        let inner = &self.inner;
+        let core = &self.core;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let engine = inner.engine.status();
-        let hints = inner.hints.counts();
+        let engine = core.engine.status();
+        let hints = core.hints.counts();
         StoreStatus {
-            instance: inner.session.lock().actor,
-            serving: inner.serving.get().is_some(),
-            updates_total: read(&inner.counters.updates),
-            merges_total: read(&inner.counters.merges),
-            merges_unchanged_total: read(&inner.counters.unchanged),
-            write_failures_total: read(&inner.counters.failures),
-            too_many_siblings_total: read(&inner.counters.too_many_siblings),
-            conditions_failed_total: read(&inner.counters.conditions_failed),
-            damaged_total: read(&inner.counters.damaged),
-            repaired_total: read(&inner.counters.repaired),
-            reaped_total: read(&inner.counters.reaped),
-            expired_documents: read(&inner.counters.expired_documents),
-            expired_documents_bytes: read(&inner.counters.expired_bytes),
-            untrusted_partitions: inner.eligibility.untrusted().len(),
-            quarantined_engines: inner.lifecycle.as_ref().map_or(0, |lifecycle| lifecycle.quarantined),
-            digests_ready: inner.serving.get().map_or(0, |serving| serving.trees.ready()),
-            digests_failed: inner.serving.get().map_or(0, |serving| serving.trees.failed()),
-            pending_writes: inner.stripes.pending(),
-            low_disk: inner.guard.is_low(),
-            are_copies_paused: inner.guard.copies.are_copies_paused(),
+            instance: core.dots.last_instance(),
+            serving: core.serving.get().is_some(),
+            updates_total: read(&core.counters.updates),
+            merges_total: read(&core.counters.merges),
+            merges_unchanged_total: read(&core.counters.unchanged),
+            write_failures_total: read(&core.counters.failures),
+            too_many_siblings_total: read(&core.counters.too_many_siblings),
+            conditions_failed_total: read(&core.counters.conditions_failed),
+            damaged_total: read(&core.counters.damaged),
+            repaired_total: read(&core.counters.repaired),
+            reaped_total: read(&core.counters.reaped),
+            expired_documents: read(&core.counters.expired_documents),
+            expired_documents_bytes: read(&core.counters.expired_bytes),
+            untrusted_partitions: core.recovery.eligibility.untrusted().len(),
+            quarantined_engines: core.lifecycle.as_ref().map_or(0, |lifecycle| lifecycle.quarantined),
+            digests_ready: core.serving.get().map_or(0, |serving| serving.trees.ready()),
+            digests_failed: core.serving.get().map_or(0, |serving| serving.trees.failed()),
+            pending_writes: core.writes.stripes.pending(),
+            low_disk: core.writes.guard.is_low(),
+            are_copies_paused: core.writes.guard.copies.are_copies_paused(),
             hints: hints.iter().map(|(_, kept)| kept.count).sum(),
             hints_bytes: hints.iter().map(|(_, kept)| kept.bytes).sum(),
-            hints_kept_total: read(&inner.hints.counters.kept),
-            hints_refused_total: read(&inner.hints.counters.refused),
-            hints_delivered_total: read(&inner.hints.counters.forgotten),
-            hints_lost_total: read(&inner.hints.counters.lost),
-            disk_available_bytes: inner.guard.available_bytes(),
+            hints_kept_total: read(&core.hints.counters.kept),
+            hints_refused_total: read(&core.hints.counters.refused),
+            hints_delivered_total: read(&core.hints.counters.forgotten),
+            hints_lost_total: read(&core.hints.counters.lost),
+            disk_available_bytes: core.writes.guard.available_bytes(),
             disk_used_bytes: engine.table_bytes + engine.log_bytes,
             engine,
         }

@@ -4,7 +4,6 @@
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, NodeId};
@@ -13,6 +12,7 @@ use smallvec::SmallVec;
 
 use super::buckets::generations::{Gate, Writer};
 use super::directory::disk_space::AllowedWrites;
+use super::facts::Knowledge;
 use super::feed::Origin;
 use super::hints::{HintRow, QueuedHint, StoredHints};
 use super::indexes::{Departure, Indexing, QueuedDepartures};
@@ -28,7 +28,7 @@ use super::rows::stripes::{StripeGuard, notify};
 use super::rows::sync_progress::SyncPoint;
 use super::scan::IoMode;
 use super::status::add_one;
-use super::{Change, DirectoryError, Inner, Session, Store, StoreError, Updated, WriteCallback};
+use super::{Change, DirectoryError, Session, Store, StoreCore, StoreError, Updated, WriteCallback};
 use crate::Key;
 use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
 use crate::versions::register::Appearance;
@@ -121,7 +121,7 @@ type Decode = fn(&Bytes) -> Result<Object, EnvelopeError>;
 impl Store {
     /// Whether new values are refused for lack of disk space.
     pub fn is_full(&self) -> bool {
-        self.inner.check_space(AllowedWrites::Everything) == Err(StoreError::LowDisk)
+        self.core.check_space(AllowedWrites::Everything) == Err(StoreError::LowDisk)
     }
 
     /// Performs a client's write as its coordinating replica: an atomic read-modify-write (S1, S2).
@@ -144,21 +144,21 @@ impl Store {
         mode: IoMode,
         claim: impl FnOnce() -> Option<WriteCallback>,
     ) -> Result<Updated, StoreError> {
-        let inner = &self.inner;
+        let core = &self.core;
         let room = AllowedWrites::for_values([&change.value]);
-        inner.check_space(room)?;
-        let (access, state) = inner.admit(key, Writer::Eventual, None, planned, mode)?;
+        core.check_space(room)?;
+        let (access, state) = core.admit(key, Writer::Eventual, None, planned, mode)?;
         access.room.set(room);
-        inner.check_json(&access, key, &state, Sent::Change(Some(change)), mode)?;
+        core.recovery.troubled.check_json(&access, key, &state, Sent::Change(Some(change)), mode)?;
         access.gate.check_kind(change)?;
         access.gate.check_author(&change.metadata)?;
-        let hints = inner.stored_hints(&access, key, hint_for, mode)?;
+        let hints = core.stored_hints(&access, key, hint_for, mode)?;
         let done = claim().ok_or(StoreError::GivenUp)?;
-        inner.update_from(access, state, hints, key, change, done)
+        core.update_from(access, state, hints, key, change, done)
     }
 }
 
-impl Inner {
+impl StoreCore {
     fn update_from(
         self: &Arc<Self>,
         access: KeyAccess<'_>,
@@ -174,10 +174,10 @@ impl Inner {
             StoredState::Unreadable | StoredState::Head(_) => return Err(StoreError::Damaged),
         };
         let before = IndexEntries::of(&object);
-        let knowledge = self.knowledge_of(key)?;
+        let knowledge = Knowledge::of(self, key)?;
         let facts = knowledge.facts(access.session, self.clock.now_us());
         let Applied { row, mut updated, includes_old_receipts } =
-            row::apply(object, change, &facts).map_err(|it| self.refused(it))?;
+            row::apply(object, change, &facts).map_err(|it| self.counters.refused(it))?;
         updated.base = match replaced {
             ReplacedRow::Digest(digest) if includes_old_receipts => Some(digest),
             _ => None,
@@ -206,19 +206,7 @@ impl Inner {
         if self.serving.get().is_none() {
             return Err(StoreError::NotBegun);
         }
-        let is_allowed = self.guard.allowed() >= needed;
-        let has_room = match needed {
-            AllowedWrites::Everything => is_allowed && !self.engine.is_short_of_space(),
-            AllowedWrites::Deletes => is_allowed || self.lets_deletes_use_whole_reserve(),
-            AllowedWrites::Nothing => true,
-        };
-        if has_room { Ok(()) } else { Err(StoreError::LowDisk) }
-    }
-
-    /// The default reserve exists only for the engine, which knows best how much of it deletes may take. A larger one is meant
-    /// for other programs too.
-    fn lets_deletes_use_whole_reserve(&self) -> bool {
-        self.engine.has_room_for_deletes() && self.guard.reserve_bytes() <= self.guard.share_bytes()
+        if self.writes.has_room(&*self.engine, needed) { Ok(()) } else { Err(StoreError::LowDisk) }
     }
 
     /// Queues a batch, within the room that it may take.
@@ -239,14 +227,22 @@ impl Inner {
     /// Locks the key for a write that was planned with this epoch.
     pub(super) fn access(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<KeyAccess<'_>, StoreError> {
         let stripe = match mode {
-            IoMode::NonBlocking => self.stripes.try_lock(key).ok_or(StoreError::NeedsDisk)?,
-            IoMode::Blocking => self.stripes.lock(key),
+            IoMode::NonBlocking => self.writes.stripes.try_lock(key).ok_or(StoreError::NeedsDisk)?,
+            IoMode::Blocking => self.writes.stripes.lock(key),
         };
-        let entered = self.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
+        let entered = self.writes.in_flight.enter(|| self.accepts_write_of(key, planned)).ok_or(StoreError::Moved)?;
         let bucket = key.bucket();
-        let (gate, indexing) = (self.gate(bucket), self.indexes.begin_write(bucket));
+        let (gate, indexing) = (self.buckets.gate(bucket), self.indexes.begin_write(bucket));
         let room = Cell::new(AllowedWrites::Deletes);
-        Ok(KeyAccess { stripe, session: self.session(), entered, gate, indexing, stored_bytes: Cell::new(0), room })
+        Ok(KeyAccess {
+            stripe,
+            session: self.dots.session(&*self.engine),
+            entered,
+            gate,
+            indexing,
+            stored_bytes: Cell::new(0),
+            room,
+        })
     }
 
     /// Reads the stored state: the last queued write, or else the published row. The queue is checked first, since a
@@ -273,7 +269,7 @@ impl Inner {
         let (envelope, queued_write, decode) = match access.stripe.latest(key, access.session.generation) {
             Some(removal) if removal.object.is_empty() => return Ok(StoredState::Nothing),
             Some(latest) => (latest.object, Some((latest.id, latest.durability)), verified),
-            None => match self.value_cache.get(key.row()) {
+            None => match self.writes.value_cache.get(key.row()) {
                 Some(envelope) => (envelope, None, verified),
                 None => match self.head_or_row_for_write(access, key, old_values, mode).ok_or(StoreError::NeedsDisk)? {
                     Found::InSummary(head) => {
@@ -313,10 +309,10 @@ impl Inner {
         tracing::trace!(target: "rondo::step", "queue the row of {key:?}");
         let KeyAccess { stripe, session, entered, indexing, gate, stored_bytes, room } = access;
         let QueuedRow { replaced, object, durability, hints, index, cause } = row;
-        if object.len() > super::LARGE_ROW_BYTES && !self.has_exact_writes.load(Ordering::Relaxed) {
+        if object.len() > super::LARGE_ROW_BYTES && !self.features.has_exact_writes() {
             return Err(EngineError::Write(format!("the row of {key:?} is too large for this cluster version")).into());
         }
-        let is_large = self.note_row(key, &object);
+        let is_large = self.siblings.note_row(key, &object);
         let interval = durability == Durability::Interval;
         // A copy, because a key from a peer is a slice of a large network buffer.
         let row = Bytes::copy_from_slice(key.row());
@@ -324,17 +320,17 @@ impl Inner {
         let (after, turn) = (Object::digest(&object), entered.into_turn());
         let is_bulk = interval && matches!(cause, Cause::Copy(_));
         if is_bulk {
-            self.sync_progress.begin_copy()
+            self.writes.sync_progress.begin_copy()
         } else {
-            self.sync_progress.begin(interval)
+            self.writes.sync_progress.begin(interval)
         }
-        let sync_point = (!interval).then(|| self.sync_progress.sync_point());
+        let sync_point = (!interval).then(|| self.writes.sync_progress.sync_point());
         let (entries, departures) = indexing.map(|it| it.changes(key, &object, index.has_field_entries())).unzip();
         let departures = departures.and_then(|departures| self.queue_departures(key, departures, cause));
         let kept = gate.rule.keep_changes.map(|_| self.feed_change(key, &object, replaced, cause));
         // Before the write is submitted: a count that has waited for it must not learn of it afterwards.
         let (bytes_before, bytes_after) = (stored_bytes.get(), object.len());
-        self.note_size(key, bytes_before, bytes_after);
+        self.buckets.note_size(&self.serving, &self.clock, key, bytes_before, bytes_after);
         let value = (!object.is_empty()).then_some(object);
         let mut batch = Batch::from([Write { keyspace: Keyspace::Objects, key: row.clone(), value }]);
         if let Some(entries) = entries {
@@ -352,26 +348,26 @@ impl Inner {
         let counters = index.after.counters;
         let queueing =
             WriteInFlight { id, token: key.token(), row, replaced, after, counters, turn, sync_point, hints, cause };
-        let inner = self.clone();
+        let core = self.clone();
         let finish = Box::new(move |result| {
-            inner.departures.finish(departures, &inner.clock);
-            inner.finish(queueing, &result, done);
+            core.indexes.departures.finish(departures, &core.clock);
+            core.finish(queueing, &result, done);
         });
         let submitted = match is_bulk {
             true => self.engine.submit_copy(session.generation, batch, finish),
             false => self.submit(room.get(), session.generation, batch, durability, finish),
         };
         if is_bulk {
-            self.sync_progress.end_copy()
+            self.writes.sync_progress.end_copy()
         } else {
-            self.sync_progress.end(interval)
+            self.writes.sync_progress.end(interval)
         }
         if let Err(error) = submitted {
             stripe.withdraw(id);
-            self.departures.finish(departures, &self.clock);
-            self.note_size(key, bytes_after, bytes_before);
+            self.indexes.departures.finish(departures, &self.clock);
+            self.buckets.note_size(&self.serving, &self.clock, key, bytes_after, bytes_before);
             self.withdraw_hints(&stripe, &undo);
-            self.in_flight.leave(turn);
+            self.writes.in_flight.leave(turn);
             return Err(StoreError::of_refused_batch(error));
         }
         Ok(())
@@ -380,9 +376,11 @@ impl Inner {
     /// Tells running queries how a write in a bucket with indexes moves its key (X7).
     fn queue_departures(&self, key: &Key, departures: Vec<Arc<Departure>>, cause: Cause) -> Option<QueuedDepartures> {
         if let (Cause::Copy(_), Some(serving)) = (cause, self.serving.get()) {
-            self.departures.note_copy(serving.trees.partitions().partition_of(key.token()), self.clock.steady());
+            self.indexes
+                .departures
+                .note_copy(serving.trees.partitions().partition_of(key.token()), self.clock.steady());
         }
-        self.departures.queue(departures)
+        self.indexes.departures.queue(departures)
     }
 
     /// Runs on the writer's thread, in the order of publication.
@@ -392,27 +390,27 @@ impl Inner {
                 let WriteInFlight { id, token, row, replaced, after, counters, .. } = &queueing;
                 serving.trees.written(*token, row, *id, *replaced, *after, counters);
                 if let Some(sync_point) = queueing.sync_point {
-                    self.sync_progress.on_synced(sync_point, self.engine.published());
+                    self.writes.sync_progress.on_synced(sync_point, self.engine.published());
                 }
                 if queueing.replaced == ReplacedRow::Unreadable && after.is_some() {
                     add_one(&self.counters.repaired);
                 }
             }
             (Err(EngineError::DiskFull), _) => {
-                self.guard.full();
+                self.writes.guard.full();
                 add_one(&self.counters.failures);
             }
             _ => add_one(&self.counters.failures),
         }
         let mut written = None;
-        let waiters = self.stripes.finish(queueing.token, queueing.id, |row, envelope, is_last| {
+        let waiters = self.writes.stripes.finish(queueing.token, queueing.id, |row, envelope, is_last| {
             let is_stored = result.is_ok() && !envelope.is_empty();
-            let observer = self.observer.get().filter(|_| is_stored && queueing.cause == Cause::Write);
+            let observer = self.writes.observer().filter(|_| is_stored && queueing.cause == Cause::Write);
             written = observer.map(|observer| (observer, envelope.clone()));
             // No client has asked for a copy. It would push out the values that clients use.
             match is_stored && is_last && !matches!(queueing.cause, Cause::Copy(_)) {
-                true => self.value_cache.put(row, envelope),
-                false => self.value_cache.forget(&row),
+                true => self.writes.value_cache.put(row, envelope),
+                false => self.writes.value_cache.forget(&row),
             }
         });
         // Only now, because a watcher reads the key at once, and the cache had the value before.
@@ -420,9 +418,28 @@ impl Inner {
             observer.written(&queueing.row, &envelope);
         }
         self.finish_hints(queueing.token, &queueing.hints, result);
-        self.in_flight.leave(queueing.turn);
+        self.writes.in_flight.leave(queueing.turn);
         done(if mutant("acknowledges failed writes") { Ok(()) } else { result.clone() });
         notify(waiters, result);
+    }
+
+    /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).
+    pub(super) fn remove_entry(self: &Arc<Self>, entry: &Bytes, generation: u64) -> Result<(), StoreError> {
+        let row = Write { keyspace: Keyspace::Meta, key: entry.clone(), value: None };
+        self.write_entries(SmallVec::from([row]), generation, Durability::Interval)
+    }
+
+    /// Queues changes of an index. They count as writes in flight, so a pass waits for them.
+    pub(super) fn write_entries(
+        self: &Arc<Self>,
+        entries: Batch,
+        generation: u64,
+        durability: Durability,
+    ) -> Result<(), StoreError> {
+        let (turn, core) = (self.writes.in_flight.begin(), self.clone());
+        let done = Box::new(move |_| core.writes.in_flight.leave(turn));
+        let submitted = self.engine.submit(generation, entries, durability, done);
+        submitted.inspect_err(|_| self.writes.in_flight.leave(turn)).map_err(StoreError::from)
     }
 }
 

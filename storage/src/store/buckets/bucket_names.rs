@@ -33,8 +33,8 @@ impl Buckets<'_> {
     }
 
     fn scan(&self, from: &[u8], to: Option<&[u8]>, limit: usize) -> Result<Rows, StoreError> {
-        let names = self.inner.engine.scan(Keyspace::Names, from, to, limit);
-        names.map_err(|error: EngineError| self.inner.damaged_or(error))
+        let names = self.core.engine.scan(Keyspace::Names, from, to, limit);
+        names.map_err(|error: EngineError| self.core.counters.damaged_or(error))
     }
 }
 

@@ -12,6 +12,7 @@ use rondo_simulation::{mutant, reached};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
+use super::BucketState;
 use crate::Key;
 use crate::engine::Durability;
 use crate::store::feed::FeedStart;
@@ -19,7 +20,7 @@ use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::heads::OldValues;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Buckets, Inner, IoMode, StoreError, Ttl};
+use crate::store::{Buckets, IoMode, StoreCore, StoreError, Ttl};
 use crate::versions::{ActorId, Generation, Metadata, Object, Round};
 
 /// What the store knows of a bucket. The default is an eventual bucket that was never anything else.
@@ -153,20 +154,26 @@ impl Gate {
     }
 }
 
+impl BucketState {
+    /// The rule that is in force for a bucket.
+    pub(in crate::store) fn gate(&self, bucket: &str) -> Gate {
+        let rules = self.rules.load();
+        Gate { rule: rules.by_bucket.get(bucket).copied().unwrap_or_default(), is_decided: rules.are_decided }
+    }
+}
+
 impl Buckets<'_> {
     /// Puts the rules of the buckets into force. They hold for all writes after [`earlier_writes`](crate::store::Store::earlier_writes).
     pub fn follow(&self, rules: BucketRules) {
         let rules = Arc::new(rules);
-        self.inner.follow_change_feeds(&rules);
-        let before = self.inner.buckets.swap(rules.clone());
-        self.inner.note_ended_periods(&before, &rules);
+        let before = self.core.buckets.replace_rules(&*self.core.engine, &rules);
         let mode = |rule: &BucketRule| (rule.generation, rule.registers);
         for (bucket, rule) in rules.by_bucket.iter().filter(|_| rules.are_decided) {
             let earlier = before.by_bucket.get(bucket).filter(|_| before.are_decided).copied().unwrap_or_default();
             if mode(&earlier) != mode(rule) {
                 self.sweep.request(bucket);
                 if earlier.registers.is_some() {
-                    self.inner.latest_versions.clear();
+                    self.core.registers.forget_latest_versions();
                 }
             }
         }
@@ -174,17 +181,17 @@ impl Buckets<'_> {
 
     /// The present generation of a bucket.
     pub fn generation_of(&self, bucket: &str) -> Generation {
-        self.inner.gate(bucket).generation()
+        self.core.buckets.gate(bucket).generation()
     }
 
     /// The rule of a bucket.
     pub fn rule_of(&self, bucket: &str) -> BucketRule {
-        self.inner.gate(bucket).rule
+        self.core.buckets.gate(bucket).rule
     }
 
     /// Whether an eventual request may write this envelope. If not, only a merge without a plan takes it.
     pub fn is_open_for(&self, key: &Key, envelope: &[u8]) -> bool {
-        let gate = self.inner.gate(key.bucket());
+        let gate = self.core.buckets.gate(key.bucket());
 
         // A conversion waits for the hints of its bucket, so they must pass its fence.
         let is_being_copied = gate.rule.conversion == Some(ConversionStep::Copying);
@@ -192,12 +199,7 @@ impl Buckets<'_> {
     }
 }
 
-impl Inner {
-    pub(in crate::store) fn gate(&self, bucket: &str) -> Gate {
-        let rules = self.buckets.load();
-        Gate { rule: rules.by_bucket.get(bucket).copied().unwrap_or_default(), is_decided: rules.are_decided }
-    }
-
+impl StoreCore {
     /// Locks a key for a write that its bucket allows, and reads its state. A row whose generation has ended is removed
     /// first. For `writer` and `sent`, see [`Gate::check`].
     #[inline]

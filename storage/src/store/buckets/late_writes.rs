@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::write::KeyAccess;
-use crate::store::{Buckets, Inner, StoreError, WriteCallback};
+use crate::store::{Buckets, StoreCore, StoreError, WriteCallback};
 use crate::versions::{ActorId, Object};
 
 /// The beginning of the rows. The digest of the object follows, then the row of its key.
@@ -39,7 +39,7 @@ impl Buckets<'_> {
         };
         // An empty page is the end for the caller, so one with only damaged rows is passed.
         loop {
-            let rows = self.inner.engine.scan(Keyspace::Meta, &from, Some(LATE_END), count)?;
+            let rows = self.core.engine.scan(Keyspace::Meta, &from, Some(LATE_END), count)?;
             let Some((last, _)) = rows.last() else { return Ok(Vec::new()) };
             from = [last, &[0][..]].concat();
             let page: Vec<_> = rows.into_iter().filter_map(read).collect();
@@ -51,11 +51,11 @@ impl Buckets<'_> {
 
     /// Removes a late write that is safe elsewhere.
     pub fn forget_late_write(&self, write: &LateWrite) -> Result<(), StoreError> {
-        self.inner.remove_entry(&write.row, self.inner.engine.generation())
+        self.core.remove_entry(&write.row, self.core.engine.generation())
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Keeps the values of an ended object that the check for emptiness may have missed. It has missed no acknowledged
     /// version of a register, and nothing that every replica had seen. A conversion has missed nothing. On `Err`, `done` is not called.
     pub(in crate::store) fn keep_late_write(

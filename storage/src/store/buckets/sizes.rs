@@ -7,16 +7,17 @@ mod count;
 mod saved;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rondo_ring::{PartitionId, PartitionSet};
 use serde::{Deserialize, Serialize};
 
+use super::BucketState;
 use crate::Key;
-use crate::store::{Inner, Store};
+use crate::store::{ClusterClock, ServingState, Store, StoreCore};
 
 /// What an entry takes on disk besides its key, in bytes.
 const ENTRY_BYTES: usize = 32;
@@ -81,13 +82,13 @@ pub(in crate::store) struct SizeTable {
 /// The sizes of the buckets with a quota.
 pub struct Sizes<'a> {
     table: &'a SizeTable,
-    inner: &'a Inner,
+    core: &'a Arc<StoreCore>,
 }
 
 impl Store {
     /// See [`Sizes`].
     pub fn sizes(&self) -> Sizes<'_> {
-        Sizes { table: &self.inner.sizes, inner: &self.inner }
+        Sizes { table: &self.core.buckets.sizes, core: &self.core }
     }
 }
 
@@ -135,22 +136,37 @@ impl Sizes<'_> {
     }
 }
 
-impl Inner {
+impl BucketState {
     /// Notes that the envelope of a key goes from one length to another. The key must be locked, and the write in flight.
-    pub(in crate::store) fn note_size(&self, key: &Key, before: usize, after: usize) {
+    pub(in crate::store) fn note_size(
+        &self,
+        serving: &OnceLock<ServingState>,
+        clock: &ClusterClock,
+        key: &Key,
+        before: usize,
+        after: usize,
+    ) {
         if !self.sizes.has_tallies.load(Ordering::SeqCst) {
             return;
         }
         let tallies = self.sizes.tallies.load();
-        let (Some((footprint, tally)), Some(serving)) = (tallies.get(key.bucket()), self.serving.get()) else { return };
+        let (Some((footprint, tally)), Some(serving)) = (tallies.get(key.bucket()), serving.get()) else { return };
         let partition = serving.trees.partitions().partition_of(key.token());
         let (before, after) = (footprint.bytes(key, before), footprint.bytes(key, after));
         // Held until the tally has changed, so that a count of this partition cannot end in between.
         let _pass = self.sizes.counter.note(partition, key, before, after);
-        self.change_size(tally, partition, |bytes| (bytes + after).saturating_sub(before));
+        self.sizes.change_size(clock, tally, partition, |bytes| (bytes + after).saturating_sub(before));
     }
+}
 
-    fn change_size(&self, tally: &Mutex<Tally>, partition: PartitionId, change: impl FnOnce(u64) -> u64) {
+impl SizeTable {
+    fn change_size(
+        &self,
+        clock: &ClusterClock,
+        tally: &Mutex<Tally>,
+        partition: PartitionId,
+        change: impl FnOnce(u64) -> u64,
+    ) {
         let mut tally = tally.lock();
         let before = tally.bytes.get(&partition).copied().unwrap_or(0);
         match change(before) {
@@ -158,7 +174,7 @@ impl Inner {
             0 => tally.bytes.remove(&partition),
             after => tally.bytes.insert(partition, after),
         };
-        tally.changed = self.sizes.stamp.load(Ordering::SeqCst);
-        tally.unsaved_since.get_or_insert_with(|| self.seconds.now());
+        tally.changed = self.stamp.load(Ordering::SeqCst);
+        tally.unsaved_since.get_or_insert_with(|| clock.seconds());
     }
 }

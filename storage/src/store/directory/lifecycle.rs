@@ -19,7 +19,7 @@ use crate::store::partitions::merkle::Trees;
 use crate::store::partitions::summary;
 use crate::store::recovery::quarantine::OpenEngine;
 use crate::store::recovery::read_eligibility::UntrustedPartitions;
-use crate::store::{DataDirectory, DirectoryError, Inner, ServingState, Store, WallClock, WriteCallback};
+use crate::store::{DataDirectory, DirectoryError, ServingState, Store, StoreCore, WallClock, WriteCallback};
 use crate::versions::ActorId;
 
 pub(in crate::store) const MARK_FILE: &str = "mark";
@@ -175,31 +175,31 @@ impl Store {
     /// Periodic maintenance: disk guard, damage, high-water mark. Call it about once a second, on a thread that may
     /// wait for the disk.
     pub fn tick(&self) {
-        let inner = &self.inner;
-        inner.seconds.tick();
-        if inner.guard.check() {
-            let (low, available_bytes) = (inner.guard.is_low(), inner.guard.available_bytes());
+        let core = &self.core;
+        core.clock.tick();
+        if core.writes.guard.check() {
+            let (low, available_bytes) = (core.writes.guard.is_low(), core.writes.guard.available_bytes());
             if low {
                 tracing::warn!(low, available_bytes, "the disk is nearly full: new values are refused");
             } else {
                 tracing::info!(low, available_bytes, "the disk has room for new values again");
             }
         }
-        inner.engine.set_reserve(inner.guard.reserve_bytes());
-        inner.guard.measure_copy_room(&*inner.engine);
-        if !inner.is_only_copying() {
-            inner.save_peer_disks();
-            inner.save_due_sizes();
+        core.engine.set_reserve(core.writes.guard.reserve_bytes());
+        core.writes.guard.measure_copy_room(&*core.engine);
+        if !core.is_only_copying() {
+            self.peer_disks().save_reports();
+            self.sizes().save_due();
         }
-        let Some(serving) = inner.serving.get() else { return };
-        if let Err(error) = inner.handle_damage(serving) {
+        let Some(serving) = core.serving.get() else { return };
+        if let Err(error) = core.handle_damage(serving) {
             tracing::error!(%error, "damage cannot be handled until the affected partitions are recorded");
         }
-        inner.hints.count_again(&*inner.engine, inner.seconds.now());
-        if let Some(lifecycle) = &inner.lifecycle {
+        core.hints.count_again(&*core.engine, core.clock.seconds());
+        if let Some(lifecycle) = &core.lifecycle {
             lifecycle.directory.reserve();
-            lifecycle.flushed_trees.catch_up(&*inner.engine);
-            inner.update_mark(lifecycle);
+            lifecycle.flushed_trees.catch_up(&*core.engine);
+            core.update_mark(lifecycle);
         }
     }
 
@@ -207,34 +207,35 @@ impl Store {
     /// because there is no way back.
     pub fn follow_cluster_version(&self, version: ClusterVersion) {
         if version >= ClusterVersion::VALUE_TABLES {
-            self.inner.engine.keep_values_apart();
+            self.core.engine.keep_values_apart();
         }
         if version >= ClusterVersion::ROW_HEADS {
-            self.inner.engine.summarize_with(summary::summarize_with_head);
+            self.core.engine.summarize_with(summary::summarize_with_head);
         }
-        if let Some(lifecycle) = self.inner.lifecycle.as_ref().filter(|_| version >= ClusterVersion::EXACT_WRITES) {
+        if let Some(lifecycle) = self.core.lifecycle.as_ref().filter(|_| version >= ClusterVersion::EXACT_WRITES) {
             lifecycle.flushed_trees.enable();
         }
-        self.inner.indexes.follow_cluster_version(version);
+        self.core.indexes.follow_cluster_version(version);
         if version >= ClusterVersion::REMOVED_RECEIPTS {
-            self.inner.removed_receipts.make_durable();
+            self.core.writes.removed_receipts.make_durable();
         }
-        self.inner.has_exact_writes.fetch_or(version >= ClusterVersion::EXACT_WRITES, Ordering::Relaxed);
-        self.inner.has_fallback_receipts.fetch_or(version >= ClusterVersion::FALLBACK_RECEIPTS, Ordering::Relaxed);
+        self.core.features.follow(version);
     }
 
     /// Writes everything that was accepted, saves the Merkle trees and marks the shutdown as clean. Later writes fail.
     /// The mark gets the number of the last barrier: a number without a log record would look like a lost write.
     pub fn close(&self) -> Result<(), DirectoryError> {
-        let inner = &self.inner;
-        inner.save_all_sizes();
-        if let Some(lifecycle) = &inner.lifecycle {
-            inner.send_barrier(lifecycle, inner.sync_progress.total());
+        let core = &self.core;
+        self.sizes().save_all();
+        if let Some(lifecycle) = &core.lifecycle {
+            core.send_barrier(lifecycle, core.writes.sync_progress.total());
         }
-        inner.save_peer_disks();
-        inner.engine.close()?;
-        match (&inner.lifecycle, inner.serving.get()) {
-            (Some(lifecycle), Some(serving)) => lifecycle.end(serving, inner.session().actor, inner.dots.last()),
+        self.peer_disks().save_reports();
+        core.engine.close()?;
+        match (&core.lifecycle, core.serving.get()) {
+            (Some(lifecycle), Some(serving)) => {
+                lifecycle.end(serving, core.dots.session(&*core.engine).actor, core.dots.last_counter())
+            }
             _ => Ok(()),
         }
     }
@@ -244,16 +245,16 @@ impl Drop for Store {
     /// The callbacks of queued writes keep the engine alive. If it ended only with the last of them, a flush or a compaction
     /// could still be changing files after the directory was unlocked, copied or removed.
     fn drop(&mut self) {
-        self.inner.engine.end_threads();
+        self.core.engine.end_threads();
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Whether copies have arrived since the last tick, and no other writes. Any other row would hold them up until they are
     /// flushed.
     fn is_only_copying(&self) -> bool {
-        let is_quiet = |it: &Lifecycle| it.barrier.writes.load(Ordering::Acquire) == self.sync_progress.total();
-        self.sync_progress.take_is_copying() && self.lifecycle.as_ref().is_some_and(is_quiet)
+        let is_quiet = |it: &Lifecycle| it.barrier.writes.load(Ordering::Acquire) == self.writes.sync_progress.total();
+        self.writes.sync_progress.take_is_copying() && self.lifecycle.as_ref().is_some_and(is_quiet)
     }
 
     /// Writes the number of the last completed barrier into the mark, and sends the next barrier if there were writes
@@ -261,13 +262,13 @@ impl Inner {
     fn update_mark(self: &Arc<Self>, lifecycle: &Lifecycle) {
         let mark = HighWaterMark {
             published: lifecycle.durable.load(Ordering::Acquire),
-            counter: self.dots.last(),
+            counter: self.dots.last_counter(),
             clean: false,
         };
         if let Err(error) = lifecycle.mark.lock().write(mark, SyncMode::Later) {
             tracing::warn!(%error, "the high-water mark could not be written");
         }
-        let writes = self.sync_progress.total();
+        let writes = self.writes.sync_progress.total();
         if writes != lifecycle.barrier.writes.load(Ordering::Acquire) {
             self.send_barrier(lifecycle, writes);
         }
@@ -277,9 +278,9 @@ impl Inner {
         if lifecycle.barrier.running.swap(true, Ordering::AcqRel) {
             return;
         }
-        let inner = self.clone();
+        let core = self.clone();
         let done = Box::new(move |result: Result<(), EngineError>| {
-            let Some(lifecycle) = &inner.lifecycle else { return };
+            let Some(lifecycle) = &core.lifecycle else { return };
             if result.is_ok() {
                 lifecycle.barrier.writes.store(writes, Ordering::Release);
             }
@@ -292,18 +293,42 @@ impl Inner {
 
     /// Queues a barrier. When it is done, the mark and the peers can learn that all earlier writes are on disk.
     pub(in crate::store) fn sync(self: &Arc<Self>, done: WriteCallback) -> Result<(), EngineError> {
-        let (inner, published, sync_point) = (self.clone(), self.engine.published(), self.sync_progress.sync_point());
+        let (core, published, sync_point) =
+            (self.clone(), self.engine.published(), self.writes.sync_progress.sync_point());
         let done = Box::new(move |result: Result<(), EngineError>| {
             if result.is_ok() {
-                if let Some(lifecycle) = &inner.lifecycle {
+                if let Some(lifecycle) = &core.lifecycle {
                     lifecycle.durable.fetch_max(published, Ordering::AcqRel);
                 }
-                inner.sync_progress.on_synced(sync_point, inner.engine.published());
+                core.writes.sync_progress.on_synced(sync_point, core.engine.published());
             }
             done(result);
         });
         let value = Some(Bytes::copy_from_slice(&published.to_le_bytes()));
         let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(BARRIER_ROW), value };
         self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
+    }
+
+    /// Begins to serve calls.
+    pub(in crate::store) fn serve(&self, actor: ActorId, trees: Trees) -> Result<(), DirectoryError> {
+        self.dots.begin(&*self.engine, actor);
+        let (serving, forgotten) = ServingState::new(trees, &*self.engine, self.clock.steady());
+        if !forgotten.is_empty() {
+            tracing::error!(
+                partitions = forgotten.len(),
+                "promises to leaders cannot be read; refilling their partitions"
+            );
+            self.record_loss(&serving, &forgotten)?;
+        }
+        let now_us = self.clock.now_us();
+        if !self.writes.removed_receipts.load(&*self.engine, now_us) && serving.stable.allow_reaping() {
+            self.writes.removed_receipts.note_unknown(now_us);
+        }
+        self.handle_damage(&serving)?;
+        self.recovery.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
+        // Of two concurrent calls the first one wins. Both used the same directory.
+        let serving = self.serving.get_or_init(|| serving);
+        self.lifecycle.iter().for_each(|lifecycle| lifecycle.flushed_trees.follow(serving.trees.clone()));
+        Ok(())
     }
 }

@@ -9,13 +9,13 @@ use crate::store::{Store, WriteCallback};
 impl Store {
     /// Reads a small, durable record of the node by name. Works before [`begin`](Self::begin) too.
     pub fn get_meta(&self, name: &str) -> Result<Option<Bytes>, EngineError> {
-        self.inner.engine.get(Keyspace::Meta, &note_row(name))
+        self.core.engine.get(Keyspace::Meta, &note_row(name))
     }
 
     /// Writes such a record, with an fsync.
     pub fn put_meta(&self, name: &str, value: Bytes, done: WriteCallback) -> Result<(), EngineError> {
         let row = Write { keyspace: Keyspace::Meta, key: note_row(name), value: Some(value) };
-        self.inner.engine.submit(self.inner.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
+        self.core.engine.submit(self.core.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
     }
 }
 

@@ -14,7 +14,8 @@ use smallvec::SmallVec;
 use super::ChangeFeed;
 use super::entries::{self, Entries, LEDGER};
 use crate::engine::{Batch, Damage, Durability, Engine, EngineError, Keyspace, Write};
-use crate::store::{BucketRules, Inner, StoreError, WallClock};
+use crate::store::scan::has_no_objects;
+use crate::store::{BucketRules, StoreCore, StoreError, WallClock};
 
 /// A promise on the disk reaches this far beyond the stamp that has needed it, in µs. So few pages need an fsync.
 const PROMISED_AHEAD_US: u64 = 2_000_000;
@@ -122,6 +123,30 @@ impl Ledger {
     pub(super) fn stamp_soon_after(&self, stamp: u64, now_us: u64) -> u64 {
         stamp.saturating_add(self.estimates.fetch_add(1, Ordering::Relaxed)).min(self.next_stamp(now_us))
     }
+
+    /// Notes the rules that are about to come into force.
+    pub(in crate::store) fn note_coming_rules(&self, engine: &dyn Engine, current: &BucketRules, coming: &BucketRules) {
+        let periods = |rules: &BucketRules| -> BTreeSet<(String, u64)> {
+            let keeping = rules.by_bucket.iter().filter(|(_, rule)| rule.keep_changes.is_some());
+            keeping.map(|(bucket, rule)| (bucket.clone(), rule.feed_start.began_us)).collect()
+        };
+        let (before, after) = (periods(current), periods(coming));
+        if before != after {
+            let is_empty = !after.is_subset(&before) && has_no_objects(engine);
+            let mut state = self.state.lock();
+            state.found_empty.retain(|period| after.contains(period));
+            state.found_empty.extend(after.difference(&before).filter(|_| is_empty).cloned());
+        }
+    }
+
+    /// Lets the next pass look for the rows of buckets that keep no changes any more.
+    pub(in crate::store) fn note_ended_periods(&self, before: &BucketRules, after: &BucketRules) {
+        let keeps =
+            |rules: &BucketRules, bucket| rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some());
+        if before.by_bucket.keys().any(|bucket| keeps(before, bucket) && !keeps(after, bucket)) {
+            self.state.lock().may_have_leftovers = true;
+        }
+    }
 }
 
 impl LedgerState {
@@ -144,17 +169,17 @@ impl LedgerState {
 
     /// The record of a bucket in its present period. Without one, the period begins now on this disk, which may have stored
     /// writes before it knew the rule.
-    pub(super) fn record(&mut self, store: &Arc<Inner>, bucket: &str, began_us: u64) -> Result<Record, StoreError> {
+    pub(super) fn record(&mut self, store: &Arc<StoreCore>, bucket: &str, began_us: u64) -> Result<Record, StoreError> {
         let is_present = |record: &Record| record.began_us == began_us;
         if let Some(record) = self.records.get(bucket).copied().filter(is_present) {
             return Ok(record);
         }
-        if let Some(record) = store.stored_record(bucket, began_us)? {
+        if let Some(record) = stored_record(&*store.engine, bucket, began_us)? {
             self.records.insert(bucket.into(), record);
             return Ok(record);
         }
         let has_all = self.found_empty.contains(&(bucket.into(), began_us));
-        let since = if has_all { 0 } else { store.ledger.next_stamp(store.clock.now_us()) };
+        let since = if has_all { 0 } else { store.buckets.ledger.next_stamp(store.clock.now_us()) };
         let record = Record { began_us, since, tidied: [0; 2] };
         store.write_entries(
             SmallVec::from([encoded(Entries::of(bucket).record(), &record)]),
@@ -176,7 +201,7 @@ impl LedgerState {
     }
 
     /// Queues what the disk may lack. Returns the generation that the engine must still have once that is done.
-    pub(super) fn save(&mut self, store: &Arc<Inner>) -> Result<u64, StoreError> {
+    pub(super) fn save(&mut self, store: &Arc<StoreCore>) -> Result<u64, StoreError> {
         let generation = store.engine.generation();
         let has_failed = generation != self.generation;
         if self.is_unsaved || has_failed {
@@ -190,89 +215,63 @@ impl LedgerState {
     }
 }
 
-impl Inner {
-    /// The record of a bucket in this period, as the engine has published it.
-    pub(super) fn stored_record(&self, bucket: &str, began_us: u64) -> Result<Option<Record>, StoreError> {
-        let stored = match self.engine.get(Keyspace::Names, &Entries::of(bucket).record()) {
-            Err(EngineError::Damaged(_)) => None,
-            read => read?.and_then(|row| postcard::from_bytes::<Record>(&row).ok()),
-        };
-        Ok(stored.filter(|record| record.began_us == began_us))
-    }
-
-    /// Notes the rules that are about to come into force.
-    pub(in crate::store) fn follow_change_feeds(&self, rules: &BucketRules) {
-        let periods = |rules: &BucketRules| -> BTreeSet<(String, u64)> {
-            let keeping = rules.by_bucket.iter().filter(|(_, rule)| rule.keep_changes.is_some());
-            keeping.map(|(bucket, rule)| (bucket.clone(), rule.feed_start.began_us)).collect()
-        };
-        let (before, after) = (periods(&self.buckets.load()), periods(rules));
-        if before != after {
-            let is_empty = !after.is_subset(&before) && self.is_empty();
-            let mut state = self.ledger.state.lock();
-            state.found_empty.retain(|period| after.contains(period));
-            state.found_empty.extend(after.difference(&before).filter(|_| is_empty).cloned());
-        }
-    }
-
-    /// Lets the next pass look for the rows of buckets that keep no changes any more.
-    pub(in crate::store) fn note_ended_periods(&self, before: &BucketRules, after: &BucketRules) {
-        let keeps =
-            |rules: &BucketRules, bucket| rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some());
-        if before.by_bucket.keys().any(|bucket| keeps(before, bucket) && !keeps(after, bucket)) {
-            self.ledger.state.lock().may_have_leftovers = true;
-        }
-    }
-
-    /// Notes that entries are lost. Call it before the engine gives up the damage, and wait for the writes in between.
-    pub(in crate::store) fn note_damaged_changes(self: &Arc<Self>, damage: &Damage) -> Result<(), StoreError> {
-        if !entries::are_hit_by(damage) || !self.may_have_readers() {
-            return Ok(());
-        }
-        self.note_loss(self.clock.now_us(), |state, stamp| state.stamps.damaged_upto = stamp)
-    }
-
-    /// Just after a start, the rules may not be known yet.
-    fn may_have_readers(&self) -> bool {
-        self.ledger.has_stamps.load(Ordering::SeqCst) || self.keeps_any_changes()
-    }
-
-    /// Notes that replicas have lost writes, if this node cannot tell yet which buckets that concerns.
-    pub(in crate::store) fn note_gap_of_unknown_buckets(self: &Arc<Self>) {
-        if !self.buckets.load().are_decided && self.may_have_readers() {
-            // If this fails, the next page saves it.
-            let _ = self.note_loss(self.clock.now_us(), |state, stamp| state.stamps.gap_upto = stamp);
-        }
-    }
-
-    fn note_loss(self: &Arc<Self>, at_us: u64, note: impl FnOnce(&mut LedgerState, u64)) -> Result<(), StoreError> {
-        let (stamp, mut state) = (self.ledger.next_stamp(at_us), self.ledger.state.lock());
-        note(&mut state, stamp);
-        state.is_unsaved = true;
-        state.promise(stamp);
-        state.save(self).map(drop)
-    }
-}
-
 impl ChangeFeed<'_> {
     /// Notes that keys of these buckets may have gone back to an earlier state. A watch from an earlier id then has a gap.
     pub fn note_gaps(&self, buckets: Vec<String>) {
         if !buckets.is_empty() {
             // A disk that was put back has forgotten its promises, like a new one.
-            let at_us = self.inner.clock.now_us().saturating_add(FIRST_AHEAD_US);
+            let at_us = self.core.clock.now_us().saturating_add(FIRST_AHEAD_US);
             let note = |state: &mut LedgerState, stamp| state.gaps.extend(buckets.into_iter().map(|it| (it, stamp)));
             // If this fails, the next page saves it.
-            let _ = self.inner.note_loss(at_us, note);
+            let _ = self.note_loss(at_us, note);
         }
     }
 
     /// The gaps that the rules of their buckets do not have yet. The others are forgotten.
     pub fn unshared_gaps(&self) -> Gaps {
-        let (mut state, rules) = (self.inner.ledger.state.lock(), self.inner.buckets.load());
+        let (mut state, rules) = (self.core.buckets.ledger.state.lock(), self.core.buckets.rules());
         let lacks = |bucket: &String, stamp: u64| {
             rules.by_bucket.get(bucket).is_some_and(|it| it.keep_changes.is_some() && it.feed_start.after_us < stamp)
         };
         state.gaps.retain(|bucket, stamp| !rules.are_decided || lacks(bucket, *stamp));
         state.gaps.clone()
     }
+
+    /// Notes that entries are lost. Call it before the engine gives up the damage, and wait for the writes in between.
+    pub(in crate::store) fn note_damaged_changes(&self, damage: &Damage) -> Result<(), StoreError> {
+        if !entries::are_hit_by(damage) || !self.may_have_readers() {
+            return Ok(());
+        }
+        self.note_loss(self.core.clock.now_us(), |state, stamp| state.stamps.damaged_upto = stamp)
+    }
+
+    /// Just after a start, the rules may not be known yet.
+    fn may_have_readers(&self) -> bool {
+        self.core.buckets.ledger.has_stamps.load(Ordering::SeqCst) || self.core.buckets.keeps_any_changes()
+    }
+
+    /// Notes that replicas have lost writes, if this node cannot tell yet which buckets that concerns.
+    pub(in crate::store) fn note_gap_of_unknown_buckets(&self) {
+        if !self.core.buckets.rules().are_decided && self.may_have_readers() {
+            // If this fails, the next page saves it.
+            let _ = self.note_loss(self.core.clock.now_us(), |state, stamp| state.stamps.gap_upto = stamp);
+        }
+    }
+
+    fn note_loss(&self, at_us: u64, note: impl FnOnce(&mut LedgerState, u64)) -> Result<(), StoreError> {
+        let (stamp, mut state) = (self.core.buckets.ledger.next_stamp(at_us), self.core.buckets.ledger.state.lock());
+        note(&mut state, stamp);
+        state.is_unsaved = true;
+        state.promise(stamp);
+        state.save(self.core).map(drop)
+    }
+}
+
+/// The record of a bucket in this period, as the engine has published it.
+pub(super) fn stored_record(engine: &dyn Engine, bucket: &str, began_us: u64) -> Result<Option<Record>, StoreError> {
+    let stored = match engine.get(Keyspace::Names, &Entries::of(bucket).record()) {
+        Err(EngineError::Damaged(_)) => None,
+        read => read?.and_then(|row| postcard::from_bytes::<Record>(&row).ok()),
+    };
+    Ok(stored.filter(|record| record.began_us == began_us))
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::entries::{self, Entries, Kind};
 use super::{ChangeFeed, DRIFT_US_MAX, horizon_us};
 use crate::engine::{EngineError, Keyspace, Rows};
-use crate::store::{EarlierWrites, Inner, StoreError, Ttl};
+use crate::store::{EarlierWrites, StoreError, Ttl};
 
 /// The number of entries of one kind that are read for a page. Only those with the stamp of the last one follow.
 const ENTRIES_MAX: usize = 500;
@@ -81,68 +81,66 @@ pub struct Promise {
 impl ChangeFeed<'_> {
     /// Prepares the answer to a question. May wait for the disk.
     pub fn promise(&self, question: &FeedRequest) -> Result<Promise, StoreError> {
-        let (inner, (_, after_us)) = (self.inner, self.inner.period(question)?);
-        let mut state = inner.ledger.state.lock();
-        state.save(inner)?;
-        state.record(inner, &question.bucket, question.began_us)?;
-        let now_us = inner.clock.now_us();
+        let (core, (_, after_us)) = (self.core, self.period(question)?);
+        let mut state = core.buckets.ledger.state.lock();
+        state.save(core)?;
+        state.record(core, &question.bucket, question.began_us)?;
+        let now_us = core.clock.now_us();
         let floor = question.floor.min(now_us.saturating_add(DRIFT_US_MAX)).max(question.agreed).max(after_us);
-        if question.agreed > inner.ledger.last().max(now_us).saturating_add(DRIFT_US_MAX) {
+        if question.agreed > core.buckets.ledger.last().max(now_us).saturating_add(DRIFT_US_MAX) {
             state.skip_to(question.agreed);
         }
-        let upto = inner.ledger.next_stamp(now_us.max(floor));
+        let upto = core.buckets.ledger.next_stamp(now_us.max(floor));
         state.promise(upto);
-        let generation = state.save(inner)?;
+        let generation = state.save(core)?;
         // A write is in flight before it takes its stamp.
-        Ok(Promise { earlier: inner.in_flight.earlier(), upto, generation })
+        Ok(Promise { earlier: core.writes.in_flight.earlier(), upto, generation })
     }
 
     /// Answers a question. It reads only entries that follow the question's stamp, and no object. Waits for the disk.
     pub fn page(&self, question: &FeedRequest, promise: Promise) -> Result<FeedPage, StoreError> {
-        let inner = self.inner;
-        if !inner.in_flight.are_done(promise.earlier) || inner.engine.generation() != promise.generation {
+        let core = self.core;
+        if !core.writes.in_flight.are_done(promise.earlier) || core.engine.generation() != promise.generation {
             return Err(EngineError::Write("the stamp of the page is not on the disk".into()).into());
         }
-        let mut untrusted = BTreeSet::from_iter(inner.untrusted_for(question)?);
-        let mut page = FeedPage { upto: promise.upto, copied: inner.copied(question)?, ..FeedPage::default() };
+        let mut untrusted = BTreeSet::from_iter(self.untrusted_for(question)?);
+        let mut page = FeedPage { upto: promise.upto, copied: self.copied(question)?, ..FeedPage::default() };
         let copies = (!question.copies.is_empty()).then_some(Kind::Copy);
         for kind in [Kind::Write, Kind::Expiry].into_iter().chain(copies) {
-            inner.add_entries(&mut page, question, kind)?;
+            self.add_entries(&mut page, question, kind)?;
         }
         let upto = if page.has_more { page.upto } else { u64::MAX };
         page.changes.retain(|change| change.stamp <= upto);
         page.changes.sort_by_key(|change| change.stamp);
         // All this is read last, because entries may have been lost or removed while they were read.
-        untrusted.extend(inner.untrusted_for(question)?);
-        let (mut state, (keep, after_us)) = (inner.ledger.state.lock(), inner.period(question)?);
-        let since = state.record(inner, &question.bucket, question.began_us)?.since.max(state.stamps.damaged_upto);
-        let since = since.max(after_us).max(horizon_us(keep, inner.clock.now_us()));
+        untrusted.extend(self.untrusted_for(question)?);
+        let (mut state, (keep, after_us)) = (core.buckets.ledger.state.lock(), self.period(question)?);
+        let since = state.record(core, &question.bucket, question.began_us)?.since.max(state.stamps.damaged_upto);
+        let since = since.max(after_us).max(horizon_us(keep, core.clock.now_us()));
         Ok(FeedPage { since, gap_upto: state.gap_of(&question.bucket), untrusted: Vec::from_iter(untrusted), ..page })
     }
-}
 
-impl Inner {
     /// How long the bucket keeps changes, and the time up to which they may be gone.
     fn period(&self, question: &FeedRequest) -> Result<(Ttl, u64), StoreError> {
-        let rule = self.gate(&question.bucket).rule;
+        let rule = self.core.buckets.gate(&question.bucket).rule;
         let keep = rule.keep_changes.filter(|_| rule.feed_start.began_us == question.began_us);
         keep.map(|keep| (keep, rule.feed_start.after_us)).ok_or(StoreError::OtherGeneration)
     }
 
     fn untrusted_for(&self, question: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
-        if self.engine.damage().iter().any(entries::are_hit_by) {
+        if self.core.engine.damage().iter().any(entries::are_hit_by) {
             return Err(StoreError::Damaged);
         }
-        let partitions = self.partitions()?;
+        let partitions = self.core.partitions()?;
         let counts = |partition: &PartitionId| {
             let (first, _) = partitions.tokens(*partition);
-            self.is_trusted(first, &question.bucket) && self.accepts_read(first, question.planned)
+            self.core.is_trusted(first, &question.bucket) && self.core.accepts_read(first, question.planned)
         };
         Ok((0..partitions.get()).map(PartitionId).filter(|partition| !counts(partition)).collect())
     }
 
     fn copied(&self, question: &FeedRequest) -> Result<Vec<PartitionId>, StoreError> {
-        let (entries, partitions) = (Entries::of(&question.bucket), self.partitions()?);
+        let (entries, partitions) = (Entries::of(&question.bucket), self.core.partitions()?);
         let (marks, has_more) = self.read_entries(entries.between(Kind::Mark, question.after, u64::MAX), MARKS_MAX)?;
         let mut copied = PartitionSet::empty(partitions);
         match has_more {
@@ -154,7 +152,7 @@ impl Inner {
 
     /// Adds the first entries of one kind. If there are more, the page ends with them.
     fn add_entries(&self, page: &mut FeedPage, question: &FeedRequest, kind: Kind) -> Result<(), StoreError> {
-        let (entries, partitions) = (Entries::of(&question.bucket), self.partitions()?);
+        let (entries, partitions) = (Entries::of(&question.bucket), self.core.partitions()?);
         let (mut rows, has_more) = self.read_entries(entries.between(kind, question.after, u64::MAX), ENTRIES_MAX)?;
         if let Some((last, _)) = rows.last().filter(|_| has_more) {
             rows.extend(self.with_the_same_stamp(&entries, kind, last)?);
@@ -177,16 +175,16 @@ impl Inner {
     fn with_the_same_stamp(&self, entries: &Entries, kind: Kind, entry: &[u8]) -> Result<Rows, StoreError> {
         let (stamp, _) = entries.parts(entry).ok_or(StoreError::Damaged)?;
         let (from, [to, _]) = ([entry, &[0]].concat(), entries.between(kind, stamp, stamp));
-        let rows = self.engine.scan_bytes(Keyspace::Names, &from, Some(&to), usize::MAX, usize::MAX);
-        rows.map_err(|error| self.damaged_or(error))
+        let rows = self.core.engine.scan_bytes(Keyspace::Names, &from, Some(&to), usize::MAX, usize::MAX);
+        rows.map_err(|error| self.core.counters.damaged_or(error))
     }
 
     /// Returns the first rows of a range, and whether more may follow.
     fn read_entries(&self, [from, to]: [Bytes; 2], rows_max: usize) -> Result<(Rows, bool), StoreError> {
-        let rows = self.engine.scan_bytes(Keyspace::Names, &from, Some(&to), rows_max, BYTES_MAX);
-        let rows = rows.map_err(|error| self.damaged_or(error))?;
+        let rows = self.core.engine.scan_bytes(Keyspace::Names, &from, Some(&to), rows_max, BYTES_MAX);
+        let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
         let Some((last, _)) = rows.last() else { return Ok((rows, false)) };
-        let next = self.engine.scan(Keyspace::Names, &[last, &[0][..]].concat(), Some(&to), 1);
-        Ok((rows, !next.map_err(|error| self.damaged_or(error))?.is_empty()))
+        let next = self.core.engine.scan(Keyspace::Names, &[last, &[0][..]].concat(), Some(&to), 1);
+        Ok((rows, !next.map_err(|error| self.core.counters.damaged_or(error))?.is_empty()))
     }
 }

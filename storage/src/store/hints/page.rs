@@ -24,8 +24,8 @@ impl Hints<'_> {
         let mut bytes = 0;
         while page.hints.len() < rows_max && bytes < bytes_max {
             let wanted = (rows_max - page.hints.len()).min(ROWS_AT_ONCE);
-            let rows = self.inner.engine.scan(Keyspace::Hints, &from, to.as_deref(), wanted);
-            let rows = rows.map_err(|error| self.inner.damaged_or(error))?;
+            let rows = self.core.engine.scan(Keyspace::Hints, &from, to.as_deref(), wanted);
+            let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
             if rows.is_empty() {
                 page.complete = true;
                 break;
@@ -39,7 +39,7 @@ impl Hints<'_> {
                 from = [&row, &[0][..]].concat();
                 match hint_of(&row, &value) {
                     Some(hint) => page.hints.push(hint),
-                    None => self.inner.counters.note_damage(),
+                    None => self.core.counters.note_damage(),
                 }
             }
         }
@@ -73,8 +73,8 @@ impl Hints<'_> {
             // The name of a bucket follows the token, and never begins with this byte.
             let to = row::row_of(target, &[&last.0.to_be_bytes()[..], &[0xff]].concat());
             loop {
-                let rows = self.inner.engine.scan(Keyspace::Hints, &from, Some(&to), ROWS_AT_ONCE);
-                let rows = rows.map_err(|error| self.inner.damaged_or(error))?;
+                let rows = self.core.engine.scan(Keyspace::Hints, &from, Some(&to), ROWS_AT_ONCE);
+                let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
                 let Some((end, _)) = rows.last() else { break };
                 from = [end, &[0][..]].concat().into();
                 left = left.checked_sub(rows.len()).ok_or(StoreError::HintsFull)?;
@@ -87,19 +87,19 @@ impl Hints<'_> {
     /// Reads the published hints for a key, for a request. Needs one look-up for each node that has hints. For
     /// `planned`, see [`Store::read`](crate::store::Store::read).
     pub fn read(&self, key: &Key, planned: Epoch) -> Result<KeyHints, StoreError> {
-        self.inner.unless_moved(key, planned, self.stored(key))
+        self.core.unless_moved(key, planned, self.stored(key))
     }
 
     /// The published hints for a key, whatever the topology. For inspections and tests.
     pub fn stored(&self, key: &Key) -> KeyHints {
-        let inner = self.inner;
+        let core = self.core;
         let mut hinted = KeyHints { stored: Stored::Missing, targets: Vec::new() };
         let (mut merged, mut found, mut lacks_some) = (Object::default(), None, !self.account.is_certain());
         for (target, _) in self.account.counts() {
-            let value = match inner.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
+            let value = match core.engine.get(Keyspace::Hints, &row::row_of(target, key.row())) {
                 Ok(None) => continue,
                 Ok(Some(value)) => row::decode(&value).ok_or(StoreError::Damaged),
-                Err(error) => Err(inner.damaged_or(error)),
+                Err(error) => Err(core.counters.damaged_or(error)),
             };
             hinted.targets.push(target);
             match value {

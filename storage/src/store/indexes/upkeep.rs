@@ -12,16 +12,17 @@ use rondo_ring::Epoch;
 use rondo_simulation::{mutant, reached};
 use smallvec::SmallVec;
 
-use super::concerns_indexes;
 use super::entries::{Indexing, Maintained};
 use super::progress::{self, IndexId, Phase, Progress};
+use super::{LocalIndexes, concerns_indexes};
 use crate::Key;
-use crate::engine::{Batch, Durability, EngineError, Keyspace, Write};
+use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::{dead_row, row_of_dead};
+use crate::store::rows::prefetch::prefetch;
 use crate::store::write::StoredState;
-use crate::store::{Indexes, Inner, IoMode, Rebuild, RowPart, StoreError};
+use crate::store::{Indexes, IoMode, Rebuild, RowPart, StoreCore, StoreError};
 
 /// The number of keys that get their entries in one step.
 const KEYS_PER_STEP: usize = 512;
@@ -53,11 +54,11 @@ impl Indexes<'_> {
     /// Does the next step, on a thread that may wait for the disk. [`Rebuild::Advanced`] follows a full page, after which the
     /// caller may pause. After an error, and once it is finished, call it again in a second.
     pub fn advance(&self) -> Result<Rebuild, StoreError> {
-        let (store, mut upkeep) = (self.inner, self.upkeep.lock());
+        let (store, mut upkeep) = (self.core, self.upkeep.lock());
         if store.serving.get().is_none() {
             return Ok(Rebuild::Finished);
         }
-        if upkeep.earlier.is_some_and(|earlier| !store.in_flight.are_done(earlier)) {
+        if upkeep.earlier.is_some_and(|earlier| !store.writes.in_flight.are_done(earlier)) {
             return Ok(Rebuild::Waiting);
         }
         if let (Some((generation, progress)), Some(id)) = (upkeep.queued.take(), &upkeep.last) {
@@ -65,14 +66,16 @@ impl Indexes<'_> {
                 return Err(EngineError::Write("a write failed during the step".into()).into());
             }
             match progress.as_ref().map(|progress| progress.phase) {
-                Some(Phase::Ready) => store.departures.begin(&id.head(), store.clock.steady()),
-                _ => store.departures.remove(&id.head()),
+                Some(Phase::Ready) => store.indexes.departures.begin(&id.head(), store.clock.steady()),
+                _ => store.indexes.departures.remove(&id.head()),
             }
             store.indexes.install(id, progress);
-            upkeep.earlier = Some(store.in_flight.earlier());
+            upkeep.earlier = Some(store.writes.in_flight.earlier());
             return Ok(Rebuild::Waiting);
         }
-        let Some((id, progress, need)) = store.next_index(upkeep.last.as_ref())? else { return Ok(Rebuild::Finished) };
+        let Some((id, progress, need)) = store.indexes.next_index(&*store.engine, upkeep.last.as_ref())? else {
+            return Ok(Rebuild::Finished);
+        };
         let generation = store.engine.generation();
         upkeep.last = Some(id.clone());
         let step = Step { store, id: &id, progress: &progress, generation };
@@ -85,22 +88,26 @@ impl Indexes<'_> {
         let durability = if need == Need::Reset { Durability::Fsync } else { Durability::Interval };
         store.write_entries(SmallVec::from([id.note(next.as_ref())]), generation, durability)?;
         let was_full = next.as_ref().is_some_and(|next| !next.after.is_empty());
-        (upkeep.earlier, upkeep.queued) = (Some(store.in_flight.earlier()), Some((generation, next)));
+        (upkeep.earlier, upkeep.queued) = (Some(store.writes.in_flight.earlier()), Some((generation, next)));
         Ok(if was_full { Rebuild::Advanced } else { Rebuild::Waiting })
     }
 }
 
-impl Inner {
+impl LocalIndexes {
     /// The first index after `last` that needs something.
-    fn next_index(&self, last: Option<&IndexId>) -> Result<Option<(IndexId, Progress, Need)>, StoreError> {
-        let is_damaged = self.engine.damage().iter().any(concerns_indexes);
-        if !is_damaged && self.indexes.table.lock().is_incomplete {
-            let found = progress::read_all(&*self.engine)?;
-            let mut table = self.indexes.table.lock();
+    fn next_index(
+        &self,
+        engine: &dyn Engine,
+        last: Option<&IndexId>,
+    ) -> Result<Option<(IndexId, Progress, Need)>, StoreError> {
+        let is_damaged = engine.damage().iter().any(concerns_indexes);
+        if !is_damaged && self.table.lock().is_incomplete {
+            let found = progress::read_all(engine)?;
+            let mut table = self.table.lock();
             table.held.extend(found.into_keys().map(|id| (id, Progress::default())));
             table.is_incomplete = false;
         }
-        let table = self.indexes.table.lock();
+        let table = self.table.lock();
         let need = |(id, progress): (&IndexId, &Progress)| {
             let is_wanted = table.wanted.as_ref().map(|wanted| wanted.contains(id));
             let need = match (progress.phase, is_wanted) {
@@ -120,7 +127,7 @@ impl Inner {
 
 /// One page of the work on an index. Each function returns the progress after it.
 struct Step<'a> {
-    store: &'a Arc<Inner>,
+    store: &'a Arc<StoreCore>,
     id: &'a IndexId,
     progress: &'a Progress,
     generation: u64,
@@ -141,7 +148,7 @@ impl Step<'_> {
                 let (count, next) = self.add_entries(Keyspace::Names, &names, key)?;
                 Ok(Progress { done: progress.done + count as u64, ..next })
             }
-            Phase::Unnamed if self.store.gate(bucket).holds_documents() && !self.store.indexes.are_lean() => {
+            Phase::Unnamed if self.store.buckets.gate(bucket).holds_documents() && !self.store.indexes.are_lean() => {
                 let key = |row: &Bytes| Key::from_row(row_of_dead(row)).ok().filter(|key| key.bucket() == bucket);
                 self.add_entries(Keyspace::Meta, &dead_row(&[]), key).map(|(_, next)| next)
             }
@@ -167,7 +174,7 @@ impl Step<'_> {
         let ((rows, next), mut entries) = (self.read(keyspace, prefix, KEYS_PER_STEP)?, 0);
 
         let keys: Vec<Key> = rows.iter().filter_map(&key_of).collect();
-        self.store.prefetch(keys.iter().map(Key::row), RowPart::Whole);
+        prefetch(&*self.store.engine, keys.iter().map(Key::row), RowPart::Whole);
 
         for (count, row) in (1..).zip(&rows) {
             if let Some(key) = key_of(row).filter(|_| !mutant("builds no index")) {
@@ -208,7 +215,9 @@ impl Step<'_> {
         // A token can begin with eight such bytes, but then a bucket follows.
         let to = [prefix, &[u8::MAX; 9]].concat();
         let rows = self.store.engine.scan(keyspace, &from, Some(&to), count);
-        let keys = Vec::from_iter(rows.map_err(|error| self.store.damaged_or(error))?.into_iter().map(|(key, _)| key));
+        let keys = Vec::from_iter(
+            rows.map_err(|error| self.store.counters.damaged_or(error))?.into_iter().map(|(key, _)| key),
+        );
         let next = match keys.get(count - 1) {
             Some(last) => Progress { after: last.to_vec(), ..*self.progress },
             None => self.progress.next_phase(),

@@ -10,7 +10,7 @@ use super::{ListPage, ListRange, NAMES_MAX};
 use crate::Key;
 use crate::index::Search;
 use crate::store::indexes::Departure;
-use crate::store::{IndexId, Inner, Store, Stored};
+use crate::store::{IndexId, Store, StoreCore, Stored};
 
 /// The keys that had a position within a page, and have been written since.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Departed {
     pub looked_back: Duration,
 }
 
-impl Inner {
+impl StoreCore {
     /// Completes a page whose rows were read from `began` on, by the steady clock. The page may end earlier afterwards.
     pub(super) fn add_departed(
         &self,
@@ -42,7 +42,7 @@ impl Inner {
         }
 
         let counted = range.partitions.iter().filter(|partition| !page.untrusted.contains(*partition));
-        let known_since = complete_since.max(self.departures.last_copy(counted));
+        let known_since = complete_since.max(self.indexes.departures.last_copy(counted));
         let mut departed =
             Departed { positions: Vec::new(), looked_back: look_back.min(began.saturating_sub(known_since)) };
 
@@ -76,7 +76,7 @@ impl Inner {
         let index = IndexId { bucket: range.bucket.clone(), fields: search.fields.clone() }.head();
 
         let mut first_by_key: HashMap<Box<str>, String> = HashMap::new();
-        let complete_since = self.departures.visit(&index, since, |departure| {
+        let complete_since = self.indexes.departures.visit(&index, since, |departure| {
             let Some(position) = first_within(page, range, search, departure) else { return };
             let first = first_by_key.entry(departure.key.clone()).or_insert_with(|| position.clone());
             if order.compare(&position, first).is_lt() {

@@ -9,7 +9,8 @@ use super::{ListRange, Listed};
 use crate::Key;
 use crate::store::partitions::summary::Head;
 use crate::store::rows::heads::Found;
-use crate::store::{Inner, IoMode, RowPart, Stored};
+use crate::store::rows::prefetch::prefetch;
+use crate::store::{IoMode, RowPart, StoreCore, Stored};
 use crate::versions::Object;
 
 /// The approximate size of one version in a summary.
@@ -21,7 +22,7 @@ const PREFETCHED_ROWS: usize = 128;
 
 /// Reads the rows of one page. When a row is not in memory, it prefetches the following ones too.
 pub(super) struct RowReader<'a> {
-    store: &'a Inner,
+    store: &'a StoreCore,
     pub(super) range: &'a ListRange,
     /// How much of each row is read.
     part: RowPart,
@@ -33,7 +34,7 @@ pub(super) struct RowReader<'a> {
 
 impl<'a> RowReader<'a> {
     /// A reader for a page that is sent.
-    pub(super) fn for_page(store: &'a Inner, range: &'a ListRange) -> Self {
+    pub(super) fn for_page(store: &'a StoreCore, range: &'a ListRange) -> Self {
         let mut reader = Self::for_digest(store, range);
         if range.selection.with_values {
             reader.part = RowPart::Whole;
@@ -42,7 +43,7 @@ impl<'a> RowReader<'a> {
     }
 
     /// A reader for a page of which only the digest is sent. The page lacks the envelopes of large values.
-    pub(super) fn for_digest(store: &'a Inner, range: &'a ListRange) -> Self {
+    pub(super) fn for_digest(store: &'a StoreCore, range: &'a ListRange) -> Self {
         // A query finds its fields in the values.
         let part = if range.selection.search.is_some() { RowPart::Whole } else { RowPart::Head };
         Self { store, range, part, prefetched: 0, unread: HashMap::new() }
@@ -88,7 +89,7 @@ impl<'a> RowReader<'a> {
 
             let mut keys = vec![key.clone()];
             keys.extend(upcoming(PREFETCHED_ROWS - 1).into_iter().filter_map(|position| self.key_at(position)));
-            self.store.prefetch(keys.iter().map(Key::row), self.part);
+            prefetch(&*self.store.engine, keys.iter().map(Key::row), self.part);
             self.prefetched = keys.len();
         }
 

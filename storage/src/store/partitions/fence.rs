@@ -17,7 +17,7 @@ use rondo_simulation::mutant;
 
 use crate::Key;
 use crate::store::rows::in_flight::EarlierWrites;
-use crate::store::{Inner, Partitions, ServingState, StoreError};
+use crate::store::{Partitions, ServingState, StoreCore, StoreError};
 
 /// The pause before [`Partitions::install`] looks again. Most writes take longer than this, because they wait for an fsync.
 const INSTALL_PAUSE: Duration = Duration::from_millis(1);
@@ -130,7 +130,7 @@ impl Partitions<'_> {
         fences: impl IntoIterator<Item = (PartitionId, Fence)>,
     ) -> Result<(), StoreError> {
         let earlier = self.raise_fences(epoch, fences)?;
-        while !self.inner.in_flight.are_done(earlier) {
+        while !self.core.writes.in_flight.are_done(earlier) {
             std::thread::sleep(INSTALL_PAUSE);
         }
         Ok(())
@@ -143,12 +143,12 @@ impl Partitions<'_> {
         epoch: Epoch,
         fences: impl IntoIterator<Item = (PartitionId, Fence)>,
     ) -> Result<EarlierWrites, StoreError> {
-        self.inner.serving.get().ok_or(StoreError::NotBegun)?.fences.raise(epoch, fences);
-        Ok(self.inner.in_flight.earlier())
+        self.core.serving()?.fences.raise(epoch, fences);
+        Ok(self.core.writes.in_flight.earlier())
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Returns true if the fence accepts a read that was planned with this epoch. Call it after the value was read.
     pub(in crate::store) fn accepts_read(&self, token: Token, planned: Epoch) -> bool {
         self.serving.get().is_none_or(|serving| serving.fences.accept_read(token, planned))

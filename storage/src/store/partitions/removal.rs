@@ -18,7 +18,7 @@ use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::{IndexChange, IndexEntries};
 use crate::store::scan::{IoMode, bounds};
 use crate::store::write::{Cause, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, Partitions, Rebuild, StoreError};
+use crate::store::{Partitions, Rebuild, Stability, StoreCore, StoreError};
 
 /// The number of rows removed per step.
 const PAGE_ROWS: usize = 256;
@@ -28,7 +28,7 @@ pub type BucketFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The removal of a partition, page by page. Dropped early, it leaves the remaining rows.
 pub struct PartitionRemoval {
-    inner: Arc<Inner>,
+    core: Arc<StoreCore>,
     partition: PartitionId,
     /// The buckets whose rows go. `None`: all.
     buckets: Option<BucketFilter>,
@@ -56,7 +56,7 @@ impl Partitions<'_> {
     /// If this node may have coordinated writes of the partition, it goes on as another storage instance (S2).
     pub fn remove(&self, partition: PartitionId) -> PartitionRemoval {
         PartitionRemoval {
-            inner: self.inner.clone(),
+            core: self.core.clone(),
             partition,
             buckets: None,
             after: None,
@@ -78,20 +78,20 @@ impl PartitionRemoval {
     /// [`Rebuild::Finished`]: the partition is then empty, also after a crash. After an error, call it again later.
     pub fn advance(&mut self) -> Result<Rebuild, StoreError> {
         if let Some(page) = self.queued.take() {
-            if !self.inner.in_flight.are_done(page.earlier) {
+            if !self.core.writes.in_flight.are_done(page.earlier) {
                 self.queued = Some(page);
                 return Ok(Rebuild::Waiting);
             }
-            if self.inner.engine.generation() != page.generation {
+            if self.core.engine.generation() != page.generation {
                 return Err(EngineError::Write("some rows may not be removed yet".into()).into());
             }
         }
-        let generation = self.inner.engine.generation();
+        let generation = self.core.engine.generation();
         if !std::mem::replace(&mut self.has_forgotten, true) && self.buckets.is_none() {
-            self.inner.forget_stable(self.partition)?;
+            Stability { core: &self.core }.forget(self.partition)?;
             // Even without rows, another pass waits until that is done.
             self.has_found = true;
-            self.queued = Some(QueuedPage { earlier: self.inner.in_flight.earlier(), generation });
+            self.queued = Some(QueuedPage { earlier: self.core.writes.in_flight.earlier(), generation });
         }
         let rows = self.next_rows()?;
         let Some(last) = rows.last().cloned() else {
@@ -102,27 +102,25 @@ impl PartitionRemoval {
         let keys = rows.into_iter().filter_map(|row| Key::from_row(row).ok());
         for key in keys.filter(|key| self.buckets.as_ref().is_none_or(|goes| goes(key.bucket()))) {
             self.has_found = true;
-            self.inner.remove_row(self.partition, &key)?;
+            self.remove_row(&key)?;
         }
         self.after = Some(last);
-        self.queued = Some(QueuedPage { earlier: self.inner.in_flight.earlier(), generation });
+        self.queued = Some(QueuedPage { earlier: self.core.writes.in_flight.earlier(), generation });
         Ok(Rebuild::Advanced)
     }
 
     fn next_rows(&self) -> Result<Vec<Bytes>, StoreError> {
-        let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
+        let serving = self.core.serving()?;
         let (first, last) = serving.trees.partitions().tokens(self.partition);
         let (from, to) = bounds(first, last, self.after.as_deref());
-        let rows = self.inner.engine.scan(Keyspace::Objects, &from, to.as_deref(), PAGE_ROWS);
-        let rows = rows.map_err(|error| self.inner.damaged_or(error))?;
+        let rows = self.core.engine.scan(Keyspace::Objects, &from, to.as_deref(), PAGE_ROWS);
+        let rows = rows.map_err(|error| self.core.counters.damaged_or(error))?;
         Ok(rows.into_iter().map(|(row, _)| row).collect())
     }
-}
 
-impl Inner {
-    fn remove_row(self: &Arc<Self>, partition: PartitionId, key: &Key) -> Result<(), StoreError> {
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
-        let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
+    fn remove_row(&self, key: &Key) -> Result<(), StoreError> {
+        let serving = self.core.serving()?;
+        let (access, state) = self.core.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let (replaced, before) = match state {
             StoredState::Nothing => return Ok(()),
             StoredState::Found { envelope, object, .. } => (digest_of(&envelope), Some(IndexEntries::of(&object))),
@@ -130,10 +128,10 @@ impl Inner {
             StoredState::Unreadable => (ReplacedRow::Unreadable, None),
         };
         // Before the key is unlocked, because the next dot for it must not cover those that are removed here (S2).
-        self.forget_instance(serving, &[partition]);
+        self.core.dots.forget_instance(serving, &[self.partition]);
         let (object, durability, hints) = (Bytes::new(), Durability::Fsync, SmallVec::new());
         let index = IndexChange { before, after: IndexEntries::default() };
-        self.commit(
+        self.core.commit(
             access,
             key,
             QueuedRow { replaced, object, durability, hints, index, cause: Cause::Upkeep },

@@ -21,7 +21,7 @@ use rondo_simulation::mutant;
 
 use crate::Key;
 use crate::engine::{Batch, Durability, Engine, EngineError, Keyspace, Write};
-use crate::store::{Inner, ServingState, Stability, StoreError, WriteCallback};
+use crate::store::{ServingState, Stability, StoreError, WriteCallback};
 use crate::versions::{ActorId, CausalContext, Dot, StableContext};
 
 /// The beginning of the rows in [`Keyspace::Meta`] that hold a partition's stable context. The partition follows.
@@ -214,7 +214,7 @@ impl Stability<'_> {
     /// look for it: the row may be gone.
     #[must_use]
     pub fn unsettled(&self, key: &Key, mut context: CausalContext) -> CausalContext {
-        if let Some(serving) = self.inner.serving.get() {
+        if let Some(serving) = self.core.serving.get() {
             serving.stable.of(key).settle(&mut context);
         }
         context
@@ -222,19 +222,19 @@ impl Stability<'_> {
 
     /// What every replica of the partition has seen, as far as this node knows (S7).
     pub fn context(&self, partition: PartitionId) -> Arc<StableContext> {
-        self.inner.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
+        self.core.serving.get().map(|serving| serving.stable.get(partition)).unwrap_or_default()
     }
 
     /// The present moment, for [`join`](Self::join). Read it before you check that the contexts are valid.
     pub fn moment(&self) -> StableMoment {
-        StableMoment(self.inner.serving.get().map_or(0, |serving| serving.stable.forgets.load(Ordering::SeqCst)))
+        StableMoment(self.core.serving.get().map_or(0, |serving| serving.stable.forgets.load(Ordering::SeqCst)))
     }
 
     /// Prepares for the copy of a partition from a replica that has seen all of `context`. Until
     /// [`accept_copies`](Self::accept_copies), [`merge`](crate::store::Store::merge) refuses objects that have no later write: they may
     /// have been replaced, and this node cannot tell yet.
     pub fn expect_copy(&self, partition: PartitionId, context: &StableContext) {
-        if let Some(serving) = self.inner.serving.get() {
+        if let Some(serving) = self.core.serving.get() {
             serving.stable.partitions[usize::from(partition.0)].write().expect(context);
         }
     }
@@ -242,7 +242,7 @@ impl Stability<'_> {
     /// Sets this node's place among the replicas that reads of each partition ask. `None` if it is no replica. Call it whenever
     /// fences are raised.
     pub fn follow_places(&self, places: impl IntoIterator<Item = (PartitionId, Option<u8>)>) {
-        if let Some(serving) = self.inner.serving.get() {
+        if let Some(serving) = self.core.serving.get() {
             for (partition, place) in places {
                 serving.stable.places[usize::from(partition.0)].store(place.unwrap_or(NO_PLACE), Ordering::Release);
             }
@@ -253,7 +253,7 @@ impl Stability<'_> {
     pub fn take_foreign_merge(&self, partition: PartitionId) -> bool {
         let take =
             |serving: &ServingState| serving.stable.foreign[usize::from(partition.0)].swap(false, Ordering::AcqRel);
-        self.inner.serving.get().is_some_and(take)
+        self.core.serving.get().is_some_and(take)
     }
 
     /// The highest counter of each storage instance in the objects of a partition, including those that were reaped. So each
@@ -263,7 +263,7 @@ impl Stability<'_> {
         if mutant("forgets deletes when n grows") {
             seen = CausalContext::default();
         }
-        for (actor, counter) in self.inner.serving.get()?.trees.counters_seen(partition)? {
+        for (actor, counter) in self.core.serving.get()?.trees.counters_seen(partition)? {
             seen.insert(Dot { actor, counter });
         }
         Some(seen.actors().collect())
@@ -273,8 +273,8 @@ impl Stability<'_> {
     /// Every write that has such a dot has begun, so it is one of those that [`earlier_writes`](crate::store::Store::earlier_writes)
     /// returns after this.
     pub fn counters_used(&self) -> ([ActorId; 2], u64) {
-        let session = self.inner.session();
-        ([session.actor, session.for_fallback(0).actor], self.inner.dots.last())
+        let session = self.core.dots.session(&*self.core.engine);
+        ([session.actor, session.for_fallback(0).actor], self.core.dots.last_counter())
     }
 
     /// Adds to the stable contexts of these partitions (S7). They are in force once `done` is called with success. It
@@ -285,8 +285,8 @@ impl Stability<'_> {
         since: StableMoment,
         done: WriteCallback,
     ) -> Result<(), StoreError> {
-        let inner = self.inner;
-        let serving = inner.serving.get().ok_or(StoreError::NotBegun)?;
+        let core = self.core;
+        let serving = core.serving()?;
         let _in_order = serving.stable.replication.lock();
         let joined = contexts.into_iter().map(|(partition, new)| {
             let mut joined = (*serving.stable.get(partition)).clone();
@@ -305,32 +305,33 @@ impl Stability<'_> {
             key: row_of(*partition),
             value: Some(postcard::to_vec(context).expect("a context has an encoding").into()),
         };
-        let (mut batch, inner): (Batch, _) = (joined.iter().map(row).collect(), inner.clone());
+        let (mut batch, core): (Batch, _) = (joined.iter().map(row).collect(), core.clone());
         let finish = Box::new(move |result: Result<(), EngineError>| {
-            let set = || inner.serving.get().is_some_and(|serving| serving.stable.set(joined, since));
+            let set = || core.serving.get().is_some_and(|serving| serving.stable.set(joined, since));
             let forgotten = || EngineError::Write("the stable context was forgotten meanwhile".into());
             done(result.and_then(|()| if set() { Ok(()) } else { Err(forgotten()) }));
         });
         // After a restart, a context without these times would mean that any row may have been reaped.
-        self.inner.removed_receipts.save(|times| {
+        self.core.writes.removed_receipts.save(|times| {
             batch.extend(times);
-            Ok(self.inner.engine.submit(self.inner.engine.generation(), batch, Durability::Fsync, finish)?)
+            Ok(self.core.engine.submit(self.core.engine.generation(), batch, Durability::Fsync, finish)?)
         })
     }
 
     /// Notes that this node has copied these partitions from every source. So it has all that the sources have seen.
     pub fn accept_copies(&self, partitions: &[PartitionId]) {
-        let Some(serving) = self.inner.serving.get() else { return };
+        let Some(serving) = self.core.serving.get() else { return };
         let since = StableMoment(serving.stable.forgets.load(Ordering::SeqCst));
-        let is_whole =
-            |partition: &&PartitionId| self.inner.eligibility.covers(serving.stable.count.tokens(**partition).0);
+        let is_whole = |partition: &&PartitionId| {
+            self.core.recovery.eligibility.covers(serving.stable.count.tokens(**partition).0)
+        };
         let expected = partitions.iter().filter(is_whole).filter_map(|&partition| {
             let expected = serving.stable.partitions[usize::from(partition.0)].read().expected.clone()?;
             Some((partition, (*expected).clone()))
         });
         let expected: Vec<_> = expected.collect();
         if serving.stable.allow_reaping() || expected.iter().any(|(_, context)| !context.seen.is_empty()) {
-            self.inner.removed_receipts.note_unknown(self.inner.clock.now_us());
+            self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
         // Without it, the context stays empty until the replicas agree again.
         if let Err(error) = self.join(expected, since, Box::new(|_| ())) {
@@ -342,7 +343,7 @@ impl Stability<'_> {
     /// takes effect. The stable contexts also hold for a bucket that this node begins to own: it has copied the bucket in a
     /// resize, or the bucket is empty.
     pub fn follow_replication(&self, replication: &BTreeMap<String, u8>) -> Result<(), StoreError> {
-        let Some(serving) = self.inner.serving.get() else { return Ok(()) };
+        let Some(serving) = self.core.serving.get() else { return Ok(()) };
         let stable = &serving.stable;
         let mut known = stable.replication.lock();
         if *known == *replication {
@@ -351,7 +352,7 @@ impl Stability<'_> {
         let grows = |bucket: &String| n_of(&known, bucket) < n_of(replication, bucket);
         if known.keys().chain(replication.keys()).any(grows) && stable.allow_reaping() {
             // An empty bucket is not copied, but its former replicas may have reaped rows.
-            self.inner.removed_receipts.note_unknown(self.inner.clock.now_us());
+            self.core.writes.removed_receipts.note_unknown(self.core.clock.now_us());
         }
         if mutant("forgets deletes when n grows") && known.keys().any(grows) {
             let is_later = |partition: &u16| stable.places[usize::from(*partition)].load(Ordering::Acquire) > 0;
@@ -360,8 +361,8 @@ impl Stability<'_> {
         let value = serde_json::to_vec(replication).expect("names and numbers have a JSON form");
         let row =
             Write { keyspace: Keyspace::Meta, key: Bytes::from_static(REPLICATION_ROW), value: Some(value.into()) };
-        self.inner.engine.submit(
-            self.inner.engine.generation(),
+        self.core.engine.submit(
+            self.core.engine.generation(),
             Batch::from_iter([row]),
             Durability::Interval,
             Box::new(|_| ()),
@@ -370,15 +371,13 @@ impl Stability<'_> {
         known.clone_from(replication);
         Ok(())
     }
-}
 
-impl Inner {
     /// Forgets the stable context of a partition that this node owns no longer. Its row goes with the writes that are in
     /// flight.
-    pub(in crate::store) fn forget_stable(self: &Arc<Self>, partition: PartitionId) -> Result<(), StoreError> {
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
+    pub(in crate::store) fn forget(&self, partition: PartitionId) -> Result<(), StoreError> {
+        let serving = self.core.serving()?;
         let _in_order = serving.stable.replication.lock();
         serving.stable.forget(partition);
-        self.remove_entry(&row_of(partition), self.engine.generation())
+        self.core.remove_entry(&row_of(partition), self.core.engine.generation())
     }
 }

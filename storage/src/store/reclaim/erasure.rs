@@ -21,11 +21,11 @@ impl Recovery<'_> {
     /// Takes the next step of an erasure, and returns the bytes that are left. See [`Engine::erase`](crate::engine::Engine::erase).
     /// Waits for the disk.
     pub fn erase(&self, bytes_max: u64) -> Result<u64, ErasureFailure> {
-        let left_bytes = self.inner.engine.erase(bytes_max)?;
+        let left_bytes = self.core.engine.erase(bytes_max)?;
 
         // Such a folder may have the last copy of a write, so only an operator can give it up.
         if left_bytes == 0
-            && let Some(lifecycle) = &self.inner.lifecycle
+            && let Some(lifecycle) = &self.core.lifecycle
             && let Some(folder) = lifecycle.directory.old_folder()?
         {
             return Err(ErasureFailure::OldFolder(folder));

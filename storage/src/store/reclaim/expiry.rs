@@ -24,9 +24,10 @@ use crate::store::partitions::merkle::ReplacedRow;
 use crate::store::rows::heads::OldValues;
 use crate::store::rows::index::{IndexChange, IndexEntries, expiry_row, name_row, row_expiring, time_of_expiry};
 use crate::store::rows::pass::{Cursor, Job};
+use crate::store::rows::prefetch::prefetch;
 use crate::store::scan::IoMode;
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, RowPart, StoreError};
+use crate::store::{RowPart, StoreCore, StoreError};
 use crate::versions::Object;
 
 /// A value is dropped this long after it has expired. Until then, a node whose clock is behind may still return it.
@@ -55,17 +56,17 @@ impl Job for Expiry {
     // Each page ends with a wait for its writes. With short pages, clients could write faster than this pass.
     const PAGE_ROWS: usize = 1_024;
 
-    fn take_due(&mut self, store: &Inner) -> Option<Range<u64>> {
-        let now = Some(store.seconds.now()).filter(|now| *now >= self.next_pass)?;
-        let until_us = store.dropped_until_us().min(store.unnoted_expiries_us());
+    fn take_due(&mut self, store: &StoreCore) -> Option<Range<u64>> {
+        let now = Some(store.clock.seconds()).filter(|now| *now >= self.next_pass)?;
+        let until_us = store.dropped_until_us().min(store.buckets.unnoted_expiries_us());
         if now >= self.counted_at + self.documents / COUNTED_PER_SECOND || until_us < self.done_until_us {
             *self = Self { counted_at: now, ..Self::default() };
         }
         Some(std::mem::replace(&mut self.done_until_us, until_us)..until_us)
     }
 
-    fn page(&mut self, store: &Arc<Inner>, times: &Range<u64>, cursor: &mut Cursor) -> Result<(), StoreError> {
-        self.next_pass = store.seconds.now() + PAUSE_SECONDS;
+    fn page(&mut self, store: &Arc<StoreCore>, times: &Range<u64>, cursor: &mut Cursor) -> Result<(), StoreError> {
+        self.next_pass = store.clock.seconds() + PAUSE_SECONDS;
         store.check_space(AllowedWrites::Deletes)?;
         // The clock may have been put right since the pass began.
         let until_us = times.end.min(store.dropped_until_us());
@@ -90,16 +91,16 @@ impl Job for Expiry {
         Ok(())
     }
 
-    fn postpone(&mut self, _: &Inner, _: Range<u64>, error: &StoreError) {
+    fn postpone(&mut self, _: &StoreCore, _: Range<u64>, error: &StoreError) {
         *self = Self { next_pass: self.next_pass, ..Self::default() };
         tracing::debug!(%error, "expired values are dropped later");
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Values that had expired at this time, in µs since 1970, are dropped.
     pub(in crate::store) fn dropped_until_us(&self) -> u64 {
-        self.clock.now_us().min(self.agreed_us.load(Ordering::Relaxed)).saturating_sub(KEPT_FOR_US)
+        self.clock.agreed_us().saturating_sub(KEPT_FOR_US)
     }
 
     /// Whether all replicas know that the time of this entry has passed.
@@ -118,15 +119,15 @@ impl Inner {
                 continue;
             }
 
-            if self.gate(key.bucket()).holds_documents() || self.indexes.are_maintained_for(key.bucket()) {
+            if self.buckets.gate(key.bucket()).holds_documents() || self.indexes.are_maintained_for(key.bucket()) {
                 whole.push(key);
             } else {
                 heads.push(key);
             }
         }
 
-        self.prefetch(whole.iter().map(Key::row), RowPart::Whole);
-        self.prefetch(heads.iter().map(Key::row), RowPart::Head);
+        prefetch(&*self.engine, whole.iter().map(Key::row), RowPart::Whole);
+        prefetch(&*self.engine, heads.iter().map(Key::row), RowPart::Head);
     }
 
     /// Returns the size of the row if it is a document, which stays.
@@ -159,7 +160,7 @@ impl Inner {
             // It is reaped or shrunk, once no replica can have a later TTL for it.
             self.add_dead_row(&Bytes::copy_from_slice(key.row()));
             // An earlier release would not give a renewed document its name again.
-            if self.has_exact_writes.load(Ordering::Relaxed) && object.expiries_us().eq(time_of_expiry(expiry)) {
+            if self.features.has_exact_writes() && object.expiries_us().eq(time_of_expiry(expiry)) {
                 return self.unlist(&access, (key, &object), expiry, bytes).map(|()| Some(bytes));
             }
         }
@@ -192,24 +193,5 @@ impl Inner {
             entries.extend(indexing.between(key, [Some(document), None], true));
         }
         self.write_entries(entries, access.session.generation, Durability::Interval)
-    }
-
-    /// Removes an entry of the index for which there is no row any more. `generation`: from before that was known (E6).
-    pub(in crate::store) fn remove_entry(self: &Arc<Self>, entry: &Bytes, generation: u64) -> Result<(), StoreError> {
-        let row = Write { keyspace: Keyspace::Meta, key: entry.clone(), value: None };
-        self.write_entries(SmallVec::from([row]), generation, Durability::Interval)
-    }
-
-    /// Queues changes of an index. They count as writes in flight, so a pass waits for them.
-    pub(in crate::store) fn write_entries(
-        self: &Arc<Self>,
-        entries: Batch,
-        generation: u64,
-        durability: Durability,
-    ) -> Result<(), StoreError> {
-        let (turn, inner) = (self.in_flight.begin(), self.clone());
-        let done = Box::new(move |_| inner.in_flight.leave(turn));
-        let submitted = self.engine.submit(generation, entries, durability, done);
-        submitted.inspect_err(|_| self.in_flight.leave(turn)).map_err(StoreError::from)
     }
 }

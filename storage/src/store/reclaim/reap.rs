@@ -6,7 +6,6 @@
 //! partition's stable context has grown.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rondo_ring::{Epoch, PartitionId};
@@ -22,10 +21,11 @@ use crate::store::partitions::merkle::ReplacedRow;
 use crate::store::reclaim::removed_receipts::Removal;
 use crate::store::rows::index::{IndexChange, IndexEntries, dead_row, row_of_dead};
 use crate::store::rows::pass::{Cursor, Job};
+use crate::store::rows::prefetch::prefetch;
 use crate::store::scan::{IoMode, bounds};
 use crate::store::status::add_one;
 use crate::store::write::{Cause, KeyAccess, QueuedRow, StoredState, digest_of};
-use crate::store::{Inner, RowPart, StoreError};
+use crate::store::{RowPart, StoreCore, StoreError};
 use crate::versions::Object;
 
 /// Goes through the dead rows of one partition.
@@ -35,20 +35,21 @@ impl Job for Reaping {
     type Subject = PartitionId;
     const PAGE_ROWS: usize = 1_024;
 
-    fn take_due(&mut self, store: &Inner) -> Option<PartitionId> {
+    fn take_due(&mut self, store: &StoreCore) -> Option<PartitionId> {
         store.serving.get()?.stable.take_due()
     }
 
-    fn page(&mut self, store: &Arc<Inner>, partition: &PartitionId, cursor: &mut Cursor) -> Result<(), StoreError> {
+    fn page(&mut self, store: &Arc<StoreCore>, partition: &PartitionId, cursor: &mut Cursor) -> Result<(), StoreError> {
         store.check_space(AllowedWrites::Deletes)?;
-        let (first, last) = store.serving.get().ok_or(StoreError::NotBegun)?.trees.partitions().tokens(*partition);
+        let (first, last) = store.serving()?.trees.partitions().tokens(*partition);
         let (from, to) = bounds(first, last, None);
         // All tokens are followed by the end of the index.
         let to = dead_row(to.as_deref().unwrap_or(&[u8::MAX; 9]));
         let dead = cursor.read(store, Keyspace::Meta, &dead_row(&from), Some(&to))?;
-        let agreed_us = store.serving.get().ok_or(StoreError::NotBegun)?.stable.get(*partition).expired_us;
+        let agreed_us = store.serving()?.stable.get(*partition).expired_us;
         let is_kept = |key: &Key, time: &Bytes| {
-            time.first_chunk().is_some_and(|time| store.keeps_dead_row(key, u64::from_le_bytes(*time), agreed_us))
+            time.first_chunk()
+                .is_some_and(|time| store.buckets.keeps_dead_row(key, u64::from_le_bytes(*time), agreed_us))
         };
 
         let mut due = Vec::new();
@@ -60,14 +61,14 @@ impl Job for Reaping {
             }
         }
 
-        store.prefetch(due.iter().map(|(key, _)| key.row()), RowPart::Whole);
+        prefetch(&*store.engine, due.iter().map(|(key, _)| key.row()), RowPart::Whole);
         for (key, entry) in &due {
             store.reap(key, entry)?;
         }
         Ok(())
     }
 
-    fn postpone(&mut self, store: &Inner, partition: PartitionId, error: &StoreError) {
+    fn postpone(&mut self, store: &StoreCore, partition: PartitionId, error: &StoreError) {
         tracing::debug!(%error, "dead rows are removed later");
         if let Some(serving) = store.serving.get() {
             serving.stable.set_due(partition);
@@ -75,7 +76,7 @@ impl Job for Reaping {
     }
 }
 
-impl Inner {
+impl StoreCore {
     fn reap(self: &Arc<Self>, key: &Key, entry: &Bytes) -> Result<(), StoreError> {
         let (access, state) = self.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         let StoredState::Found { envelope, mut object, .. } = state else {
@@ -88,14 +89,15 @@ impl Inner {
             return Ok(());
         }
 
-        let stable = self.serving.get().ok_or(StoreError::NotBegun)?.stable.of(key);
+        let stable = self.serving()?.stable.of(key);
         let (replaced, before) = (digest_of(&envelope), IndexEntries::of(&object));
         let changed_us = last_change_us(&object);
-        let Some(changed_us) = changed_us.filter(|time| self.keeps_dead_row(key, *time, stable.expired_us)) else {
+        let Some(changed_us) = changed_us.filter(|time| self.buckets.keeps_dead_row(key, *time, stable.expired_us))
+        else {
             return self.remove_reaped(access, key, (replaced, before), &object);
         };
         // The kept changes get the expiry from the document's entry in the index of expiry times, which goes with its fields.
-        if object.expiries_us().any(|time| time >= self.unnoted_expiries_us()) {
+        if object.expiries_us().any(|time| time >= self.buckets.unnoted_expiries_us()) {
             return Ok(());
         }
         if stable.shrink(&mut object) {
@@ -111,7 +113,7 @@ impl Inner {
     /// Whether nothing needs the row any more, except perhaps the kept changes.
     pub(super) fn may_reap(&self, access: &KeyAccess<'_>, key: &Key, object: &Object) -> bool {
         // A snapshot may have a value of this key, and a backup finds that through this row.
-        if object.register().is_some() && self.snapshots.load(Ordering::SeqCst) > 0 {
+        if object.register().is_some() && self.registers.has_snapshots() {
             return false;
         }
 

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use crate::Key;
 use crate::engine::{Durability, Engine, Keyspace, Write};
 use crate::store::write::KeyAccess;
-use crate::store::{Inner, StoreError};
+use crate::store::{StoreCore, StoreError};
 use crate::versions::{Metadata, Object, Receipt};
 
 /// The row in [`Keyspace::Meta`] with the latest times of both kinds of [`Removal`], from cluster version 9 on.
@@ -167,7 +167,7 @@ impl RemovedReceipts {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Notes the receipts of a row before its removal is queued. If this write fails, the removal fails too (E6).
     pub(in crate::store) fn note_removal(
         self: &Arc<Self>,
@@ -176,10 +176,10 @@ impl Inner {
         object: &Object,
         removal: Removal,
     ) -> Result<(), StoreError> {
-        if !self.removed_receipts.note(key, object, removal, self.clock.now_us()) {
+        if !self.writes.removed_receipts.note(key, object, removal, self.clock.now_us()) {
             return Ok(());
         }
         let queue = |row| self.write_entries(SmallVec::from([row]), access.session.generation, Durability::Interval);
-        self.removed_receipts.save(|row| row.map_or(Ok(()), queue))
+        self.writes.removed_receipts.save(|row| row.map_or(Ok(()), queue))
     }
 }

@@ -13,7 +13,8 @@ use crate::Key;
 use crate::engine::{Durability, Keyspace, Write};
 use crate::store::buckets::generations::Writer;
 use crate::store::rows::pass::{Cursor, Job};
-use crate::store::{Inner, IoMode, RowPart, StoreError};
+use crate::store::rows::prefetch::prefetch;
+use crate::store::{IoMode, RowPart, StoreCore, StoreError};
 
 /// The beginning of the rows in [`Keyspace::Meta`] with the generation for which a bucket was swept. Its name follows.
 const SWEPT: &[u8] = b"swept/";
@@ -37,24 +38,24 @@ impl Job for Sweep {
     // A write that is still queued may be of the ended generation.
     const AWAITS_EARLIER_WRITES: bool = true;
 
-    fn take_due(&mut self, store: &Inner) -> Option<Self::Subject> {
+    fn take_due(&mut self, store: &StoreCore) -> Option<Self::Subject> {
         loop {
             let bucket = self.due.lock().pop_first()?;
-            let mark = Bytes::copy_from_slice(&store.gate(&bucket).generation().0.to_le_bytes());
+            let mark = Bytes::copy_from_slice(&store.buckets.gate(&bucket).generation().0.to_le_bytes());
             if store.engine.get(Keyspace::Meta, &swept_row(&bucket)).ok().flatten().as_ref() != Some(&mark) {
                 return Some((bucket, mark));
             }
         }
     }
 
-    fn page(&mut self, store: &Arc<Inner>, subject: &Self::Subject, cursor: &mut Cursor) -> Result<(), StoreError> {
-        let (serving, (bucket, mark)) = (store.serving.get().ok_or(StoreError::NotBegun)?, subject);
+    fn page(&mut self, store: &Arc<StoreCore>, subject: &Self::Subject, cursor: &mut Cursor) -> Result<(), StoreError> {
+        let (serving, (bucket, mark)) = (store.serving()?, subject);
         let [from, to] = [0, 1].map(|end| [bucket.as_bytes(), &[end]].concat());
         let names = cursor.read(store, Keyspace::Names, &from, Some(&to))?;
         let key_of = |name: &[u8]| Key::new(bucket, std::str::from_utf8(&name[from.len()..]).ok()?).ok();
         let keys: Vec<Key> = names.iter().filter_map(|(name, _)| key_of(name)).collect();
 
-        store.prefetch(keys.iter().map(Key::row), RowPart::Whole);
+        prefetch(&*store.engine, keys.iter().map(Key::row), RowPart::Whole);
         for key in &keys {
             store.admit(key, Writer::Background, None, Epoch::ANY, IoMode::Blocking)?;
         }
@@ -67,7 +68,7 @@ impl Job for Sweep {
         Ok(())
     }
 
-    fn postpone(&mut self, _: &Inner, (bucket, _): Self::Subject, error: &StoreError) {
+    fn postpone(&mut self, _: &StoreCore, (bucket, _): Self::Subject, error: &StoreError) {
         tracing::debug!(%error, bucket, "the rows of ended generations are removed later");
         self.request(&bucket);
     }

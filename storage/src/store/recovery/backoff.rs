@@ -1,26 +1,11 @@
 //! Retries after a failure, with a pause that doubles.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use rondo_backoff::Backoff;
 
 /// The longest pause in seconds.
 pub(super) const SECONDS_MAX: u64 = 64;
-
-/// The store's clock in seconds, advanced by each [`tick`](crate::store::Store::tick).
-#[derive(Debug, Default)]
-pub(in crate::store) struct SecondsClock(AtomicU64);
-
-impl SecondsClock {
-    pub(in crate::store) fn tick(&self) {
-        self.0.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(in crate::store) fn now(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-}
 
 /// When work that has failed may run again: not before the second `until`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,9 +11,9 @@
 use rondo_ring::{PartitionCount, PartitionId, Token};
 
 use crate::engine::{Damage, Keyspace};
-use crate::store::{DirectoryError, Inner, ServingState};
+use crate::store::{DirectoryError, ServingState, StoreCore};
 
-impl Inner {
+impl StoreCore {
     /// Runs once a second, and before the first read after a start: a damaged commit log may have lost rows without a
     /// trace.
     pub(in crate::store) fn handle_damage(&self, serving: &ServingState) -> Result<(), DirectoryError> {
@@ -29,7 +29,7 @@ impl Inner {
             );
             self.record_loss(serving, &lost)?;
             // Waits for writes that build on an old row or use the previous instance.
-            self.stripes.pass();
+            self.writes.stripes.pass();
             lost.iter().for_each(|&partition| serving.trees.forget(partition));
             self.lifecycle.iter().try_for_each(|lifecycle| lifecycle.flushed_trees.discard())?;
         }
@@ -39,12 +39,12 @@ impl Inner {
                 Keyspace::Hints => {
                     // The damaged hints may contain writes that this node coordinated as a fallback. Its next dot must
                     // not cover them.
-                    self.stripes.forget_hints(self.dots.last());
+                    self.writes.stripes.forget_hints(self.dots.last_counter());
                     self.hints.lose();
                 }
                 Keyspace::Meta => {
-                    self.peer_disks.save_again();
-                    if let Err(error) = self.write_all_promises(serving) {
+                    self.recovery.peer_disks.save_again();
+                    if let Err(error) = serving.rounds.write_all_promises(&*self.engine) {
                         // The damage stays noted, and is handled again.
                         tracing::warn!(%error, "promises to leaders could not be written again");
                         continue;
@@ -55,7 +55,7 @@ impl Inner {
             self.engine.give_up(damage);
         }
         if !lost.is_empty() {
-            self.value_cache.clear();
+            self.writes.value_cache.clear();
         }
         Ok(())
     }
@@ -67,8 +67,10 @@ impl Inner {
         serving: &ServingState,
         partitions: &[PartitionId],
     ) -> Result<(), DirectoryError> {
-        self.eligibility.remove(serving.trees.partitions(), partitions, |untrusted| self.save_untrusted(untrusted))?;
-        self.forget_instance(serving, partitions);
+        self.recovery
+            .eligibility
+            .remove(serving.trees.partitions(), partitions, |untrusted| self.save_untrusted(untrusted))?;
+        self.dots.forget_instance(serving, partitions);
         partitions.iter().for_each(|partition| serving.stable.suspend(*partition));
         Ok(())
     }

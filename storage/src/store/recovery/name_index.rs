@@ -9,8 +9,9 @@ use rondo_ring::Token;
 
 use super::backoff;
 use crate::engine::{Batch, Damage, Durability, Keyspace, Rows, Write};
+use crate::store::feed::ChangeFeed;
 use crate::store::rows::pass::{Cursor, Job};
-use crate::store::{Inner, StoreError};
+use crate::store::{StoreCore, StoreError};
 use crate::versions::Object;
 
 /// Goes through all objects.
@@ -21,13 +22,13 @@ impl Job for NameIndexRepair {
     const PAGE_ROWS: usize = 1_024;
     const PAUSE_SECONDS_MAX: u64 = backoff::SECONDS_MAX;
 
-    fn take_due(&mut self, store: &Inner) -> Option<Damage> {
+    fn take_due(&mut self, store: &StoreCore) -> Option<Damage> {
         store.engine.damage().into_iter().find(|it| it.keyspace == Keyspace::Names && store.indexes.can_lose(it))
     }
 
-    fn page(&mut self, store: &Arc<Inner>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {
+    fn page(&mut self, store: &Arc<StoreCore>, damage: &Damage, cursor: &mut Cursor) -> Result<(), StoreError> {
         if cursor.is_at_start() {
-            store.note_damaged_changes(damage)?;
+            ChangeFeed::of(store).note_damaged_changes(damage)?;
         }
         let rows = cursor.read(store, Keyspace::Objects, &[], None)?;
         let names = names_in(damage, &rows);
@@ -40,7 +41,7 @@ impl Job for NameIndexRepair {
         Ok(())
     }
 
-    fn postpone(&mut self, _: &Inner, _: Damage, error: &StoreError) {
+    fn postpone(&mut self, _: &StoreCore, _: Damage, error: &StoreError) {
         tracing::warn!(%error, "damaged names cannot be repaired yet");
     }
 }

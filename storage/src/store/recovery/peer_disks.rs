@@ -2,7 +2,6 @@
 //! disk that was put back (`docs/decisions/0004-storage-instances.md`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -16,7 +15,7 @@ use crate::Key;
 use crate::engine::{Durability, Engine, EngineError, Keyspace, Write};
 use crate::store::directory::disk_space::AllowedWrites;
 use crate::store::directory::starts::{ReportedDisk, StartHistory, StartVerdict, assess_start};
-use crate::store::{DirectoryError, DiskRecords, Inner, StoreError};
+use crate::store::{DirectoryError, DiskRecords, StoreError};
 
 /// The row that stores the last report of each node.
 pub(in crate::store) const ROW: &[u8] = b"store/seen";
@@ -150,22 +149,6 @@ impl PeerDisks {
     }
 }
 
-impl Inner {
-    /// Saves the last reports if they have changed and the disk is not full. Does not wait for the disk.
-    pub(in crate::store) fn save_peer_disks(self: &Arc<Self>) {
-        let has_room = self.guard.allowed() != AllowedWrites::Nothing;
-        let Some(reported) = has_room.then(|| self.peer_disks.unsaved()).flatten() else { return };
-        let inner = self.clone();
-        let done = Box::new(move |result: Result<(), EngineError>| {
-            inner.peer_disks.unsaved.fetch_or(result.is_err(), Ordering::AcqRel);
-        });
-        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(reported.into()) };
-        if self.engine.submit(self.engine.generation(), SmallVec::from([row]), Durability::Fsync, done).is_err() {
-            self.peer_disks.unsaved.store(true, Ordering::Release);
-        }
-    }
-}
-
 impl DiskRecords<'_> {
     /// This node's starts, to be stored with its disk.
     pub fn starts(&self) -> StartHistory {
@@ -177,7 +160,7 @@ impl DiskRecords<'_> {
         let state = self.disks.state.lock();
         let Some(peer) = state.peers.get(&node) else { return DiskReport::default() };
         let own = state.own.last().filter(|_| peer.has_reported_all);
-        DiskReport { sender: own.map(|start| self.inner.sync_progress.progress(start)), receiver: peer.reported }
+        DiskReport { sender: own.map(|start| self.core.writes.sync_progress.progress(start)), receiver: peer.reported }
     }
 
     /// Processes the disk report of a message. Returns `false` if it shows that this disk lacks writes that it once
@@ -196,11 +179,11 @@ impl DiskRecords<'_> {
             memory.unsaved.store(true, Ordering::Release);
         }
         if after.map(|seen| seen.start) != before.map(|seen| seen.start) {
-            self.inner.save_peer_disks();
+            self.save_reports();
         }
-        if let (Some(verdict), Some(serving)) = (verdict, self.inner.serving.get()) {
+        if let (Some(verdict), Some(serving)) = (verdict, self.core.serving.get()) {
             tracing::error!(%from, ?verdict, "this disk is an older copy: its reads will count again after a refill");
-            self.inner.eligibility.distrust_all(serving.trees.partitions());
+            self.core.recovery.eligibility.distrust_all(serving.trees.partitions());
             serving.stable.suspend_all();
         }
         verdict.is_none()
@@ -228,7 +211,7 @@ impl DiskRecords<'_> {
             if bytes >= bytes_max {
                 return Ok(DiskRecord { reported, rows, next: Some(token) });
             }
-            let page = self.inner.scan((token, token), None, ROWS_OF_TOKEN_MAX, usize::MAX)?;
+            let page = self.core.scan((token, token), None, ROWS_OF_TOKEN_MAX, usize::MAX)?;
             bytes += page.rows.iter().map(|(row, envelope)| row.len() + envelope.len()).sum::<usize>();
             rows.extend(page.rows);
         }
@@ -240,10 +223,10 @@ impl DiskRecords<'_> {
     /// the disk if the node's answer changed the verdict on this disk.
     pub fn note_all_reported(&self, node: NodeId) -> Result<(), DirectoryError> {
         let own = self.starts();
-        if let Some(lifecycle) = &self.inner.lifecycle
+        if let Some(lifecycle) = &self.core.lifecycle
             && lifecycle.directory.starts() != own
         {
-            let untrusted = self.inner.eligibility.current();
+            let untrusted = self.core.recovery.eligibility.current();
             lifecycle.directory.change(|identity| (identity.starts, identity.distrust) = (own, untrusted))?;
         }
         self.disks.state.lock().peers.entry(node).or_default().has_reported_all = true;
@@ -253,6 +236,25 @@ impl DiskRecords<'_> {
     /// Returns true if [`note_all_reported`](Self::note_all_reported) was called for the node.
     pub fn has_reported_all(&self, node: NodeId) -> bool {
         self.disks.state.lock().peers.get(&node).is_some_and(|peer| peer.has_reported_all)
+    }
+
+    /// Saves the last reports if they have changed and the disk is not full. Does not wait for the disk.
+    pub(in crate::store) fn save_reports(&self) {
+        let has_room = self.core.writes.guard.allowed() != AllowedWrites::Nothing;
+        let Some(reported) = has_room.then(|| self.disks.unsaved()).flatten() else { return };
+        let core = self.core.clone();
+        let done = Box::new(move |result: Result<(), EngineError>| {
+            core.recovery.peer_disks.unsaved.fetch_or(result.is_err(), Ordering::AcqRel);
+        });
+        let row = Write { keyspace: Keyspace::Meta, key: Bytes::from_static(ROW), value: Some(reported.into()) };
+        if self
+            .core
+            .engine
+            .submit(self.core.engine.generation(), SmallVec::from([row]), Durability::Fsync, done)
+            .is_err()
+        {
+            self.disks.unsaved.store(true, Ordering::Release);
+        }
     }
 }
 

@@ -62,12 +62,12 @@ struct QuarantinePass {
 impl Recovery<'_> {
     /// The sync status of a partition on this node. A node that lost its own data asks for it.
     pub fn sync_status(&self, partition: PartitionId) -> PartitionSyncStatus {
-        let Some(serving) = self.inner.serving.get() else { return PartitionSyncStatus::Recovering };
+        let Some(serving) = self.core.serving.get() else { return PartitionSyncStatus::Recovering };
         let (first, _) = serving.trees.partitions().tokens(partition);
         let has_unread = || {
-            self.inner.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.directory.unread_quarantined().is_empty())
+            self.core.lifecycle.as_ref().is_some_and(|lifecycle| !lifecycle.directory.unread_quarantined().is_empty())
         };
-        match self.inner.eligibility.covers(first) {
+        match self.core.recovery.eligibility.covers(first) {
             true => PartitionSyncStatus::Complete,
             false if has_unread() => PartitionSyncStatus::Recovering,
             false => PartitionSyncStatus::Recovered,
@@ -79,8 +79,8 @@ impl QuarantineReader {
     /// Merges the next page of an engine that was moved aside. Returns [`Rebuild::Finished`] if there is none, or
     /// during the pause after a failure.
     pub(in crate::store) fn step(&mut self, store: &Store) -> Rebuild {
-        let Some(lifecycle) = &store.inner.lifecycle else { return Rebuild::Finished };
-        let now = store.inner.seconds.now();
+        let Some(lifecycle) = &store.core.lifecycle else { return Rebuild::Finished };
+        let now = store.core.clock.seconds();
         if !self.backoff.is_over(now) {
             return Rebuild::Finished;
         }
@@ -95,7 +95,7 @@ impl QuarantineReader {
             Err(error) => {
                 tracing::warn!(aside = %path.display(), %error, "an engine that was moved aside cannot be read completely");
                 *self = Self { pass: None, backoff: self.backoff.longer(now) };
-                if store.inner.eligibility.is_whole() {
+                if store.core.recovery.eligibility.is_whole() {
                     // The other replicas had all writes. If this fails, it is tried again after the next pause.
                     let _ = lifecycle.directory.forget_quarantined(&path);
                 }

@@ -12,7 +12,7 @@ use crate::store::reclaim::{expiry::Expiry, reap::Reaping, sweep::Sweep};
 use crate::store::rows::in_flight::EarlierWrites;
 use crate::store::rows::index::intent_row;
 use crate::store::rows::pass::PagedPass;
-use crate::store::{Inner, Recovery, Store, scan};
+use crate::store::{Recovery, Store, scan};
 use crate::versions::ActorId;
 
 /// The maximum number of rows per page. The engine may end a page earlier because of its size.
@@ -74,37 +74,35 @@ impl Recovery<'_> {
         let Some(mut passes) = self.store.passes.try_lock() else { return Rebuild::Waiting };
         let steps: [fn(&mut Passes, &Store) -> Rebuild; _] = [
             |passes, store| passes.quarantine.step(store),
-            |passes, store| passes.names.step(&store.inner),
-            |passes, store| passes.sweep.step(&store.inner),
-            |passes, store| store.inner.digest_step(&mut passes.digests),
-            |passes, store| store.inner.review_step(&mut passes.review_due),
-            |passes, store| passes.kept_expiries.step(&store.inner),
-            |passes, store| passes.expiry.step(&store.inner),
-            |passes, store| passes.reaping.step(&store.inner),
-            |passes, store| passes.change_feed.step(&store.inner),
+            |passes, store| passes.names.step(&store.core),
+            |passes, store| passes.sweep.step(&store.core),
+            |passes, store| store.recovery().digest_step(&mut passes.digests),
+            |passes, store| store.recovery().review_step(&mut passes.review_due),
+            |passes, store| passes.kept_expiries.step(&store.core),
+            |passes, store| passes.expiry.step(&store.core),
+            |passes, store| passes.reaping.step(&store.core),
+            |passes, store| passes.change_feed.step(&store.core),
         ];
         let mut results = steps.iter().map(|step| step(&mut passes, self.store));
         results.find(|result| *result != Rebuild::Finished).unwrap_or(Rebuild::Finished)
     }
-}
 
-impl Inner {
     fn digest_step(&self, waiting: &mut Option<PendingScan>) -> Rebuild {
-        let Some(serving) = self.serving.get() else { return Rebuild::Waiting };
-        if self.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.flushed_trees.replay_step(&serving.trees)) {
+        let Some(serving) = self.core.serving.get() else { return Rebuild::Waiting };
+        if self.core.lifecycle.as_ref().is_some_and(|lifecycle| lifecycle.flushed_trees.replay_step(&serving.trees)) {
             return Rebuild::Advanced;
         }
         if waiting.is_none() {
-            let now = self.seconds.now();
+            let now = self.core.clock.seconds();
             let Some((partition, after)) = serving.trees.begin_page(now) else { return Rebuild::Finished };
             let Some(page) = self.read_page(serving.trees.partitions(), partition, &after) else {
                 serving.trees.fail(partition, now);
                 return Rebuild::Advanced;
             };
-            *waiting = Some(PendingScan { page, earlier: self.in_flight.earlier() });
+            *waiting = Some(PendingScan { page, earlier: self.core.writes.in_flight.earlier() });
         }
         match waiting.take() {
-            Some(ready) if self.in_flight.are_done(ready.earlier) => {
+            Some(ready) if self.core.writes.in_flight.are_done(ready.earlier) => {
                 serving.trees.count_page(ready.page);
                 Rebuild::Advanced
             }
@@ -125,7 +123,7 @@ impl Inner {
     ) -> Option<ScannedPage> {
         let (first, last) = partitions.tokens(partition);
         let (from, to) = scan::bounds(first, last, Some(after).filter(|after| !after.is_empty()));
-        let rows = match self.engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS) {
+        let rows = match self.core.engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS) {
             Ok(rows) => rows,
             Err(error) => {
                 tracing::warn!(partition = partition.0, %error, "this partition has no digest until a scan succeeds");
@@ -141,14 +139,14 @@ impl Inner {
                     *highest = counter.max(*highest);
                 }
                 match summary.content {
-                    Content::Nothing => self.add_dead_row(&row),
+                    Content::Nothing => self.core.add_dead_row(&row),
                     Content::Value => {}
-                    Content::Intent => self.add_entry(intent_row(&row)),
+                    Content::Intent => self.core.add_entry(intent_row(&row)),
                 }
                 Some((row, summary.digest))
             }
             None => {
-                self.counters.note_damage();
+                self.core.counters.note_damage();
                 None
             }
         };

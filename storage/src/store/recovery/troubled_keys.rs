@@ -7,8 +7,6 @@
 //! refilled as after any other damage.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,14 +14,14 @@ use rondo_ring::{Epoch, Token};
 use smallvec::SmallVec;
 
 use crate::Key;
-use crate::engine::{Durability, Keyspace, Write};
+use crate::engine::{Durability, Engine, Keyspace, Write};
 use crate::store::partitions::merkle::ReplacedRow;
 use crate::store::partitions::summary::Head;
 use crate::store::partitions::summary::Summary;
 use crate::store::rows::index::IndexChange;
+use crate::store::rows::sibling_sizes::SiblingLimits;
 use crate::store::write::{Cause, QueuedRow, StoredState};
-use crate::store::{Inner, IoMode, LARGE_ROW_BYTES, Rebuild, Recovery, StoreError};
-use crate::versions::counted_siblings_bytes;
+use crate::store::{IoMode, Rebuild, Recovery, StoreError};
 
 /// The beginning of the marks. The row key of the object follows.
 const MARK: &[u8] = b"troubled/";
@@ -69,6 +67,31 @@ impl TroubledKeys {
     pub(in crate::store) fn note_undecodable(&self, row: &[u8]) {
         keep_for_review(&self.undecodable, row);
     }
+
+    /// Notes the size of a row that was read from the engine.
+    pub(in crate::store) fn note_read(&self, siblings: &SiblingLimits, key: &Key, envelope: &[u8]) {
+        if envelope.len() > BULKY_BYTES {
+            self.note_bulky(key);
+        }
+        if siblings.note_row(key, envelope) {
+            keep_for_review(&self.large, key.row());
+        }
+    }
+
+    /// Also logs each key that has become large since the last review.
+    fn publish(&self, engine: &dyn Engine, marked: Vec<(Key, KeyTrouble)>) {
+        let before = std::mem::replace(&mut *self.marked.lock(), marked.clone());
+        for entry @ (key, trouble) in &marked {
+            if *trouble == KeyTrouble::Large && !before.contains(entry) {
+                tracing::warn!(
+                    bucket = key.bucket(),
+                    key = key.key(),
+                    bytes = engine.size(key.row(), Head::bytes_in),
+                    "a key has very large siblings: read it, and write back a single value with its context"
+                );
+            }
+        }
+    }
 }
 
 fn keep_for_review(rows: &Mutex<BTreeSet<Bytes>>, row: &[u8]) {
@@ -90,46 +113,23 @@ fn entry(prefix: &[u8], row: &[u8], value: Option<Bytes>) -> Write {
 impl Recovery<'_> {
     /// Whether a request has lately found the key's row so large that slow work on it says nothing about the disk.
     pub fn is_bulky(&self, key: &Key) -> bool {
-        self.inner.troubled.bulky.lock().contains(&key.token())
+        self.core.recovery.troubled.bulky.lock().contains(&key.token())
     }
 
     /// The size above which a key with siblings is reported.
     pub fn large_key_bytes(&self) -> usize {
-        self.inner.large_key_bytes()
+        self.core.siblings.large_key_bytes()
     }
 
     /// The first keys that need a client's write, as of a few seconds ago. Never waits for the disk.
     pub fn troubled_keys(&self) -> Vec<(Key, KeyTrouble)> {
-        self.inner.troubled.marked.lock().clone()
-    }
-}
-
-impl Inner {
-    /// Half of the limit. One value is at most the other half, so a key is reported before a write to it is refused.
-    fn large_key_bytes(&self) -> usize {
-        self.siblings_bytes_max.load(Ordering::Relaxed).min(LARGE_ROW_BYTES) / 2
-    }
-
-    /// Notes the size of a row that is written or read. Returns whether it should have a mark.
-    pub(in crate::store) fn note_row(&self, key: &Key, envelope: &[u8]) -> bool {
-        let siblings_bytes = counted_siblings_bytes(envelope);
-        self.sibling_sizes.note(key, siblings_bytes);
-        envelope.len() > LARGE_ROW_BYTES || siblings_bytes.is_some_and(|bytes| bytes > self.large_key_bytes())
-    }
-
-    pub(in crate::store) fn note_read(&self, key: &Key, envelope: &[u8]) {
-        if envelope.len() > BULKY_BYTES {
-            self.troubled.note_bulky(key);
-        }
-        if self.note_row(key, envelope) {
-            keep_for_review(&self.troubled.large, key.row());
-        }
+        self.core.recovery.troubled.marked.lock().clone()
     }
 
     /// Reviews the marks if the second `due` has come.
-    pub(super) fn review_step(self: &Arc<Self>, due: &mut u64) -> Rebuild {
-        if self.seconds.now() >= *due {
-            *due = self.seconds.now() + PAUSE_SECONDS;
+    pub(super) fn review_step(&self, due: &mut u64) -> Rebuild {
+        if self.core.clock.seconds() >= *due {
+            *due = self.core.clock.seconds() + PAUSE_SECONDS;
             if let Err(error) = self.review() {
                 tracing::debug!(%error, "troubled keys are reviewed later");
             }
@@ -137,105 +137,93 @@ impl Inner {
         Rebuild::Finished
     }
 
-    fn review(self: &Arc<Self>) -> Result<(), StoreError> {
-        let large = std::mem::take(&mut *self.troubled.large.lock());
+    fn review(&self) -> Result<(), StoreError> {
+        let large = std::mem::take(&mut *self.core.recovery.troubled.large.lock());
         for key in large.into_iter().flat_map(Key::from_row) {
             self.mark_if_large(&key)?;
         }
 
         let mut marked = Vec::new();
-        for (mark, value) in self.engine.scan(Keyspace::Meta, MARK, Some(MARKS_END), KEYS_MAX)? {
+        for (mark, value) in self.core.engine.scan(Keyspace::Meta, MARK, Some(MARKS_END), KEYS_MAX)? {
             let Ok(key) = Key::from_row(Bytes::copy_from_slice(&mark[MARK.len()..])) else { continue };
             if self.keep_or_unmark(&key)? {
                 marked.push((key, if value.is_empty() { KeyTrouble::Undecodable } else { KeyTrouble::Large }));
             }
         }
         let room = KEYS_MAX - marked.len();
-        self.publish(marked);
+        self.core.recovery.troubled.publish(&*self.core.engine, marked);
 
-        let rows = std::mem::take(&mut *self.troubled.undecodable.lock());
+        let rows = std::mem::take(&mut *self.core.recovery.troubled.undecodable.lock());
         rows.into_iter().flat_map(Key::from_row).take(room).try_for_each(|key| self.set_aside(&key))
     }
 
-    /// Also logs each key that has become large since the last review.
-    fn publish(&self, marked: Vec<(Key, KeyTrouble)>) {
-        let before = std::mem::replace(&mut *self.troubled.marked.lock(), marked.clone());
-        for entry @ (key, trouble) in &marked {
-            if *trouble == KeyTrouble::Large && !before.contains(entry) {
-                tracing::warn!(
-                    bucket = key.bucket(),
-                    key = key.key(),
-                    bytes = self.engine.size(key.row(), Head::bytes_in),
-                    "a key has very large siblings: read it, and write back a single value with its context"
-                );
-            }
-        }
-    }
-
-    fn mark_if_large(self: &Arc<Self>, key: &Key) -> Result<(), StoreError> {
-        let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
+    fn mark_if_large(&self, key: &Key) -> Result<(), StoreError> {
+        let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
 
         // A client may have resolved the siblings since they were read. A queued write brings its own mark.
         let is_queued = access.stripe.latest(key, access.session.generation).is_some();
-        if is_queued || self.sibling_sizes.get(key).is_none() || !self.is_large(key) {
+        if is_queued || !self.core.siblings.were_large(key) || !self.is_large(key) {
             return Ok(());
         }
 
-        let Some(digest) = self.stored_digest(key)? else { return Ok(()) };
+        let Some(digest) = stored_digest(&*self.core.engine, key)? else { return Ok(()) };
         let mark = mark(key.row(), Some(digest));
-        if self.engine.get(Keyspace::Meta, &mark.key)? == mark.value {
+        if self.core.engine.get(Keyspace::Meta, &mark.key)? == mark.value {
             return Ok(());
         }
-        self.write_entries(SmallVec::from([mark]), access.session.generation, Durability::Interval)
+        self.core.write_entries(SmallVec::from([mark]), access.session.generation, Durability::Interval)
     }
 
     fn is_large(&self, key: &Key) -> bool {
-        self.engine.size(key.row(), Head::bytes_in).is_none_or(|bytes| bytes > self.large_key_bytes())
-    }
-
-    /// Reads no large value.
-    fn stored_digest(&self, key: &Key) -> Result<Option<u64>, StoreError> {
-        let row = key.row();
-        let found = self.engine.scan_summaries(row, Some(&[row, &[0][..]].concat()), 1)?;
-        Ok(found.first().and_then(|(_, scanned)| Summary::of(scanned)).map(|summary| summary.digest))
+        self.core
+            .engine
+            .size(key.row(), Head::bytes_in)
+            .is_none_or(|bytes| bytes > self.core.siblings.large_key_bytes())
     }
 
     /// Removes the mark if the row has changed, belongs to other nodes, or is within a limit that was raised. Returns whether
     /// it stays.
-    fn keep_or_unmark(self: &Arc<Self>, key: &Key) -> Result<bool, StoreError> {
-        let serving = self.serving.get().ok_or(StoreError::NotBegun)?;
-        let (access, row) = (self.access(key, Epoch::ANY, IoMode::Blocking)?, key.row());
+    fn keep_or_unmark(&self, key: &Key) -> Result<bool, StoreError> {
+        let serving = self.core.serving()?;
+        let (access, row) = (self.core.access(key, Epoch::ANY, IoMode::Blocking)?, key.row());
         if access.stripe.latest(key, access.session.generation).is_some() {
             return Ok(true);
         }
-        let digest = self.stored_digest(key)?;
+        let digest = stored_digest(&*self.core.engine, key)?;
         let (present, partition) = (mark(row, digest), serving.trees.partitions().partition_of(key.token()));
         let is_here = digest.is_some() || serving.stable.owns(partition, key.bucket());
         let is_troubled = digest.is_none() || self.is_large(key);
-        if is_here && is_troubled && self.engine.get(Keyspace::Meta, &present.key)? == present.value {
+        if is_here && is_troubled && self.core.engine.get(Keyspace::Meta, &present.key)? == present.value {
             return Ok(true);
         }
         let removals = SmallVec::from([entry(MARK, row, None), entry(ASIDE, row, None)]);
-        self.write_entries(removals, access.session.generation, Durability::Interval).map(|()| false)
+        self.core.write_entries(removals, access.session.generation, Durability::Interval).map(|()| false)
     }
 
-    fn set_aside(self: &Arc<Self>, key: &Key) -> Result<(), StoreError> {
-        let access = self.access(key, Epoch::ANY, IoMode::Blocking)?;
-        let StoredState::Unreadable = self.stored_state(&access, key, IoMode::Blocking)? else { return Ok(()) };
-        let aside = entry(ASIDE, key.row(), self.engine.get(Keyspace::Objects, key.row())?);
+    fn set_aside(&self, key: &Key) -> Result<(), StoreError> {
+        let access = self.core.access(key, Epoch::ANY, IoMode::Blocking)?;
+        let StoredState::Unreadable = self.core.stored_state(&access, key, IoMode::Blocking)? else { return Ok(()) };
+        let aside = entry(ASIDE, key.row(), self.core.engine.get(Keyspace::Objects, key.row())?);
         tracing::error!(
             ?key,
             "a row cannot be decoded: it is set aside, and the other replicas will refill its partition"
         );
-        self.record_lost_row(key)?;
+        self.core.record_lost_row(key)?;
         // If this write fails, the removal fails too (E6).
-        self.write_entries(
+        self.core.write_entries(
             SmallVec::from([mark(key.row(), None), aside]),
             access.session.generation,
             Durability::Interval,
         )?;
         let (replaced, durability, index) = (ReplacedRow::Unreadable, Durability::Fsync, IndexChange::default());
         let (object, hints, cause) = (Bytes::new(), SmallVec::new(), Cause::Upkeep);
-        self.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause }, Box::new(drop))
+        self.core.commit(access, key, QueuedRow { replaced, object, durability, hints, index, cause }, Box::new(drop))
     }
+}
+
+/// Reads no large value.
+fn stored_digest(engine: &dyn Engine, key: &Key) -> Result<Option<u64>, StoreError> {
+    let row = key.row();
+    let found = engine.scan_summaries(row, Some(&[row, &[0][..]].concat()), 1)?;
+    Ok(found.first().and_then(|(_, scanned)| Summary::of(scanned)).map(|summary| summary.digest))
 }

@@ -7,24 +7,24 @@ use bytes::Bytes;
 
 use crate::engine::PinnedObjects;
 use crate::store::directory::disk_space::AllowedWrites;
-use crate::store::{Inner, Registers, StoreError};
+use crate::store::{Registers, StoreCore, StoreError};
 use crate::versions::Object;
 
 /// While a snapshot exists, no register is reaped. So a scan of the current rows finds every key that it has.
 ///
 /// It keeps the engine's files of that moment open, and so delays the reuse of their space.
 pub struct RegisterSnapshot {
-    inner: Arc<Inner>,
+    core: Arc<StoreCore>,
     objects: Box<dyn PinnedObjects>,
 }
 
 impl Registers<'_> {
     /// Takes a snapshot of all published writes. It copies nothing, and does not wait for the disk.
     pub fn snapshot(&self) -> Result<RegisterSnapshot, StoreError> {
-        self.inner.check_space(AllowedWrites::Everything)?;
-        let objects = self.inner.engine.pin_objects()?;
-        self.inner.snapshots.fetch_add(1, Ordering::SeqCst);
-        Ok(RegisterSnapshot { inner: self.inner.clone(), objects })
+        self.core.check_space(AllowedWrites::Everything)?;
+        let objects = self.core.engine.pin_objects()?;
+        self.core.registers.snapshots.fetch_add(1, Ordering::SeqCst);
+        Ok(RegisterSnapshot { core: self.core.clone(), objects })
     }
 }
 
@@ -39,15 +39,15 @@ impl RegisterSnapshot {
 
     /// Whether the disk is so full that the snapshot should be dropped.
     pub fn needs_its_space(&self) -> bool {
-        self.inner.check_space(AllowedWrites::Everything).is_err()
+        self.core.check_space(AllowedWrites::Everything).is_err()
     }
 }
 
 impl Drop for RegisterSnapshot {
     fn drop(&mut self) {
-        self.inner.snapshots.fetch_sub(1, Ordering::SeqCst);
+        self.core.registers.snapshots.fetch_sub(1, Ordering::SeqCst);
         // Reaping has passed over the registers.
-        if let Some(serving) = self.inner.serving.get() {
+        if let Some(serving) = self.core.serving.get() {
             serving.trees.partitions().all().for_each(|partition| serving.stable.set_due(partition));
         }
     }

@@ -84,19 +84,19 @@ impl Registers<'_> {
     /// [`StoreError::NotPromised`] or [`StoreError::Outvoted`]: this replica does not follow the leader.
     /// [`StoreError::Leased`]: another node waits to lead.
     pub fn grant_lease(&self, group: Group, round: Round, planned: Epoch) -> Result<(), StoreError> {
-        let serving = self.inner.serving.get().ok_or(StoreError::NotBegun)?;
+        let serving = self.core.serving()?;
         let token = serving.rounds.token(group)?;
         // Counted, so that a node which takes the place of this replica begins to wait after this.
-        let accepts = || self.inner.accepts_write(token, planned);
-        let _entered = self.inner.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
+        let accepts = || self.core.accepts_write(token, planned);
+        let _entered = self.core.writes.in_flight.enter(accepts).ok_or(StoreError::Moved)?;
         // A replica that lacks rows may have forgotten that it follows a later leader. One that does not know of leases would
         // not wait after a restart.
-        if !self.inner.eligibility.covers_bucket(token, || group.n.get()) || !self.leases.are_used(group.n) {
+        if !self.core.recovery.eligibility.covers_bucket(token, || group.n.get()) || !self.leases.are_used(group.n) {
             return Err(StoreError::Distrusted);
         }
         let own = &mut serving.rounds.of(group.partition)[place(group)];
         own.follows(round)?;
-        let now = self.inner.clock.steady();
+        let now = self.core.clock.steady();
         if own.granted.awaited_until > now {
             return Err(StoreError::Leased(own.granted.until.saturating_sub(now)));
         }
@@ -106,7 +106,7 @@ impl Registers<'_> {
 
     /// Begins a lease that a majority has granted. `asked_at`: the time before it was asked.
     pub fn begin_lease(&self, group: Group, round: Round, asked_at: Duration) {
-        let Some(serving) = self.inner.serving.get() else { return };
+        let Some(serving) = self.core.serving.get() else { return };
         let leading = &mut serving.rounds.of(group.partition)[place(group)].leading;
         if let Some(leading) = leading.as_mut().filter(|leading| leading.round == round) {
             leading.leased_until = leading.leased_until.max(asked_at + LEASE_OF_LEADER);
@@ -115,10 +115,10 @@ impl Registers<'_> {
 
     /// The round in which this node leads a group, and how long its lease lasts, if it has one.
     pub fn lease(&self, group: Group, planned: Epoch) -> Option<(Round, Duration)> {
-        let serving = self.inner.serving.get()?;
-        let round = serving.rounds.led(group, planned, self.inner.engine.generation()).ok()?;
+        let serving = self.core.serving.get()?;
+        let round = serving.rounds.led(group, planned, self.core.engine.generation()).ok()?;
         let leading = serving.rounds.get(group).leading.filter(|leading| leading.round == round)?;
-        Some((round, leading.leased_until.saturating_sub(self.inner.clock.steady())))
+        Some((round, leading.leased_until.saturating_sub(self.core.clock.steady())))
     }
 
     /// Reads a register of which this node is the leader (S9). `None` if it has no lease, or does not know whether its
@@ -129,11 +129,11 @@ impl Registers<'_> {
             || self.lease(group, planned).filter(|(_, left)| !left.is_zero()).map(|(round, _)| round);
         let round = round_with_lease()?;
         // A later version may be acknowledged before it is published here.
-        if self.inner.stripes.is_queued(key) {
+        if self.core.writes.stripes.is_queued(key) {
             return None;
         }
         let Ok(Stored::Found(envelope)) =
-            self.inner.unless_moved(key, planned, self.inner.read(key, IoMode::NonBlocking)?)
+            self.core.unless_moved(key, planned, self.core.read(key, IoMode::NonBlocking)?)
         else {
             return None;
         };

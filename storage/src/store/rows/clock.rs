@@ -45,12 +45,44 @@ pub struct ClusterClock {
     lead_us: AtomicU64,
     /// How far the fastest one is ahead.
     lag_us: AtomicU64,
+    /// See [`Store::set_agreed_time`](crate::store::Store::set_agreed_time).
+    agreed_us: AtomicU64,
+    /// The number of [ticks](crate::store::Store::tick) so far. Background work is scheduled by it.
+    seconds: AtomicU64,
 }
 
 impl ClusterClock {
-    pub(in crate::store) fn new(machine: Arc<dyn WallClock>) -> Self {
+    pub(in crate::store) fn new(machine: Arc<dyn WallClock>, agreed_us: u64) -> Self {
         let (origin_us, latest_origin_us, is_unknown, lead_us, lag_us) = Default::default();
-        Self { machine, origin_us, latest_origin_us, is_unknown, lead_us, lag_us }
+        Self {
+            machine,
+            origin_us,
+            latest_origin_us,
+            is_unknown,
+            lead_us,
+            lag_us,
+            agreed_us: AtomicU64::new(agreed_us),
+            seconds: AtomicU64::new(0),
+        }
+    }
+
+    /// Counts a second.
+    pub(in crate::store) fn tick(&self) {
+        self.seconds.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// The seconds since the store was opened, as [`tick`](Self::tick) has counted them.
+    pub(in crate::store) fn seconds(&self) -> u64 {
+        self.seconds.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::store) fn set_agreed(&self, agreed_us: u64) {
+        self.agreed_us.store(agreed_us, Ordering::Relaxed);
+    }
+
+    /// The time that the members agree on, or this clock's if that is earlier, in µs since 1970.
+    pub(in crate::store) fn agreed_us(&self) -> u64 {
+        self.now_us().min(self.agreed_us.load(Ordering::Relaxed))
     }
 
     /// Sets the present time of the cluster.
@@ -131,7 +163,7 @@ impl ClusterClock {
 impl crate::store::Store {
     /// The clock by which this store judges TTLs.
     pub fn clock(&self) -> &ClusterClock {
-        &self.inner.clock
+        &self.core.clock
     }
 }
 

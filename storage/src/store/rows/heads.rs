@@ -8,7 +8,7 @@ use crate::Key;
 use crate::engine::{EngineError, Scanned};
 use crate::store::partitions::summary::{Head, Summary};
 use crate::store::write::KeyAccess;
-use crate::store::{Inner, IoMode, Store, StoreError, Stored};
+use crate::store::{IoMode, Store, StoreCore, StoreError, Stored};
 use crate::versions::{Generation, Object};
 
 /// The result of a read that may not need the values.
@@ -37,17 +37,17 @@ pub(in crate::store) enum OldValues<'a> {
 impl Store {
     /// Like [`read`](Self::read), for a request that needs only the row's digest.
     pub fn read_digest(&self, key: &Key, planned: Epoch, mode: IoMode) -> Result<Found<u64>, StoreError> {
-        let inner = &self.inner;
-        let look_up = || inner.summary_or_row(key, mode, |summary| inner.digest_for_request(key, summary));
+        let core = &self.core;
+        let look_up = || core.summary_or_row(key, mode, |summary| core.digest_for_request(key, summary));
 
-        let found = inner.read_cached(key, look_up).ok_or(StoreError::NeedsDisk)?;
-        inner.unless_moved(key, planned, found)
+        let found = core.read_cached(key, look_up).ok_or(StoreError::NeedsDisk)?;
+        core.unless_moved(key, planned, found)
     }
 
     /// The approximate size of a key's row, without reading a large value. `None` if it cannot be read in this mode.
     pub fn size(&self, key: &Key, mode: IoMode) -> Option<usize> {
-        let engine = &self.inner.engine;
-        if let Some(envelope) = self.inner.value_cache.get(key.row()) {
+        let engine = &self.core.engine;
+        if let Some(envelope) = self.core.writes.value_cache.get(key.row()) {
             return Some(envelope.len());
         }
 
@@ -58,7 +58,7 @@ impl Store {
     }
 }
 
-impl Inner {
+impl StoreCore {
     /// Reads a key's summary, and returns what `answer` finds in it. If the row has no summary, or `answer` returns `None`, it
     /// reads the row. `None` only if the disk has to be read and `mode` does not allow it.
     pub(in crate::store) fn summary_or_row<T>(
@@ -78,7 +78,7 @@ impl Inner {
                 None => self.row(key, mode).map(Found::Row),
             },
             Ok(Some(Scanned::Value(envelope))) => {
-                self.note_read(key, &envelope);
+                self.recovery.troubled.note_read(&self.siblings, key, &envelope);
                 Some(Found::Row(Ok(Some(envelope))))
             }
             Ok(None) => Some(Found::Row(Ok(None))),
@@ -101,7 +101,7 @@ impl Inner {
     }
 
     fn can_vote(&self, key: &Key, generation: Generation) -> bool {
-        generation >= self.gate(key.bucket()).generation() && self.reads_count(key)
+        generation >= self.buckets.gate(key.bucket()).generation() && self.reads_count(key)
     }
 
     /// Reads the published row for a write, or only its head if the write removes all of its values.

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use crate::Key;
+use crate::store::recovery::troubled_keys::TroubledKeys;
 use crate::store::write::{KeyAccess, StoredState};
-use crate::store::{Change, Inner, IoMode, StoreError};
+use crate::store::{Change, IoMode, StoreError};
 use crate::versions::document::LARGE_JSON_BYTES;
 
 /// What a write brings to a row.
@@ -16,7 +17,7 @@ pub(in crate::store) enum Sent<'a> {
     Envelope(&'a Bytes),
 }
 
-impl Inner {
+impl TroubledKeys {
     /// Refuses a [non-blocking](IoMode::NonBlocking) write for which much JSON has to be read: for an edit, a condition, a document or an index.
     /// The key then [is bulky](crate::store::Recovery::is_bulky), so that the thread which repeats the write gets enough time.
     pub(in crate::store) fn check_json(
@@ -37,7 +38,7 @@ impl Inner {
         if !reads_json || sent_bytes.max(stored_bytes) <= LARGE_JSON_BYTES {
             return Ok(());
         }
-        self.troubled.note_bulky(key);
+        self.note_bulky(key);
         if mode == IoMode::NonBlocking { Err(StoreError::NeedsDisk) } else { Ok(()) }
     }
 }

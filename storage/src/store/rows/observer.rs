@@ -30,16 +30,16 @@ impl Store {
     /// Sets the observer of all further writes. A second call does nothing.
     pub fn observe(&self, observer: Arc<dyn WriteObserver>) {
         // An observer that is there already stays.
-        let _ = self.inner.observer.set(observer);
+        let _ = self.core.writes.observer.set(observer);
     }
 
     /// Tells the observer of the values that expired after `since_us` and until `until_us`, in µs since 1970. They are
     /// known for a minute at least. Waits for the disk.
     pub fn report_expiries(&self, since_us: u64, until_us: u64) -> Result<(), StoreError> {
-        let Some(observer) = self.inner.observer.get() else { return Ok(()) };
+        let Some(observer) = self.core.writes.observer.get() else { return Ok(()) };
         let [mut from, to] = [since_us, until_us].map(|time| expiry_row(time.saturating_add(1), &[]));
         loop {
-            let entries = self.inner.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
+            let entries = self.core.engine.scan(Keyspace::Meta, &from, Some(&to), PAGE_ROWS)?;
             let Some((last, _)) = entries.last() else { return Ok(()) };
             from = [last, &[0][..]].concat().into();
 
@@ -51,7 +51,7 @@ impl Store {
 
             self.prefetch(observed.iter().map(|(key, _)| key.row()), RowPart::Whole);
             for (key, at_us) in observed {
-                if let Stored::Found(envelope) = self.inner.read_uncached(&key) {
+                if let Stored::Found(envelope) = self.core.read_uncached(&key) {
                     observer.expired(&key, &envelope, at_us);
                 }
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::in_flight::EarlierWrites;
 use crate::engine::{EngineError, Keyspace, Rows};
 use crate::store::recovery::backoff::RetrySchedule;
-use crate::store::{Inner, Rebuild, StoreError};
+use crate::store::{Rebuild, StoreCore, StoreError};
 
 /// What a [`PagedPass`] looks for, and what it does with the rows.
 pub(in crate::store) trait Job {
@@ -20,13 +20,13 @@ pub(in crate::store) trait Job {
     const AWAITS_EARLIER_WRITES: bool = false;
 
     /// Takes the subject of the next pass, if one is due.
-    fn take_due(&mut self, store: &Inner) -> Option<Self::Subject>;
+    fn take_due(&mut self, store: &StoreCore) -> Option<Self::Subject>;
 
     /// Reads one page from the cursor, and queues its writes. An empty page ends the pass.
-    fn page(&mut self, store: &Arc<Inner>, subject: &Self::Subject, cursor: &mut Cursor) -> Result<(), StoreError>;
+    fn page(&mut self, store: &Arc<StoreCore>, subject: &Self::Subject, cursor: &mut Cursor) -> Result<(), StoreError>;
 
     /// Makes the subject of a failed pass due again.
-    fn postpone(&mut self, store: &Inner, subject: Self::Subject, error: &StoreError);
+    fn postpone(&mut self, store: &StoreCore, subject: Self::Subject, error: &StoreError);
 }
 
 /// The position of a pass.
@@ -48,7 +48,7 @@ impl Cursor {
     /// Reads the next page of the rows from `from` up to, but without, `to`.
     pub(in crate::store) fn read(
         &mut self,
-        store: &Inner,
+        store: &StoreCore,
         keyspace: Keyspace,
         from: &[u8],
         to: Option<&[u8]>,
@@ -72,16 +72,16 @@ impl<J: Job> PagedPass<J> {
     }
 
     /// Works on the next page. Returns [`Rebuild::Finished`] if no pass is due, and during a pause.
-    pub(in crate::store) fn step(&mut self, store: &Arc<Inner>) -> Rebuild {
-        let now = store.seconds.now();
+    pub(in crate::store) fn step(&mut self, store: &Arc<StoreCore>) -> Rebuild {
+        let now = store.clock.seconds();
         if self.running.is_none() && self.backoff.is_over(now) {
             self.running = self.job.take_due(store).map(|subject| {
-                let queued = J::AWAITS_EARLIER_WRITES.then(|| store.in_flight.earlier());
+                let queued = J::AWAITS_EARLIER_WRITES.then(|| store.writes.in_flight.earlier());
                 (subject, Cursor { generation: store.engine.generation(), rows_max: J::PAGE_ROWS, next: None, queued })
             });
         }
         let queued = self.running.as_ref().and_then(|(_, cursor)| cursor.queued);
-        if queued.is_some_and(|queued| !store.in_flight.are_done(queued)) {
+        if queued.is_some_and(|queued| !store.writes.in_flight.are_done(queued)) {
             return Rebuild::Waiting;
         }
         let Some((subject, mut cursor)) = self.running.take() else { return Rebuild::Finished };
@@ -91,7 +91,9 @@ impl<J: Job> PagedPass<J> {
         };
         match page {
             Ok(()) if cursor.next.is_none() => self.backoff = RetrySchedule::default(),
-            Ok(()) => self.running = Some((subject, Cursor { queued: Some(store.in_flight.earlier()), ..cursor })),
+            Ok(()) => {
+                self.running = Some((subject, Cursor { queued: Some(store.writes.in_flight.earlier()), ..cursor }))
+            }
             Err(error) => {
                 self.job.postpone(store, subject, &error);
                 self.backoff = self.backoff.longer_up_to(now, J::PAUSE_SECONDS_MAX);

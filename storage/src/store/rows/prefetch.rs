@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::engine::NeedsValue;
+use crate::engine::{Engine, NeedsValue};
+use crate::store::Store;
 use crate::store::partitions::summary::Head;
-use crate::store::{Inner, Store};
 
 /// How much of each row a loop reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,19 +18,17 @@ pub enum RowPart {
 impl Store {
     /// Loads rows ([`Key::row`](crate::Key::row)) into the page cache, many at a time. May wait for the disk, and changes no result.
     pub fn prefetch<'a>(&self, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
-        self.inner.prefetch(rows, part);
+        prefetch(&*self.core.engine, rows, part);
     }
 }
 
-impl Inner {
-    /// See [`Store::prefetch`].
-    pub(in crate::store) fn prefetch<'a>(&self, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
-        let needs_value: NeedsValue = match part {
-            RowPart::Whole => |_| true,
-            RowPart::Head => |summary| !Head::is_in(summary),
-        };
+/// See [`Store::prefetch`].
+pub(in crate::store) fn prefetch<'a>(engine: &dyn Engine, rows: impl IntoIterator<Item = &'a Bytes>, part: RowPart) {
+    let needs_value: NeedsValue = match part {
+        RowPart::Whole => |_| true,
+        RowPart::Head => |summary| !Head::is_in(summary),
+    };
 
-        let rows: Vec<Bytes> = rows.into_iter().cloned().collect();
-        self.engine.prefetch(&rows, needs_value);
-    }
+    let rows: Vec<Bytes> = rows.into_iter().cloned().collect();
+    engine.prefetch(&rows, needs_value);
 }

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use rondo_ring::{PartitionCount, PartitionId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::engine::Keyspace;
-use crate::store::partitions::merkle::Trees;
-use crate::store::{DirectoryError, Inner, ServingState, Store};
+use super::clock::DotClock;
+use crate::engine::Engine;
+use crate::store::{ServingState, Store};
 use crate::versions::ActorId;
 
 /// The storage instance for one generation of the engine. A write may fail after its object has been sent to other
@@ -62,46 +63,43 @@ impl UsedPartitions {
     }
 }
 
-impl Store {
-    /// A number that changes whenever a write fails (E6).
-    pub fn generation(&self) -> u64 {
-        self.inner.engine.generation()
-    }
+/// Where the dots of this node come from: the current storage instance, and the clock for its counters (S2).
+pub(in crate::store) struct DotSource {
+    session: Mutex<Session>,
+    counters: DotClock,
 }
 
-impl Inner {
-    /// Begins to serve calls.
-    pub(in crate::store) fn serve(&self, actor: ActorId, trees: Trees) -> Result<(), DirectoryError> {
-        *self.session.lock() = Session::new(self.engine.generation(), actor);
-        let (serving, forgotten) = ServingState::new(trees, &*self.engine, self.clock.steady());
-        if !forgotten.is_empty() {
-            tracing::error!(
-                partitions = forgotten.len(),
-                "promises to leaders cannot be read; refilling their partitions"
-            );
-            self.record_loss(&serving, &forgotten)?;
-        }
-        let now_us = self.clock.now_us();
-        if !self.removed_receipts.load(&*self.engine, now_us) && serving.stable.allow_reaping() {
-            self.removed_receipts.note_unknown(now_us);
-        }
-        self.handle_damage(&serving)?;
-        self.eligibility.untrusted().into_iter().for_each(|partition| serving.stable.suspend(partition));
-        // Of two concurrent calls the first one wins. Both used the same directory.
-        let serving = self.serving.get_or_init(|| serving);
-        self.lifecycle.iter().for_each(|lifecycle| lifecycle.flushed_trees.follow(serving.trees.clone()));
-        Ok(())
+impl DotSource {
+    /// `counter` is the highest counter that an earlier process is known to have used.
+    pub(in crate::store) fn new(engine: &dyn Engine, actor: ActorId, counter: u64) -> Self {
+        Self { session: Mutex::new(Session::new(engine.generation(), actor)), counters: DotClock::new(counter) }
     }
 
-    pub(in crate::store) fn is_empty(&self) -> bool {
-        self.engine.scan(Keyspace::Objects, &[], None, 1).is_ok_and(|rows| rows.is_empty())
+    /// Sets the instance with which the store begins to serve.
+    pub(in crate::store) fn begin(&self, engine: &dyn Engine, actor: ActorId) {
+        *self.session.lock() = Session::new(engine.generation(), actor);
+    }
+
+    /// The instance of the last session. Unlike [`session`](Self::session), this does not replace it after a failed write.
+    pub(in crate::store) fn last_instance(&self) -> ActorId {
+        self.session.lock().actor
+    }
+
+    /// See [`DotClock::next`].
+    pub(in crate::store) fn next_counter(&self, above: u64, now_us: u64) -> Option<u64> {
+        self.counters.next(above, now_us)
+    }
+
+    /// See [`DotClock::last`].
+    pub(in crate::store) fn last_counter(&self) -> u64 {
+        self.counters.last()
     }
 
     /// The engine's generation and the instance for it. Read it before the state that a write builds on (E6).
-    pub(in crate::store) fn session(&self) -> Session {
+    pub(in crate::store) fn session(&self, engine: &dyn Engine) -> Session {
         let mut session = self.session.lock();
         // Read under the lock, so that an instance never makes dots under two generations.
-        let generation = self.engine.generation();
+        let generation = engine.generation();
         if generation != session.generation {
             let before = session.actor;
             *session = Session::new(generation, successor(before, generation));
@@ -119,6 +117,13 @@ impl Inner {
             serving.used_partitions.clear();
             session.actor = successor(session.actor, session.generation);
         }
+    }
+}
+
+impl Store {
+    /// A number that changes whenever a write fails (E6).
+    pub fn generation(&self) -> u64 {
+        self.core.engine.generation()
     }
 }
 

@@ -4,12 +4,13 @@
 //! The table has a fixed size and takes no lock, because every request looks at it. It is only an estimate: a key can displace
 //! another one. A read that meets more than it has reserved starts again.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Key;
 use crate::store::Store;
+use crate::versions::{LARGE_ROW_BYTES, counted_siblings_bytes};
 
 const SLOTS: usize = 1_024;
 /// The bits of a slot that have the size. The others have a part of the key's hash.
@@ -52,15 +53,49 @@ impl SiblingSizes {
     }
 }
 
+/// The limit for the siblings of a key, and the sizes of the large ones that this node has met.
+pub(in crate::store) struct SiblingLimits {
+    sizes: SiblingSizes,
+    /// See [`Store::limit_siblings`].
+    bytes_max: AtomicUsize,
+}
+
+impl SiblingLimits {
+    pub(in crate::store) fn unlimited() -> Self {
+        Self { sizes: SiblingSizes::default(), bytes_max: AtomicUsize::new(usize::MAX) }
+    }
+
+    pub(in crate::store) fn bytes_max(&self) -> usize {
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Whether the key's siblings were large when last seen.
+    pub(in crate::store) fn were_large(&self, key: &Key) -> bool {
+        self.sizes.get(key).is_some()
+    }
+
+    /// Half of the limit. One value is at most the other half, so a key is reported before a write to it is refused.
+    pub(in crate::store) fn large_key_bytes(&self) -> usize {
+        self.bytes_max().min(LARGE_ROW_BYTES) / 2
+    }
+
+    /// Notes the size of a row that is written or read. Returns whether it should be marked as a troubled key.
+    pub(in crate::store) fn note_row(&self, key: &Key, envelope: &[u8]) -> bool {
+        let siblings_bytes = counted_siblings_bytes(envelope);
+        self.sizes.note(key, siblings_bytes);
+        envelope.len() > LARGE_ROW_BYTES || siblings_bytes.is_some_and(|bytes| bytes > self.large_key_bytes())
+    }
+}
+
 impl Store {
     /// The sizes of large siblings that this node has met lately.
     pub fn sibling_sizes(&self) -> &SiblingSizes {
-        &self.inner.sibling_sizes
+        &self.core.siblings.sizes
     }
 
     /// Lets clients add siblings only up to this size of a key's values. Merges and restores can exceed it.
     pub fn limit_siblings(&self, bytes: usize) {
-        self.inner.siblings_bytes_max.store(bytes, Ordering::Relaxed);
+        self.core.siblings.bytes_max.store(bytes, Ordering::Relaxed);
     }
 }
 

@@ -17,6 +17,7 @@ use crate::Key;
 use crate::engine::{EngineError, Keyspace, Scanned};
 use crate::store::RowPart;
 use crate::store::partitions::summary::Head;
+use crate::store::rows::prefetch::prefetch;
 use crate::store::scan::bounds;
 use crate::store::{EarlierWrites, Rebuild, StoreError};
 
@@ -116,12 +117,12 @@ impl Schedule {
 impl Sizes<'_> {
     /// Counts the next page, if a count is due. Waits for the disk. After an error, the partition keeps its sizes until the next round.
     pub fn count(&self) -> Result<Rebuild, StoreError> {
-        let (inner, counter) = (self.inner, &self.table.counter);
-        let Some(partitions) = inner.serving.get().map(|serving| serving.trees.partitions()) else {
+        let (core, counter) = (self.core, &self.table.counter);
+        let Some(partitions) = core.serving.get().map(|serving| serving.trees.partitions()) else {
             return Ok(Rebuild::Finished);
         };
         let schedule = &mut *counter.schedule.lock();
-        let premises = Some((inner.engine.generation(), inner.eligibility.untrusted()));
+        let premises = Some((core.engine.generation(), core.recovery.eligibility.untrusted()));
         if counter.is_due.swap(false, Ordering::SeqCst) || schedule.left == 0 && schedule.premises != premises {
             (schedule.left, schedule.premises) = (partitions.get(), premises);
         }
@@ -131,9 +132,9 @@ impl Sizes<'_> {
         }
         let awaited = *schedule.awaited.get_or_insert_with(|| {
             counter.open_page(PartitionId(schedule.next), self.table.tallies.load_full());
-            inner.in_flight.earlier()
+            core.writes.in_flight.earlier()
         });
-        if !inner.in_flight.are_done(awaited) {
+        if !core.writes.in_flight.are_done(awaited) {
             return Ok(Rebuild::Waiting);
         }
         schedule.awaited = None;
@@ -160,7 +161,8 @@ impl Sizes<'_> {
             return Ok(());
         }
         for (name, (_, tally)) in tallies.iter() {
-            self.inner.change_size(tally, pass.partition, |_| pass.sums.get(name).copied().unwrap_or(0));
+            self.table
+                .change_size(&self.core.clock, tally, pass.partition, |_| pass.sums.get(name).copied().unwrap_or(0));
         }
         schedule.advance(partitions);
         Ok(())
@@ -172,7 +174,7 @@ impl Sizes<'_> {
         (from, to): (Vec<u8>, Option<Vec<u8>>),
         tallies: &Tallies,
     ) -> Result<(RowSizes, Option<Bytes>), EngineError> {
-        let (engine, mut page, mut last, mut bytes) = (&self.inner.engine, RowSizes::new(), None, 0);
+        let (engine, mut page, mut last, mut bytes) = (&self.core.engine, RowSizes::new(), None, 0);
         let rows = engine.scan_summaries(&from, to.as_deref(), PAGE_ROWS)?;
 
         let mut without_length = Vec::new();
@@ -182,7 +184,7 @@ impl Sizes<'_> {
                 without_length.push(row);
             }
         }
-        self.inner.prefetch(without_length, RowPart::Whole);
+        prefetch(&*self.core.engine, without_length, RowPart::Whole);
 
         for (row, scanned) in rows {
             if bytes >= PAGE_BYTES {

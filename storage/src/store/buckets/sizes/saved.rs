@@ -7,9 +7,8 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rondo_ring::PartitionId;
 
-use super::{Footprint, SizeTable, Tallies, Tally};
+use super::{Footprint, SizeTable, Sizes, Tallies, Tally};
 use crate::engine::{Batch, Durability, Engine, Keyspace, Write};
-use crate::store::Inner;
 
 /// The beginning of the rows. The name of the bucket follows. The value is a [`Saved`] (postcard).
 const PREFIX: &str = "size/";
@@ -48,21 +47,26 @@ impl SizeTable {
     }
 }
 
-impl Inner {
+fn row(bucket: &str, saved: Option<&Saved>) -> Write {
+    let encode = |saved| postcard::to_vec(saved).expect("invariant: writing to a vector cannot fail").into();
+    Write { keyspace: Keyspace::Meta, key: format!("{PREFIX}{bucket}").into(), value: saved.map(encode) }
+}
+
+impl Sizes<'_> {
     /// Saves the sizes that have waited longest. Runs once a second.
-    pub(in crate::store) fn save_due_sizes(self: &Arc<Self>) {
-        if let Some(until) = self.seconds.now().checked_sub(SAVE_AFTER_SECONDS) {
-            self.save_sizes(until, BUCKETS_MAX);
+    pub(in crate::store) fn save_due(&self) {
+        if let Some(until) = self.core.clock.seconds().checked_sub(SAVE_AFTER_SECONDS) {
+            self.save(until, BUCKETS_MAX);
         }
     }
 
-    pub(in crate::store) fn save_all_sizes(self: &Arc<Self>) {
-        self.save_sizes(u64::MAX, usize::MAX);
+    pub(in crate::store) fn save_all(&self) {
+        self.save(u64::MAX, usize::MAX);
     }
 
     /// Saves up to `count_max` buckets that had changed by the second `until`.
-    fn save_sizes(self: &Arc<Self>, until: u64, count_max: usize) {
-        let (tallies, dropped) = (self.sizes.tallies.load(), std::mem::take(&mut *self.sizes.dropped.lock()));
+    fn save(&self, until: u64, count_max: usize) {
+        let (tallies, dropped) = (self.table.tallies.load(), std::mem::take(&mut *self.table.dropped.lock()));
         let unsaved = tallies.iter().filter_map(|(name, entry)| Some((entry.1.lock().unsaved_since?, name, entry)));
         let mut due = Vec::from_iter(unsaved.filter(|(since, ..)| *since <= until));
         due.sort_by_key(|(since, ..)| *since);
@@ -74,13 +78,10 @@ impl Inner {
             let saved: Saved = (*footprint, tally.bytes.iter().map(|(at, bytes)| (at.0, *bytes)).collect());
             batch.push(row(name, Some(&saved)));
         }
-        if !batch.is_empty() && self.write_entries(batch, self.engine.generation(), Durability::Interval).is_err() {
+        if !batch.is_empty()
+            && self.core.write_entries(batch, self.core.engine.generation(), Durability::Interval).is_err()
+        {
             due.iter().for_each(|(since, _, (_, tally))| tally.lock().unsaved_since = Some(*since));
         }
     }
-}
-
-fn row(bucket: &str, saved: Option<&Saved>) -> Write {
-    let encode = |saved| postcard::to_vec(saved).expect("invariant: writing to a vector cannot fail").into();
-    Write { keyspace: Keyspace::Meta, key: format!("{PREFIX}{bucket}").into(), value: saved.map(encode) }
 }
