@@ -67,7 +67,7 @@ fn is_layered(folder: &str, order: &str) {
 fn the_client_builds_no_crate_of_the_server() {
     let real = arrows::real(Files::of_repository().of(Kind::Manifest));
     let used = arrows::reached(&real, "node/client");
-    assert_eq!(Vec::from_iter(used), ["node/api", "node/platform/simulation", "node/platform/text", "ring"]);
+    assert_eq!(Vec::from_iter(used), ["node/api", "node/platform", "node/platform/backoff", "node/platform/simulation", "node/platform/text", "ring"]);
     assert!(arrows::reached(&real, "node/backup").contains("storage/format1"), "indirect ones count");
 }
 

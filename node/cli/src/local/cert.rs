@@ -1,8 +1,8 @@
 //! `rondo cert`: a private certificate authority, and certificates that it signs.
 
-use std::fs::{DirBuilder, Permissions};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::fs::DirBuilder;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -152,9 +152,5 @@ fn refused(of: &Path) -> impl Fn(rcgen::Error) -> Failure + use<> {
 
 /// Replaces a file at once, so that a node never reads half of it.
 fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let folder = path.parent().unwrap_or(path);
-    let mut new = tempfile::Builder::new().permissions(Permissions::from_mode(mode)).tempfile_in(folder)?;
-    new.write_all(text.as_bytes())?;
-    new.as_file().sync_all()?;
-    Ok(new.persist(path).map(drop)?)
+    rondo_platform::file::replace_with_mode(path, text.as_bytes(), mode)
 }

@@ -80,9 +80,8 @@ fn overwrite(path: &Path, line: &str) -> io::Result<()> {
 fn replace(path: &Path, line: &str) -> io::Result<()> {
     // A symbolic link stays one.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.into());
-    let mut new = path.clone().into_os_string();
-    new.push(format!(".{}.new", std::process::id()));
-    let written =
-        File::create(&new).and_then(|mut file| file.write_all(line.as_bytes()).and_then(|()| file.sync_all()));
-    written.and_then(|()| fs::rename(&new, path)).inspect_err(|_| drop(fs::remove_file(&new)))
+
+    let mut temporary = path.clone().into_os_string();
+    temporary.push(format!(".{}.new", std::process::id()));
+    Ok(rondo_platform::file::replace_via(Path::new(&temporary), &path, line.as_bytes())?)
 }

@@ -4,10 +4,11 @@
 //! A start has to replace some of them, even on a full disk. A file of zeros therefore reserves space. It is removed if
 //! there is no other space, and created again at once in the space that the replaced file leaves free.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::fs::{self, OpenOptions};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use rondo_platform::file::ReplaceError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -60,24 +61,19 @@ fn keep_reserve(reserve: &Path) {
 
 /// Replaces a file, durably, without the reserve for a full disk. After a crash it has the old or the new content.
 pub fn replace_with_room(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
+    // The temporary name is fixed, so that repeated crashes do not leave more and more files behind.
     let temporary = path.with_extension("new");
-    // What a failed attempt has written would take the space that the next one needs.
-    write_whole(&temporary, content).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    fs::rename(&temporary, path).map_err(DirectoryError::io("replace", path))?;
+    rondo_platform::file::replace_via(&temporary, path, content).map_err(directory_error)?;
     sync_parent(path)
-}
-
-fn write_whole(path: &Path, content: &[u8]) -> Result<(), DirectoryError> {
-    let mut file = File::create(path).map_err(DirectoryError::io("create", path))?;
-    file.write_all(content).map_err(DirectoryError::io("write", path))?;
-    file.sync_all().map_err(DirectoryError::io("fsync", path))
 }
 
 /// Makes a rename or a creation in the directory of `path` durable.
 pub(in crate::store) fn sync_parent(path: &Path) -> Result<(), DirectoryError> {
-    let parent = path.parent().expect("every file of the store is inside the data directory");
-    let directory = File::open(parent).map_err(DirectoryError::io("open", parent))?;
-    directory.sync_all().map_err(DirectoryError::io("fsync", parent))
+    rondo_platform::file::sync_parent(path).map_err(directory_error)
+}
+
+fn directory_error(ReplaceError { action, path, source }: ReplaceError) -> DirectoryError {
+    DirectoryError::Io { action, path, source }
 }
 
 /// Reads a file. `None` if it does not exist.

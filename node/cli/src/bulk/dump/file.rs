@@ -2,7 +2,7 @@
 //! disk. So an interrupted dump can be continued, and never looks complete or replaces an earlier one.
 
 use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -84,16 +84,14 @@ impl DumpFile {
     /// Appends the end line. Once everything is on disk, the file gets its name.
     pub(super) fn finish(self, end: &[u8]) -> Result<(), Failure> {
         let Self { path, partial, mut file } = self;
-        let finish = || {
+        let finish = || -> io::Result<()> {
             file.write_all(end)?;
             let file = file.into_inner().map_err(io::IntoInnerError::into_error)?;
             if partial == path {
                 return Ok(());
             }
-            file.sync_all()?;
-            fs::rename(&partial, &path)?;
-            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-            File::open(parent.unwrap_or_else(|| ".".as_ref()))?.sync_all()
+            rondo_platform::file::commit(file, &partial, &path)?;
+            Ok(rondo_platform::file::sync_parent(&path)?)
         };
         finish().map_err(|e| failed(&path, &e))
     }
@@ -123,6 +121,8 @@ fn failed(path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     const LINES: &str = "{\"op\":\"put\",\"bucket\":\"b\",\"key\":\"a1\",\"text\":\"x\"}\n\
