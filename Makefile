@@ -9,6 +9,10 @@ TARGET_DIR = $(or $(CARGO_TARGET_DIR),target)
 BENCH_PROFILE = --profile $(or $(PROFILE),dist) --quiet
 BENCH_SUITE = $(if $(BENCH_RONDO),,cargo build $(BENCH_PROFILE) -p rondo-node --bin rondo &&) \
 	cargo run $(BENCH_PROFILE) -p rondo-bench --bin bench_suite --
+BENCH_LIST = tests/bench/benchmarks.txt
+BENCH_NAMES = $(shell sed -n 's/^\([a-z][a-z0-9-]*\) .*/\1/p' $(BENCH_LIST))
+# NAME counts only after `make`, because some systems put the host name into an environment variable of that name.
+BENCH_CHOSEN = $(or $(if $(filter command line,$(origin NAME)),$(NAME)),compare)
 
 # Tests of the optimised binary, one at a time, with clients that never pause and with data on a real disk.
 LONG_TEST = RONDO_FULL_LOAD=1 TMPDIR=$${TMPDIR:-/var/tmp} cargo test --release --workspace --test system --test faults -- --nocapture --test-threads=1
@@ -47,9 +51,7 @@ sim: ## shows one simulated run (SEED=7, or 0..100 for many; KIND=mixed; MUTANT)
 mutants: ## gives simulated nodes one defect after the other, which the checkers must find
 	RONDO_SIM_SEEDS=$${RONDO_SIM_SEEDS:-3} cargo test --package rondo-sim --test sim -- --include-ignored --show-output mutants::
 
-bench: ## compares three nodes with bare axum (PROFILE=dist for all benchmarks; sizes: tests/bench/src/sizes.rs)
-	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_axum
-	$(BENCH_SUITE) compare
+bench: bench-$(BENCH_CHOSEN) ## runs a benchmark (NAME=compare, see `make bench-list`; PROFILE=dist; sizes: tests/bench/src/sizes.rs)
 
 book: ## builds the manual in target/book, and checks its links (needs mdbook and lychee)
 	mdbook build docs
@@ -221,74 +223,24 @@ monitoring: ## tests alerts and the dashboard with a real Prometheus (needs prom
 
 ##@ Benchmarks
 
-bench-instructions: ## counts the instructions of a GET, a patch, and plain and keyed PUTs, by layer (needs valgrind; BENCH_OTHER=another rondo)
-	cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_hyper
-	$(BENCH_SUITE) instructions
+bench-list: ## lists the names for `make bench NAME=…`, with what each benchmark measures and needs
+	@sed -n 's/^[a-z]/  &/p' $(BENCH_LIST)
 
-bench-peers: ## compares three nodes with etcd, NATS and Valkey (needs etcd, nats-server 2.10 or later, valkey-server; BENCH_ROWS=headline: only etcd; BENCH_SYSTEMS)
-	$(BENCH_SUITE) peers
+# What a few benchmarks run before the suite, set for it, or run after it.
+BENCH_BEFORE_compare = cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_axum
+BENCH_BEFORE_instructions = cargo build $(BENCH_PROFILE) -p rondo-bench --bin bare_hyper
+BENCH_BEFORE_faults = $(if $(BENCH_PYTHON),,python3 -m venv $(TARGET_DIR)/bench-python && $(TARGET_DIR)/bench-python/bin/pip install --quiet ./node/client/python)
+BENCH_EXPORT_faults = export BENCH_PYTHON='$(or $(BENCH_PYTHON),$(TARGET_DIR)/bench-python/bin/python)';
+BENCH_AFTER_documents = cargo test --release --quiet -p rondo-storage-versions --test versions manual_a_document -- --ignored --nocapture
 
-bench-cold: ## compares three nodes with MongoDB, with data of ten times the memory, on a real and a slow disk (needs root and mongod; options: tests/bench/src/cold/options.rs)
-	$(BENCH_SUITE) cold
+# `make bench-peers` is the same as `make bench NAME=peers`. A pattern cannot be phony, so it depends on a target that is.
+bench-%: always
+	$(if $(filter $(BENCH_NAMES),$*),,$(error there is no benchmark "$*"; choose one of: $(sort $(BENCH_NAMES))))
+	$(BENCH_BEFORE_$*)
+	$(BENCH_EXPORT_$*) $(BENCH_SUITE) $*
+	$(BENCH_AFTER_$*)
 
-bench-faults: ## latency and failures while one node is sick, beside etcd (needs python3, etcd and strace; BENCH_FAULTS, BENCH_NODES, BENCH_SYSTEMS=rondo)
-	$(if $(BENCH_PYTHON),,python3 -m venv $(TARGET_DIR)/bench-python && $(TARGET_DIR)/bench-python/bin/pip install --quiet ./node/client/python)
-	export BENCH_PYTHON='$(or $(BENCH_PYTHON),$(TARGET_DIR)/bench-python/bin/python)'; $(BENCH_SUITE) faults
-
-bench-costs: ## the CPU time of keyed, patching and linearizable writes against a plain PUT, and of R=1 against R=2
-	$(BENCH_SUITE) costs
-
-bench-growth: ## compares 10 million keys with 10,000 (BENCH_KEYS_MANY, BENCH_KEYS)
-	$(BENCH_SUITE) growth
-
-bench-large: ## one node with 20 GiB, or 30 million keys, in 1 GiB of memory; needs root (BENCH_LARGE_GIB, BENCH_LARGE_KEYS)
-	$(BENCH_SUITE) large
-
-bench-memory: ## measures the memory of an idle node with a million objects, and its start after SIGKILL (BENCH_OBJECTS)
-	$(BENCH_SUITE) memory
-
-bench-folders: ## pages of folders and ranges among a million keys, against a bucket of 100 (BENCH_OBJECTS)
-	$(BENCH_SUITE) folders
-
-bench-listing: ## lists a million keys through one node: time and memory (BENCH_OBJECTS)
-	$(BENCH_SUITE) listing
-
-bench-groups: ## the latest 50 of a group: 12 nodes against 3, a million keys against 1,000 (BENCH_OBJECTS, BENCH_GROUPS, BENCH_GROUP_KEYS)
-	$(BENCH_SUITE) groups
-
-bench-indexes: ## queries among a million keys against 100,000, a build, and PUTs with an index (BENCH_OBJECTS, BENCH_ROWS=builds)
-	$(BENCH_SUITE) indexes
-
-bench-backup: ## backs up and restores 200,000 and 2 million keys: rates and memory (BENCH_BACKUP_KEYS, BENCH_BACKUP_NODES, BENCH_ROWS=transfers)
-	$(BENCH_SUITE) backup
-
-bench-linearizable: ## compares linearizable buckets with eventual ones
-	$(BENCH_SUITE) linearizable
-
-bench-documents: ## compares a patch of one field with a plain PUT, and measures a document during a million writes
-	$(BENCH_SUITE) documents
-	cargo test --release --quiet -p rondo-storage-versions --test versions manual_a_document -- --ignored --nocapture
-
-bench-catalogue: ## times changes of bucket properties among 64 buckets and among 10,000
-	$(BENCH_SUITE) catalogue
-
-bench-regions: ## requests, repairs and moves in regions that are 150 ms apart (BENCH_ROWS=registers,outage)
-	$(BENCH_SUITE) regions
-
-bench-routing: ## the CPU time of a request on 3, 6 and 12 nodes, with and without the routing of the Rust client
-	$(BENCH_SUITE) routing
-
-bench-six: ## compares six nodes on this machine with three
-	$(BENCH_SUITE) six
-
-bench-overload: ## sends eight times what three nodes can carry out (BENCH_OVERLOAD=60s)
-	$(BENCH_SUITE) overload
-
-bench-steady: ## writes for ten minutes and shows how long the slowest PUTs take (BENCH_PARTS, of BENCH_DURATION each)
-	$(BENCH_SUITE) steady
-
-bench-join: ## lets a fourth node join three with 2 GiB each: speed, CPU time and p99 meanwhile (BENCH_JOIN_GIB)
-	$(BENCH_SUITE) join
+always:
 
 anti-entropy: ## measures the cost of repairs among a million keys of 1 KiB (RONDO_ANTI_ENTROPY_KEYS)
 	RONDO_REAP_SECONDS=60 RONDO_ANTI_ENTROPY_KEYS=$${RONDO_ANTI_ENTROPY_KEYS:-1000000} $(LONG_TEST) faults::anti_entropy::the_cost

@@ -1,6 +1,7 @@
 //! The measurements of docs/reference/benchmarks.md. Starts the programs, runs `rondo bench` and prints a table in Markdown.
 //!
-//! `make bench` and the other targets that begin with `bench-` run it. The variables in `sizes.rs` set the sizes.
+//! `make bench NAME=…` runs it. A new benchmark needs an arm in `main` and a line in `tests/bench/benchmarks.txt`. The
+//! variables in `sizes.rs` set the sizes.
 #![allow(clippy::print_stdout, reason = "prints tables")]
 
 mod backup;
@@ -70,7 +71,7 @@ fn main() -> ExitCode {
         "routing" => routing::run(&sizes),
         "six" => six::run(&sizes),
         "steady" => steady::run(&sizes),
-        _ => Err(format!("there is no benchmark {name:?}: `make` lists them as bench-NAME").into()),
+        _ => Err(format!("there is no benchmark {name:?}: `make bench-list` lists them").into()),
     });
     match result {
         Ok(table) => {

@@ -71,12 +71,19 @@ pub(crate) fn make_targets(makefile: &str) -> Vec<String> {
     rules.filter(plain).map(String::from).collect()
 }
 
-/// Finds `make x` without a target x, in backticks or at the start of a line of code.
+/// Returns the names in `tests/bench/benchmarks.txt`.
+pub(crate) fn benchmarks(list: &str) -> Vec<&str> {
+    list.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_whitespace().next()).collect()
+}
+
+/// Finds `make x` without a target x, in backticks or at the start of a line of code. `make bench NAME=x` needs the
+/// target `bench-x`.
 pub(crate) fn missing_targets(text: &str, targets: &[String]) -> Vec<String> {
     let code = text.lines().filter(|line| line.starts_with("    ") || line.starts_with("make ")).map(str::trim_start);
     let wanted = quoted(text).into_iter().chain(code).filter_map(|command| command.strip_prefix("make "));
-    let names = wanted.filter_map(|rest| rest.split_whitespace().next());
-    let missing = names.filter(|name| !targets.iter().any(|target| target == name));
+    let wanted = wanted.map(|rest| rest.replace("bench NAME=", "bench-"));
+    let names = wanted.filter_map(|rest| rest.split_whitespace().next().map(String::from));
+    let missing = names.filter(|name| !targets.contains(name));
     missing.map(|name| format!("there is no target {name} in the Makefile")).collect()
 }
 
@@ -130,6 +137,7 @@ fn bad_samples_are_found() {
     assert_eq!(targets, ["check", "fmt", "bench-engine"]);
     assert!(missing_targets("`make check`, `make`, we make tea\n\n    make fmt   # that\n", &targets).is_empty());
     assert_eq!(missing_targets("`make chekc`\n\n    make tea\n", &targets).len(), 2);
+    assert_eq!(missing_targets("`make bench NAME=engine`, `make bench NAME=tea`", &targets).len(), 1);
 
     let record = |number: &str| format!("# {number} T\n## Context\n## Decision\n## Measurements\n");
     let (one, two) = (record("0001"), record("0002"));

@@ -67,7 +67,17 @@ fn is_layered(folder: &str, order: &str) {
 fn the_client_builds_no_crate_of_the_server() {
     let real = arrows::real(Files::of_repository().of(Kind::Manifest));
     let used = arrows::reached(&real, "node/client");
-    assert_eq!(Vec::from_iter(used), ["node/api", "node/platform", "node/platform/backoff", "node/platform/simulation", "node/platform/text", "ring"]);
+    assert_eq!(
+        Vec::from_iter(used),
+        [
+            "node/api",
+            "node/platform",
+            "node/platform/backoff",
+            "node/platform/simulation",
+            "node/platform/text",
+            "ring"
+        ]
+    );
     assert!(arrows::reached(&real, "node/backup").contains("storage/format1"), "indirect ones count");
 }
 
@@ -82,9 +92,22 @@ fn paths_and_links_in_documents_exist() {
 #[test]
 fn make_targets_in_documents_exist() {
     let all = Files::of_repository();
-    let targets = documents::make_targets(all.text("Makefile"));
+    let mut targets = documents::make_targets(all.text("Makefile"));
+    let benchmarks = documents::benchmarks(all.text("tests/bench/benchmarks.txt"));
+    targets.extend(benchmarks.iter().map(|name| format!("bench-{name}")));
     assert!(targets.contains(&"check".to_string()));
     is_tidy(&each(Kind::Document, |_, text| documents::missing_targets(text, &targets)));
+}
+
+#[test]
+fn the_list_of_benchmarks_is_complete() {
+    let all = Files::of_repository();
+    let mut listed = documents::benchmarks(all.text("tests/bench/benchmarks.txt"));
+    let arms = all.text("tests/bench/src/main.rs").lines().filter_map(|line| line.trim().strip_prefix('"'));
+    let mut defined: Vec<&str> = arms.filter_map(|arm| Some(arm.split_once("\" =>")?.0)).collect();
+    listed.sort_unstable();
+    defined.sort_unstable();
+    assert_eq!(listed, defined);
 }
 
 #[test]

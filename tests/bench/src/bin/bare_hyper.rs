@@ -1,4 +1,4 @@
-//! The baseline of `make bench-instructions`: hyper alone, which reads each request and answers with bytes that a node has sent.
+//! The baseline of `make bench NAME=instructions`: hyper alone, which reads each request and answers with bytes that a node has sent.
 //!
 //! `bare_hyper ADDRESS FILE`, where the file has a whole HTTP response.
 
