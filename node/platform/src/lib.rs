@@ -1,8 +1,11 @@
-//! What only Linux has, with a fallback for other Unix systems. The other crates use only what Linux and macOS share;
-//! `tests/tests/tidy` and `make macos` check that.
+//! The calls to the operating system that only Linux has, with a fallback for other Unix systems. All other crates use
+//! only what Linux and macOS share; `tests/tests/tidy` and `make macos` check that.
 //!
-//! Both modules have the same items, and pass the same tests on Linux. [`mod@file`] is the same on all Unix systems.
-//! The Rust client uses it, so this crate also compiles elsewhere, without the parts that need Unix.
+//! Start with `linux.rs`. `portable.rs` is the fallback: it has the same items, and passes the same tests on Linux.
+//! This file exports one of the two. The feature `portable` selects the fallback on Linux too, for testing.
+//!
+//! [`mod@file`] replaces files atomically, in the same way on all Unix systems. The Rust client uses it, so this crate
+//! also compiles on other systems, without the parts that need Unix.
 
 pub mod file;
 #[cfg(all(target_os = "linux", any(test, not(feature = "portable"))))]
@@ -22,15 +25,15 @@ pub use portable::*;
 pub struct MemoryLimits {
     /// The limit of its container or service, or the machine's memory if that is less.
     pub hard: u64,
-    /// Above this, the system slows the process down.
+    /// The usage above which the system slows the process down, if such a limit is set.
     pub soft: Option<u64>,
 }
 
 /// The memory that a process has in RAM, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resident {
-    /// All of it.
+    /// The whole resident set.
     pub total: u64,
-    /// The part that belongs to no file.
+    /// The part that is not backed by a file, such as the heap and the stacks.
     pub anonymous: u64,
 }

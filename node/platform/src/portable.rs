@@ -1,4 +1,7 @@
-//! The fallback for other Unix systems. What only makes a node faster is left out.
+//! The fallback for Unix systems other than Linux, such as macOS. It has the same public items as `linux.rs`.
+//!
+//! Functions that only make a node faster do nothing here. Where there is no portable way to do something, the function
+//! returns `None` or an error.
 
 #![cfg_attr(test, allow(dead_code, unreachable_pub, reason = "on Linux, only the tests use this module"))]
 
@@ -14,24 +17,31 @@ use crate::{MemoryLimits, Resident};
 /// No flag: reads update a file's access time.
 pub const NO_ACCESS_TIME: i32 = 0;
 
-/// The running binary has no path but its own.
+/// There is no special path that always leads to the running binary.
 pub const RUNNING_BINARY: Option<&str> = None;
 
-/// The time since some moment. It never jumps. On macOS it goes on while the machine sleeps, unlike `Instant`.
+/// Returns the time since an arbitrary moment. The clock never jumps. On macOS it keeps counting while the machine
+/// sleeps, unlike `Instant`.
 pub fn steady_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::Monotonic)).unwrap_or_default()
 }
 
-/// Returns the machine's memory. If the system does not say, there is no limit.
+/// Returns the machine's memory as the hard limit. If the system does not say, there is no limit.
 pub fn memory_limits() -> MemoryLimits {
     // SAFETY: the call takes a number and returns one.
     #[allow(unsafe_code, reason = "neither std nor rustix has sysconf")]
     let pages = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES) };
-    let hard = u64::try_from(pages).map_or(u64::MAX, |pages| pages * rustix::param::page_size() as u64);
+
+    let hard = match u64::try_from(pages) {
+        Ok(pages) => pages * rustix::param::page_size() as u64,
+        // `sysconf` returns -1 if it fails.
+        Err(_) => u64::MAX,
+    };
     MemoryLimits { hard, soft: None }
 }
 
-/// Returns `None`: only the peak is portable, and a node that went by it would refuse requests for ever.
+/// Returns `None`. Only the peak usage can be read portably, and the peak never falls: a node that used it to shed load
+/// would refuse requests for ever.
 pub fn resident() -> Option<Resident> {
     None
 }
@@ -41,12 +51,12 @@ pub fn open_descriptors() -> Option<usize> {
     Some(fs::read_dir("/dev/fd").ok()?.count().saturating_sub(1))
 }
 
-/// Leaves the size of pages to the system.
+/// Does nothing: the system chooses the page size.
 pub fn use_small_pages(_are_small: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Leaves orphans to process 1.
+/// Does nothing: process 1 adopts the descendants whose parent has ended.
 pub fn adopt_orphans() {}
 
 /// Fails, because a thread cannot be bound to a core.
@@ -54,7 +64,7 @@ pub fn use_first_core() -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, "only Linux binds a thread to a core"))
 }
 
-/// Adds `bytes` zeros to a file of the length `end`. They are built in memory, and written.
+/// Appends `bytes` zeros to a file that is `end` bytes long, by writing them from a buffer of that size.
 pub fn extend(file: &File, end: u64, bytes: u64) -> io::Result<()> {
     file.write_all_at(&vec![0; bytes as usize], end)
 }
@@ -64,11 +74,11 @@ pub fn read_without_waiting(_file: &File, _into: &mut [u8], _offset: u64) -> io:
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// Leaves the reading to the call that needs the data.
+/// Does nothing: the data is read when it is needed.
 pub fn begin_read(_file: &File, _offset: u64, _len: u64) {}
 
-/// Leaves the writing to the next sync.
+/// Does nothing: the next sync writes the data.
 pub fn begin_write_back(_file: &File, _offset: u64) {}
 
-/// Leaves the pages in the cache.
+/// Does nothing: the pages stay in the page cache.
 pub fn drop_cached_pages(_file: &File) {}

@@ -1,4 +1,4 @@
-//! What callers rely on, for each of the two modules.
+//! Tests what callers rely on, for both `linux.rs` and `portable.rs`.
 
 macro_rules! promises_of {
     ($system:ident) => {

@@ -1,13 +1,21 @@
-//! Pseudorandom numbers for everything that must be repeatable.
+//! Pseudorandom numbers for everything that must be repeatable, such as a simulated run. They are predictable, so they
+//! are not suitable for secrets.
+//!
+//! The seed of a failed run reproduces the failure only while these methods draw the same numbers in the same order.
 
 use std::time::Duration;
+
+/// What SplitMix64 adds to its state for each number: 2^64 divided by the golden ratio.
+const GOLDEN_GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+/// The longest interval that [`Random::around`] returns, as a multiple of the mean.
+const INTERVAL_MEANS_MAX: f64 = 5.0;
 
 /// The SplitMix64 generator (Steele, Lea and Flood, 2014). Equal seeds give equal numbers. Every seed is suitable, and
 /// neighbouring seeds give unrelated numbers.
 #[derive(Clone, Debug)]
 pub struct Random {
     seed: u64,
-    /// How many numbers were drawn.
+    /// How many numbers have been drawn so far.
     drawn: u64,
 }
 
@@ -17,9 +25,12 @@ impl Random {
         Self { seed, drawn: 0 }
     }
 
-    /// Returns the n-th number of a seed, from 1 on. A seed repeats none, and no two seeds have the same n-th number.
+    /// Returns the n-th number that a generator with this seed draws, counting from 1. A generator never repeats a
+    /// number, and no two seeds have the same n-th number.
     pub fn nth(seed: u64, n: u64) -> u64 {
-        let mut mixed = seed.wrapping_add(n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let mut mixed = seed.wrapping_add(n.wrapping_mul(GOLDEN_GAMMA));
+
+        // The shifts and multipliers are those of the published generator.
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
@@ -36,7 +47,7 @@ impl Random {
         self.bits() % end.max(1)
     }
 
-    /// Returns an index into something of this length.
+    /// Returns an index below `length`, or 0 if `length` is 0.
     pub fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
     }
@@ -53,19 +64,26 @@ impl Random {
 
     /// Puts the elements into random order (Fisher and Yates).
     pub fn shuffle<T>(&mut self, all: &mut [T]) {
-        (1..all.len()).rev().for_each(|last| all.swap(last, self.index(last + 1)));
+        for last in (1..all.len()).rev() {
+            let chosen = self.index(last + 1);
+            all.swap(last, chosen);
+        }
     }
 
     /// Returns a duration from `low` to just below `high`, in whole microseconds.
     pub fn duration(&mut self, low: Duration, high: Duration) -> Duration {
-        let span = high.saturating_sub(low).as_micros() as u64;
-        low + Duration::from_micros(self.below(span))
+        let span_micros = high.saturating_sub(low).as_micros() as u64;
+        low + Duration::from_micros(self.below(span_micros))
     }
 
     /// Returns an interval between independent events: exponentially distributed, at most five times the mean.
     pub fn around(&mut self, mean: Duration) -> Duration {
-        let unit = (self.below(1 << 32) + 1) as f64 / (1_u64 << 32) as f64;
-        mean.mul_f64((-unit.ln()).min(5.0))
+        const STEPS: u64 = 1 << 32;
+
+        // The negative logarithm of a uniform number in (0, 1] is exponentially distributed, with a mean of 1.
+        let uniform = (self.below(STEPS) + 1) as f64 / STEPS as f64;
+        let exponential = -uniform.ln();
+        mean.mul_f64(exponential.min(INTERVAL_MEANS_MAX))
     }
 }
 

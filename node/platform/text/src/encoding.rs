@@ -1,13 +1,22 @@
-//! Converts what editors and shells save to UTF-8 without a byte order mark. Line ends stay as they are.
+//! Converts text, as editors and shells save it, to UTF-8 without a byte order mark. Line ends stay as they are.
+//!
+//! The input can be UTF-8, or UTF-16 in either byte order. It may begin with a *byte order mark*, the character U+FEFF,
+//! whose bytes reveal the encoding. [`decode`] converts a whole text, and [`Decoder`] a text that arrives in chunks.
 
 use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
 
-const MARK: &[u8] = "\u{feff}".as_bytes();
-/// Number of bytes that tell the encodings apart.
-const START_BYTES: usize = 4;
+/// The byte order mark in UTF-8.
+const UTF8_MARK: &[u8] = "\u{feff}".as_bytes();
+/// How many bytes at the start of a text are needed to detect its encoding.
+const DETECTION_BYTES: usize = 4;
+/// The UTF-16 code units that are the first half of a character of two units.
+const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
+/// The most bytes that a UTF-16 code unit needs in UTF-8.
+const UTF8_BYTES_PER_UNIT_MAX: usize = 3;
 
-/// Why bytes are no text.
+/// Why bytes cannot be read as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TextError {
     /// The text has another encoding, such as Windows-1252, or is binary.
@@ -15,7 +24,7 @@ pub enum TextError {
         /// The line of the first invalid byte, counted from 1.
         line: usize,
     },
-    /// The text begins as UTF-16, but has half a character.
+    /// The text begins as UTF-16, but contains an incomplete character.
     BrokenUtf16,
     /// The text is UTF-32.
     Utf32,
@@ -35,97 +44,136 @@ impl std::error::Error for TextError {}
 
 /// Decodes a whole text in UTF-8 or UTF-16. UTF-8 is borrowed, and UTF-16 grows by half at most.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextError> {
-    match Encoding::detect(bytes)? {
-        (Encoding::Utf8, text) => std::str::from_utf8(text).map(Cow::from).map_err(|error| {
-            let before = &text[..error.valid_up_to()];
-            TextError::NotUtf8 { line: before.split(|byte| *byte == b'\n').count() }
-        }),
-        (Encoding::Utf16(unit), text) => match from_utf16(text, unit)? {
-            (text, []) => Ok(text.into()),
-            _ => Err(TextError::BrokenUtf16),
-        },
+    let (encoding, bytes) = Encoding::detect(bytes)?;
+    match encoding {
+        Encoding::Utf8 => validate_utf8(bytes).map(Cow::Borrowed),
+        Encoding::Utf16(read_unit) => {
+            let (text, incomplete) = from_utf16(bytes, read_unit)?;
+            if !incomplete.is_empty() {
+                return Err(TextError::BrokenUtf16);
+            }
+            Ok(Cow::Owned(text))
+        }
     }
 }
 
-/// Removes the byte order mark of UTF-8. Files that were joined have one at the beginning of a later line.
-pub fn without_mark(line: &[u8]) -> &[u8] {
-    line.strip_prefix(MARK).unwrap_or(line)
+fn validate_utf8(bytes: &[u8]) -> Result<&str, TextError> {
+    str::from_utf8(bytes).map_err(|error| {
+        let valid = &bytes[..error.valid_up_to()];
+        let line = valid.split(|byte| *byte == b'\n').count();
+        TextError::NotUtf8 { line }
+    })
 }
 
-/// Decodes a text that arrives in chunks. It does not validate UTF-8: the reader of a line can name the place.
+/// Removes a UTF-8 byte order mark from the start of a line. If files were concatenated, any line can have one.
+pub fn without_mark(line: &[u8]) -> &[u8] {
+    line.strip_prefix(UTF8_MARK).unwrap_or(line)
+}
+
+/// Decodes a text that arrives in chunks: [`push`](Self::push) each chunk, then call [`finish`](Self::finish).
+///
+/// It does not validate UTF-8. That is left to the code that parses each line, which can say where the error is.
 #[derive(Debug, Default)]
 pub struct Decoder {
+    /// `None` until enough bytes have arrived to detect it.
     encoding: Option<Encoding>,
-    /// The first bytes until the encoding is known, then an incomplete character.
+    /// Bytes that cannot be decoded yet: the first ones until the encoding is known, later an incomplete character.
     held: Vec<u8>,
 }
 
 impl Decoder {
-    /// Returns the UTF-8 that is complete with this chunk. It holds back three bytes at most.
+    /// Takes the next chunk, and returns as much UTF-8 as can be decoded so far. It holds back three bytes at most.
     pub fn push<'a>(&mut self, chunk: &'a [u8]) -> Result<Cow<'a, [u8]>, TextError> {
         if !self.held.is_empty() {
+            // Nothing is held after the `take`, so this recurses only once.
             let joined = [&std::mem::take(&mut self.held), chunk].concat();
-            return Ok(self.push(&joined)?.into_owned().into());
+            let decoded = self.push(&joined)?;
+            return Ok(Cow::Owned(decoded.into_owned()));
         }
-        if self.encoding.is_none() && chunk.len() < START_BYTES {
+
+        if self.encoding.is_none() && chunk.len() < DETECTION_BYTES {
             self.held = chunk.into();
             return Ok(Cow::default());
         }
+
         self.convert(chunk)
     }
 
-    /// Returns what was held back, at the end of the text.
+    /// Ends the text, and decodes the bytes that were held back. Fails if they are an incomplete UTF-16 character.
     pub fn finish(&mut self) -> Result<Vec<u8>, TextError> {
         let held = std::mem::take(&mut self.held);
-        let rest = self.convert(&held)?.into_owned();
-        if self.held.is_empty() { Ok(rest) } else { Err(TextError::BrokenUtf16) }
+        let decoded = self.convert(&held)?.into_owned();
+        if !self.held.is_empty() {
+            return Err(TextError::BrokenUtf16);
+        }
+        Ok(decoded)
     }
 
+    /// Converts a chunk to UTF-8, and holds back an incomplete UTF-16 character at its end.
     fn convert<'a>(&mut self, chunk: &'a [u8]) -> Result<Cow<'a, [u8]>, TextError> {
-        let (encoding, chunk) = self.encoding.map_or_else(|| Encoding::detect(chunk), |known| Ok((known, chunk)))?;
+        let (encoding, chunk) = match self.encoding {
+            Some(known) => (known, chunk),
+            None => Encoding::detect(chunk)?,
+        };
         self.encoding = Some(encoding);
-        let Encoding::Utf16(unit) = encoding else { return Ok(chunk.into()) };
-        let (text, rest) = from_utf16(chunk, unit)?;
-        self.held = rest.into();
-        Ok(text.into_bytes().into())
+
+        match encoding {
+            Encoding::Utf8 => Ok(Cow::Borrowed(chunk)),
+            Encoding::Utf16(read_unit) => {
+                let (text, incomplete) = from_utf16(chunk, read_unit)?;
+                self.held = incomplete.into();
+                Ok(Cow::Owned(text.into_bytes()))
+            }
+        }
     }
 }
+
+/// Reads a UTF-16 code unit in the byte order of the text.
+type ReadUnit = fn([u8; 2]) -> u16;
 
 #[derive(Clone, Copy, Debug)]
 enum Encoding {
     Utf8,
-    /// With the function for its byte order.
-    Utf16(fn([u8; 2]) -> u16),
+    Utf16(ReadUnit),
 }
 
 impl Encoding {
-    /// Returns the encoding, and the text after its mark. Without a mark, the zeros in the first two characters tell it
-    /// (RFC 4627, section 3).
+    /// Returns the encoding of a text, and the text without its byte order mark.
     fn detect(text: &[u8]) -> Result<(Self, &[u8]), TextError> {
-        let (little, big) = (Self::Utf16(u16::from_le_bytes), Self::Utf16(u16::from_be_bytes));
+        let little_endian = Self::Utf16(u16::from_le_bytes);
+        let big_endian = Self::Utf16(u16::from_be_bytes);
+
         match text {
+            // The marks of UTF-32 come first, because the little-endian one begins with the mark of UTF-16.
             [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError::Utf32),
-            [0xff, 0xfe, rest @ ..] => Ok((little, rest)),
-            [0xfe, 0xff, rest @ ..] => Ok((big, rest)),
-            [1..=0x7f, 0, 1..=0x7f, 0, ..] => Ok((little, text)),
-            [0, 1..=0x7f, 0, 1..=0x7f, ..] => Ok((big, text)),
+            [0xff, 0xfe, rest @ ..] => Ok((little_endian, rest)),
+            [0xfe, 0xff, rest @ ..] => Ok((big_endian, rest)),
+
+            // Without a mark, the zero bytes of two ASCII characters reveal UTF-16 (RFC 4627, section 3).
+            [1..=0x7f, 0, 1..=0x7f, 0, ..] => Ok((little_endian, text)),
+            [0, 1..=0x7f, 0, 1..=0x7f, ..] => Ok((big_endian, text)),
+
             _ => Ok((Self::Utf8, without_mark(text))),
         }
     }
 }
 
 /// Returns the complete characters, and the bytes of an incomplete one at the end.
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<(String, &[u8]), TextError> {
-    let pairs = match bytes.as_chunks().0 {
-        [before @ .., last] if (0xd800..0xdc00).contains(&unit(*last)) => before,
+fn from_utf16(bytes: &[u8], read_unit: ReadUnit) -> Result<(String, &[u8]), TextError> {
+    // A chunk can end in the middle of a code unit, or between the two units of a character.
+    let (units, _odd_byte) = bytes.as_chunks::<2>();
+    let complete = match units {
+        [before @ .., last] if HIGH_SURROGATES.contains(&read_unit(*last)) => before,
         all => all,
     };
-    // A text that grows would leave its earlier buffers in memory.
-    let mut text = String::with_capacity(3 * pairs.len());
-    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
+    let incomplete = &bytes[2 * complete.len()..];
+
+    // The string gets its largest size at once. If it had to grow, it would leave its earlier buffers in memory.
+    let mut text = String::with_capacity(UTF8_BYTES_PER_UNIT_MAX * complete.len());
+    for decoded in char::decode_utf16(complete.iter().copied().map(read_unit)) {
         text.push(decoded.map_err(|_| TextError::BrokenUtf16)?);
     }
-    Ok((text, &bytes[2 * pairs.len()..]))
+    Ok((text, incomplete))
 }
 
 #[cfg(test)]

@@ -1,10 +1,22 @@
-//! Hex digits for the ids in every response. `format!` takes five times as long.
+//! Writes numbers in hexadecimal for request IDs and ETags. Every response needs some, and `format!` takes five times
+//! as long.
 
-/// Appends a number in lower-case hex, filled with zeros to `digits_min` digits.
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
+const BITS_PER_DIGIT: usize = 4;
+/// How many hexadecimal digits a `u64` has.
+const DIGITS_MAX: usize = 16;
+
+/// Appends a number in lower-case hex, padded with leading zeros to `digits_min` digits.
 pub fn push_hex(text: &mut String, number: u64, digits_min: usize) {
-    let digits: [u8; 16] = std::array::from_fn(|at| b"0123456789abcdef"[(number >> (60 - 4 * at)) as usize & 15]);
-    let zeros = (number.leading_zeros() as usize / 4).min(digits.len().saturating_sub(digits_min));
-    text.push_str(&str::from_utf8(&digits).expect("hex digits are ASCII")[zeros..]);
+    let digits: [u8; DIGITS_MAX] = std::array::from_fn(|position| {
+        let shift = BITS_PER_DIGIT * (DIGITS_MAX - 1 - position);
+        HEX_DIGITS[(number >> shift) as usize & 0xf]
+    });
+    let digits = str::from_utf8(&digits).expect("hex digits are ASCII");
+
+    let leading_zeros = number.leading_zeros() as usize / BITS_PER_DIGIT;
+    let skipped = leading_zeros.min(DIGITS_MAX.saturating_sub(digits_min));
+    text.push_str(&digits[skipped..]);
 }
 
 #[cfg(test)]

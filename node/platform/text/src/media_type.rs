@@ -1,7 +1,9 @@
-//! Reads content types.
+//! Recognises JSON by the content type of a request or a stored value.
 
-/// Whether a value of this type is JSON.
+/// Whether the content type is `application/json` or ends in `+json`, such as `application/merge-patch+json`. Letter
+/// case and parameters such as `; charset=utf-8` are ignored.
 pub fn is_json(content_type: &str) -> bool {
-    let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    essence == "application/json" || essence.ends_with("+json")
+    let without_parameters = content_type.split(';').next().unwrap_or_default();
+    let media_type = without_parameters.trim().to_ascii_lowercase();
+    media_type == "application/json" || media_type.ends_with("+json")
 }

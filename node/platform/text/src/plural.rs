@@ -1,13 +1,13 @@
-//! Counts in messages for people.
+//! Chooses between the singular and the plural in messages that contain a count.
 
 use std::fmt::Display;
 
-/// A count, followed by the words that agree with it: `1 key is`, `2 keys are`.
+/// Returns a count, followed by the words that agree with it: `1 key is`, `2 keys are`.
 pub fn counted(count: impl Display, one: &str, many: &str) -> String {
     format!("{count} {}", agreeing(&count, one, many))
 }
 
-/// The words that agree with a count, if they do not follow it directly.
+/// Returns `one` if the count is 1, and otherwise `many`. Use it for words that do not follow the count directly.
 pub fn agreeing<'a>(count: impl Display, one: &'a str, many: &'a str) -> &'a str {
     if count.to_string() == "1" { one } else { many }
 }

@@ -1,4 +1,8 @@
-//! Numbers, durations and sizes. None has a sign or an exponent. A comma is refused, because `1,500` has two meanings.
+//! Parses the numbers, durations and sizes in settings, flags and requests. Each parser returns `None` for text that is
+//! invalid, ambiguous or too large.
+//!
+//! No quantity has a sign or an exponent. A comma is refused, because `1,500` means 1500 in some countries and 1.5 in
+//! others (U2).
 
 use std::time::Duration;
 
@@ -10,37 +14,63 @@ pub fn whole(text: &str) -> Option<u64> {
     digits(text.strip_suffix(".0").unwrap_or(text))
 }
 
-/// Reads a duration of whole milliseconds: `250ms`, `90 s`, `0.5s`, `1h30m`, `2 Days`. The units go from weeks down to
-/// milliseconds, in this order. Months and years have no fixed length, and `1M` alone could be a month.
+/// Reads a duration of whole milliseconds: `250ms`, `90 s`, `0.5s`, `1h30m`, `2 Days`.
+///
+/// The units range from weeks to milliseconds, and larger ones must come first. Months and years are refused, because
+/// they have no fixed length.
 pub fn duration(text: &str) -> Option<Duration> {
-    let (mut rest, mut ms, mut previous) = (trim(text), 0u64, u64::MAX);
+    let mut rest = trim(text);
+    let mut total_ms = 0_u64;
+    let mut previous_unit_ms = None;
+
     loop {
-        let (number, name, after) = split(rest);
-        let may_be_month = name == "M" && previous == u64::MAX && after.is_empty();
-        let unit = unit_ms(name).filter(|unit| *unit < previous && !may_be_month)?;
-        let (part, is_exact) = times(number, unit)?;
-        ms = ms.checked_add(part).filter(|_| is_exact)?;
-        if after.is_empty() {
-            return Some(Duration::from_millis(ms));
+        let (term, after) = split_term(rest);
+        let is_first = previous_unit_ms.is_none();
+        let is_last = after.is_empty();
+
+        // `1M` alone could be a month. Beside another term, as in `1H30M`, it is read as minutes.
+        if term.unit == "M" && is_first && is_last {
+            return None;
         }
-        (rest, previous) = (after, unit);
+
+        let unit_ms = unit_ms(term.unit)?;
+        if previous_unit_ms.is_some_and(|previous| unit_ms >= previous) {
+            return None;
+        }
+
+        let term_ms = multiply(term.number, unit_ms)?;
+        if !term_ms.is_exact {
+            return None;
+        }
+
+        total_ms = total_ms.checked_add(term_ms.rounded_down)?;
+        if is_last {
+            return Some(Duration::from_millis(total_ms));
+        }
+
+        rest = after;
+        previous_unit_ms = Some(unit_ms);
     }
 }
 
-/// Reads a [`duration`], or a [`whole`] number of `unit`.
+/// Reads a [`duration`], or a [`whole`] number without a unit, which then counts in `unit`.
 pub fn duration_in(text: &str, unit: Duration) -> Option<Duration> {
-    match whole(text) {
-        Some(count) => count.checked_mul(unit.as_millis().try_into().ok()?).map(Duration::from_millis),
-        None => duration(text),
-    }
+    let Some(count) = whole(text) else { return duration(text) };
+    let unit_ms = u64::try_from(unit.as_millis()).ok()?;
+    count.checked_mul(unit_ms).map(Duration::from_millis)
 }
 
-/// Reads a number of bytes: `512`, `4MiB`, `64Mi`, `1.5 GB`. `kB` is 1,000 and `KiB` is 1,024. `64M` is refused: Docker
-/// and Kubernetes disagree about it.
+/// Reads a number of bytes, rounded down: `512`, `4MiB`, `64Mi`, `1.5 GB`. `kB` is 1,000 and `KiB` is 1,024.
+///
+/// `64M` is refused, because Docker reads it as 64 MiB and Kubernetes as 64 MB.
 pub fn size(text: &str) -> Option<u64> {
-    let (number, name, "") = split(trim(text)) else { return None };
-    let unit = match &*word(name) {
-        "" | "b" | "byte" | "bytes" => return whole(number),
+    let (term, after) = split_term(trim(text));
+    if !after.is_empty() {
+        return None;
+    }
+
+    let unit_bytes = match &*word(term.unit) {
+        "" | "b" | "byte" | "bytes" => return whole(term.number),
         "kb" => 1_000,
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
@@ -51,9 +81,11 @@ pub fn size(text: &str) -> Option<u64> {
         "ti" | "tib" => 1 << 40,
         _ => return None,
     };
-    times(number, unit).map(|(bytes, _)| bytes)
+    let bytes = multiply(term.number, unit_bytes)?;
+    Some(bytes.rounded_down)
 }
 
+/// Returns the length of a unit of time in milliseconds.
 fn unit_ms(name: &str) -> Option<u64> {
     Some(match &*word(name) {
         "ms" | "msec" | "millisecond" | "milliseconds" => 1,
@@ -66,32 +98,61 @@ fn unit_ms(name: &str) -> Option<u64> {
     })
 }
 
-/// Splits a text into its first number, the letters after it, and the rest.
-fn split(text: &str) -> (&str, &str, &str) {
-    let end = |text: &str, belongs: fn(char) -> bool| text.find(|c| !belongs(c)).unwrap_or(text.len());
-    let (number, rest) = text.split_at(end(text, |c| matches!(c, '0'..='9' | '.' | '_')));
-    let rest = rest.trim_start();
-    let (name, rest) = rest.split_at(end(rest, |c| c.is_ascii_alphabetic()));
-    (number, name, rest.trim_start())
+/// A number with its unit, such as the `30m` of `1h30m`. Neither is validated yet, and either can be empty.
+struct Term<'a> {
+    number: &'a str,
+    unit: &'a str,
 }
 
-/// Multiplies a decimal number by a unit. Returns the product rounded down, and whether it is exact.
-fn times(number: &str, unit: u64) -> Option<(u64, bool)> {
+/// Splits a text into its first term and the rest. White space may follow the number and the unit.
+fn split_term(text: &str) -> (Term<'_>, &str) {
+    let (number, rest) = split_while(text, |c| matches!(c, '0'..='9' | '.' | '_'));
+    let (unit, rest) = split_while(rest.trim_start(), |c| c.is_ascii_alphabetic());
+    (Term { number, unit }, rest.trim_start())
+}
+
+/// Splits a text before the first character for which `belongs` is false.
+fn split_while(text: &str, belongs: fn(char) -> bool) -> (&str, &str) {
+    let end = text.find(|c| !belongs(c)).unwrap_or(text.len());
+    text.split_at(end)
+}
+
+/// A decimal number multiplied by a unit.
+struct Product {
+    rounded_down: u64,
+    /// Whether the product is a whole number, so that the rounding lost nothing.
+    is_exact: bool,
+}
+
+/// Multiplies a decimal number, such as `1.5` or `.25`, by a unit.
+fn multiply(number: &str, unit: u64) -> Option<Product> {
     let (integer, fraction) = number.split_once('.').unwrap_or((number, "0"));
     let integer = if number.starts_with('.') { 0 } else { digits(integer)? };
-    let scale = 10u128.checked_pow(fraction.len().try_into().ok()?)?;
-    let part = u128::from(fraction.parse::<u64>().ok()?) * u128::from(unit);
-    let product = integer.checked_mul(unit)?.checked_add((part / scale).try_into().ok()?)?;
-    Some((product, part.is_multiple_of(scale)))
+
+    // The fraction is kept as two integers, `.25` as 25 / 100, so that the result is exact.
+    let decimal_places = u32::try_from(fraction.len()).ok()?;
+    let denominator = 10_u128.checked_pow(decimal_places)?;
+    let numerator = u128::from(fraction.parse::<u64>().ok()?) * u128::from(unit);
+
+    let from_integer = integer.checked_mul(unit)?;
+    let from_fraction = u64::try_from(numerator / denominator).ok()?;
+    let rounded_down = from_integer.checked_add(from_fraction)?;
+    Some(Product { rounded_down, is_exact: numerator.is_multiple_of(denominator) })
 }
 
-/// Reads digits, between which `_` may stand.
+/// Reads decimal digits, which single underscores may separate.
 fn digits(text: &str) -> Option<u64> {
+    // This refuses an empty text, two underscores in a row, and an underscore at either end.
     if text.split('_').any(str::is_empty) {
         return None;
     }
-    let append = |number: u64, digit: char| number.checked_mul(10)?.checked_add(digit.to_digit(10)?.into());
-    text.chars().filter(|c| *c != '_').try_fold(0, append)
+
+    let mut number = 0_u64;
+    for character in text.chars().filter(|c| *c != '_') {
+        let digit = character.to_digit(10)?;
+        number = number.checked_mul(10)?.checked_add(digit.into())?;
+    }
+    Some(number)
 }
 
 #[cfg(test)]

@@ -1,4 +1,6 @@
-//! Text from files and pipes.
+//! Reads text from files and pipes, and converts it to UTF-8 without a byte order mark (U+FEFF).
+//!
+//! [`read_file`] and [`read_pem`] read a small file whole, up to a size limit. [`Reader`] streams input of any length.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -6,25 +8,33 @@ use std::path::Path;
 
 use crate::encoding::{Decoder, TextError, decode};
 
+/// How much a [`Reader`] reads from its source at once.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Largest file in PEM format. All public authorities together have less than 1 MiB.
+/// The largest PEM file that is read. The certificates of all public CAs together take less than 1 MiB.
 const PEM_BYTES_MAX: u64 = 16 << 20;
 
 /// Reads and [`decode`]s a small file or a pipe. It fails as soon as there are more than `bytes_max` bytes.
 pub fn read_file(path: &Path, bytes_max: u64) -> io::Result<String> {
-    Ok(decode(&read_bytes(path, bytes_max)?)?.into_owned())
+    let bytes = read_bytes(path, bytes_max)?;
+    Ok(decode(&bytes)?.into_owned())
 }
 
-/// Reads the text of a file in PEM format. A byte order mark would hide the section behind it, also where files were joined.
+/// Reads the text of a PEM file, which holds certificates or keys.
 pub fn read_pem(path: &Path) -> io::Result<String> {
     let bytes = read_bytes(path, PEM_BYTES_MAX)?;
-    // Comments between the sections can have any encoding.
-    Ok(decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes)).replace('\u{feff}', "\n"))
+
+    // Comments between the sections can have any encoding, so invalid bytes are not an error.
+    let text = decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes));
+
+    // Concatenated files can have a byte order mark before any `-----BEGIN`, where it would hide the section.
+    Ok(text.replace('\u{feff}', "\n"))
 }
 
 fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    // One byte beyond the limit shows that the file is too long, even if it never ends.
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max.saturating_add(1)).read_to_end(&mut bytes)?;
+
     if bytes.len() as u64 > bytes_max {
         return Err(io::Error::other(format!("it exceeds the limit of {bytes_max} bytes")));
     }
@@ -37,6 +47,7 @@ pub struct Reader<R> {
     source: BufReader<R>,
     /// `None` after the end of the source. A terminal would wait for more if it were read again.
     decoder: Option<Decoder>,
+    /// The latest decoded chunk, and how much of it the caller has consumed.
     decoded: io::Cursor<Vec<u8>>,
 }
 
@@ -50,13 +61,19 @@ impl<R: Read> Reader<R> {
 
 impl<R: Read> BufRead for Reader<R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        // A chunk can decode to nothing, for example if it holds only a part of a character.
         while self.decoded.fill_buf()?.is_empty() {
             let Some(decoder) = &mut self.decoder else { break };
             let chunk = self.source.fill_buf()?;
             let length = chunk.len();
-            self.decoded = io::Cursor::new(if length == 0 { decoder.finish()? } else { decoder.push(chunk)?.into() });
-            self.source.consume(length);
-            self.decoder.take_if(|_| length == 0);
+
+            if length == 0 {
+                self.decoded = io::Cursor::new(decoder.finish()?);
+                self.decoder = None;
+            } else {
+                self.decoded = io::Cursor::new(decoder.push(chunk)?.into_owned());
+                self.source.consume(length);
+            }
         }
         self.decoded.fill_buf()
     }

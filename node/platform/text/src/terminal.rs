@@ -1,26 +1,40 @@
-//! Shows control characters as text. A terminal would obey them, and a line break would forge a further line.
+//! Escapes control characters in text that comes from clients, before it is printed or logged.
+//!
+//! A terminal would obey an escape sequence in a key or a value, and a line break could forge another line of output.
 
 use std::borrow::Cow;
 
-/// Escapes all control characters, as `\n` or `\u{1b}`. For a key, a cell of a table, or a line of a log.
+/// Escapes all control characters, as `\n` or `\u{1b}`. Use it for a key, a table cell or a log line.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    escaped(text, |_| false, |control| control.escape_default().to_string())
+    escape_controls(text, |_| false, |control| control.escape_default().to_string())
 }
 
-/// Escapes control characters as `\u001b`, except tabs and line ends. JSON keeps its meaning.
+/// Escapes control characters as `\u001b`, except tabs and line ends. That is JSON's own escape, so JSON keeps its
+/// meaning.
 pub fn printable_lines(text: &str) -> Cow<'_, str> {
     let is_kept = |rest: &str| rest.starts_with(['\t', '\n']) || rest.starts_with("\r\n");
-    escaped(text, is_kept, |control| format!("\\u{:04x}", u32::from(control)))
+    escape_controls(text, is_kept, |control| format!("\\u{:04x}", u32::from(control)))
 }
 
-/// `is_kept` gets the text from a control character on.
-fn escaped(text: &str, is_kept: impl Fn(&str) -> bool, escape: impl Fn(char) -> String) -> Cow<'_, str> {
-    let (mut shown, mut done) = (String::new(), 0);
-    for (at, control) in text.char_indices().filter(|(at, c)| c.is_control() && !is_kept(&text[*at..])) {
-        shown.extend([&text[done..at], &escape(control)]);
-        done = at + control.len_utf8();
+/// Replaces each control character with the result of `escape`, unless `is_kept` is true for the rest of the text,
+/// which begins with that character. Allocates only if something is replaced.
+fn escape_controls(text: &str, is_kept: impl Fn(&str) -> bool, escape: impl Fn(char) -> String) -> Cow<'_, str> {
+    let mut escaped = String::new();
+    let mut copied_up_to = 0;
+
+    for (offset, character) in text.char_indices() {
+        if character.is_control() && !is_kept(&text[offset..]) {
+            escaped.push_str(&text[copied_up_to..offset]);
+            escaped.push_str(&escape(character));
+            copied_up_to = offset + character.len_utf8();
+        }
     }
-    if done == 0 { text.into() } else { (shown + &text[done..]).into() }
+
+    if copied_up_to == 0 {
+        return Cow::Borrowed(text);
+    }
+    escaped.push_str(&text[copied_up_to..]);
+    Cow::Owned(escaped)
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! Words from a fixed list, such as `quorum` or `true`.
+//! Compares keywords: words from a fixed list, such as `quorum` or `true`.
+//!
+//! Letter case, surrounding white space and the choice of `_` or `-` do not matter: `LOCAL_Quorum` is `local-quorum`.
+//! Do not use these comparisons for keys, values or names, in which every character counts (U3).
 
 use std::borrow::Cow;
 
@@ -7,14 +10,14 @@ pub fn trim(text: &str) -> &str {
     text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
 }
 
-/// Returns the spelling in which words are compared: trimmed, in ASCII lower case, and with `-` for `_`.
+/// Returns the normal form in which keywords are compared: trimmed, in ASCII lower case, and with `-` for `_`.
 pub fn word(text: &str) -> Cow<'_, str> {
     let text = trim(text);
-    if text.bytes().any(|byte| byte.is_ascii_uppercase() || byte == b'_') {
-        text.to_ascii_lowercase().replace('_', "-").into()
-    } else {
-        text.into()
+    let needs_change = text.bytes().any(|byte| byte.is_ascii_uppercase() || byte == b'_');
+    if !needs_change {
+        return Cow::Borrowed(text);
     }
+    Cow::Owned(text.to_ascii_lowercase().replace('_', "-"))
 }
 
 /// Whether two texts are spellings of the same [`word`].
