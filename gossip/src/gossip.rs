@@ -1,17 +1,24 @@
-//! The state machine that keeps the nodes of a formed cluster informed about each other: their records, their
-//! addresses, and whether they are alive.
+//! The state machine that keeps the nodes of a formed cluster informed about each other: their addresses, and whether
+//! they are alive. It does no I/O. Its *driver* (`node/server/src/membership`) supplies the time and sends the
+//! messages.
 //!
-//! Every exchange is a request and its reply, both of bounded size. [`Gossip::handle`] answers a request,
-//! [`Gossip::reply`] takes a reply, and [`Gossip::tick`] advances the time. After each of these calls,
-//! [`Gossip::take_requests`] returns the requests to send. The caller need not report a request that got no reply: it
-//! times out. The code is split by event:
+//! - Each node publishes a *record* about itself ([`NodeInfo`]), whose version is called its *stamp*.
+//! - A node contacts the other members in turn. The request and the reply each carry an *exchange*: a heartbeat with
+//!   some recent *updates*, which are new records and accusations.
+//! - A node *accuses* a member that neither it nor its *helpers*, a few other members that it asks to try, can reach.
+//!   A live member refutes the accusation by raising its stamp. Otherwise it is marked down after a few seconds.
+//! - Until the catalogue replaces it, gossip also spreads the [`Registry`] of bucket properties and access tokens.
+//!
+//! [`Gossip::handle`] answers a request, [`Gossip::reply`] takes a reply, and [`Gossip::tick`] advances the time. After
+//! each of these calls, [`Gossip::take_requests`] returns the requests to send. The driver need not report a request
+//! that got no reply, because it times out. All messages are of bounded size. The code is split by event:
 //!
 //! | file | what it does |
 //! |---|---|
 //! | `gossip/exchange.rs` | sends and receives updates |
 //! | `gossip/probe.rs` | contacts members in turn, directly and through helpers |
 //! | `gossip/suspect.rs` | accuses members, marks them down, and derives the liveness of each |
-//! | `gossip/differences.rs` | makes tables equal that differ |
+//! | `gossip/differences.rs` | repairs differences between two nodes' member tables or registries |
 //! | `gossip/search.rs` | asks the seeds when no other member is heard from |
 
 pub mod arrivals;
@@ -41,12 +48,14 @@ use arrivals::Arrivals;
 use local_health::LocalHealth;
 use members::Members;
 use options::{FAN_OUT, GossipOptions};
-use probe::Probe;
+use probe::{IndirectProbe, Probe};
 use queue::UpdateQueue;
 use suspect::Accusation;
 
-/// Maximum number of members that get a change of the registry directly from the node where it was made.
+/// Maximum number of members that get a registry change directly from the node where it was made.
 const DIRECT_SENDS_MAX: usize = 16;
+/// A pause of this node costs one point of local health, and another for each whole second, up to this many seconds.
+const PAUSE_SECONDS_MAX: u8 = 2;
 
 /// The gossip state machine.
 #[derive(Clone, Debug)]
@@ -56,52 +65,67 @@ pub struct Gossip {
     random: Random,
     members: Members,
     registry: Registry,
-    /// The epoch of the catalogue, once that has replaced the registry.
+    /// The epoch of the catalogue, once the catalogue has replaced the registry.
     catalogue: Option<Epoch>,
-    /// The position of the topology that this node uses.
+    /// Which topology this node uses, as a position in the chain of decided topologies.
     topology: Position,
-    /// The gaps between the calls of this machine.
+
+    /// Detects pauses of this process from the gaps between the driver's calls.
     pauses: Pauses,
-    /// The time without those pauses. All times in the other fields are on this clock (G9).
+    /// The present time on a clock that stands still during pauses, so that a pause of this node does not look like
+    /// silence of the others (G9). The times and deadlines in the other fields are on this clock.
     running_time: Duration,
-    health: LocalHealth,
+    /// Lengthens this node's timeouts while there are signs that it is slow itself.
+    local_health: LocalHealth,
+    /// The round trip to each member that is far away.
     distances: Distances,
+    /// How regularly each member is heard from, for the φ failure detector.
     arrivals: BTreeMap<NodeId, Arrivals>,
     /// Members that have sent a request to this node since it started.
     reached_by: BTreeSet<NodeId>,
-    /// Members that have not answered yet.
+    /// Members that this node has contacted, and that have not answered yet.
     probes: BTreeMap<NodeId, Probe>,
-    /// Probes made for other nodes, by probed node and asking node, with their deadlines.
-    indirect_probes: BTreeMap<(NodeId, NodeId), Duration>,
+    /// The probes that this node makes as a helper, with their deadlines.
+    indirect_probes: BTreeMap<IndirectProbe, Duration>,
     /// Members that this node could not reach.
     accusations: BTreeMap<NodeId, Accusation>,
-    /// This node's wall clock, for the other members.
+    /// This node's wall clock, which exchanges report to the other members.
     wall_us: u64,
-    /// Another process with this node's id and a newer start (G11).
+    /// The record of another process that has this node's id and started later (G11).
     successor: Option<Box<NodeInfo>>,
-    /// Members that are down for this node alone, because no other node could be asked (G8).
+    /// Members that only this node treats as down, because no other node was up to confirm its accusation (G8).
     locally_down: BTreeSet<NodeId>,
-    /// Members with which this node does not gossip (G29).
+    /// Members with which this node does not gossip, because the path to them loses large packets (G29).
     cut_off: BTreeSet<NodeId>,
+
+    /// The members about which this node has an update to pass on.
     updates: UpdateQueue<NodeId>,
+    /// The names of the registry entries that this node has to pass on.
     entry_updates: UpdateQueue<String>,
-    /// Entries from other nodes that are new here. They stay here until the driver has made them durable.
+    /// New registry entries from other nodes, which wait for the driver to make them durable.
     incoming: Vec<Entry>,
+
     /// The order in which members are contacted. It differs between nodes.
     rotation: Vec<NodeId>,
-    /// Index of the next member in `rotation`.
+    /// The index in `rotation` of the member to contact next.
     turn: usize,
+    /// When each member last had its turn.
     last_contact: BTreeMap<NodeId, Duration>,
     next_turn: Duration,
     next_search: Duration,
     next_comparison: Duration,
     next_registry_comparison: Duration,
+
+    /// The requests that the driver has not taken yet.
     outbox: Vec<Request>,
 }
 
 impl Gossip {
-    /// `known`: the founding members, or the records persisted since. `seeds`: host:port of any nodes. `seed`: decides
-    /// in which order this node contacts others, and must differ between nodes.
+    /// Creates the state machine of the node `this`.
+    ///
+    /// - `known` has the records of the initial members, or the records that this node has persisted since.
+    /// - `seeds` has the `host:port` addresses of any nodes.
+    /// - `seed` is the random seed. It decides in which order this node contacts others, and must differ between nodes.
     pub fn new(
         this: NodeInfo,
         known: Vec<NodeInfo>,
@@ -111,9 +135,10 @@ impl Gossip {
         now: Duration,
         seed: u64,
     ) -> Self {
-        let mut pauses = Pauses::new(2 * options.round());
+        let mut pauses = Pauses::new(2 * options.turn_interval());
         pauses.note_running(now);
-        let mut machine = Self {
+
+        let mut gossip = Self {
             options,
             seeds,
             random: Random::new(seed),
@@ -123,7 +148,7 @@ impl Gossip {
             topology: Position::NONE,
             pauses,
             running_time: now,
-            health: LocalHealth::default(),
+            local_health: LocalHealth::default(),
             distances: Distances::new(),
             arrivals: BTreeMap::new(),
             reached_by: BTreeSet::new(),
@@ -146,16 +171,23 @@ impl Gossip {
             next_registry_comparison: Duration::ZERO,
             outbox: Vec::new(),
         };
-        let others: Vec<_> = machine.members.others().keys().copied().collect();
-        others.into_iter().for_each(|node| machine.track(node));
-        machine
+
+        let others: Vec<_> = gossip.members.others().keys().copied().collect();
+        for node in others {
+            gossip.track(node);
+        }
+        gossip
     }
 
-    /// Announces, with a raised stamp, that this node serves requests from now on.
+    /// Announces that this node serves requests from now on. `instance` is the id of its storage instance, and `start`
+    /// is the number of its current start ([`NodeInfo::start`]).
     pub fn begin(&mut self, instance: u64, start: u64) {
         self.members.change_this(|this| {
-            (this.instance, this.start) = (instance, start);
-            // On an old copy of a directory, `start` is above every incarnation that other nodes have seen.
+            this.instance = instance;
+            this.start = start;
+
+            // If the data directory is an old copy, its incarnation may be lower than one that other nodes have seen,
+            // and they would ignore this record. `start` is higher than all of those incarnations.
             this.incarnation = this.incarnation.max(start);
             this.raise_stamp(this.stamp());
         });
@@ -171,13 +203,19 @@ impl Gossip {
         self.updates.push(self.members.this().id);
     }
 
-    /// Sets the topology that this node uses. Exchanges carry its position, so that a node notices when it lacks a
-    /// decision ([`Decisions::hear`](crate::decisions::Decisions::hear)). Only `members` stay in the table, so that a
-    /// member that has left does not come back from the table of a node that lacks the decision. The texts are their
-    /// zones, which can differ from what their records say.
+    /// Sets the topology that this node uses. Exchanges carry its position, so that a node notices when it has missed a
+    /// decision ([`Decisions::hear`](crate::decisions::Decisions::hear)).
+    ///
+    /// `members` maps each member to its zone in the topology, which can differ from the zone in its record. All other
+    /// nodes are dropped from the member table and kept out. Otherwise a member that has left would come back from the
+    /// table of a node that has missed the decision.
     pub fn set_topology(&mut self, position: Position, members: BTreeMap<NodeId, String>) {
         self.topology = position;
-        self.members.restrict_to(members).into_iter().for_each(|node| self.forget(node));
+
+        let former_members = self.members.restrict_to(members);
+        for node in former_members {
+            self.forget(node);
+        }
     }
 
     /// Sets this node's wall clock, in µs since 1970. Exchanges carry it.
@@ -191,13 +229,15 @@ impl Gossip {
         self.distances = distances;
     }
 
-    /// The members that are far away.
+    /// The round trip to each member that is far away.
     pub fn distances(&self) -> &Distances {
         &self.distances
     }
 
-    /// Treats the paths to these members as cut, because they lose large packets (G29). Heartbeats would still pass, and clear
-    /// every accusation. Without them, the usual rules decide who is suspect and who is down.
+    /// Stops gossip with these members, because the paths to them lose large packets (G29).
+    ///
+    /// Heartbeats are small, so they would still pass and clear every accusation. Once they stop, the usual rules for a
+    /// cut link decide which nodes are suspect or down.
     pub fn set_cut_off(&mut self, members: BTreeSet<NodeId>) {
         self.cut_off = members;
     }
@@ -205,6 +245,7 @@ impl Gossip {
     /// Advances the time. Must be called several times in a heartbeat interval.
     pub fn tick(&mut self, now: Duration) {
         self.advance_time(now);
+
         if self.members.this().serves() {
             self.expire_probes();
             self.expire_indirect_probes();
@@ -212,6 +253,7 @@ impl Gossip {
             self.probe_accused();
             self.probe_next();
         }
+
         self.search();
     }
 
@@ -221,61 +263,72 @@ impl Gossip {
         if self.members.get(from).is_some() {
             self.reached_by.insert(from);
         }
+
+        if from == self.members.this().id {
+            return Message::Declined("the request came from this node itself".into());
+        }
+        if self.cut_off.contains(&from) {
+            return Message::Declined("large packets are lost on this path".into());
+        }
+
         match message {
-            _ if from == self.members.this().id => Message::Declined("the request came from this node itself".into()),
-            _ if self.cut_off.contains(&from) => Message::Declined("large packets are lost on this path".into()),
-            Message::Exchange(exchange) => self.answer_exchange(from, *exchange),
+            Message::Exchange(exchange) => self.on_exchange_request(from, *exchange),
             Message::AskProbe(node) => self.on_probe_request(from, node),
             Message::ProbeReport(report) => {
                 self.on_probe_report(from, report);
                 Message::Ok
             }
-            Message::Summary(theirs) => self.digests(&theirs),
-            Message::RegistrySummary(theirs) => self.registry_digests(&theirs),
+            Message::Summary(their_hashes) => self.on_member_summary(&their_hashes),
+            Message::RegistrySummary(their_hashes) => self.on_registry_summary(&their_hashes),
             Message::Registry { entries, wants } => {
-                self.take_entries(entries);
-                Message::Registry { entries: self.registry.some(&wants), wants: Vec::new() }
+                self.receive_entries(entries);
+                Message::Registry { entries: self.registry.entries_to_send(&wants), wants: Vec::new() }
             }
-            Message::AskMembers(info) => self.answer_members(from, *info),
+            Message::AskMembers(info) => self.on_members_request(from, *info),
             _ => Message::Declined("not a request between members".into()),
         }
     }
 
-    /// Takes the reply of `from` to a request of this node.
+    /// Takes the reply that `from` has sent to one of this node's requests.
     pub fn reply(&mut self, from: NodeId, request: &Request, reply: Message, now: Duration) {
         self.advance_time(now);
         if from == self.members.this().id || self.cut_off.contains(&from) {
             return;
         }
+
         match (&request.message, reply) {
             (Message::Exchange(sent), Message::Exchange(exchange)) => {
                 self.on_exchange_reply(from, request, sent, *exchange)
             }
             (Message::AskProbe(node), Message::Declined(_)) => self.on_probe_declined(from, *node),
-            (_, Message::Digests { buckets, digests }) => self.compare(from, &buckets, &digests),
-            (_, Message::RegistryDigests { buckets, digests }) => self.compare_registry(from, &buckets, &digests),
-            (_, Message::Registry { entries, .. }) => self.take_entries(entries),
-            (_, Message::Members(infos)) => self.on_members(infos),
+            (_, Message::Digests { buckets, digests }) => self.on_member_digests(from, &buckets, &digests),
+            (_, Message::RegistryDigests { buckets, digests }) => self.on_registry_digests(from, &buckets, &digests),
+            (_, Message::Registry { entries, .. }) => self.receive_entries(entries),
+            (_, Message::Members(infos)) => self.on_members_reply(infos),
             _ => {}
         }
     }
 
-    /// Returns the requests to send. Must be called after every other call.
+    /// Returns the requests to send. Must be called after each call of another method.
     pub fn take_requests(&mut self) -> Vec<Request> {
-        self.outbox.retain(|request| request.node.is_none_or(|node| !self.cut_off.contains(&node)));
+        let is_cut_off = |request: &Request| request.node.is_some_and(|node| self.cut_off.contains(&node));
+        self.outbox.retain(|request| !is_cut_off(request));
         std::mem::take(&mut self.outbox)
     }
 
-    /// Returns the entries that are new here. The caller merges them into a copy of the registry, makes it durable, and
-    /// passes it to [`Gossip::adopt`]. Until then the entries are neither in force nor passed on.
+    /// Returns the new registry entries that other nodes have sent. The caller merges them into a copy of the registry,
+    /// makes the copy durable, and passes it to [`Gossip::adopt`]. Until then the entries are neither in force nor
+    /// passed on.
     pub fn take_incoming(&mut self) -> Vec<Entry> {
         std::mem::take(&mut self.incoming)
     }
 
-    /// Takes the registry after a durable change on this node. Some members get the change at once and pass it on.
+    /// Like [`Gossip::adopt`], for a change that was made on this node. In addition, some members get the changed
+    /// entries at once, and pass them on.
     pub fn publish(&mut self, registry: Registry, names: Vec<String>) {
-        let entries = registry.some(&names);
+        let entries = registry.entries_to_send(&names);
         self.adopt(registry, names);
+
         let mut others = self.rotation.clone();
         self.random.shuffle(&mut others);
         for to in others.into_iter().take(DIRECT_SENDS_MAX) {
@@ -283,15 +336,19 @@ impl Gossip {
         }
     }
 
-    /// Takes the registry after a durable change. The entries named in `changed` are sent with the next exchanges.
+    /// Replaces the registry after a durable change. The entries named in `changed` are sent with the next exchanges.
     pub fn adopt(&mut self, registry: Registry, changed: Vec<String>) {
         self.registry = registry;
-        changed.into_iter().for_each(|name| self.entry_updates.push(name));
+        for name in changed {
+            self.entry_updates.push(name);
+        }
     }
 
-    /// Sets the epoch of the catalogue that is in force. Exchanges carry it, and the registry ends.
+    /// Sets the epoch of the catalogue that is in force, and discards the registry, which the catalogue replaces.
+    /// Exchanges carry the epoch instead of the registry's hash from now on.
     pub fn set_catalogue(&mut self, epoch: Epoch) {
-        (self.catalogue, self.registry) = (Some(epoch), Registry::default());
+        self.catalogue = Some(epoch);
+        self.registry = Registry::default();
     }
 
     /// Another process that began to serve as this node after this one. If there is one, this process must exit (G11).
@@ -299,7 +356,7 @@ impl Gossip {
         self.successor.as_deref()
     }
 
-    /// The table of members.
+    /// The member table.
     pub fn members(&self) -> &Members {
         &self.members
     }
@@ -326,26 +383,27 @@ impl Gossip {
 
     /// The number of members that this node believes to be down.
     pub fn down(&self) -> usize {
-        let agreed = self.members.others().iter().filter(|(_, member)| member.down).count();
-        agreed
-            + self
-                .locally_down
-                .iter()
-                .filter(|&&node| self.members.get(node).is_some_and(|member| !member.down))
-                .count()
+        let marked_down = self.members.others().values().filter(|member| member.down).count();
+
+        let locally_down = self.locally_down.iter().filter_map(|&node| self.members.get(node));
+        let only_locally_down = locally_down.filter(|member| !member.down).count();
+
+        marked_down + only_locally_down
     }
 
-    /// The factor for this node's timeouts at the moment, 1 to 9.
+    /// The factor by which this node lengthens its timeouts at the moment, 1 to 9. See [`LocalHealth`].
     pub fn patience(&self) -> u32 {
-        self.health.patience()
+        self.local_health.timeout_factor()
     }
 
-    /// Advances the time. Time that this node did not observe is not counted, and lowers its local health (G9).
+    /// Advances the time. A pause of this process is not counted (G9), and a long one worsens the local health.
     fn advance_time(&mut self, now: Duration) {
-        let missed = self.pauses.note_running(now);
+        let pause = self.pauses.note_running(now);
         self.running_time = self.pauses.running_time(now);
-        if missed >= self.options.probe_timeout() {
-            self.health.worse(1 + u8::try_from(missed.as_secs()).unwrap_or(u8::MAX).min(2));
+
+        if pause >= self.options.probe_timeout() {
+            let seconds = u8::try_from(pause.as_secs()).unwrap_or(u8::MAX);
+            self.local_health.add_points(1 + seconds.min(PAUSE_SECONDS_MAX));
         }
     }
 
@@ -353,37 +411,49 @@ impl Gossip {
         self.running_time
     }
 
-    /// Begins to expect messages from a member, and to contact it in turn.
+    /// Gives a new member a random place in the rotation, and begins to expect messages from it.
     fn track(&mut self, node: NodeId) {
-        self.rotation.insert(self.random.index(self.rotation.len() + 1), node);
-        let turns = self.options.round() * self.rotation.len() as u32;
-        // The member contacts this node as often as this node contacts it.
-        let interval_ms = turns.max(self.options.heartbeat()).as_secs_f64() * 1e3 / 2.0;
-        self.arrivals.insert(node, Arrivals::new(interval_ms, self.now()));
+        let position = self.random.index(self.rotation.len() + 1);
+        self.rotation.insert(position, node);
+
+        // The member contacts this node as often as this node contacts it. So it is heard twice in each interval: once
+        // with a request, and once with a reply.
+        let contact_interval = self.rotation_time().max(self.options.heartbeat());
+        let arrival_interval_ms = contact_interval.as_secs_f64() * 1e3 / 2.0;
+        self.arrivals.insert(node, Arrivals::new(arrival_interval_ms, self.now()));
     }
 
-    /// Drops everything about a node that is no member any more.
+    /// The time that it takes to give every member one turn.
+    fn rotation_time(&self) -> Duration {
+        self.options.turn_interval() * self.rotation.len() as u32
+    }
+
+    /// Drops everything about a node that is no longer a member.
     fn forget(&mut self, node: NodeId) {
         self.rotation.retain(|member| *member != node);
         self.arrivals.remove(&node);
         self.last_contact.remove(&node);
+        self.reached_by.remove(&node);
+
         self.probes.remove(&node);
+        self.indirect_probes.retain(|probe, _| probe.target != node && probe.requester != node);
+
         self.accusations.remove(&node);
         self.locally_down.remove(&node);
-        self.reached_by.remove(&node);
-        self.indirect_probes.retain(|(probed, asker), _| *probed != node && *asker != node);
     }
 
+    /// Queues a request to another member. Does nothing if `to` is not in the member table.
     fn send(&mut self, to: NodeId, message: Message) {
-        if let Some(info) = self.members.get(to).map(|member| &member.info) {
-            self.outbox.push(Request { address: info.peer_addr.clone(), node: Some(to), message });
-        }
+        let Some(member) = self.members.get(to) else { return };
+        let address = member.info.peer_addr.clone();
+        self.outbox.push(Request { address, node: Some(to), message });
     }
 
-    /// How often each node sends an update. This is often enough that the probability of reaching every node does not
-    /// fall with the size of the cluster.
+    /// How often each node passes an update on: about 2·log₂ n + 2 times in a cluster of n nodes. This is often enough
+    /// that the probability of reaching every node does not fall with the size of the cluster.
     fn sends_per_update(&self) -> u32 {
-        let members = self.members.others().len() + 2;
-        (2 * members.ilog2() + 2).max(2 * FAN_OUT)
+        let cluster_size = self.members.others().len() + 1;
+        let sends = 2 * (cluster_size + 1).ilog2() + 2;
+        sends.max(2 * FAN_OUT)
     }
 }

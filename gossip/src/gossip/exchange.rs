@@ -1,80 +1,121 @@
-//! Exchanges. Both sides show that they are alive, send their updates, and get the records that they lack.
+//! Builds and applies *exchanges*, the heartbeat messages of gossip. Both a request and its reply carry one.
+//!
+//! An exchange shows that its sender is alive, and carries some recent *updates*. An update is a member's record (its
+//! address and other details), or the accusations of nodes that could not reach the member. Each record has a version,
+//! called its *stamp*, which only the member itself raises.
+//!
+//! An accusation usually travels without the record, and only names its stamp. A node that lacks a record lists the
+//! member in the `wants` of its next exchange, and the other side then sends the record.
 
 use rondo_ring::NodeId;
 
 use super::Gossip;
 use super::members::UpdateEffect;
 use crate::message::{Exchange, Message, Request};
-use crate::records::node_info::NodeInfo;
 use crate::records::registry::{Entry, Registry};
 use crate::records::update::Update;
 
-/// Maximum size of the updates about members in one exchange, in bytes.
+/// Maximum size of the queued updates about members that one exchange carries, in bytes.
 const UPDATES_BYTES_MAX: usize = 1_024;
 /// Maximum size of the registry entries in one exchange, in bytes.
 const ENTRIES_BYTES_MAX: usize = 8 << 10;
 /// Maximum number of records that are requested, or sent on request, at once.
 pub(super) const RECORDS_MAX: usize = 128;
 
+/// What came of an update about this node itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnUpdateOutcome {
+    /// Nothing more needs to be done.
+    Handled,
+    /// The update refers to a later record with this node's id, which the caller should request.
+    MissingRecord,
+}
+
 impl Gossip {
-    pub(super) fn answer_exchange(&mut self, from: NodeId, exchange: Exchange) -> Message {
-        let mut asked = exchange.wants.clone();
-        // A later record of the sender may be that of another process. Then one of the two must exit (G11).
-        let outdated = |held: &NodeInfo| held.stamp() > exchange.stamp;
-        asked.extend(self.members.info(from).filter(|held| outdated(held)).map(|held| held.id));
-        let wants = self.apply_exchange(from, exchange);
+    /// Applies the exchange in another node's request, and returns the reply.
+    pub(super) fn on_exchange_request(&mut self, from: NodeId, exchange: Exchange) -> Message {
+        let mut records_to_send = exchange.wants.clone();
+
+        // If this node holds a later record of the sender than the sender itself, the record may belong to another
+        // process with the same id. The sender has to see it, because one of the two processes must then exit (G11).
+        if let Some(held) = self.members.info(from)
+            && held.stamp() > exchange.stamp
+        {
+            records_to_send.push(held.id);
+        }
+
+        let missing_records = self.apply_exchange(from, exchange);
         if !self.members.this().serves() {
             return Message::Declined("still starting".into());
         }
-        self.exchange(Some(from), &asked, wants)
+
+        self.build_exchange(Some(from), &records_to_send, missing_records)
     }
 
-    /// Handles the reply to an exchange. It can ask for records, and refer to records that this node lacks.
-    pub(super) fn on_exchange_reply(&mut self, from: NodeId, request: &Request, sent: &Exchange, exchange: Exchange) {
-        let asked = exchange.wants.clone();
+    /// Applies the reply to the exchange `sent`. If either side still lacks records, another exchange follows.
+    pub(super) fn on_exchange_reply(&mut self, from: NodeId, request: &Request, sent: &Exchange, reply: Exchange) {
+        let records_to_send = reply.wants.clone();
+
+        // The member has answered while this node was still waiting for it, which suggests that this node is not slow.
         if self.probes.contains_key(&from) {
-            self.health.better();
+            self.local_health.remove_point();
         }
-        let wants = self.apply_exchange(from, exchange);
+
+        let mut missing_records = self.apply_exchange(from, reply);
+
         // Ask only once: a node that did not send a record when it was asked cannot send it now.
-        let wants = if sent.wants.is_empty() { wants } else { Vec::new() };
-        if !asked.is_empty() || !wants.is_empty() {
-            let message = self.exchange(Some(from), &asked, wants);
+        let has_asked = !sent.wants.is_empty();
+        if has_asked {
+            missing_records.clear();
+        }
+
+        if !records_to_send.is_empty() || !missing_records.is_empty() {
+            let message = self.build_exchange(Some(from), &records_to_send, missing_records);
             self.outbox.push(Request { address: request.address.clone(), node: Some(from), message });
         }
     }
 
-    /// Applies the other side's exchange. Returns the members whose records are lacking here.
+    /// Applies the other side's exchange. Returns the members whose records this node lacks.
     fn apply_exchange(&mut self, from: NodeId, exchange: Exchange) -> Vec<NodeId> {
-        let mut wants = self.apply_updates(exchange.updates);
-        self.take_entries(exchange.entries);
-        match self.members.info(from).map(NodeInfo::stamp) {
-            Some(held) if held >= exchange.stamp => {}
-            _ if wants.contains(&from) || !self.members.allows(from) => {}
-            _ => wants.push(from),
+        let mut missing_records = self.apply_updates(exchange.updates);
+        self.receive_entries(exchange.entries);
+
+        let has_senders_record = self.members.info(from).is_some_and(|held| held.stamp() >= exchange.stamp);
+        if !has_senders_record && !missing_records.contains(&from) && self.members.allows(from) {
+            missing_records.push(from);
         }
+
         self.members.set_disk(from, exchange.disk_used_bytes, exchange.disk_available_bytes);
-        self.on_message(from);
-        self.notice_difference(from, exchange.members, exchange.registry);
-        wants.truncate(RECORDS_MAX);
-        wants
+        self.on_sign_of_life(from);
+
+        self.check_members_hash(from, exchange.members);
+        self.check_registry_hash(from, exchange.registry);
+
+        missing_records.truncate(RECORDS_MAX);
+        missing_records
     }
 
-    /// Applies updates. Returns the members whose records are lacking here.
+    /// Applies updates, and queues those that are new to be passed on. Returns the members whose records this node
+    /// lacks.
     pub(super) fn apply_updates(&mut self, updates: Vec<Update>) -> Vec<NodeId> {
-        let mut lacking = Vec::new();
+        let mut missing_records = Vec::new();
         for mut update in updates {
             let node = update.node;
             if node == self.members.this().id {
-                if self.on_own_update(&update) {
-                    lacking.push(node);
+                if self.on_own_update(&update) == OwnUpdateOutcome::MissingRecord {
+                    missing_records.push(node);
                 }
                 continue;
             }
-            update.down = update.down && self.believes_down(node, &update.accusers);
+
+            // A claim that this node does not believe still counts as an accusation.
+            if update.down && !self.believes_down(node, &update.accusers) {
+                update.down = false;
+            }
+
             match self.members.apply(update) {
                 UpdateEffect::Unchanged => {}
-                UpdateEffect::MissingRecord => lacking.push(node),
+                UpdateEffect::MissingRecord => missing_records.push(node),
                 UpdateEffect::Joined => {
                     self.track(node);
                     self.updates.push(node);
@@ -89,89 +130,131 @@ impl Gossip {
                 }
             }
         }
-        lacking
+        missing_records
     }
 
-    /// Handles an update about this node itself. It refutes accusations, and records of a later incarnation, with a
-    /// higher stamp: a node's own record overrides what others report (G7). But if another process has begun to serve
-    /// as this node, with a newer start, then this process is no longer the member (G11). Returns true if the record
-    /// that would tell these cases apart is lacking.
-    pub(super) fn on_own_update(&mut self, update: &Update) -> bool {
+    /// Handles an update about this node itself.
+    ///
+    /// A node's own record overrides what others report (G7). So this node refutes an accusation, or a record with a
+    /// higher stamp, by raising its own stamp further. The exception is the record of another process that has this
+    /// node's id and started later: that process is now the member (G11).
+    pub(super) fn on_own_update(&mut self, update: &Update) -> OwnUpdateOutcome {
         let this = self.members.this();
-        let held = this.stamp();
-        let info = update.info.as_ref().filter(|info| info.id == this.id && info.stamp() == update.stamp);
-        if let Some(info) = info
-            && this.serves()
-            && info.is_newer_start(this)
+        let own_stamp = this.stamp();
+
+        // A node that is still starting does not refute anything, because other nodes may rightly consider it down.
+        if !this.serves() {
+            return OwnUpdateOutcome::Handled;
+        }
+
+        let record = update.info.as_ref().filter(|info| info.id == this.id && info.stamp() == update.stamp);
+        if let Some(record) = record
+            && record.is_newer_start(this)
         {
-            self.successor = Some(info.clone());
-            return false;
+            self.successor = Some(record.clone());
+            return OwnUpdateOutcome::Handled;
         }
-        if this.serves() && info.is_none() && update.stamp.incarnation > held.incarnation {
-            return true;
+
+        // Only the record can tell whether a later incarnation belongs to a process that started later.
+        if record.is_none() && update.stamp.incarnation > own_stamp.incarnation {
+            return OwnUpdateOutcome::MissingRecord;
         }
-        // A node that is still starting does not refute: other nodes may consider it down.
-        if update.stamp < held || !this.serves() || update.stamp == held && !update.is_accusation() {
-            return false;
+
+        // This node's present record already overrides the update.
+        if update.stamp < own_stamp {
+            return OwnUpdateOutcome::Handled;
         }
+
+        // The update merely repeats this node's present record.
+        if update.stamp == own_stamp && !update.is_accusation() {
+            return OwnUpdateOutcome::Handled;
+        }
+
         self.members.change_this(|this| this.raise_stamp(update.stamp));
         self.updates.push(self.members.this().id);
+
+        // Other nodes could not reach this one, so it may be slow.
         if update.is_accusation() {
-            self.health.worse(1);
+            self.local_health.add_points(1);
         }
-        false
+        OwnUpdateOutcome::Handled
     }
 
-    pub(super) fn take_entries(&mut self, entries: Vec<Entry>) {
-        let Self { registry, incoming, .. } = self;
-        let newer = entries.into_iter().filter(|entry| registry.lacks(entry));
-        incoming.extend(newer.take(Registry::ENTRIES_MAX));
+    /// Keeps the registry entries that are new to this node, for the driver to make durable
+    /// ([`Gossip::take_incoming`]).
+    pub(super) fn receive_entries(&mut self, entries: Vec<Entry>) {
+        let newer = entries.into_iter().filter(|entry| self.registry.lacks(entry));
+        self.incoming.extend(newer.take(Registry::ENTRIES_MAX));
     }
 
-    /// Creates the exchange to send to a node, with the records that it asked for. `to` is `None` if the address is
-    /// that of a seed with an unknown id.
-    pub(super) fn exchange(&mut self, to: Option<NodeId>, asked: &[NodeId], wants: Vec<NodeId>) -> Message {
+    /// Builds an exchange that carries the records of `records_to_send`, and requests the records of `wants`.
+    /// `to` is `None` if the exchange goes to a seed, whose id is unknown.
+    pub(super) fn build_exchange(
+        &mut self,
+        to: Option<NodeId>,
+        records_to_send: &[NodeId],
+        wants: Vec<NodeId>,
+    ) -> Message {
+        let mut updates = Vec::new();
+        for &node in records_to_send.iter().take(RECORDS_MAX) {
+            updates.extend(self.members.update_with_record(node));
+        }
+
+        // An accused member must learn of the accusation from every node that contacts it, so that it can refute it.
+        if let Some(to) = to
+            && let Some(update) = self.members.update_about(to)
+            && update.is_accusation()
+        {
+            updates.push(update);
+        }
+
+        updates.extend(self.take_queued_updates(to));
+        let entries = self.take_queued_entries();
+
+        // One field of the message serves both the catalogue and its predecessor, the registry.
+        let registry = match self.catalogue {
+            Some(epoch) => epoch.0,
+            None => self.registry.digest(),
+        };
+
         let this = self.members.this();
-        let mut exchange = Exchange {
+        Message::Exchange(Box::new(Exchange {
             stamp: this.stamp(),
             disk_used_bytes: this.disk_used_bytes,
             disk_available_bytes: this.disk_available_bytes,
             wall_us: self.wall_us,
             members: self.members.summary().total(),
-            registry: self.catalogue.map_or_else(|| self.registry.digest(), |epoch| epoch.0),
+            registry,
             topology: self.topology,
-            updates: Vec::new(),
-            entries: Vec::new(),
+            updates,
+            entries,
             wants,
-        };
-        exchange
-            .updates
-            .extend(asked.iter().take(RECORDS_MAX).filter_map(|&node| self.members.update_about(node, true)));
-        // An accused member must learn of it from every node that contacts it.
-        let against = to.and_then(|to| self.members.update_about(to, false)).filter(Update::is_accusation);
-        exchange.updates.extend(against);
-        exchange.updates.extend(self.take_updates(to));
-        exchange.entries = self.take_entry_updates();
-        Message::Exchange(Box::new(exchange))
+        }))
     }
 
-    fn take_updates(&mut self, to: Option<NodeId>) -> Vec<Update> {
+    /// Takes as many queued updates as fit into an exchange. An update about the receiver itself is left out.
+    fn take_queued_updates(&mut self, to: Option<NodeId>) -> Vec<Update> {
         if self.updates.is_empty() {
             return Vec::new();
         }
-        let (times, Self { members, updates, .. }) = (self.sends_per_update(), self);
-        let update = |node: &NodeId| members.update_about(*node, false);
-        let taken = updates.take(times, UPDATES_BYTES_MAX, |node| update(node).map_or(0, |update| update.bytes()));
-        taken.iter().filter(|&&node| Some(node) != to).filter_map(update).collect()
+
+        let sends_max = self.sends_per_update();
+        let bytes_of = |node: &NodeId| self.members.update_about(*node).map_or(0, |update| update.bytes());
+        let nodes = self.updates.take(sends_max, UPDATES_BYTES_MAX, bytes_of);
+
+        nodes.into_iter().filter(|&node| Some(node) != to).filter_map(|node| self.members.update_about(node)).collect()
     }
 
-    fn take_entry_updates(&mut self) -> Vec<Entry> {
+    /// Takes as many queued registry entries as fit into an exchange.
+    fn take_queued_entries(&mut self) -> Vec<Entry> {
         if self.entry_updates.is_empty() {
             return Vec::new();
         }
-        let (times, Self { registry, entry_updates, .. }) = (self.sends_per_update(), self);
-        let bytes = |name: &String| registry.get(name).map_or(0, Entry::bytes);
-        let taken = entry_updates.take(times, ENTRIES_BYTES_MAX, bytes);
-        taken.iter().filter_map(|name| registry.get(name)).cloned().collect()
+
+        let sends_max = self.sends_per_update();
+        let bytes_of = |name: &String| self.registry.get(name).map_or(0, Entry::bytes);
+        let names = self.entry_updates.take(sends_max, ENTRIES_BYTES_MAX, bytes_of);
+
+        names.iter().filter_map(|name| self.registry.get(name)).cloned().collect()
     }
 }

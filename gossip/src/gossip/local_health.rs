@@ -1,5 +1,6 @@
-//! Lifeguard's local health (Dadgar et al., 2018). A node that is slow itself sees all other nodes as slow, so it waits
-//! longer before it accuses them.
+//! Lifeguard's local health (Dadgar et al., 2018). A node that is slow itself sees all other nodes as slow, and would
+//! wrongly report them as unreachable. So gossip counts the signs that this node is slow as penalty *points*, and
+//! lengthens its timeouts for each point.
 
 /// The maximum number of points.
 const POINTS_MAX: u8 = 8;
@@ -10,22 +11,27 @@ pub struct LocalHealth(u8);
 
 impl LocalHealth {
     /// Removes a point, because a peer answered in time.
-    pub fn better(&mut self) {
+    pub fn remove_point(&mut self) {
         self.0 = self.0.saturating_sub(1);
     }
 
-    /// Adds points, because something speaks against this node itself: it was stopped for a while, it accused a node
-    /// that is alive, it was accused, or a helper did not report.
-    pub fn worse(&mut self, points: u8) {
+    /// Adds points for a sign that this node is slow:
+    ///
+    /// - It was paused for a while.
+    /// - It accused a node of being unreachable, and that node was alive.
+    /// - Another node accused it.
+    /// - It asked another node to probe a member, and got no report.
+    pub fn add_points(&mut self, points: u8) {
         self.0 = self.0.saturating_add(points).min(POINTS_MAX);
     }
 
     /// The factor for this node's timeouts, 1 to 9.
-    pub fn patience(self) -> u32 {
+    pub fn timeout_factor(self) -> u32 {
         u32::from(self.0) + 1
     }
 
-    /// Whether nothing speaks against this node. Only then do its failed probes count for other nodes.
+    /// Whether this node has no points. Only then does it count if this node fails to reach a member on another node's
+    /// behalf.
     pub fn is_healthy(self) -> bool {
         self.0 == 0
     }
@@ -38,12 +44,12 @@ mod tests {
     #[test]
     fn patience_rises_with_every_doubt_and_is_bounded() {
         let mut health = LocalHealth::default();
-        assert!(health.is_healthy() && health.patience() == 1);
-        (0..20).for_each(|_| health.worse(3));
-        assert_eq!(health.patience(), 9);
-        (0..8).for_each(|_| health.better());
+        assert!(health.is_healthy() && health.timeout_factor() == 1);
+        (0..20).for_each(|_| health.add_points(3));
+        assert_eq!(health.timeout_factor(), 9);
+        (0..8).for_each(|_| health.remove_point());
         assert!(health.is_healthy());
-        health.better();
-        assert_eq!(health.patience(), 1);
+        health.remove_point();
+        assert_eq!(health.timeout_factor(), 1);
     }
 }

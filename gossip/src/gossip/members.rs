@@ -1,5 +1,12 @@
-//! The table of members: their records, and the accusations against them. Two tables that received the same updates are
-//! equal, whatever the order (G4, G7).
+//! The member table, in which gossip keeps what it knows of each member: its *record* ([`NodeInfo`]), its *accusers*
+//! (the nodes that could not reach it), and whether it is down.
+//!
+//! A record's version is called its *stamp*. A record with a higher stamp replaces the old one, including the address
+//! (G4), and clears the accusations. Accusations against the same stamp add up. So two tables that have received the
+//! same updates are equal, whatever the order (G7).
+//!
+//! The table also maintains a *summary*: its rows are spread over hash buckets, and each bucket has a hash of its rows.
+//! Two nodes compare their summaries to find the updates that one of them has missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,15 +19,17 @@ use crate::records::update::{Digest, Update};
 
 /// Maximum number of other members (G6).
 pub const MEMBERS_MAX: usize = 4_096;
-/// Number of parts of the table that are compared separately.
+/// Number of hash buckets in the summary.
 const BUCKETS: usize = 32;
-/// Maximum number of accusers kept for one zone, and in total. It only matters that there are two, and of two zones.
+/// Maximum number of a member's accusers that are kept from one zone. It only matters that there are two accusers, and
+/// that they are in two zones.
 const ACCUSERS_PER_ZONE_MAX: usize = 2;
+/// Maximum number of a member's accusers that are kept in total.
 const ACCUSERS_MAX: usize = 8;
 /// Minimum number of accusers of a node that is marked down.
 pub(crate) const ACCUSERS_MIN: usize = 2;
 
-/// Another member.
+/// The row of a member other than this node.
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) info: NodeInfo,
@@ -28,6 +37,13 @@ pub(crate) struct Member {
     pub(crate) accusers: Vec<NodeId>,
     /// Whether the member is down: enough nodes have accused it for long enough.
     pub(crate) down: bool,
+}
+
+impl Member {
+    /// A member that is neither accused nor down.
+    fn new(info: NodeInfo) -> Self {
+        Self { info, accusers: Vec::new(), down: false }
+    }
 }
 
 /// The effect of an update on the table.
@@ -41,11 +57,19 @@ pub(crate) enum UpdateEffect {
     Joined,
     /// The update brought a newer record, which clears the member of accusations.
     Renewed,
-    /// The update brought new accusations.
+    /// The update brought new accusations, or marked the member down.
     Accused,
 }
 
-/// The table of members.
+/// The version of a row, for comparing two tables. A higher stamp is newer. With equal stamps, a row that is down is
+/// newer.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RowVersion {
+    stamp: Stamp,
+    down: bool,
+}
+
+/// The member table.
 #[derive(Clone, Debug)]
 pub struct Members {
     this: NodeInfo,
@@ -53,18 +77,14 @@ pub struct Members {
     summary: Summary,
     /// Members whose records have changed since the last call of `take_changed`.
     changed: BTreeSet<NodeId>,
-    /// The nodes whose records are kept, and their zones. `None`: all nodes, in the zones of their records.
+    /// The members of the topology, with their zones. The table accepts only their records. Until the topology is
+    /// known, this is `None`: the table accepts all records, and takes the zones from them.
     allowed: Option<BTreeMap<NodeId, String>>,
 }
 
-fn row(info: &NodeInfo, down: bool) -> u64 {
-    let Stamp { incarnation, heartbeat } = info.stamp();
-    let numbers = [incarnation.to_le_bytes(), heartbeat.to_le_bytes(), u64::from(down).to_le_bytes()].concat();
-    xxh3_64(&[&info.id.0.to_le_bytes()[..], &numbers].concat())
-}
-
 impl Members {
-    /// `known`: the founding members, or the records persisted since.
+    /// Creates the table of the node `this`. `known` has the records of the initial members, or the records that this
+    /// node has persisted since.
     pub fn new(this: NodeInfo, known: Vec<NodeInfo>) -> Self {
         let mut table = Self {
             this,
@@ -73,17 +93,18 @@ impl Members {
             changed: BTreeSet::new(),
             allowed: None,
         };
-        table.toggle(table.this.id);
+        table.toggle_in_summary(table.this.id);
+
         for info in known {
             if info.id == table.this.id {
-                table.change_this(|this| {
-                    // The record is of an earlier start, or of a later one if this directory is an old copy.
-                    this.incarnation = this.incarnation.max(info.incarnation);
-                });
+                // The record is from an earlier start of this node, or from a later one if the data directory is an old
+                // copy.
+                table.change_this(|this| this.incarnation = this.incarnation.max(info.incarnation));
             } else {
-                table.put(info, false);
+                table.put(Member::new(info));
             }
         }
+
         table.changed.clear();
         table
     }
@@ -95,7 +116,17 @@ impl Members {
 
     /// The record of a member, which may be this node.
     pub fn info(&self, node: NodeId) -> Option<&NodeInfo> {
-        if node == self.this.id { Some(&self.this) } else { self.others.get(&node).map(|member| &member.info) }
+        if node == self.this.id {
+            return Some(&self.this);
+        }
+        self.others.get(&node).map(|member| &member.info)
+    }
+
+    fn info_mut(&mut self, node: NodeId) -> Option<&mut NodeInfo> {
+        if node == self.this.id {
+            return Some(&mut self.this);
+        }
+        self.others.get_mut(&node).map(|member| &mut member.info)
     }
 
     /// All records, including this node's, sorted by id.
@@ -106,18 +137,20 @@ impl Members {
         all
     }
 
-    /// Drops the records of all other nodes, and takes none of them from now on. Returns the nodes that were dropped.
+    /// Drops the nodes that are not in `allowed`, and refuses their records from now on. Returns the dropped nodes.
     pub(crate) fn restrict_to(&mut self, allowed: BTreeMap<NodeId, String>) -> Vec<NodeId> {
-        let gone: Vec<NodeId> = self.others.keys().copied().filter(|node| !allowed.contains_key(node)).collect();
-        for node in &gone {
-            self.toggle(*node);
+        let dropped: Vec<NodeId> = self.others.keys().copied().filter(|node| !allowed.contains_key(node)).collect();
+        for node in &dropped {
+            self.toggle_in_summary(*node);
             self.others.remove(node);
         }
+
         self.allowed = Some(allowed);
-        gone
+        dropped
     }
 
-    /// Whether the table takes the record of another node. One that it does not take must not be asked for.
+    /// Whether the table accepts the record of `node`. The caller must not request a record that the table would
+    /// refuse.
     pub(crate) fn allows(&self, node: NodeId) -> bool {
         self.allowed.as_ref().is_none_or(|allowed| allowed.contains_key(&node))
     }
@@ -131,143 +164,217 @@ impl Members {
         &self.others
     }
 
+    /// The row of another member. `None` for this node itself.
     pub(crate) fn get(&self, node: NodeId) -> Option<&Member> {
         self.others.get(&node)
     }
 
     /// Changes this node's record, and the summary with it.
     pub(crate) fn change_this(&mut self, change: impl FnOnce(&mut NodeInfo)) {
-        self.toggle(self.this.id);
+        self.toggle_in_summary(self.this.id);
         change(&mut self.this);
-        self.toggle(self.this.id);
+        self.toggle_in_summary(self.this.id);
+
         self.changed.insert(self.this.id);
     }
 
     /// Sets the disk usage that a node reports with every exchange. It is not part of the summary.
     pub(crate) fn set_disk(&mut self, node: NodeId, used_bytes: u64, available_bytes: u64) {
-        let info =
-            if node == self.this.id { Some(&mut self.this) } else { self.others.get_mut(&node).map(|m| &mut m.info) };
-        if let Some(info) = info {
-            (info.disk_used_bytes, info.disk_available_bytes) = (used_bytes, available_bytes);
+        if let Some(info) = self.info_mut(node) {
+            info.disk_used_bytes = used_bytes;
+            info.disk_available_bytes = available_bytes;
         }
     }
 
+    /// A node's zone according to the topology, or else to its record. Empty for an unknown node.
     pub(crate) fn zone(&self, node: NodeId) -> &str {
-        let decided = self.allowed.as_ref().and_then(|allowed| allowed.get(&node));
-        decided.or_else(|| self.info(node).map(|info| &info.zone)).map_or("", String::as_str)
+        if let Some(allowed) = &self.allowed
+            && let Some(zone) = allowed.get(&node)
+        {
+            return zone;
+        }
+
+        match self.info(node) {
+            Some(info) => &info.zone,
+            None => "",
+        }
     }
 
     /// Applies an update about another member. Must not be called for updates about this node.
     pub(crate) fn apply(&mut self, update: Update) -> UpdateEffect {
         let Update { node, stamp, accusers, down, info } = update;
-        let info = info.filter(|info| info.id == node && info.stamp() == stamp);
-        let down = down && accusers.len() >= ACCUSERS_MIN;
-        let held = self.others.get(&node).map(|member| member.info.stamp());
         if !self.allows(node) {
             return UpdateEffect::Unchanged;
         }
-        let effect = match (held, info) {
-            (Some(held), _) if stamp < held => return UpdateEffect::Unchanged,
-            (Some(held), _) if stamp == held => UpdateEffect::Unchanged,
-            (_, None) => return UpdateEffect::MissingRecord,
-            (Some(_), Some(info)) => {
-                // A node that is still starting stays down if it was.
-                let still_down = !info.serves() && self.others[&node].down;
-                self.put(*info, still_down);
-                UpdateEffect::Renewed
-            }
-            (None, Some(_)) if self.others.len() >= MEMBERS_MAX => return UpdateEffect::Unchanged,
-            (None, Some(info)) => {
-                self.put(*info, false);
-                UpdateEffect::Joined
-            }
-        };
-        match self.accuse(node, &accusers) | (down && self.mark_down(node)) {
-            true if effect == UpdateEffect::Unchanged => UpdateEffect::Accused,
-            _ => effect,
+
+        let held_stamp = self.others.get(&node).map(|member| member.info.stamp());
+        if held_stamp.is_some_and(|held| stamp < held) {
+            return UpdateEffect::Unchanged;
         }
+
+        // Accusations refer to one version of the record, so the table needs that version first.
+        let mut effect = UpdateEffect::Unchanged;
+        if held_stamp != Some(stamp) {
+            let record = info.filter(|info| info.id == node && info.stamp() == stamp);
+            let Some(record) = record else { return UpdateEffect::MissingRecord };
+
+            if let Some(held) = self.others.get(&node) {
+                // A member that was down stays down while it is still starting.
+                let is_still_down = held.down && !record.serves();
+                self.put(Member { down: is_still_down, ..Member::new(*record) });
+                effect = UpdateEffect::Renewed;
+            } else if self.others.len() < MEMBERS_MAX {
+                self.put(Member::new(*record));
+                effect = UpdateEffect::Joined;
+            } else {
+                return UpdateEffect::Unchanged;
+            }
+        }
+
+        let mut has_new_accusations = self.accuse(node, &accusers);
+        if down && accusers.len() >= ACCUSERS_MIN {
+            has_new_accusations |= self.mark_down(node);
+        }
+
+        if effect == UpdateEffect::Unchanged && has_new_accusations {
+            return UpdateEffect::Accused;
+        }
+        effect
     }
 
-    fn put(&mut self, info: NodeInfo, down: bool) {
-        let node = info.id;
-        self.toggle(node);
-        self.others.insert(node, Member { info, accusers: Vec::new(), down });
-        self.toggle(node);
+    /// Adds or replaces the row of another member.
+    fn put(&mut self, member: Member) {
+        let node = member.info.id;
+
+        self.toggle_in_summary(node);
+        self.others.insert(node, member);
+        self.toggle_in_summary(node);
+
         self.changed.insert(node);
     }
 
-    fn toggle(&mut self, node: NodeId) {
-        let row = match self.others.get(&node) {
-            _ if node == self.this.id => row(&self.this, false),
-            Some(member) => row(&member.info, member.down),
-            None => return,
+    /// Adds a node's row to the summary, or removes it if it is there. The summary combines rows by XOR, so each change
+    /// of a row needs two calls: one before it, to remove the old hash, and one after it, to add the new hash.
+    fn toggle_in_summary(&mut self, node: NodeId) {
+        let version = if node == self.this.id {
+            RowVersion { stamp: self.this.stamp(), down: false }
+        } else if let Some(member) = self.others.get(&node) {
+            RowVersion { stamp: member.info.stamp(), down: member.down }
+        } else {
+            return;
         };
-        self.summary.toggle(&node.0.to_le_bytes(), row);
+
+        self.summary.toggle(&node.0.to_le_bytes(), row_hash(node, version));
     }
 
-    /// Adds accusers. Returns whether the table has changed.
+    /// Adds to the accusers of a member. Returns whether the table has changed.
     pub(crate) fn accuse(&mut self, node: NodeId, accusers: &[NodeId]) -> bool {
         let Some(member) = self.others.get(&node) else { return false };
-        let all: BTreeSet<_> = member.accusers.iter().chain(accusers).copied().filter(|&by| by != node).collect();
-        let mut of_zone = BTreeMap::<&str, usize>::new();
+
+        // A node cannot accuse itself.
+        let all_accusers: BTreeSet<_> =
+            member.accusers.iter().chain(accusers).copied().filter(|&accuser| accuser != node).collect();
+
+        // The limits keep the lowest ids, so the result does not depend on the order in which accusations arrive.
         let mut kept = Vec::new();
-        for by in all {
-            let of_zone = of_zone.entry(self.zone(by)).or_default();
-            if *of_zone < ACCUSERS_PER_ZONE_MAX && kept.len() < ACCUSERS_MAX {
-                *of_zone += 1;
-                kept.push(by);
+        let mut kept_per_zone = BTreeMap::<&str, usize>::new();
+        for accuser in all_accusers {
+            let kept_in_zone = kept_per_zone.entry(self.zone(accuser)).or_default();
+            if *kept_in_zone < ACCUSERS_PER_ZONE_MAX && kept.len() < ACCUSERS_MAX {
+                *kept_in_zone += 1;
+                kept.push(accuser);
             }
         }
+
         let is_changed = kept != member.accusers;
         self.others.get_mut(&node).expect("invariant: the member was found above").accusers = kept;
         is_changed
     }
 
-    /// Marks a member down. Returns whether that is new.
+    /// Marks a member down. Returns `false` if it is unknown or already down.
     pub(crate) fn mark_down(&mut self, node: NodeId) -> bool {
         if self.others.get(&node).is_none_or(|member| member.down) {
             return false;
         }
-        self.toggle(node);
+
+        self.toggle_in_summary(node);
         self.others.get_mut(&node).expect("invariant: the member was found above").down = true;
-        self.toggle(node);
+        self.toggle_in_summary(node);
         true
     }
 
-    /// The update to send about a member: the accusations against it, if there are any. It contains the record if there
-    /// are none, or if `with_record` is set.
-    pub(crate) fn update_about(&self, node: NodeId, with_record: bool) -> Option<Update> {
+    /// The update to pass on about a member: the accusations against it if there are any, and otherwise its record.
+    pub(crate) fn update_about(&self, node: NodeId) -> Option<Update> {
         if node == self.this.id {
             return Some(Update::of(self.this.clone()));
         }
+
         let Member { info, accusers, down } = self.others.get(&node)?;
-        let is_accused = *down || !accusers.is_empty();
-        let record = (with_record || !is_accused).then(|| Box::new(info.clone()));
-        Some(Update { node, stamp: info.stamp(), accusers: accusers.clone(), down: *down, info: record })
+        if accusers.is_empty() && !*down {
+            return Some(Update::of(info.clone()));
+        }
+
+        Some(Update { node, stamp: info.stamp(), accusers: accusers.clone(), down: *down, info: None })
+    }
+
+    /// Like [`update_about`](Self::update_about), but includes the record even if the member is accused.
+    pub(crate) fn update_with_record(&self, node: NodeId) -> Option<Update> {
+        let mut update = self.update_about(node)?;
+        if update.info.is_none() {
+            update.info = self.info(node).cloned().map(Box::new);
+        }
+        Some(update)
     }
 
     pub(crate) fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// The rows of some parts of the table.
+    /// The digests of all rows in these buckets of the summary.
     pub(crate) fn digests(&self, buckets: &[u8]) -> Vec<Digest> {
         let this = Digest { node: self.this.id, stamp: self.this.stamp(), down: false };
-        let others = self.others.iter().map(|(&node, m)| Digest { node, stamp: m.info.stamp(), down: m.down });
-        let of = |digest: &Digest| buckets.contains(&self.summary.bucket_of(&digest.node.0.to_le_bytes()));
-        others.chain([this]).filter(of).collect()
+        let others =
+            self.others.iter().map(|(&node, member)| Digest { node, stamp: member.info.stamp(), down: member.down });
+
+        let is_in_buckets = |digest: &Digest| buckets.contains(&self.summary.bucket_of(&digest.node.0.to_le_bytes()));
+        others.chain([this]).filter(is_in_buckets).collect()
     }
 
-    /// Compares some parts with another table's rows. Returns the members to send updates about, and those to ask for.
-    pub(crate) fn compare(&self, buckets: &[u8], theirs: &[Digest]) -> (Vec<NodeId>, Vec<NodeId>) {
-        let order = |digest: &Digest| (digest.node, (digest.stamp, digest.down));
-        let ours: BTreeMap<_, _> = self.digests(buckets).iter().map(order).collect();
-        let theirs: BTreeMap<_, _> = theirs.iter().map(order).collect();
-        let newer = |a: &BTreeMap<NodeId, _>, b: &BTreeMap<NodeId, _>| {
-            a.iter().filter(|(node, held)| b.get(node).is_none_or(|other| other < *held)).map(|(&n, _)| n).collect()
-        };
-        (newer(&ours, &theirs), newer(&theirs, &ours))
+    /// Compares these buckets with another table's digests of them. Returns the members whose rows this node should
+    /// send, and the members whose rows it should request.
+    pub(crate) fn compare(&self, buckets: &[u8], their_digests: &[Digest]) -> (Vec<NodeId>, Vec<NodeId>) {
+        let ours = row_versions(&self.digests(buckets));
+        let theirs = row_versions(their_digests);
+
+        let to_send = newer_rows(&ours, &theirs);
+        let to_request = newer_rows(&theirs, &ours);
+        (to_send, to_request)
     }
+}
+
+/// The hash by which a row is represented in the summary. The accusers are not part of it.
+fn row_hash(node: NodeId, version: RowVersion) -> u64 {
+    let mut bytes = Vec::new();
+    bytes.extend(node.0.to_le_bytes());
+    bytes.extend(version.stamp.incarnation.to_le_bytes());
+    bytes.extend(version.stamp.heartbeat.to_le_bytes());
+    bytes.extend(u64::from(version.down).to_le_bytes());
+    xxh3_64(&bytes)
+}
+
+fn row_versions(digests: &[Digest]) -> BTreeMap<NodeId, RowVersion> {
+    digests.iter().map(|digest| (digest.node, RowVersion { stamp: digest.stamp, down: digest.down })).collect()
+}
+
+/// The members in `table` whose rows are missing or older in `other`.
+fn newer_rows(table: &BTreeMap<NodeId, RowVersion>, other: &BTreeMap<NodeId, RowVersion>) -> Vec<NodeId> {
+    let mut newer = Vec::new();
+    for (node, version) in table {
+        if other.get(node).is_none_or(|other_version| other_version < version) {
+            newer.push(*node);
+        }
+    }
+    newer
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! Settings of gossip and failure detection.
+//! The settings of gossip and failure detection (`[gossip]` in the configuration), and the times that follow from them.
+//!
+//! A node contacts the other members in turn. If neither it nor a few others can reach a member, it *accuses* the
+//! member, which is then suspect. If the accusation stands for long enough, the member is marked down.
 
 use std::time::Duration;
 
@@ -42,21 +45,26 @@ impl GossipOptions {
         if !(50..=10_000).contains(&self.heartbeat_ms) {
             return Err(format!("heartbeat_ms = {}: must be from 50 to 10,000", self.heartbeat_ms));
         }
+
         if self.probe_timeout_ms < self.heartbeat_ms / 2 || self.probe_timeout_ms > 60_000 {
             return Err(format!(
                 "probe_timeout_ms = {}: must be from heartbeat_ms / 2 to 60,000",
                 self.probe_timeout_ms
             ));
         }
+
         if !(1..=16).contains(&self.suspect_phi) {
             return Err(format!("suspect_phi = {}: must be from 1 to 16", self.suspect_phi));
         }
+
         if self.suspicion_min_ms < self.probe_timeout_ms {
             return Err(format!("suspicion_min_ms = {}: must be at least probe_timeout_ms", self.suspicion_min_ms));
         }
+
         if self.suspicion_max_ms < self.suspicion_min_ms {
             return Err(format!("suspicion_max_ms = {}: must be at least suspicion_min_ms", self.suspicion_max_ms));
         }
+
         Ok(())
     }
 
@@ -64,8 +72,8 @@ impl GossipOptions {
         Duration::from_millis(self.heartbeat_ms)
     }
 
-    /// Interval between two members that are contacted in turn.
-    pub(crate) fn round(&self) -> Duration {
+    /// The time from contacting one member to contacting the next.
+    pub(crate) fn turn_interval(&self) -> Duration {
         self.heartbeat() / FAN_OUT
     }
 
@@ -73,16 +81,28 @@ impl GossipOptions {
         Duration::from_millis(self.probe_timeout_ms)
     }
 
+    pub(crate) fn suspicion_min(&self) -> Duration {
+        Duration::from_millis(self.suspicion_min_ms)
+    }
+
     pub(crate) fn suspicion_max(&self) -> Duration {
         Duration::from_millis(self.suspicion_max_ms)
     }
 
-    /// How long a node is suspect before it is marked down, with `confirmations` accusers besides the first, of
-    /// `expected` possible ones. Lifeguard's formula: max − ln(c+1)/ln(k+1) · (max − min).
+    /// How long an accused node is suspect before it is marked down. `confirmations` is the number of accusers besides
+    /// the first, and `expected` is the number at which the time reaches its minimum.
+    ///
+    /// This is the formula of Lifeguard (Dadgar et al., 2018):
+    /// max − ln(confirmations + 1) / ln(expected + 1) · (max − min).
     pub(crate) fn suspicion(&self, confirmations: usize, expected: usize) -> Duration {
-        let (min, max) = (self.suspicion_min_ms as f64, self.suspicion_max_ms as f64);
-        let part = ((confirmations.min(expected) + 1) as f64).ln() / ((expected.max(1) + 1) as f64).ln();
-        Duration::from_secs_f64((max - part * (max - min)) / 1e3)
+        let confirmations = confirmations.min(expected);
+        let expected = expected.max(1);
+        let confidence = ((confirmations + 1) as f64).ln() / ((expected + 1) as f64).ln();
+
+        let min_ms = self.suspicion_min_ms as f64;
+        let max_ms = self.suspicion_max_ms as f64;
+        let suspicion_ms = max_ms - confidence * (max_ms - min_ms);
+        Duration::from_secs_f64(suspicion_ms / 1e3)
     }
 }
 

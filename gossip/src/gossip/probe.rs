@@ -1,5 +1,13 @@
-//! Probes. A node contacts a constant number of members in each interval, in turn (SWIM, Das et al., 2002, section
-//! 4.3). If a member does not answer, other nodes are asked to probe it. It is accused only if none of them reaches it.
+//! Probes, by which a node finds out whether it can reach the other members (SWIM, Das et al., 2002, section 4.3).
+//!
+//! 1. A node contacts the members in turn, at a constant rate. A probe is an ordinary heartbeat (an *exchange*) whose
+//!    answer the node waits for.
+//! 2. If a member does not answer in time, the node asks up to three *helpers* to probe it too. For a helper, this is
+//!    an *indirect* probe. It reports whether it has reached the member.
+//! 3. If no helper reaches the member, the node *accuses* it: it tells the cluster that the member is unreachable.
+//!    `suspect.rs` decides when an accused member is down.
+//!
+//! Every node has both roles: it probes for itself, and it helps others.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,197 +19,294 @@ use crate::message::{Message, ProbeReport};
 
 /// Number of helpers that are asked to probe a member that does not answer.
 const HELPERS: usize = 3;
-/// Maximum number of accused members that are contacted at once, besides those whose turn it is (G6).
+/// Maximum number of accused members that are contacted in one tick, besides the member whose turn it is (G6).
 const ACCUSED_AT_ONCE_MAX: usize = 3;
 /// Maximum number of concurrent probes for other nodes (G6).
 const INDIRECT_PROBES_MAX: usize = 64;
 
-/// A member that was contacted and has not answered yet.
+/// This node's wait for a member that it has contacted.
 #[derive(Clone, Debug)]
 pub(super) struct Probe {
-    until: Duration,
-    /// The indirect probes. They begin when the member has not answered in time.
+    /// When this node stops waiting for the member, or for the helpers once it has asked them.
+    deadline: Duration,
+    /// `None` until the member has failed to answer in time.
     helpers: Option<Helpers>,
 }
 
+/// The progress of the helpers that probe a member for this node.
 #[derive(Clone, Debug, Default)]
 struct Helpers {
     /// Helpers that have not reported yet.
-    asked: BTreeSet<NodeId>,
-    /// Helpers that could not reach the member either, and whose own local health is good.
-    confirmed: Vec<NodeId>,
+    awaited: BTreeSet<NodeId>,
+    /// Helpers that could not reach the member either, and show no sign of being slow themselves.
+    accusers: Vec<NodeId>,
+}
+
+/// Identifies a probe that this node makes as a helper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct IndirectProbe {
+    /// The member that is probed.
+    pub(super) target: NodeId,
+    /// The node that waits for the report.
+    pub(super) requester: NodeId,
+}
+
+/// How an indirect probe has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum IndirectOutcome {
+    Reached,
+    TimedOut,
 }
 
 impl Gossip {
-    /// Contacts the next member in turn. In a small cluster, a member is contacted only once in a heartbeat interval.
+    /// Contacts the next member in the rotation, if a turn is due.
     pub(super) fn probe_next(&mut self) {
-        let (now, round) = (self.now(), self.options.round());
+        let now = self.now();
         if now < self.next_turn || self.rotation.is_empty() {
             return;
         }
+
         // Ticks can be late. The turns keep their rate, but at most one missed turn is made up for.
-        self.next_turn = (self.next_turn + round).max(now.saturating_sub(round / 2));
+        let turn_interval = self.options.turn_interval();
+        let tolerance = turn_interval / 2;
+        self.next_turn = (self.next_turn + turn_interval).max(now.saturating_sub(tolerance));
+
+        // In a small cluster, the rotation is shorter than a heartbeat interval. A member is still contacted only once
+        // in each interval.
         let node = self.rotation[self.turn % self.rotation.len()];
-        let last_contact = self.last_contact.get(&node).copied();
-        if last_contact.is_some_and(|last_contact| now + round / 2 < last_contact + self.options.heartbeat()) {
+        if let Some(&last_contact) = self.last_contact.get(&node)
+            && now + tolerance < last_contact + self.options.heartbeat()
+        {
             return;
         }
+
         self.turn = (self.turn + 1) % self.rotation.len();
         self.last_contact.insert(node, now);
         self.probe(node);
     }
 
-    /// Contacts a member, and waits for its answer unless it is already accused or down.
-    ///
-    /// One that is down for this node alone is accused once another node can be asked again. That node may have accused it
-    /// too, and need a second accuser.
+    /// Contacts a member, and starts waiting for its answer if a failure would be news.
     pub(super) fn probe(&mut self, node: NodeId) {
-        let message = self.exchange(Some(node), &[], Vec::new());
+        let message = self.build_exchange(Some(node), &[], Vec::new());
         self.send(node, message);
-        let given_up = self.members.get(node).is_none_or(|member| member.down)
-            || self.accusations.contains_key(&node)
-            || self.locally_down.contains(&node) && self.members_up().is_empty();
-        if !given_up && !self.probes.contains_key(&node) {
-            let until = self.now() + self.options.probe_timeout() * self.health.patience() + self.travel_time(node);
-            self.probes.insert(node, Probe { until, helpers: None });
+
+        if self.is_known_unreachable(node) || self.probes.contains_key(&node) {
+            return;
         }
+
+        let timeout = self.options.probe_timeout() * self.local_health.timeout_factor();
+        let deadline = self.now() + timeout + self.travel_time(node);
+        self.probes.insert(node, Probe { deadline, helpers: None });
     }
 
-    /// The further time that a message to a far member and its answer get: enough to repeat a lost packet.
+    /// Whether another failed probe of this member would change nothing.
+    fn is_known_unreachable(&self, node: NodeId) -> bool {
+        let Some(member) = self.members.get(node) else { return true };
+        if member.down || self.accusations.contains_key(&node) {
+            return true;
+        }
+
+        // A member is locally down if this node gave up on it while no other node could be asked. Once another node is
+        // up, this node must accuse the member again. The other node may have accused it too, and need a second
+        // accuser.
+        self.locally_down.contains(&node) && self.members_up().is_empty()
+    }
+
+    /// The extra time that a probe of a far member gets: two round trips, which is enough to resend a lost packet.
     fn travel_time(&self, node: NodeId) -> Duration {
-        2 * self.distances.get(&node).copied().unwrap_or_default()
+        let round_trip = self.distances.get(&node).copied().unwrap_or_default();
+        2 * round_trip
     }
 
+    /// Takes each probe whose deadline has passed to its next step.
     pub(super) fn expire_probes(&mut self) {
         let now = self.now();
-        let late: Vec<_> = self.probes.iter().filter(|(_, probe)| probe.until <= now).map(|(&n, _)| n).collect();
-        for node in late {
+        let overdue: Vec<_> =
+            self.probes.iter().filter(|(_, probe)| probe.deadline <= now).map(|(&node, _)| node).collect();
+
+        for node in overdue {
             match &self.probes[&node].helpers {
                 None => self.ask_helpers(node),
-                Some(_) => self.end_probe(node),
+                Some(_) => self.fail_probe(node),
             }
         }
     }
 
+    /// Asks helpers to probe a member that has not answered in time.
     fn ask_helpers(&mut self, node: NodeId) {
         let helpers = self.choose_helpers(node);
-        // A helper is no farther from the member than by way of this node.
+
+        // The request goes to a helper, and from there to the member. The second leg is at most as long as the route
+        // from the helper to the member by way of this node.
         let to_helper = helpers.iter().map(|&helper| self.travel_time(helper)).max().unwrap_or_default();
-        let travel_time = 2 * to_helper + self.travel_time(node);
-        let until = self.now() + self.options.probe_timeout() * 3 / 2 * self.health.patience() + travel_time;
-        let asked = helpers.iter().copied().collect();
-        self.probes.insert(node, Probe { until, helpers: Some(Helpers { asked, confirmed: Vec::new() }) });
+        let helper_to_member = to_helper + self.travel_time(node);
+
+        // A helper itself waits for one probe timeout before it reports a failure.
+        let timeout = self.options.probe_timeout() * 3 / 2 * self.local_health.timeout_factor();
+        let deadline = self.now() + timeout + to_helper + helper_to_member;
+
+        let progress = Helpers { awaited: helpers.iter().copied().collect(), accusers: Vec::new() };
+        self.probes.insert(node, Probe { deadline, helpers: Some(progress) });
+
         for &helper in &helpers {
             self.send(helper, Message::AskProbe(node));
         }
         if helpers.is_empty() {
-            self.end_probe(node);
+            self.fail_probe(node);
         }
     }
 
-    /// Chooses helpers, those of other zones first: their accusations count for more (G8), and their path differs.
+    /// Chooses random helpers among the members that are up.
     fn choose_helpers(&mut self, node: NodeId) -> Vec<NodeId> {
-        let mut able: Vec<_> = self.members_up().into_iter().filter(|&helper| helper != node).collect();
-        self.random.shuffle(&mut able);
-        let zone = self.members.zone(self.members.this().id).to_owned();
-        able.sort_by_key(|&helper| self.members.zone(helper) == zone);
-        able.truncate(HELPERS);
-        able
+        let mut candidates: Vec<_> = self.members_up().into_iter().filter(|&helper| helper != node).collect();
+        self.random.shuffle(&mut candidates);
+
+        // Helpers in other zones come first. Their path to the member differs from this node's, and a member is marked
+        // down only with accusers from two zones (G8).
+        let own_zone = self.members.zone(self.members.this().id);
+        candidates.sort_by_key(|&helper| self.members.zone(helper) == own_zone);
+
+        candidates.truncate(HELPERS);
+        candidates
     }
 
-    /// The members that are up, and so could reach another member.
+    /// The other members that are up, and so can be asked to probe a member.
     pub(super) fn members_up(&self) -> Vec<NodeId> {
-        let able = |node: &NodeId| self.liveness_at(*node, self.now()) == Liveness::Up;
-        self.members.others().keys().copied().filter(able).collect()
+        let is_up = |node: &NodeId| self.liveness_at(*node, self.now()) == Liveness::Up;
+        self.members.others().keys().copied().filter(is_up).collect()
     }
 
-    /// Accuses the member, after all helpers have reported or run out of time.
-    fn end_probe(&mut self, node: NodeId) {
+    /// Ends a probe by accusing the member, after all helpers have failed to reach it or run out of time.
+    fn fail_probe(&mut self, node: NodeId) {
         let Some(Probe { helpers: Some(helpers), .. }) = self.probes.remove(&node) else { return };
-        if !helpers.asked.is_empty() {
-            self.health.worse(1);
+
+        // A helper reports even if it fails. So a missing report suggests that the fault is with this node.
+        if !helpers.awaited.is_empty() {
+            self.local_health.add_points(1);
         }
-        self.accuse(node, helpers.confirmed);
+
+        self.accuse(node, helpers.accusers);
     }
 
+    /// Handles a helper's report on a member.
     pub(super) fn on_probe_report(&mut self, from: NodeId, report: ProbeReport) {
         let Some(probe) = self.probes.get_mut(&report.node) else { return };
-        let Some(helpers) = probe.helpers.as_mut() else { return };
-        if !helpers.asked.remove(&from) {
+        let Some(helpers) = &mut probe.helpers else { return };
+        let was_awaited = helpers.awaited.remove(&from);
+        if !was_awaited {
             return;
         }
+
         if report.reached {
             self.probes.remove(&report.node);
             return;
         }
+
+        // The failure of a helper that may be slow itself does not count against the member.
         if report.is_healthy {
-            helpers.confirmed.push(from);
+            helpers.accusers.push(from);
         }
-        if helpers.asked.is_empty() {
-            self.end_probe(report.node);
+
+        if helpers.awaited.is_empty() {
+            self.fail_probe(report.node);
         }
     }
 
+    /// Stops waiting for a helper that has declined to probe `node`.
     pub(super) fn on_probe_declined(&mut self, from: NodeId, node: NodeId) {
-        let Some(helpers) = self.probes.get_mut(&node).and_then(|probe| probe.helpers.as_mut()) else { return };
-        if helpers.asked.remove(&from) && helpers.asked.is_empty() {
-            self.end_probe(node);
+        let Some(probe) = self.probes.get_mut(&node) else { return };
+        let Some(helpers) = &mut probe.helpers else { return };
+
+        let was_awaited = helpers.awaited.remove(&from);
+        if was_awaited && helpers.awaited.is_empty() {
+            self.fail_probe(node);
         }
     }
 
-    pub(super) fn on_probe_request(&mut self, from: NodeId, node: NodeId) -> Message {
-        let able = self.members.this().serves() && self.members.get(node).is_some() && node != from;
-        if !able || self.indirect_probes.len() >= INDIRECT_PROBES_MAX {
+    /// Starts a probe of `target` as a helper of `requester`. The reply only accepts or declines; the report follows
+    /// later.
+    pub(super) fn on_probe_request(&mut self, requester: NodeId, target: NodeId) -> Message {
+        let is_valid_target = self.members.get(target).is_some() && target != requester;
+        let has_room = self.indirect_probes.len() < INDIRECT_PROBES_MAX;
+        if !self.members.this().serves() || !is_valid_target || !has_room {
             return Message::Declined("this node cannot probe that member".into());
         }
-        self.indirect_probes.insert((node, from), self.now() + self.options.probe_timeout() + self.travel_time(node));
-        let message = self.exchange(Some(node), &[], Vec::new());
-        self.send(node, message);
+
+        let deadline = self.now() + self.options.probe_timeout() + self.travel_time(target);
+        self.indirect_probes.insert(IndirectProbe { target, requester }, deadline);
+
+        let message = self.build_exchange(Some(target), &[], Vec::new());
+        self.send(target, message);
         Message::Ok
     }
 
+    /// Reports a failure for each indirect probe whose deadline has passed.
     pub(super) fn expire_indirect_probes(&mut self) {
         let now = self.now();
-        let late: Vec<_> =
-            self.indirect_probes.iter().filter(|&(_, &until)| until <= now).map(|(&key, _)| key).collect();
-        late.into_iter().for_each(|(node, asker)| self.report(node, asker, false));
+        let overdue: Vec<_> =
+            self.indirect_probes.iter().filter(|(_, deadline)| **deadline <= now).map(|(&probe, _)| probe).collect();
+
+        for probe in overdue {
+            self.end_indirect_probe(probe, IndirectOutcome::TimedOut);
+        }
     }
 
-    fn report(&mut self, node: NodeId, asker: NodeId, reached: bool) {
-        self.indirect_probes.remove(&(node, asker));
-        let is_healthy = self.health.is_healthy();
-        self.send(asker, Message::ProbeReport(ProbeReport { node, reached, is_healthy }));
+    /// Reports the outcome of an indirect probe to the node that requested it.
+    fn end_indirect_probe(&mut self, probe: IndirectProbe, outcome: IndirectOutcome) {
+        self.indirect_probes.remove(&probe);
+
+        let report = ProbeReport {
+            node: probe.target,
+            reached: outcome == IndirectOutcome::Reached,
+            is_healthy: self.local_health.is_healthy(),
+        };
+        self.send(probe.requester, Message::ProbeReport(report));
     }
 
-    /// Handles any message from a member as a sign of life.
-    pub(super) fn on_message(&mut self, from: NodeId) {
+    /// Notes that an exchange has arrived from a member, in a request or a reply. That ends every probe of the member.
+    pub(super) fn on_sign_of_life(&mut self, from: NodeId) {
         let now = self.now();
         if let Some(arrivals) = self.arrivals.get_mut(&from) {
             arrivals.arrived(now);
         }
+
         self.probes.remove(&from);
         self.locally_down.remove(&from);
-        if self.accusations.remove(&from).is_some() {
-            // The exchange informs the member of the accusation, so that it can refute it.
-            self.health.worse(1);
+
+        // If this node has accused a live member, it may be slow itself. The accusation stays in the member table: this
+        // node's exchanges tell the member of it, so that the member can refute it.
+        let was_accused = self.accusations.remove(&from).is_some();
+        if was_accused {
+            self.local_health.add_points(1);
         }
-        let waiting: Vec<_> =
-            self.indirect_probes.range((from, NodeId(0))..=(from, NodeId(u128::MAX))).map(|(&k, _)| k).collect();
-        waiting.into_iter().for_each(|(node, asker)| self.report(node, asker, true));
+
+        // Indirect probes are sorted by target, so this range has all probes of the member.
+        let first = IndirectProbe { target: from, requester: NodeId(0) };
+        let last = IndirectProbe { target: from, requester: NodeId(u128::MAX) };
+        let answered: Vec<_> = self.indirect_probes.range(first..=last).map(|(&probe, _)| probe).collect();
+        for probe in answered {
+            self.end_indirect_probe(probe, IndirectOutcome::Reached);
+        }
     }
 
-    /// Contacts accused members again after each heartbeat interval. They may be alive, and must learn of it.
+    /// Contacts the members that this node accuses, once in each heartbeat interval. A member that is alive must learn
+    /// of the accusation in order to refute it.
     pub(super) fn probe_accused(&mut self) {
-        let (now, heartbeat, longest) = (self.now(), self.options.heartbeat(), self.options.suspicion_max());
+        let now = self.now();
         let due = self.accusations.iter().filter(|(_, accusation)| accusation.next_probe <= now);
         let due: Vec<_> = due.map(|(&node, _)| node).take(ACCUSED_AT_ONCE_MAX).collect();
+
         for node in due {
             let accusation = self.accusations.get_mut(&node).expect("invariant: the accusation was found above");
-            accusation.next_probe = now + heartbeat;
-            if now.saturating_sub(accusation.since) >= longest {
-                // Every message about it may have been lost. Each accuser would then wait for another one for ever.
+            accusation.next_probe = now + self.options.heartbeat();
+
+            // An old accusation is spread again, because every message about it may have been lost. Each accuser would
+            // then wait for ever for a second one.
+            let accused_for = now.saturating_sub(accusation.since);
+            if accused_for >= self.options.suspicion_max() {
                 self.updates.push(node);
             }
+
             self.probe(node);
         }
     }

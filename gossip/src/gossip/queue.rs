@@ -1,19 +1,34 @@
-//! Updates that are waiting to be sent. Each is sent a bounded number of times: the least sent first, then the newest.
+//! The updates that a node still has to pass on. Gossip takes a few from this queue for each heartbeat that it sends.
+//!
+//! Each update is sent a bounded number of times, and then dropped. Those that have been sent least often go first, and
+//! among them the newest.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Keys of the updates to send. The content is looked up when it is sent, so it is always current.
+/// An update's place in the queue. The lowest is sent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    times_sent: u32,
+    /// The number of the push that queued the update. It is reversed, so that the newest update is the lowest.
+    sequence: Reverse<u64>,
+}
+
+/// A queue of the keys of updates, such as member ids. The caller looks up the content when it sends an update, so the
+/// content is always current.
 #[derive(Clone, Debug)]
 pub(crate) struct UpdateQueue<K> {
-    order: BTreeSet<(u32, Reverse<u64>, K)>,
-    places: BTreeMap<K, (u32, Reverse<u64>)>,
-    pushed: u64,
+    /// The keys, in the order in which they are sent.
+    order: BTreeSet<(Rank, K)>,
+    /// Finds a key in `order`.
+    ranks: BTreeMap<K, Rank>,
+    /// The number of pushes so far.
+    pushes: u64,
 }
 
 impl<K> Default for UpdateQueue<K> {
     fn default() -> Self {
-        Self { order: BTreeSet::new(), places: BTreeMap::new(), pushed: 0 }
+        Self { order: BTreeSet::new(), ranks: BTreeMap::new(), pushes: 0 }
     }
 }
 
@@ -21,44 +36,50 @@ impl<K: Ord + Clone> UpdateQueue<K> {
     /// Adds a key. If it is queued already, it is counted as not sent yet, because its content is new.
     pub(crate) fn push(&mut self, key: K) {
         self.remove(&key);
-        self.pushed += 1;
-        self.insert(key, 0, Reverse(self.pushed));
+        self.pushes += 1;
+        self.insert(key, Rank { times_sent: 0, sequence: Reverse(self.pushes) });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.ranks.is_empty()
     }
 
-    fn insert(&mut self, key: K, times_sent: u32, age: Reverse<u64>) {
-        self.order.insert((times_sent, age, key.clone()));
-        self.places.insert(key, (times_sent, age));
+    fn insert(&mut self, key: K, rank: Rank) {
+        self.order.insert((rank, key.clone()));
+        self.ranks.insert(key, rank);
     }
 
     fn remove(&mut self, key: &K) {
-        if let Some((times_sent, age)) = self.places.remove(key) {
-            self.order.remove(&(times_sent, age, key.clone()));
+        if let Some(rank) = self.ranks.remove(key) {
+            self.order.remove(&(rank, key.clone()));
         }
     }
 
-    /// Takes the next keys to send, with at most `bytes_max` bytes in total. `bytes_of` gives the size of each. A key
-    /// that has been sent `times` times is removed. The first key is taken whatever its size, because a larger one
-    /// would otherwise never be sent.
-    pub(crate) fn take(&mut self, times: u32, bytes_max: usize, bytes_of: impl Fn(&K) -> usize) -> Vec<K> {
-        let (mut taken, mut bytes) = (Vec::new(), 0);
-        for (_, _, key) in &self.order {
+    /// Returns the next keys to send, whose updates have at most `bytes_max` bytes in total. `bytes_of` gives the size
+    /// of each. A key stays in the queue until it has been returned `sends_max` times.
+    pub(crate) fn take(&mut self, sends_max: u32, bytes_max: usize, bytes_of: impl Fn(&K) -> usize) -> Vec<K> {
+        let mut taken = Vec::new();
+        let mut bytes = 0;
+        for (_, key) in &self.order {
             bytes += bytes_of(key);
+
+            // The first key is taken whatever its size. Otherwise an update above the limit would never be sent.
             if bytes > bytes_max && !taken.is_empty() {
                 break;
             }
             taken.push(key.clone());
         }
+
         for key in &taken {
-            let (times_sent, age) = self.places[key];
+            let mut rank = self.ranks[key];
             self.remove(key);
-            if times_sent + 1 < times {
-                self.insert(key.clone(), times_sent + 1, age);
+
+            rank.times_sent += 1;
+            if rank.times_sent < sends_max {
+                self.insert(key.clone(), rank);
             }
         }
+
         taken
     }
 }

@@ -1,5 +1,14 @@
-//! From suspect to down. A node accuses each member that it could not reach. A member with two accusers that does not
-//! answer for long enough is marked down (G8). An accusation is about one record of the member; a newer one refutes it.
+//! Decides whether a member is up, suspect or down.
+//!
+//! 1. A node *accuses* a member that it could not reach (`probe.rs`), and gossip spreads the accusation. A member is
+//!    suspect while it is accused, or has been silent for unusually long.
+//! 2. An accusation refers to one *stamp*, which is the version of the member's record. A live member that hears of the
+//!    accusation refutes it by publishing a record with a higher stamp.
+//! 3. If the accusation stands for long enough, an accuser marks the member down. The more accusers, the sooner.
+//!
+//! One broken link or one isolated zone must not bring a member down. So step 3 needs two accusers, and they must be in
+//! two zones if the nodes that are up span several (G8). A node that sees no other node up cannot find a second
+//! accuser. It treats the member as *locally down*, and does not spread that verdict.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,17 +20,22 @@ use super::members::ACCUSERS_MIN;
 use super::options::FAN_OUT;
 use crate::records::node_info::Stamp;
 
-/// Number of further accusers beyond which the time as a suspect does not get shorter.
-const CONFIRMATIONS: usize = 2;
-/// Minimum standard deviation of arrivals, in percent of the heartbeat interval: machines are busy at times.
+/// Each further accuser shortens the time until a member is marked down, up to this many besides this node.
+const CONFIRMATIONS_MAX: usize = 2;
+/// The accusers must span this many zones, if the nodes that are up do.
+const ACCUSER_ZONES_MIN: usize = 2;
+/// Minimum standard deviation of arrivals, in percent of the heartbeat interval. Even a healthy machine is busy at
+/// times.
 const DEVIATION_PERCENT: u64 = 40;
 
-/// An accusation: this node could not reach a member.
+/// This node's own accusation against a member that it could not reach.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Accusation {
     /// The stamp of the member's record that the accusation refers to.
     stamp: Stamp,
+    /// When the accusation began.
     pub(super) since: Duration,
+    /// When this node next tries to reach the member.
     pub(super) next_probe: Duration,
 }
 
@@ -32,128 +46,204 @@ impl Gossip {
         self.liveness_at(node, self.pauses.running_time(now))
     }
 
-    /// Whether [`liveness`](Self::liveness) is `Down`. This takes less time.
+    /// Whether [`liveness`](Self::liveness) is `Down`, which is cheaper to compute. An unknown node counts as down.
     pub fn is_down(&self, node: NodeId) -> bool {
-        node != self.members.this().id
-            && self.members.get(node).is_none_or(|member| member.down || self.locally_down.contains(&node))
+        if node == self.members.this().id {
+            return false;
+        }
+
+        match self.members.get(node) {
+            Some(member) => member.down || self.locally_down.contains(&node),
+            None => true,
+        }
     }
 
-    /// Like `liveness`, but takes the time as this node observed it.
-    pub(super) fn liveness_at(&self, node: NodeId, seen: Duration) -> Liveness {
+    /// Like [`liveness`](Self::liveness), but takes a time on the clock that leaves out this node's pauses.
+    pub(super) fn liveness_at(&self, node: NodeId, running_time: Duration) -> Liveness {
         if node == self.members.this().id {
             return Liveness::Up;
         }
-        match self.members.get(node) {
-            _ if self.is_down(node) => Liveness::Down,
-            _ if self.cut_off.contains(&node) => Liveness::Suspect,
-            Some(member) if member.accusers.is_empty() && !self.is_silent(node, seen) => Liveness::Up,
-            _ => Liveness::Suspect,
+        if self.is_down(node) {
+            return Liveness::Down;
         }
+
+        let is_accused = self.members.get(node).is_none_or(|member| !member.accusers.is_empty());
+        if self.cut_off.contains(&node) || is_accused || self.is_silent(node, running_time) {
+            return Liveness::Suspect;
+        }
+
+        Liveness::Up
     }
 
-    fn is_silent(&self, node: NodeId, seen: Duration) -> bool {
+    /// Whether a member has been silent for unusually long, according to the φ failure detector.
+    fn is_silent(&self, node: NodeId, running_time: Duration) -> bool {
+        let Some(arrivals) = self.arrivals.get(&node) else { return true };
+
+        // The statistics may stem from a smaller cluster, in which the member's turn came more often. So the member
+        // always gets a whole rotation, and a quarter more.
+        let normal_silence = self.rotation_time() * 5 / 4;
+        if arrivals.waited(running_time) <= normal_silence {
+            return false;
+        }
+
         let deviation_min_ms = (self.options.heartbeat_ms * DEVIATION_PERCENT / 100) as f64;
-        // The statistics may stem from a smaller cluster, in which the member's turn came more often.
-        let until_turn = self.options.round() * self.rotation.len() as u32 * 5 / 4;
-        self.arrivals.get(&node).is_none_or(|arrivals| {
-            arrivals.waited(seen) > until_turn
-                && arrivals.phi(seen, deviation_min_ms) >= f64::from(self.options.suspect_phi)
-        })
+        arrivals.phi(running_time, deviation_min_ms) >= f64::from(self.options.suspect_phi)
     }
 
-    /// Whether to accept another node's word that a member is down. Nodes that were cut off say so of all others when they
-    /// come back. So the member must have been silent here too, and the accusers of one zone speak only for that zone (G8).
-    pub(super) fn believes_down(&self, node: NodeId, accusers: &[NodeId]) -> bool {
-        let silence = self.arrivals.get(&node).and_then(|arrivals| arrivals.silence(self.now()));
-        let known = self.members.get(node).map_or(&[][..], |member| &member.accusers);
-        let accusers = || accusers.iter().chain(known).copied();
-        silence.is_none_or(|silence| silence >= Duration::from_millis(self.options.suspicion_min_ms))
-            && (self.zones(accusers()) > 1 || self.zones(accusers().chain([self.members.this().id])) == 1)
+    /// Whether to accept another node's claim that a member is down. When nodes that were cut off from the cluster come
+    /// back, they make that claim about all others, so it needs checking (G8).
+    pub(super) fn believes_down(&self, node: NodeId, new_accusers: &[NodeId]) -> bool {
+        // This node has recently heard from the member itself.
+        if let Some(arrivals) = self.arrivals.get(&node)
+            && let Some(silence) = arrivals.silence(self.now())
+            && silence < self.options.suspicion_min()
+        {
+            return false;
+        }
+
+        let known_accusers: &[NodeId] = match self.members.get(node) {
+            Some(member) => &member.accusers,
+            None => &[],
+        };
+        let accusers = new_accusers.iter().chain(known_accusers).copied();
+        if self.count_zones(accusers.clone()) > 1 {
+            return true;
+        }
+
+        // The accusers are all in one zone, which may have been cut off. Only the nodes of that zone believe them.
+        let this = self.members.this().id;
+        self.count_zones(accusers.chain([this])) == 1
     }
 
-    /// Accuses a member that neither this node nor the nodes in `confirmed` could reach.
-    pub(super) fn accuse(&mut self, node: NodeId, mut confirmed: Vec<NodeId>) {
-        let Some(member) = self.members.get(node).filter(|member| !member.down) else { return };
-        let (now, stamp) = (self.now(), member.info.stamp());
+    /// Accuses a member that neither this node nor `other_accusers` could reach.
+    pub(super) fn accuse(&mut self, node: NodeId, other_accusers: Vec<NodeId>) {
+        let Some(member) = self.members.get(node) else { return };
+        if member.down {
+            return;
+        }
+
+        let now = self.now();
         let next_probe = now + self.options.heartbeat();
-        self.accusations.entry(node).or_insert(Accusation { stamp, since: now, next_probe });
-        confirmed.push(self.members.this().id);
-        self.members.accuse(node, &confirmed);
+        let accusation = Accusation { stamp: member.info.stamp(), since: now, next_probe };
+        self.accusations.entry(node).or_insert(accusation);
+
+        let mut accusers = other_accusers;
+        accusers.push(self.members.this().id);
+        self.members.accuse(node, &accusers);
         self.updates.push(node);
     }
 
-    /// Handles accusations by other nodes. If this node is among the accusers, it keeps its accusation and goes on
-    /// probing. Otherwise it may probe the member itself. About three nodes do so, in a cluster of any size.
+    /// Reacts to new accusations against a member that gossip has brought.
     pub(super) fn on_accused(&mut self, node: NodeId) {
         let Some(member) = self.members.get(node) else { return };
         if member.down {
             self.accusations.remove(&node);
-        } else if member.accusers.contains(&self.members.this().id) {
-            let (since, stamp) = (self.now(), member.info.stamp());
-            self.accusations.entry(node).or_insert(Accusation { stamp, since, next_probe: since });
-        } else if self.random.index(self.members.others().len()) < FAN_OUT as usize && !self.probes.contains_key(&node)
-        {
+            return;
+        }
+
+        // This node is among the accusers, possibly because it probed the member for another node. It keeps an
+        // accusation of its own, and so goes on probing.
+        if member.accusers.contains(&self.members.this().id) {
+            let now = self.now();
+            let accusation = Accusation { stamp: member.info.stamp(), since: now, next_probe: now };
+            self.accusations.entry(node).or_insert(accusation);
+            return;
+        }
+
+        // Otherwise it may probe the member itself. The odds are such that about three nodes do, in a cluster of any
+        // size.
+        let is_chosen = self.random.index(self.members.others().len()) < FAN_OUT as usize;
+        if is_chosen && !self.probes.contains_key(&node) {
             self.probe(node);
         }
     }
 
-    /// Drops the accusation against a member that has sent a newer record. If the member was alive all the time, this
-    /// node lowers its own local health.
+    /// Drops the accusation against a member that has published a newer record.
     pub(super) fn on_cleared(&mut self, node: NodeId) {
         self.locally_down.remove(&node);
         self.probes.remove(&node);
         let Some(accusation) = self.accusations.remove(&node) else { return };
-        if self.members.info(node).is_some_and(|info| info.incarnation == accusation.stamp.incarnation) {
-            self.health.worse(1);
+
+        // A restart raises the incarnation. Without one, the member was alive all the time, so this node may be slow.
+        let was_alive = self.members.info(node).is_some_and(|info| info.incarnation == accusation.stamp.incarnation);
+        if was_alive {
+            self.local_health.add_points(1);
         }
     }
 
-    /// Marks members down if the accusations against them have lasted for long enough.
+    /// Marks members down if this node's accusations against them have stood for long enough.
     pub(super) fn check_accusations(&mut self) {
-        let (now, least) = (self.now(), Duration::from_millis(self.options.suspicion_min_ms));
-        let is_due = |accusation: &Accusation| now.saturating_sub(accusation.since) >= least;
-        let ripe: Vec<_> =
-            self.accusations.iter().filter(|(_, accusation)| is_due(accusation)).map(|(&n, _)| n).collect();
-        if ripe.is_empty() {
+        let now = self.now();
+
+        let mut due = Vec::new();
+        for (&node, accusation) in &self.accusations {
+            if now.saturating_sub(accusation.since) >= self.options.suspicion_min() {
+                due.push(node);
+            }
+        }
+        if due.is_empty() {
             return;
         }
-        let witnesses = self.members_up();
-        for node in ripe {
-            self.check_accusation(node, &witnesses);
+
+        let members_up = self.members_up();
+        for node in due {
+            self.check_accusation(node, &members_up);
         }
     }
 
-    fn check_accusation(&mut self, node: NodeId, witnesses: &[NodeId]) {
+    fn check_accusation(&mut self, node: NodeId, members_up: &[NodeId]) {
         let accusation = self.accusations[&node];
         let Some(member) = self.members.get(node) else { return };
-        let since = self.now().saturating_sub(accusation.since);
+        let accused_for = self.now().saturating_sub(accusation.since);
+
+        // The accusation is obsolete: the member is already down, or has refuted it.
         if member.down || member.info.stamp() != accusation.stamp {
             self.accusations.remove(&node);
-        } else if witnesses.is_empty() {
-            if since >= self.options.suspicion_max() {
+            return;
+        }
+
+        // No other node can confirm the accusation, so the member can be down only for this node.
+        if members_up.is_empty() {
+            if accused_for >= self.options.suspicion_max() {
                 self.accusations.remove(&node);
                 self.locally_down.insert(node);
             }
-        } else {
-            let confirmations = member.accusers.iter().filter(|&&by| by != self.members.this().id).count();
-            let expected = CONFIRMATIONS.min(witnesses.len());
-            let patience = self.options.suspicion(confirmations, expected) * self.health.patience();
-            if since >= patience && self.is_agreed(&member.accusers, witnesses) && self.members.mark_down(node) {
-                self.accusations.remove(&node);
-                self.updates.push(node);
-            }
+            return;
+        }
+
+        let this = self.members.this().id;
+        let confirmations = member.accusers.iter().filter(|&&accuser| accuser != this).count();
+        let expected_confirmations = CONFIRMATIONS_MAX.min(members_up.len());
+        let suspicion = self.options.suspicion(confirmations, expected_confirmations);
+        if accused_for < suspicion * self.local_health.timeout_factor() {
+            return;
+        }
+
+        if !self.has_enough_accusers(&member.accusers, members_up) {
+            return;
+        }
+
+        let is_newly_down = self.members.mark_down(node);
+        if is_newly_down {
+            self.accusations.remove(&node);
+            self.updates.push(node);
         }
     }
 
-    /// G8: there are two accusers, and they are of two zones if the nodes that are able to tell are in several.
-    fn is_agreed(&self, accusers: &[NodeId], witnesses: &[NodeId]) -> bool {
+    /// Whether there are two accusers, counting this node. If the nodes that are up span several zones, the accusers
+    /// must span two (G8).
+    fn has_enough_accusers(&self, accusers: &[NodeId], members_up: &[NodeId]) -> bool {
         let this = self.members.this().id;
-        let sources: BTreeSet<_> = accusers.iter().copied().chain([this]).collect();
-        let of_witnesses = self.zones(witnesses.iter().copied().chain([this]));
-        sources.len() >= ACCUSERS_MIN && self.zones(sources.into_iter()) >= of_witnesses.min(2)
+        let accusers: BTreeSet<_> = accusers.iter().copied().chain([this]).collect();
+
+        let zones_up = self.count_zones(members_up.iter().copied().chain([this]));
+        let zones_needed = zones_up.min(ACCUSER_ZONES_MIN);
+
+        accusers.len() >= ACCUSERS_MIN && self.count_zones(accusers.into_iter()) >= zones_needed
     }
 
-    fn zones(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
-        nodes.map(|node| self.members.zone(node)).collect::<BTreeSet<_>>().len()
+    fn count_zones(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
+        let zones: BTreeSet<_> = nodes.map(|node| self.members.zone(node)).collect();
+        zones.len()
     }
 }

@@ -1,4 +1,7 @@
 //! Serialises node ids in gossip messages as numbers of at most 19 bytes, instead of 32 hex digits.
+//!
+//! A field opts in with `#[serde(with = "compact")]`, or with `#[serde(with = "compact::list")]` if it is a list of
+//! ids.
 
 use rondo_ring::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -11,7 +14,7 @@ pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     u128::deserialize(deserializer).map(NodeId)
 }
 
-/// The same for lists of node ids.
+/// Serialises a list of node ids as a list of numbers.
 pub(crate) mod list {
     use super::{Deserialize, Deserializer, NodeId, Serializer};
 
@@ -20,6 +23,7 @@ pub(crate) mod list {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NodeId>, D::Error> {
-        Ok(Vec::<u128>::deserialize(deserializer)?.into_iter().map(NodeId).collect())
+        let numbers = Vec::<u128>::deserialize(deserializer)?;
+        Ok(numbers.into_iter().map(NodeId).collect())
     }
 }

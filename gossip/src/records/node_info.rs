@@ -1,4 +1,9 @@
-//! The record that a node publishes about itself.
+//! The record that a node publishes about itself, and that gossip spreads to all members. It tells them where the node
+//! is, and which start of its process is running.
+//!
+//! A node is identified by its id, not by its address. Its record has a version, the [`Stamp`], and a record with a
+//! higher stamp replaces the old one as a whole (G4). When other nodes *accuse* a node of being unreachable, they name
+//! its stamp. So a node that is alive refutes all accusations by raising its stamp.
 
 use std::net::SocketAddr;
 
@@ -7,15 +12,16 @@ use rondo_ring::{Member, NodeId, TopologyMember};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The greatest step of a heartbeat.
-const STEP_MAX: u64 = 1 << 16;
+/// The most by which the `heartbeat` of a stamp rises at once.
+const HEARTBEAT_STEP_MAX: u64 = 1 << 16;
 
-/// The version of a record. A record with a higher stamp replaces the other as a whole (G4).
+/// The version of a record. Stamps are ordered by incarnation, and then by heartbeat.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// Raised at every start of the node.
     pub incarnation: u64,
-    /// Raised only by the node itself: when its record changes, or to refute accusations.
+    /// Raised only by the node itself: when its record changes, or to refute accusations. Despite its name, it does
+    /// not rise with every heartbeat message.
     pub heartbeat: u64,
 }
 
@@ -32,26 +38,27 @@ pub struct NodeInfo {
     pub weight: u32,
     /// Address of the node's peer HTTP port, host:port.
     pub peer_addr: String,
-    /// The IP address and port behind `peer_addr` at the moment, if `peer_addr` is a name. Resolvers may return an old
-    /// address for another half a minute.
+    /// The IP address and port behind `peer_addr` at the moment, if `peer_addr` is a name. It is published because
+    /// resolvers may return an old address for another half a minute.
     #[serde(default)]
     pub peer_socket: Option<SocketAddr>,
     /// Address of the node's client HTTP port, host:port.
     pub client_addr: String,
     /// The release that the node runs.
     pub version: String,
-    /// Raised at every start of the node.
+    /// The first part of the [`Stamp`]. Raised at every start of the node.
     pub incarnation: u64,
-    /// The storage instance id with which the node makes dots; 0 until it serves requests.
+    /// The storage instance id under which the node numbers its writes; 0 until it serves requests.
     pub instance: u64,
-    /// The number of the node's current start; 0 until it serves requests. Other nodes remember it durably. That is how
-    /// an old copy of a data directory is detected.
+    /// The number of the node's current start; 0 until it serves requests. Other nodes remember it durably, so that
+    /// they can detect a node that starts from an old copy of its data directory.
     pub start: u64,
     /// Bytes that the node's data uses, as of the last report.
     pub disk_used_bytes: u64,
     /// Bytes that are available for the node's data, as of the last report.
     pub disk_available_bytes: u64,
-    /// Raised by the node with every change of its record within one incarnation, and to refute accusations.
+    /// The second part of the [`Stamp`]. The node raises it with every change of its record within one incarnation, and
+    /// to refute accusations.
     #[serde(default)]
     pub heartbeat: u64,
 }
@@ -62,17 +69,25 @@ impl NodeInfo {
         Stamp { incarnation: self.incarnation, heartbeat: self.heartbeat }
     }
 
-    /// Raises the stamp above this one, and above its present value. A damaged message may have named the highest heartbeat.
-    /// After that comes the next incarnation, so that the node can still refute accusations.
-    ///
-    /// The step depends on the address. Tables are compared by their stamps alone, so with equal steps no member would notice
-    /// that two processes from copies of one directory have different records (G11).
+    /// Raises this record's stamp, so that it is higher than both its present value and `above`.
     pub(crate) fn raise_stamp(&mut self, above: Stamp) {
-        let step = 1 + xxh3_64(format!("{} {:?}", self.peer_addr, self.peer_socket).as_bytes()) % STEP_MAX;
+        // The step depends on the address. Two processes that start from copies of one data directory have the same id
+        // and stamp, and member tables are compared by their stamps alone. With equal steps, no member would notice
+        // that there are two different records, although one of the processes must exit (G11).
+        let address = format!("{} {:?}", self.peer_addr, self.peer_socket);
+        let step = 1 + xxh3_64(address.as_bytes()) % HEARTBEAT_STEP_MAX;
+
         self.incarnation = self.incarnation.max(above.incarnation);
-        match self.heartbeat.max(above.heartbeat).checked_add(step) {
-            Some(next) => self.heartbeat = next,
-            None => (self.incarnation, self.heartbeat) = (self.incarnation.saturating_add(1), 0),
+
+        let heartbeat = self.heartbeat.max(above.heartbeat);
+        match heartbeat.checked_add(step) {
+            Some(raised) => self.heartbeat = raised,
+            None => {
+                // A damaged message may have named the highest possible heartbeat. The node moves on to the next
+                // incarnation, so that it can still refute accusations.
+                self.incarnation = self.incarnation.saturating_add(1);
+                self.heartbeat = 0;
+            }
         }
     }
 
@@ -81,12 +96,14 @@ impl NodeInfo {
         self.start > 0
     }
 
-    /// Whether this record belongs to a process that began to serve after the process of `than`, with the same node id.
+    /// Given two records with the same node id, whether this record's process began to serve after the process of
+    /// `than`.
+    ///
     /// Two processes that started at the same time from copies of one directory differ only in their address. Then the
     /// address decides which is newer.
     pub fn is_newer_start(&self, than: &Self) -> bool {
-        let order = |info: &Self| (info.start, info.instance, info.peer_addr.clone(), info.peer_socket);
-        self.serves() && order(self) > order(than)
+        let start_order = |info: &Self| (info.start, info.instance, info.peer_addr.clone(), info.peer_socket);
+        self.serves() && start_order(self) > start_order(than)
     }
 
     /// The node as the layout sees it.
@@ -96,7 +113,12 @@ impl NodeInfo {
 
     /// The node as the topology sees it.
     pub fn topology_member(&self) -> TopologyMember {
-        let (name, zone) = (self.name.clone(), self.zone.clone());
-        TopologyMember { id: self.id, name, zone, weight: self.weight, role: Role::Normal }
+        TopologyMember {
+            id: self.id,
+            name: self.name.clone(),
+            zone: self.zone.clone(),
+            weight: self.weight,
+            role: Role::Normal,
+        }
     }
 }

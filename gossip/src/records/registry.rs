@@ -1,8 +1,16 @@
-//! The registry: bucket properties and access tokens below cluster version 7, until the [catalogue](crate::catalogue) takes
-//! them over. The highest version of an entry wins, and a deleted entry remains as a tombstone (G5).
+//! The registry holds the bucket properties and access tokens of a cluster below cluster version 7. From that version
+//! on, the [catalogue](crate::catalogue) takes them over.
 //!
-//! A change is sent as the entry that changed. If two registries differ for another reason, the nodes compare hashes of
-//! their parts, then the versions in the parts that differ. They send only the entries that one of them lacks.
+//! The registry is a last-writer-wins map from names to values. Every node has a copy, and any node may change it. The
+//! highest version of an entry wins, and a deleted entry remains as a tombstone. So the copies converge, in any order
+//! of messages (G5).
+//!
+//! Gossip spreads each change as the entry that changed. To repair what a node has missed, the entries are spread over
+//! *hash buckets*, which have nothing to do with the buckets that hold keys:
+//!
+//! 1. Node A sends the hash of each hash bucket ([`Registry::hashes`]).
+//! 2. Node B replies with the name and version of each entry in the hash buckets that differ ([`Registry::digests`]).
+//! 3. A sends the entries that B lacks, and requests the entries that it lacks itself ([`Registry::compare`]).
 
 use std::collections::BTreeMap;
 
@@ -12,17 +20,21 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::records::summary::Summary;
 
-/// Number of parts that are compared separately.
+/// Number of hash buckets.
 const BUCKETS: usize = 64;
-/// Maximum number of rows in one comparison. The rest follows in the next one (G6).
+/// Maximum number of digests in one comparison. The rest follows in the next one (G6).
 const DIGESTS_MAX: usize = 1_024;
 /// Maximum size of the entries in one message, in bytes.
 const ENTRIES_BYTES_MAX: usize = 256 << 10;
+/// Maximum size of the name of an entry from another node, in bytes.
+const NAME_BYTES_MAX: usize = 255;
+/// The approximate encoded size of an entry without its name and value.
+const ENTRY_OVERHEAD_BYTES: usize = 60;
 
 /// The version of an entry: its time, then the node that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EntryVersion {
-    /// Hybrid time in µs. It is above that of every entry that the writer had seen.
+    /// The writer's wall clock in µs, raised if necessary above the time of every entry that the writer had seen.
     pub time_us: u64,
     /// The node that wrote the entry. It decides between equal times.
     pub node: NodeId,
@@ -52,11 +64,23 @@ impl Entry {
 
     /// The approximate encoded size, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        60 + self.name.len() + self.value.as_ref().map_or(0, String::len)
+        ENTRY_OVERHEAD_BYTES + self.name.len() + self.value_bytes()
+    }
+
+    fn value_bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, String::len)
+    }
+
+    /// Whether an entry from another node is within the limits. `wall_us` is this node's wall clock.
+    fn is_acceptable(&self, wall_us: u64) -> bool {
+        let latest_plausible_us = wall_us.saturating_add(Registry::DRIFT_US_MAX);
+        self.version.time_us <= latest_plausible_us
+            && self.name.len() <= NAME_BYTES_MAX
+            && self.value_bytes() <= Registry::VALUE_BYTES_MAX
     }
 }
 
-/// A row of the registry, for comparing two registries.
+/// An entry without its value, for comparing two registries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryDigest {
     /// The name of the entry.
@@ -65,6 +89,17 @@ pub struct EntryDigest {
     pub version: EntryVersion,
     /// Hash of the whole entry. Entries with equal versions can differ, if two nodes have the same id and clock.
     pub hash: u64,
+}
+
+impl EntryDigest {
+    /// Whether this entry has to be sent to a node that holds `other` under the same name.
+    fn may_replace(&self, other: &Self) -> bool {
+        // If the versions are equal and the entries differ, each node sends its own. The same entry then wins on both.
+        if self.version == other.version {
+            return self.hash != other.hash;
+        }
+        self.version > other.version
+    }
 }
 
 /// Why an entry was refused.
@@ -82,6 +117,7 @@ pub enum RegistryError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registry {
     entries: BTreeMap<String, Entry>,
+    /// The hash of each hash bucket.
     summary: Summary,
     /// The highest time of all versions, in µs.
     latest_us: u64,
@@ -98,24 +134,36 @@ impl Registry {
     pub const ENTRIES_MAX: usize = 5_120;
     /// Maximum size of a value, in bytes.
     pub const VALUE_BYTES_MAX: usize = 4_096;
-    /// Maximum time that a version may be ahead of the local clock. A later one would win over all further changes.
+    /// Maximum time that a version may be ahead of the local clock: one day. A version from further in the future is
+    /// refused, because it would win over all further changes.
     pub const DRIFT_US_MAX: u64 = 24 * 3_600 * 1_000_000;
 
     /// Restores a registry from persisted entries.
     pub fn restore(entries: Vec<Entry>) -> Self {
         let mut registry = Self::default();
-        entries.into_iter().for_each(|entry| registry.put(entry));
+        for entry in entries {
+            registry.put(entry);
+        }
         registry
     }
 
+    /// Adds or replaces an entry, whatever its version.
     fn put(&mut self, entry: Entry) {
         self.latest_us = self.latest_us.max(entry.version.time_us);
+
+        // The first toggle adds the new entry to the summary, and the second removes the entry that it replaces.
         let key = entry.name.as_bytes();
         self.summary.toggle(key, entry.hash());
         if let Some(held) = self.entries.get(&entry.name) {
             self.summary.toggle(key, held.hash());
         }
+
         self.entries.insert(entry.name.clone(), entry);
+    }
+
+    /// Whether an entry with this name can be stored without exceeding [`Self::ENTRIES_MAX`].
+    fn has_room_for(&self, name: &str) -> bool {
+        self.entries.contains_key(name) || self.entries.len() < Self::ENTRIES_MAX
     }
 
     /// The entry of a name.
@@ -128,7 +176,8 @@ impl Registry {
         self.entries.values()
     }
 
-    /// Sets the value of a name, or resets it. Returns the entry, which must be sent to the other nodes.
+    /// Sets the value of a name, or writes a tombstone if `value` is `None`. `node` and `wall_us` are the id and the
+    /// wall clock of this node. Returns the entry, which must be sent to the other nodes.
     pub fn set(
         &mut self,
         name: &str,
@@ -136,33 +185,34 @@ impl Registry {
         node: NodeId,
         wall_us: u64,
     ) -> Result<Entry, RegistryError> {
-        if !self.entries.contains_key(name) && self.entries.len() >= Self::ENTRIES_MAX {
+        if !self.has_room_for(name) {
             return Err(RegistryError::Full(Self::ENTRIES_MAX));
         }
+
         let bytes = value.as_ref().map_or(0, String::len);
         if bytes > Self::VALUE_BYTES_MAX {
             return Err(RegistryError::TooLarge(bytes));
         }
-        let version = EntryVersion { time_us: wall_us.max(self.latest_us + 1), node };
-        let entry = Entry { name: name.into(), value, version };
+
+        // The change must win over every entry that this node has seen, even if its clock is behind.
+        let time_us = wall_us.max(self.latest_us + 1);
+        let entry = Entry { name: name.into(), value, version: EntryVersion { time_us, node } };
+
         self.put(entry.clone());
         Ok(entry)
     }
 
-    /// Whether an entry is newer than the one held here.
+    /// Whether an entry is unknown here, or newer than the one held here.
     pub fn lacks(&self, entry: &Entry) -> bool {
         self.entries.get(&entry.name).is_none_or(|held| entry.replaces(held))
     }
 
-    /// Merges the entries of another node. Returns the names of those that changed something here.
+    /// Merges the entries of another node, and skips those that exceed a limit. Returns the names of the entries that
+    /// have changed here.
     pub fn merge(&mut self, entries: Vec<Entry>, wall_us: u64) -> Vec<String> {
         let mut changed = Vec::new();
         for entry in entries.into_iter().take(Self::ENTRIES_MAX) {
-            let believable = entry.version.time_us <= wall_us.saturating_add(Self::DRIFT_US_MAX)
-                && entry.name.len() <= 255
-                && entry.value.as_ref().is_none_or(|value| value.len() <= Self::VALUE_BYTES_MAX);
-            let fits = self.entries.contains_key(&entry.name) || self.entries.len() < Self::ENTRIES_MAX;
-            if believable && fits && self.lacks(&entry) {
+            if entry.is_acceptable(wall_us) && self.has_room_for(&entry.name) && self.lacks(&entry) {
                 changed.push(entry.name.clone());
                 self.put(entry);
             }
@@ -170,64 +220,91 @@ impl Registry {
         changed
     }
 
-    /// Hash of the registry. Equal registries have equal hashes.
+    /// Hash of the whole registry. Equal registries have equal hashes.
     pub fn digest(&self) -> u64 {
         self.summary.total()
     }
 
-    /// The hashes of the parts.
+    /// The hash of each hash bucket.
     pub fn hashes(&self) -> Vec<u64> {
         self.summary.hashes()
     }
 
-    /// The parts that differ from another registry with these hashes, as many as fit, and all their rows.
-    pub fn digests(&self, theirs: &[u64]) -> (Vec<u8>, Vec<EntryDigest>) {
-        let (mut buckets, mut digests) = (Vec::new(), Vec::new());
-        for bucket in self.summary.differing(theirs) {
-            let rows = self.rows(&[bucket]);
-            if !buckets.is_empty() && digests.len() + rows.len() > DIGESTS_MAX {
+    /// Returns the hash buckets in which another registry differs, as many as fit into a message, and the digests of
+    /// all their entries.
+    pub fn digests(&self, their_hashes: &[u64]) -> (Vec<u8>, Vec<EntryDigest>) {
+        let mut buckets = Vec::new();
+        let mut digests = Vec::new();
+
+        for bucket in self.summary.differing(their_hashes) {
+            let bucket_digests = self.digests_in(&[bucket]);
+
+            // The first hash bucket is taken whatever its size.
+            let is_too_much = digests.len() + bucket_digests.len() > DIGESTS_MAX;
+            if is_too_much && !buckets.is_empty() {
                 break;
             }
+
             buckets.push(bucket);
-            digests.extend(rows);
+            digests.extend(bucket_digests);
         }
+
         (buckets, digests)
     }
 
-    fn rows(&self, buckets: &[u8]) -> Vec<EntryDigest> {
-        let of = |entry: &&Entry| buckets.contains(&self.summary.bucket_of(entry.name.as_bytes()));
-        let row = |entry: &Entry| EntryDigest { name: entry.name.clone(), version: entry.version, hash: entry.hash() };
-        self.entries.values().filter(of).map(row).collect()
+    /// The digests of all entries in these hash buckets, in order of names.
+    fn digests_in(&self, buckets: &[u8]) -> Vec<EntryDigest> {
+        self.entries
+            .values()
+            .filter(|entry| buckets.contains(&self.summary.bucket_of(entry.name.as_bytes())))
+            .map(|entry| EntryDigest { name: entry.name.clone(), version: entry.version, hash: entry.hash() })
+            .collect()
     }
 
-    /// Compares some parts with another registry's rows. Returns the entries to send, as many as fit, and those to ask
-    /// for.
-    pub fn compare(&self, buckets: &[u8], theirs: &[EntryDigest]) -> (Vec<Entry>, Vec<String>) {
-        let theirs: BTreeMap<_, _> = theirs.iter().map(|row| (row.name.as_str(), (row.version, row.hash))).collect();
-        let mut ours = BTreeMap::new();
-        for row in self.rows(buckets) {
-            ours.insert(row.name, (row.version, row.hash));
-        }
-        // If versions are equal and entries differ, each node sends its own. The same entry wins on both.
-        let differs = |one: (EntryVersion, u64), other: &(EntryVersion, u64)| one != *other && one.0 >= other.0;
-        let newer =
-            ours.iter().filter(|(name, row)| theirs.get(name.as_str()).is_none_or(|other| differs(**row, other)));
-        let send = newer.map(|(name, _)| name.clone()).collect::<Vec<_>>();
-        let lacks =
-            |(name, row): &(&&str, &(EntryVersion, u64))| ours.get(**name).is_none_or(|held| differs(**row, held));
-        let ask = theirs.iter().filter(lacks).map(|(name, _)| (*name).to_string()).collect();
-        (self.some(&send), ask)
+    /// Compares these hash buckets with another registry's digests of them. Returns the entries to send, as many as fit
+    /// into a message, and the names of the entries to request.
+    pub fn compare(&self, buckets: &[u8], their_digests: &[EntryDigest]) -> (Vec<Entry>, Vec<String>) {
+        let our_digests = self.digests_in(buckets);
+        let ours = by_name(&our_digests);
+        let theirs = by_name(their_digests);
+
+        let to_send = needed_names(&ours, &theirs);
+        let to_request = needed_names(&theirs, &ours);
+        (self.entries_to_send(&to_send), to_request)
     }
 
     /// The entries with these names, as many as fit into a message.
-    pub fn some(&self, names: &[String]) -> Vec<Entry> {
+    pub fn entries_to_send(&self, names: &[String]) -> Vec<Entry> {
+        let mut entries = Vec::new();
         let mut bytes = 0;
-        let fits = |entry: &&Entry| {
+
+        for entry in names.iter().filter_map(|name| self.entries.get(name)) {
             bytes += entry.bytes();
-            bytes <= ENTRIES_BYTES_MAX
-        };
-        names.iter().filter_map(|name| self.entries.get(name)).take_while(fits).cloned().collect()
+            if bytes > ENTRIES_BYTES_MAX {
+                break;
+            }
+            entries.push(entry.clone());
+        }
+
+        entries
     }
+}
+
+type DigestsByName<'a> = BTreeMap<&'a str, &'a EntryDigest>;
+
+fn by_name(digests: &[EntryDigest]) -> DigestsByName<'_> {
+    digests.iter().map(|digest| (digest.name.as_str(), digest)).collect()
+}
+
+/// The names of the entries that `receiver` needs from `sender`.
+fn needed_names(sender: &DigestsByName<'_>, receiver: &DigestsByName<'_>) -> Vec<String> {
+    let mut names = Vec::new();
+    for (&name, digest) in sender {
+        if receiver.get(name).is_none_or(|held| digest.may_replace(held)) {
+            names.push(name.to_owned());
+        }
+    }
+    names
 }
 
 #[cfg(test)]
@@ -272,7 +349,7 @@ mod tests {
     fn compared(a: &mut Registry, b: &mut Registry) -> (usize, usize) {
         let (buckets, digests) = b.digests(&a.hashes());
         let (send, ask) = a.compare(&buckets, &digests);
-        let answer = b.some(&ask);
+        let answer = b.entries_to_send(&ask);
         let sent = send.len() + answer.len();
         b.merge(send, NOW);
         a.merge(answer, NOW);

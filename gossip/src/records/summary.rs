@@ -1,6 +1,9 @@
-//! The summary of a table: a few hashes by which two nodes find out which parts of their tables differ.
+//! The summary of a table: a few hashes by which two nodes find out where their tables differ, without sending the
+//! rows. Gossip keeps one for the member table and one for the registry.
 //!
-//! Each row's hash is xored into the hash of its bucket, so a change costs the same in a table of any size.
+//! The hash of a row's key assigns the row to a *bucket*, as in a hash table. These have nothing to do with the buckets
+//! that hold clients' keys. A bucket's hash is the XOR of its rows' hashes, so a change costs the same in a table of
+//! any size.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -19,10 +22,10 @@ impl Summary {
         (xxh3_64(key) % self.0.len() as u64) as u8
     }
 
-    /// Adds a row, or removes a row that was added.
-    pub(crate) fn toggle(&mut self, key: &[u8], row: u64) {
+    /// Adds a row, or removes a row that was added: XOR is its own inverse.
+    pub(crate) fn toggle(&mut self, key: &[u8], row_hash: u64) {
         let bucket = self.bucket_of(key);
-        self.0[usize::from(bucket)] ^= row;
+        self.0[usize::from(bucket)] ^= row_hash;
     }
 
     /// One hash of the whole table.
@@ -31,14 +34,23 @@ impl Summary {
         xxh3_64(&bytes)
     }
 
+    /// The hash of each bucket, to be sent to another node.
     pub(crate) fn hashes(&self) -> Vec<u64> {
         self.0.clone()
     }
 
-    /// The buckets in which another table differs. These are all buckets if the other table has another number of them.
-    pub(crate) fn differing(&self, theirs: &[u64]) -> Vec<u8> {
-        let differs = |bucket: &usize| theirs.len() != self.0.len() || theirs[*bucket] != self.0[*bucket];
-        (0..self.0.len()).filter(differs).map(|bucket| bucket as u8).collect()
+    /// The buckets in which another table differs, given its [`hashes`](Self::hashes).
+    pub(crate) fn differing(&self, their_hashes: &[u64]) -> Vec<u8> {
+        // If the other table has a different number of buckets, all buckets count as different.
+        let is_comparable = their_hashes.len() == self.0.len();
+
+        let mut buckets = Vec::new();
+        for (bucket, hash) in self.0.iter().enumerate() {
+            if !is_comparable || their_hashes[bucket] != *hash {
+                buckets.push(bucket as u8);
+            }
+        }
+        buckets
     }
 }
 

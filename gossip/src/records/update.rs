@@ -1,10 +1,20 @@
-//! Updates about members, as nodes pass them on to each other.
+//! Updates about members, as nodes pass them on to each other with their heartbeats.
+//!
+//! An update carries a member's *record* (its address and other details), or *accusations*: the claims of other nodes
+//! that they could not reach the member. Either refers to a *stamp*, which is the version of the member's record.
 
 use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::records::compact;
 use crate::records::node_info::{NodeInfo, Stamp};
+
+/// The approximate encoded size of an update without accusers or a record.
+const UPDATE_BYTES: usize = 28;
+/// The largest encoded size of an accuser's id.
+const ACCUSER_BYTES: usize = 19;
+/// The approximate encoded size of a record without its strings.
+const RECORD_BYTES: usize = 80;
 
 /// An update about a member: its record, or the accusations against it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,8 +36,7 @@ pub struct Update {
 impl Update {
     /// Creates an update that only carries a record.
     pub fn of(info: NodeInfo) -> Self {
-        let (node, stamp) = (info.id, info.stamp());
-        Self { node, stamp, accusers: Vec::new(), down: false, info: Some(Box::new(info)) }
+        Self { node: info.id, stamp: info.stamp(), accusers: Vec::new(), down: false, info: Some(Box::new(info)) }
     }
 
     /// Whether the update accuses the member or says that it is down.
@@ -37,14 +46,19 @@ impl Update {
 
     /// The approximate encoded size, in bytes.
     pub(crate) fn bytes(&self) -> usize {
-        let texts = |info: &NodeInfo| {
-            info.name.len() + info.zone.len() + info.peer_addr.len() + info.client_addr.len() + info.version.len()
-        };
-        28 + 19 * self.accusers.len() + self.info.as_ref().map_or(0, |info| 80 + texts(info))
+        let mut bytes = UPDATE_BYTES + ACCUSER_BYTES * self.accusers.len();
+
+        if let Some(info) = &self.info {
+            let strings = [&info.name, &info.zone, &info.peer_addr, &info.client_addr, &info.version];
+            bytes += RECORD_BYTES + strings.into_iter().map(String::len).sum::<usize>();
+        }
+
+        bytes
     }
 }
 
-/// A row of the table of members, for comparing two tables.
+/// The version of one row of the member table. Two nodes compare their digests to find out which rows each of them
+/// lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     /// The member.
