@@ -1,11 +1,15 @@
-//! The verdict on the health of this node and of its peers (docs/decisions/0095-slow-nodes.md). Routing, readiness, drains, the
-//! status and the metrics all read it. Who is *down* is a separate question, which [`Gossip`](crate::Gossip) answers.
+//! Decides whether this node can write, and which of its peers are too slow to wait for. Routing, readiness, drains,
+//! the status and the metrics all read this one *verdict*, so they cannot disagree (docs/decisions/0095-slow-nodes.md).
+//! Which nodes are *down* is a separate question, which [`Gossip`](crate::Gossip) answers.
 //!
-//! [`Monitor::check`] takes a [`Sample`] of all measurements, and returns the [`Verdict`] and the probes to send. Probes are sent
-//! almost only while some work is late, so a healthy cluster hardly pays for them.
+//! Many times a second, the driver (`node/server/src/membership/health.rs`) passes a [`Sample`] of all measurements to
+//! [`Monitor::check`], which returns the [`Verdict`] and the probes to send. A *probe* is a small request that measures
+//! a peer. Probes are rarely sent unless some work is late, so they cost a healthy cluster almost nothing.
 //!
-//! A node is blamed only if there is a *witness*: another peer that has done the same work quickly at the same time. So no node
-//! steps down if all are slow. Only the limits for the operator are absolute.
+//! A node that cannot write, or is far slower than the others, *steps down*: it lets other replicas coordinate writes,
+//! evaluate conditions and lead linearizable keys. A node is blamed for being slow only if there is a *witness*:
+//! another peer that has done the same work quickly at the same time. So no node steps down if all are slow. Only the
+//! limits for telling the operator are absolute.
 //!
 //! | file | question |
 //! |---|---|
@@ -31,12 +35,12 @@ mod vitals;
 use rondo_ring::NodeId;
 use rondo_simulation::mutant;
 
-use disk::Disk;
+use disk::DiskComparison;
 use limits::{Limits, STEP_DOWN, WRITE_LATE_AFTER};
 use paths::Paths;
 use peers::Peers;
 use probes::Probes;
-use verdict::{Condition, StepDownReport};
+use verdict::{NodeCondition, StepDownReport};
 use vitals::Vitals;
 
 pub use paths::Echo;
@@ -50,7 +54,8 @@ pub use verdict::{Cause, Finding, Verdict};
 pub enum Action {
     /// Send this probe. Its answer belongs in [`Sample::answers`].
     Probe(Probe),
-    /// Send this echo request. If it comes back, it belongs in [`Sample::echoes`].
+    /// Send this echo request, which tests whether a path delivers large packets.
+    /// If it comes back, it belongs in [`Sample::echoes`].
     Echo(Echo),
     /// Ask this peer to step down.
     AskToStepDown(NodeId),
@@ -58,16 +63,16 @@ pub enum Action {
     SyncOwnDisk,
 }
 
-/// The state machine that judges this node and its peers.
+/// The state machine that evaluates the health of this node and its peers.
 #[derive(Debug)]
 pub struct Monitor {
     limits: Limits,
     probes: Probes,
-    disk: Disk,
+    disk: DiskComparison,
     vitals: Vitals,
     peers: Peers,
     paths: Paths,
-    step_down: StepDownReport,
+    step_down_report: StepDownReport,
 }
 
 impl Monitor {
@@ -76,33 +81,51 @@ impl Monitor {
         Self {
             limits,
             probes: Probes::default(),
-            disk: Disk::default(),
-            vitals: Vitals::new(limits.long),
+            disk: DiskComparison::default(),
+            vitals: Vitals::new(limits.long_delay),
             peers: Peers::default(),
             paths: Paths::default(),
-            step_down: StepDownReport::default(),
+            step_down_report: StepDownReport::default(),
         }
     }
 
-    /// Judges a sample. Call it every [`limits::TICK`], and every [`limits::ALERT_INTERVAL`] while the monitor
+    /// Evaluates a sample. Call it every [`limits::TICK`], and every [`limits::ALERT_INTERVAL`] while the monitor
     /// [is alert](Self::is_alert).
     pub fn check(&mut self, sample: &Sample) -> (Verdict, Vec<Action>) {
         let mut actions = Vec::new();
         if self.needs_own_sync(sample) {
             actions.push(Action::SyncOwnDisk);
         }
+
         if mutant("waits for stalled nodes") {
             return (Verdict::default(), actions);
         }
 
         self.probes.update(sample);
         self.vitals.update(sample);
+
         self.disk.check(sample, self.limits, &mut self.probes);
         let mut routing = self.peers.check(sample, self.limits, &mut self.probes, &mut actions);
         self.paths.check(sample, &mut actions);
+
+        // The checks above have queued a probe wherever they lacked a measurement.
         actions.extend(self.probes.take_unsent().map(Action::Probe));
 
-        let condition = Condition {
+        let condition = self.own_condition(sample);
+        if condition.is_stuck() {
+            routing.stuck.push(sample.this);
+        }
+
+        let step_down_finding = self.step_down_report.update(&condition, sample.now);
+        let findings = condition.findings(step_down_finding);
+
+        let verdict = Verdict::new(sample.this, condition.cannot_write(), routing, self.paths.narrow(), findings);
+        (verdict, actions)
+    }
+
+    /// Collects what the checks have found out about this node itself.
+    fn own_condition(&self, sample: &Sample) -> NodeCondition {
+        NodeCondition {
             is_full: sample.disk.is_full,
             has_failed: self.vitals.has_failed(),
             hung_for: self.vitals.hung_for(),
@@ -112,14 +135,7 @@ impl Monitor {
             slow_sync_time: self.vitals.slow_sync_time(),
             stalled_percent: self.vitals.stalled_percent(),
             blamed_for_paths: self.paths.blamed(sample.this),
-        };
-        if condition.is_stuck() {
-            routing.stuck.push(sample.this);
         }
-
-        let findings = condition.findings(self.step_down.update(&condition, sample.now));
-        let verdict = Verdict::new(sample.this, condition.cannot_write(), routing, self.paths.narrow(), findings);
-        (verdict, actions)
     }
 
     /// Whether the verdict may change at any moment. Requests wait for it, so the next check should come early.
@@ -127,14 +143,19 @@ impl Monitor {
         self.disk.is_in_doubt() || self.peers.is_in_doubt()
     }
 
+    /// Whether the driver should measure a sync of this node's disk.
     fn needs_own_sync(&self, sample: &Sample) -> bool {
         // In an idle cluster, no other write would show that a failed disk works again.
         if sample.totals.is_some_and(|totals| totals.last_write_failed) {
             return true;
         }
 
+        if self.disk.needs_sync(sample, self.limits) {
+            return true;
+        }
+
         // If a peer is late with a write, this node's own sync time tells whether all disks are slow.
         let is_late = |peer: &PeerSample| peer.longest_wait(&Traffic::WRITES) > WRITE_LATE_AFTER;
-        self.disk.needs_sync(sample, self.limits) || sample.peers.values().any(is_late)
+        sample.peers.values().any(is_late)
     }
 }

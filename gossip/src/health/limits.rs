@@ -1,4 +1,18 @@
-//! Every threshold of the verdict, with its reason. `docs/reference/timing.md` has those that an operator notices.
+//! Every threshold of the health monitor, with its reason. `docs/reference/timing.md` has those that an operator
+//! notices.
+//!
+//! The comments use these terms:
+//!
+//! - The *failover delay* is how long a request waits for a silent peer before it turns to another.
+//! - A peer has *stalled* if it is silent for that long while others answer. It is *sluggish* if it does answer, but
+//!   keeps taking far longer than the others.
+//! - A node's *pace* is the time that it takes for some work at present. The *usual p95* is the median, over the peers
+//!   in this data centre, of the 95th percentile of their response times.
+//! - A *witness* is a peer with which a slow node is compared. It is measured with a *probe*, a small request.
+//! - A node *steps down* by letting other replicas coordinate writes and lead keys. It is *stuck* if it gets no write
+//!   done in time.
+//! - A path to a peer is *narrow* if it loses large packets but delivers small ones, and *open* if it delivers both. It
+//!   is tested with *echoes*, which the peer sends back unchanged.
 
 use std::time::Duration;
 
@@ -7,22 +21,24 @@ use std::time::Duration;
 pub struct Limits {
     /// The shortest failover delay. A healthy process on a busy machine can be silent for nearly this long.
     pub(super) failover_delay_min: Duration,
-    /// The operator is not told of shorter syncs and pauses.
-    pub(super) long: Duration,
+    /// A sync or a pause counts as long from this duration on. The operator is not told of shorter ones.
+    pub(super) long_delay: Duration,
 }
 
 impl Limits {
-    /// An operator who raises `peer_timeout_min` expects an overloaded machine, so it raises the absolute limits too.
+    /// Derives the limits from two settings.
     pub fn new(failover_delay_min: Duration, peer_timeout_min: Duration) -> Self {
-        Self { failover_delay_min, long: LONG.max(peer_timeout_min / 5) }
+        // An operator who raises `peer_timeout_min` expects an overloaded machine, so the absolute limits rise with it.
+        let long_delay = LONG_DELAY_MIN.max(peer_timeout_min / 5);
+        Self { failover_delay_min, long_delay }
     }
 
-    /// A shorter sync is never compared with those of the peers.
+    /// The sync time from which this node compares its disk with the peers' disks.
     pub(super) fn late_sync(self) -> Duration {
         self.failover_delay_min / 2
     }
 
-    /// A peer whose writes take less time is never sluggish, however quick the others are.
+    /// The write time from which a peer can be sluggish. Below it, it does not matter how quick the others are.
     pub(super) fn noticeable_write(self) -> Duration {
         self.failover_delay_min * 3 / 4
     }
@@ -30,10 +46,10 @@ impl Limits {
 
 // Checks
 
-/// The time between two checks. It is half of the period in which Linux enforces a CPU limit, so that the timer cannot miss the
-/// throttling.
+/// The time between two checks. It is half of the period in which Linux enforces a CPU limit, so that the timer cannot
+/// miss the throttling.
 pub const TICK: Duration = Duration::from_millis(50);
-/// The same while requests wait for the verdict.
+/// The time between two checks while requests wait for the verdict.
 pub const ALERT_INTERVAL: Duration = Duration::from_millis(10);
 /// The deadline of a probe.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,68 +58,74 @@ pub(super) const WITNESSES: usize = 3;
 
 // Pauses of this process
 
-/// A shorter pause is normal on a busy machine, and does not count for the total.
+/// A shorter pause is normal on a busy machine, and is not added to the total of pauses.
 pub(super) const PAUSE_MIN: Duration = Duration::from_millis(35);
-/// The seconds that a client's request may take to reach a process that runs. The libraries give up on an attempt sooner.
+/// The seconds that a client's request may take to reach a process that runs. The client libraries give up on an
+/// attempt sooner.
 pub(super) const TRANSIT_SECONDS: usize = 10;
 
 // This disk, compared with those of the peers
 
 /// A disk becomes slow when a sync takes this many times as long as at the witnesses. Equal disks vary a lot.
 pub(super) const SLOW_FACTOR: u32 = 16;
-/// It stays slow down to this factor, so that the lead does not move back and forth.
+/// A slow disk counts as slow until it is within this factor, so that leadership does not move back and forth.
 pub(super) const STILL_SLOW_FACTOR: u32 = 2;
-/// A disk with such syncs is slow at the lower factor too, and its node steps down even for a peer that is slow itself. A request
-/// with several steps would time out.
+/// With syncs this long, a request with several steps would time out. So [`STILL_SLOW_FACTOR`] is enough to make the
+/// disk slow, and its node is then stuck: it steps down even in favour of a peer that is slow itself.
 pub(super) const STUCK_AFTER: Duration = Duration::from_secs(1);
-/// How long the sync time of a witness is used.
+/// For how long a witness's sync time is used before it is measured again.
 pub(super) const COMPARISON_INTERVAL: Duration = Duration::from_secs(1);
-/// A write that a peer leaves unanswered for this long is a reason to measure this disk. The peer is not suspect yet by then.
+/// If a peer leaves a write unanswered for this long, this node measures its own disk, to learn whether all disks are
+/// slow. The peer is not suspect yet by then.
 pub(super) const WRITE_LATE_AFTER: Duration = Duration::from_millis(100);
 
 // This disk and this process, by absolute limits
 
-/// The number of intervals that are judged, of about a second each. A finding outlasts its cause by no more.
+/// The number of intervals, of about a second each, that are evaluated. A finding outlasts its cause by at most that
+/// long.
 pub(super) const INTERVALS_MAX: usize = 10;
 /// A sync or a pause of this length is long enough for clients to notice.
-const LONG: Duration = Duration::from_millis(100);
+const LONG_DELAY_MIN: Duration = Duration::from_millis(100);
 /// A disk is slow if its long syncs add up to this.
 pub(super) const SLOW_TOTAL: Duration = Duration::from_secs(1);
 /// A disk hangs if one call takes this long.
 pub(super) const HUNG_AFTER: Duration = Duration::from_secs(5);
-/// A process keeps stalling if it has long pauses in this many intervals. A single pause, however long, is over.
+/// A process keeps stalling if it has long pauses in this many intervals. A single pause, however long, does not
+/// count, because it is over.
 pub(super) const STALLED_INTERVALS_MIN: usize = 3;
-/// They must also take this share of the time.
+/// The pauses must also take this share of the time.
 pub(super) const STALLED_SHARE_MIN: f64 = 0.2;
 
 // Peers
 
 /// The failover delay, in multiples of the usual p95.
 pub(super) const DELAY_P95S: u32 = 3;
-/// The longest failover delay, in multiples of the shortest.
+/// The longest failover delay, in multiples of the shortest failover delay.
 pub(super) const DELAY_GROWTH_MAX: u32 = 8;
 /// A silent peer is probed once a batch has waited for this many times the usual p95 of its kind.
 pub(super) const LATE_P95S: u32 = 2;
-/// A peer has stalled only if it is silent for this many times as long as the other nodes have lately been.
+/// A peer has stalled only if it is silent for this many times the pace of the other nodes.
 pub(super) const SILENCE_PACES: u32 = 3;
 /// A peer is sluggish if its writes keep taking this many times as long as those of every other peer.
 pub(super) const SLUGGISH_FACTOR: u32 = 6;
-/// They must also take this many times the pace of the other nodes, which includes this node's own pauses and syncs.
+/// A sluggish peer's writes must also take this many times the pace of the other nodes, which includes this node's
+/// own pauses and syncs.
 pub(super) const SLUGGISH_PACES: u32 = 2;
-/// How often a peer that has called itself stuck is asked again.
+/// How often a peer that has reported itself as stuck is probed, to learn whether it has recovered.
 pub(super) const STUCK_RECHECK: Duration = Duration::from_millis(250);
-/// For how long a peer is asked last after a stall. If it stalls again within this time, it is asked to step down.
+/// For how long after a stall requests try a peer last. If it stalls again within this time, it is asked to step down.
 pub(super) const RECOVERY: Duration = Duration::from_secs(5);
 /// For how long a node steps down when it is asked to.
 pub(super) const STEP_DOWN: Duration = Duration::from_secs(3);
-/// The request is repeated this often, so that one late request does not let the node lead in between.
+/// The request to step down is repeated this often, so that one late request does not let the node lead in between.
 pub(super) const STEP_DOWN_RENEWAL: Duration = Duration::from_millis(750);
 
 // Paths
 
 /// The size of a large echo to a near peer. It fills a jumbo frame of 9,000 bytes.
 pub(super) const NEAR_ECHO_BYTES: usize = 9_000;
-/// The same for a far peer. Links between data centres rarely have jumbo frames, and their traffic costs money.
+/// The size of a large echo to a far peer. Links between data centres rarely have jumbo frames, and their traffic costs
+/// money.
 pub(super) const FAR_ECHO_BYTES: usize = 1_500;
 /// A node tests one path in this time, whatever the size of the cluster. A path to a suspect peer is tested as often.
 pub(super) const PATH_TEST_INTERVAL: Duration = Duration::from_secs(5);
@@ -111,15 +133,16 @@ pub(super) const PATH_TEST_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const NARROW_TEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of paths that are tested at once. Each lost echo ties up a connection for some seconds.
 pub(super) const PATH_TESTS_MAX: usize = 16;
-/// The wait for an echo. It is long enough for TCP to resend a packet.
-pub(super) const ECHO_PATIENCE: Duration = Duration::from_millis(500);
-/// The round trips that are added for a far peer. A new connection with TLS takes four.
+/// How long a test waits for an echo. This is long enough for TCP to resend a packet.
+pub(super) const ECHO_TIMEOUT: Duration = Duration::from_millis(500);
+/// The round trips that are added to [`ECHO_TIMEOUT`] for a far peer. A new connection with TLS takes four.
 pub(super) const ECHO_TRIPS: u32 = 5;
 /// A path is narrow once this many large echoes in a row are lost, although a small one came back promptly after each.
 pub(super) const NARROW_AFTER_LOSSES: u8 = 6;
-/// After this many, the other paths are tested too. If they are all narrow, the fault is this node's.
+/// After this many lost echoes, the other paths are tested too. If they are all narrow, the fault is this node's.
 pub(super) const DOUBT_AFTER_LOSSES: u8 = 2;
-/// A narrow path is open again once this many large echoes in a row have come back. With several routes, a single one may be lucky.
+/// A narrow path is open again once this many large echoes in a row have come back. With several routes, a single one
+/// may be lucky.
 pub(super) const OPEN_AFTER_PASSES: u8 = 3;
 /// A path stops being narrow if no small echo has come back for this long. The peer is then simply down.
 pub(super) const NARROW_EXPIRES_AFTER: Duration = Duration::from_secs(10);
@@ -128,5 +151,5 @@ pub(super) const NARROW_EXPIRES_AFTER: Duration = Duration::from_secs(10);
 
 /// The status names a node that has stepped down for this long. A single stall or slow sync has shorter effects.
 pub(super) const REPORT_AFTER: Duration = Duration::from_secs(4);
-/// It goes on naming the node for this long, so that it does not flap with a node that is close to a limit.
+/// The status goes on naming the node for this long, so that it does not flap with a node that is close to a limit.
 pub(super) const REPORT_LASTS: Duration = Duration::from_secs(5);

@@ -1,76 +1,129 @@
-//! The *pace* of a node: the time that it takes for some work at present.
+//! The *pace* of a node: how long it takes at present for some kind of work, such as answering a read or syncing its
+//! disk.
+//!
+//! A node counts as late only if it takes far longer than the pace of the others. So when all nodes are slow, time
+//! limits grow, and no node is blamed (docs/decisions/0095-slow-nodes.md).
+//!
+//! [`Pace`] divides time into *periods* of 200 ms, and keeps the slowest sample of each period for about three seconds.
 
 use std::time::Duration;
 
-/// The slowest sample of each period is kept.
+/// The length of a period.
 const PERIOD: Duration = Duration::from_millis(200);
 /// For how many periods a sample counts.
 const PERIODS: usize = 16;
 /// A time is sustained if it recurs in this many periods in a row.
 const SUSTAINED_PERIODS: u64 = 3;
 
-/// The last times that one node took for one kind of work.
+/// The recent times that one node took for one kind of work.
 #[derive(Clone, Debug, Default)]
 pub struct Pace {
-    /// When the last work ended, and how long it took.
-    latest: Option<(Duration, Duration)>,
-    /// The number of a period, and its slowest sample.
-    slowest: [(u64, Duration); PERIODS],
+    latest: Option<LatestWork>,
+    /// A ring buffer with the slowest sample of each period. A slot keeps an old period's sample until it is
+    /// overwritten.
+    slowest: [PeriodSample; PERIODS],
+}
+
+/// The work that has ended last.
+#[derive(Clone, Copy, Debug)]
+struct LatestWork {
+    ended_at: Duration,
+    took: Duration,
+}
+
+/// A sample and the number of its period. The greater of two is the one from the later period, or else the slower one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct PeriodSample {
+    period: u64,
+    took: Duration,
 }
 
 impl Pace {
     /// Notes work that has ended now.
     pub fn note(&mut self, took: Duration, now: Duration) {
-        self.latest = Some((now, took));
-        let slowest = &mut self.slowest[period(now) as usize % PERIODS];
-        *slowest = (period(now), took).max(*slowest);
+        self.latest = Some(LatestWork { ended_at: now, took });
+
+        let period = period_of(now);
+        let slowest = &mut self.slowest[slot_of(period)];
+        *slowest = PeriodSample { period, took }.max(*slowest);
     }
 
-    /// The latest sample, the slowest one of this period and the last, or a time that has occurred in two periods. So a single stall
-    /// is soon forgotten, but a node that is short of CPU stays slow between its stalls. `None` without a recent sample.
+    /// The pace at `now`, or `None` without a recent sample. It is the longest of:
+    ///
+    /// - the latest sample,
+    /// - the samples of this period and the previous one,
+    /// - the longest time that was reached in two of the recent periods.
+    ///
+    /// So a single stall is soon forgotten, but a node that is short of CPU stays slow between its stalls.
     pub fn at(&self, now: Duration) -> Option<Duration> {
-        let current = period(now);
-        let is_recent = |number: u64| number + PERIODS as u64 > current;
-        let (_, latest) = self.latest.filter(|(at, _)| is_recent(period(*at)))?;
+        let current = period_of(now);
+        let is_recent = |period: u64| period + PERIODS as u64 > current;
 
-        let mut times = self.slowest.map(|(number, took)| if is_recent(number) { took } else { Duration::ZERO });
+        let latest = self.latest?;
+        if !is_recent(period_of(latest.ended_at)) {
+            return None;
+        }
+
+        // The second longest time is the longest that two periods have reached.
+        let mut times = self.slowest.map(|sample| if is_recent(sample.period) { sample.took } else { Duration::ZERO });
         times.sort_unstable();
         let recurring = times[PERIODS - 2];
 
-        let of_late = self.slowest.iter().filter(|(number, _)| number + 1 >= current).map(|(_, took)| *took);
-        Some(of_late.fold(latest.max(recurring), Duration::max))
+        let mut pace = latest.took.max(recurring);
+        for sample in &self.slowest {
+            let is_current_or_previous = sample.period + 1 >= current;
+            if is_current_or_previous {
+                pace = pace.max(sample.took);
+            }
+        }
+        Some(pace)
     }
 
-    /// The time that some work has taken in each of the last three periods. `None` if one of them has no sample.
+    /// The longest time that was reached in each of the last three periods. `None` if one of them has no sample.
     pub fn sustained(&self, now: Duration) -> Option<Duration> {
-        let slowest_before = |periods| {
-            let number = period(now).checked_sub(periods)?;
-            let (stored, took) = self.slowest[number as usize % PERIODS];
-            (stored == number).then_some(took)
-        };
-        (0..SUSTAINED_PERIODS).map(slowest_before).min().flatten()
+        let current = period_of(now);
+
+        let mut sustained = Duration::MAX;
+        for periods_ago in 0..SUSTAINED_PERIODS {
+            let period = current.checked_sub(periods_ago)?;
+            let sample = self.slowest[slot_of(period)];
+            if sample.period != period {
+                return None;
+            }
+            sustained = sustained.min(sample.took);
+        }
+        Some(sustained)
     }
 
     /// When the last work ended.
     pub fn latest_at(&self) -> Option<Duration> {
-        self.latest.map(|(at, _)| at)
+        self.latest.map(|latest| latest.ended_at)
     }
 
     /// How long the last work took.
     pub fn latest(&self) -> Option<Duration> {
-        self.latest.map(|(_, took)| took)
+        self.latest.map(|latest| latest.took)
     }
 }
 
-fn period(now: Duration) -> u64 {
-    (now.as_millis() / PERIOD.as_millis()) as u64
+/// The number of the period that contains `time`.
+fn period_of(time: Duration) -> u64 {
+    (time.as_millis() / PERIOD.as_millis()) as u64
 }
 
-/// The pace that most of these nodes have or exceed. With an even number, the quicker half decides.
+/// The index of a period in the ring buffer.
+fn slot_of(period: u64) -> usize {
+    period as usize % PERIODS
+}
+
+/// The median of several nodes' paces, which a few slow nodes cannot raise. With an even number of paces, it is the
+/// quicker of the two in the middle. Zero if there are none.
 pub fn of_most(paces: impl Iterator<Item = Duration>) -> Duration {
     let mut paces = Vec::from_iter(paces);
     paces.sort_unstable();
-    paces.get(paces.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+
+    let middle = paces.len().saturating_sub(1) / 2;
+    paces.get(middle).copied().unwrap_or_default()
 }
 
 #[cfg(test)]

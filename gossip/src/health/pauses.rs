@@ -1,4 +1,8 @@
-//! The times at which this process did not run: it was stopped, short of CPU or swapped out, or its clock jumped.
+//! Measures *pauses*: the times at which this process did not run, because it was stopped, short of CPU or swapped out,
+//! or because its clock jumped.
+//!
+//! After a pause, every peer seems silent and every sync seems slow. Gossip and the health monitor subtract the pauses,
+//! so that they blame neither. Retries need them too, because a request may have waited in a socket during a pause.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,32 +12,35 @@ use super::pace::Pace;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Measures pauses from the gaps between the calls of [`note_running`](Self::note_running). Whatever exceeds the expected
-/// interval is a pause, so each pause is underestimated by up to that interval.
+/// Measures pauses from the gaps between the calls of [`note_running`](Self::note_running). Whatever exceeds the
+/// expected interval is a pause, so each pause is underestimated by up to that interval.
 ///
 /// After a pause, any thread may run first. So every reading includes the pause that has not been noted yet.
 #[derive(Clone, Debug)]
 pub struct Pauses {
+    /// The longest gap between two calls that is no pause.
     interval: Duration,
     /// When the process was last known to run.
     ran_at: Option<Duration>,
     /// The sum of all pauses.
-    lost: Duration,
-    /// The sum of those that are longer than is normal on a busy machine.
-    total: Duration,
+    all_pauses: Duration,
+    /// The sum of the pauses that are longer than is normal on a busy machine.
+    long_pauses: Duration,
+    /// The lengths of the latest pauses.
     recent: Pace,
     /// One moment from each of the last seconds in which the process has run, the oldest first.
     moments: VecDeque<Duration>,
 }
 
 impl Pauses {
-    /// `interval` is the longest time between two calls of [`note_running`](Self::note_running) in a process that has its CPU.
+    /// `interval` is the longest time between two calls of [`note_running`](Self::note_running) in a process that is
+    /// not paused.
     pub fn new(interval: Duration) -> Self {
         Self {
             interval,
             ran_at: None,
-            lost: Duration::ZERO,
-            total: Duration::ZERO,
+            all_pauses: Duration::ZERO,
+            long_pauses: Duration::ZERO,
             recent: Pace::default(),
             moments: VecDeque::new(),
         }
@@ -41,51 +48,75 @@ impl Pauses {
 
     /// Notes that the process runs. Returns the pause since the last call.
     pub fn note_running(&mut self, now: Duration) -> Duration {
-        let pause = self.unnoted(now);
-        self.total = self.total(now);
-        self.lost += pause;
-        self.recent.note(pause, now);
-        self.ran_at = self.ran_at.max(Some(now));
+        let pause = self.unnoted_pause(now);
 
-        if self.moments.back().is_none_or(|&last| now >= last + SECOND) {
-            // There is one more moment than there are seconds between them.
-            if self.moments.len() > TRANSIT_SECONDS {
-                self.moments.pop_front();
-            }
-            self.moments.push_back(now);
-        }
+        self.long_pauses = self.total(now);
+        self.all_pauses += pause;
+        self.recent.note(pause, now);
+
+        self.ran_at = self.ran_at.max(Some(now));
+        self.note_moment(now);
         pause
     }
 
-    /// The time on a clock that stands still during pauses, and never goes back. Gossip uses it, so that a pause of this node is
-    /// not silence of the others (G9).
-    pub fn running_time(&self, now: Duration) -> Duration {
-        now.max(self.ran_at.unwrap_or_default()) - self.lost - self.unnoted(now)
+    /// Remembers at most one moment a second, for [`longest_transit`](Self::longest_transit).
+    fn note_moment(&mut self, now: Duration) {
+        if self.moments.back().is_some_and(|&last| now < last + SECOND) {
+            return;
+        }
+
+        // It takes `TRANSIT_SECONDS + 1` moments to span `TRANSIT_SECONDS` seconds.
+        if self.moments.len() > TRANSIT_SECONDS {
+            self.moments.pop_front();
+        }
+        self.moments.push_back(now);
     }
 
-    /// For how long the process has recently been kept from running. This is its [pace](Pace::at) for work without a disk.
+    /// The time on a clock that stands still during pauses, and never goes back. Gossip uses it, so that a pause of
+    /// this node does not count as silence of the others (G9).
+    pub fn running_time(&self, now: Duration) -> Duration {
+        let latest = now.max(self.ran_at.unwrap_or_default());
+        latest - self.all_pauses - self.unnoted_pause(now)
+    }
+
+    /// For how long the process has recently been kept from running. This is its [pace](Pace::at) for work without a
+    /// disk.
     pub fn recent(&self, now: Duration) -> Duration {
-        self.unnoted(now).max(self.recent.at(now).unwrap_or_default())
+        let noted = self.recent.at(now).unwrap_or_default();
+        self.unnoted_pause(now).max(noted)
     }
 
     /// The sum of the pauses since the start, without those that are normal on a busy machine.
     pub fn total(&self, now: Duration) -> Duration {
-        let pause = self.unnoted(now);
-        if pause >= PAUSE_MIN { self.total + pause } else { self.total }
+        let pause = self.unnoted_pause(now);
+        if pause >= PAUSE_MIN { self.long_pauses + pause } else { self.long_pauses }
     }
 
-    /// The longest time that a client's request which arrives now may have been on its way. During a pause, requests wait in the
-    /// sockets of the process for any length of time.
+    /// The longest time that a client's request which arrives now may have been on its way: ten seconds in which the
+    /// process has run, plus the pauses among them. During a pause, requests wait in the sockets for any length of
+    /// time.
     ///
-    /// A retry says how old its first attempt was when the client sent it, and this time must be added. Otherwise the first attempt
-    /// would seem later than receipts that its row has forgotten, and the write would be carried out again (V15).
+    /// The age of a retry must include this time (V15). Otherwise:
+    ///
+    /// 1. A client's write is stored, but the response is lost. The client retries, and says how old its first attempt
+    ///    is.
+    /// 2. The retry waits in a socket during a long pause. Meanwhile the row forgets the receipt of the first attempt.
+    /// 3. By its stated age, the first attempt seems too recent for its receipt to have been forgotten. The node finds
+    ///    no receipt, and carries out the write again.
     pub fn longest_transit(&self, now: Duration) -> Duration {
-        let since_oldest = self.moments.front().map_or(Duration::ZERO, |&oldest| now.saturating_sub(oldest));
-        since_oldest.max(SECOND * TRANSIT_SECONDS as u32)
+        let transit_min = SECOND * TRANSIT_SECONDS as u32;
+        match self.moments.front() {
+            Some(&oldest) => now.saturating_sub(oldest).max(transit_min),
+            None => transit_min,
+        }
     }
 
-    fn unnoted(&self, now: Duration) -> Duration {
-        self.ran_at.map_or(Duration::ZERO, |at| now.saturating_sub(at + self.interval))
+    /// The pause since the last call of [`note_running`](Self::note_running).
+    fn unnoted_pause(&self, now: Duration) -> Duration {
+        match self.ran_at {
+            Some(ran_at) => now.saturating_sub(ran_at + self.interval),
+            None => Duration::ZERO,
+        }
     }
 }
 

@@ -1,4 +1,14 @@
-//! Finds the peers in this data centre that do not keep up with the others.
+//! Finds the peers in this data centre that do not keep up with the others, so that requests can avoid them long before
+//! gossip suspects them. The health monitor runs these rules at every check.
+//!
+//! - A peer has *stalled* if it has answered nothing for the *failover delay*, a few times the usual response time.
+//!   There must also be a *witness*: another peer that has answered meanwhile, which shows that this node is not at
+//!   fault.
+//! - For some seconds after a stall, the peer is *recovering*, and requests try it last.
+//! - A peer is *sluggish* if it does answer, but its writes keep taking far longer than those of the others.
+//!
+//! A peer that is sluggish, or that stalls again while it is recovering, is asked to *step down*: to let other replicas
+//! coordinate writes and lead keys. A node's *pace* is the time that it takes for some work at present.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,13 +23,17 @@ use super::limits::{
 use super::probes::Probes;
 use super::{Action, PeerSample, Sample, Traffic, Work};
 
+/// A peer may be about to stall once it has been silent for the failover delay divided by this.
+const DOUBT_DIVISOR: u32 = 10;
+
 /// What this node remembers of its near peers.
 #[derive(Debug, Default)]
 pub(super) struct Peers {
     /// When each peer that has not recovered yet was last found silent.
     stalled_at: BTreeMap<NodeId, Duration>,
-    /// The peers that decline the lead at the request of this node, and when they were asked.
+    /// The peers that have stepped down at this node's request, and when they were last asked.
     stepped_down_at: BTreeMap<NodeId, Duration>,
+    /// Whether the last check found a peer that may stall or recover at any moment.
     is_in_doubt: bool,
 }
 
@@ -29,7 +43,7 @@ impl Peers {
         self.is_in_doubt
     }
 
-    /// Returns what routing needs to know of the peers.
+    /// Evaluates the peers, and returns what the routing of requests needs to know of them.
     pub(super) fn check(
         &mut self,
         sample: &Sample,
@@ -44,33 +58,64 @@ impl Peers {
         let delay = failover_delay(sample, limits);
         let mut lagging = BTreeMap::new();
         for (node, peer) in sample.near() {
-            let is_stalled = self.is_stalled(sample, node, delay, probes);
-            let stalls_again = is_stalled && self.note_stall(node, peer, sample.now);
-            if stalls_again || is_sluggish(sample, node, limits) {
-                self.ask_to_step_down(sample, node, actions);
+            let responsiveness = self.check_peer(sample, node, limits, delay, probes, actions);
+            let is_lagging = responsiveness != Responsiveness::Prompt;
+            if is_lagging {
+                lagging.insert(node, responsiveness);
             }
 
-            if is_stalled || self.stepped_down_at.contains_key(&node) {
-                lagging.insert(node, Responsiveness::Stalled);
-            } else if self.stalled_at.contains_key(&node) {
-                lagging.insert(node, Responsiveness::Recovering);
+            // Requests already avoid a peer that is failing, so none of them waits for the verdict on it.
+            let may_change = is_lagging || silence(peer, sample.now) >= delay / DOUBT_DIVISOR;
+            if may_change && !peer.is_failing {
+                self.is_in_doubt = true;
             }
-
-            // Requests already avoid a peer that fails, so none of them waits for the verdict on it.
-            let may_change = silence(peer, sample.now) >= delay / 10 || lagging.contains_key(&node);
-            self.is_in_doubt |= may_change && !peer.is_failing;
         }
 
         let silent = sample.peers.iter().filter(|(_, peer)| peer.is_silent).map(|(node, _)| *node).collect();
         let stuck = stuck_peers(sample, probes);
-        Measurements { failover_delay: Some(delay), lagging, full: full_nodes(sample, probes), silent, stuck }
+        let full = full_nodes(sample, probes);
+        Measurements { failover_delay: Some(delay), lagging, full, silent, stuck }
     }
 
-    /// Whether a peer has been silent for the failover delay, while a witness has answered.
+    /// Decides whether one near peer keeps up, and asks it to step down if necessary. `delay` is the failover delay.
+    fn check_peer(
+        &mut self,
+        sample: &Sample,
+        node: NodeId,
+        limits: Limits,
+        delay: Duration,
+        probes: &mut Probes,
+        actions: &mut Vec<Action>,
+    ) -> Responsiveness {
+        let is_stalled = self.is_stalled(sample, node, delay, probes);
+
+        // If the peer has answered since it was last found silent, this is a new stall during its recovery.
+        let mut stalls_again = false;
+        if is_stalled {
+            let previous_stall = self.stalled_at.insert(node, sample.now);
+            stalls_again = previous_stall.is_some_and(|at| sample.peers[&node].answered_at >= at);
+        }
+
+        if stalls_again || is_sluggish(sample, node, limits) {
+            self.ask_to_step_down(sample, node, actions);
+        }
+
+        if is_stalled || self.stepped_down_at.contains_key(&node) {
+            Responsiveness::Stalled
+        } else if self.stalled_at.contains_key(&node) {
+            Responsiveness::Recovering
+        } else {
+            Responsiveness::Prompt
+        }
+    }
+
+    /// Whether a peer has been silent for the failover delay, while a witness has answered. Sends the probes that this
+    /// needs, so the result takes several checks.
     fn is_stalled(&self, sample: &Sample, node: NodeId, delay: Duration, probes: &mut Probes) -> bool {
-        // The probes begin at half of the delay, so that their answers are there when it is over.
         let peer = &sample.peers[&node];
         let silence = silence(peer, sample.now);
+
+        // The probes begin at half of the delay, so that their answers are there when the delay is over.
         if silence < delay / 2 {
             return false;
         }
@@ -82,32 +127,38 @@ impl Peers {
 
         // The peer may be busy with a long operation, so it first gets a probe that takes no time.
         let Some(probed_at) = probes.unanswered_since(node, Work::Answer) else {
-            let is_late = |kind: &Traffic| peer.traffic[*kind as usize].waited > LATE_P95S * sample.usual_p95(*kind);
-            if Traffic::ALL.iter().any(is_late) {
+            if has_late_batch(sample, peer) {
                 probes.send(node, Work::Answer);
             }
             return false;
         };
 
-        // A witness is asked after the peer. If this process had been paused, the peer's answer would be read first.
+        // The witnesses are probed after the peer. If the silence were due to a pause of this process, the peer's
+        // answer would therefore be read before theirs.
         let since = probed_at.max(peer.answered_at);
         let mut has_witness = false;
         for witness in sample.witnesses(node) {
-            has_witness |= probes.measure(witness, Work::Answer, since).is_some();
+            if probes.measure(witness, Work::Answer, since).is_some() {
+                has_witness = true;
+            }
         }
-        has_witness && silence >= delay.max(sample.pace_beside(node, Work::Answer) * SILENCE_PACES)
+        if !has_witness {
+            return false;
+        }
+
+        // If the other nodes are slow too, the peer gets more time.
+        let pace_of_others = sample.pace_of_others(node, Work::Answer);
+        silence >= delay.max(pace_of_others * SILENCE_PACES)
     }
 
-    /// Returns true if the peer has answered since an earlier stall, from which it has not recovered yet.
-    fn note_stall(&mut self, node: NodeId, peer: &PeerSample, now: Duration) -> bool {
-        self.stalled_at.insert(node, now).is_some_and(|before| peer.answered_at >= before)
-    }
-
-    /// A peer that stalls again and again would take the lead back after each stall. If this node merely avoided it, the nodes
-    /// would disagree on the leader. So the peer is asked to decline the requests of all nodes.
+    /// Asks a peer to step down, unless it was asked a moment ago.
+    ///
+    /// A peer that keeps stalling would become the leader again after each stall. If this node merely avoided it, the
+    /// nodes would disagree on the leader. So the peer is asked to decline the requests of all nodes.
     fn ask_to_step_down(&mut self, sample: &Sample, node: NodeId, actions: &mut Vec<Action>) {
         let is_due = self.stepped_down_at.get(&node).is_none_or(|at| sample.now >= *at + STEP_DOWN_RENEWAL);
-        if is_due && sample.cluster_version >= ClusterVersion::STEPPING_DOWN {
+        let is_supported = sample.cluster_version >= ClusterVersion::STEPPING_DOWN;
+        if is_due && is_supported {
             actions.push(Action::AskToStepDown(node));
             self.stepped_down_at.insert(node, sample.now);
         }
@@ -116,60 +167,90 @@ impl Peers {
 
 /// For how long a peer has answered nothing, although a client was waiting for it.
 fn silence(peer: &PeerSample, now: Duration) -> Duration {
-    peer.longest_wait(&Traffic::ALL).min(now.saturating_sub(peer.answered_at))
+    let since_last_answer = now.saturating_sub(peer.answered_at);
+    peer.longest_wait(&Traffic::ALL).min(since_last_answer)
 }
 
-/// Whether a peer keeps taking far longer than the others. Under a CPU limit, each pause may be too short for a stall, but a
-/// request with several steps meets them all.
+/// Whether some batch of requests has waited for this peer much longer than is usual for its kind.
+fn has_late_batch(sample: &Sample, peer: &PeerSample) -> bool {
+    Traffic::ALL.iter().any(|&kind| peer.traffic[kind as usize].waited > LATE_P95S * sample.usual_p95(kind))
+}
+
+/// Whether a peer keeps taking far longer than the others. Under a CPU limit, each pause may be too short for a stall,
+/// but a request with several steps is delayed by all of them.
 fn is_sluggish(sample: &Sample, node: NodeId, limits: Limits) -> bool {
-    let Some(time) = sample.peers[&node].sustained_write_time else { return false };
-    if time < limits.noticeable_write() {
+    let Some(write_time) = sample.peers[&node].sustained_write_time else { return false };
+    if write_time < limits.noticeable_write() {
         return false;
     }
 
+    // Without another peer to compare it with, a peer is not blamed.
     let others = sample.near().filter(|(other, _)| *other != node);
     let Some(slowest_other) = others.filter_map(|(_, peer)| peer.sustained_write_time).max() else { return false };
-    let pace = sample.pace_beside(node, Work::Answer).max(sample.pace_beside(node, Work::Sync));
-    time > slowest_other * SLUGGISH_FACTOR && time > pace * SLUGGISH_PACES
+
+    let answer_pace = sample.pace_of_others(node, Work::Answer);
+    let sync_pace = sample.pace_of_others(node, Work::Sync);
+    let pace = answer_pace.max(sync_pace);
+
+    write_time > slowest_other * SLUGGISH_FACTOR && write_time > pace * SLUGGISH_PACES
 }
 
-/// The peers that say that they get no write done in time.
+/// The peers that report themselves as *stuck*, which means that they get no write done in time.
 ///
-/// If each node worked that out from its own timings, they would disagree for seconds on whose vote is needed, and so on the leader.
+/// If each node worked that out from its own timings, the nodes would disagree for seconds on whose vote is needed, and
+/// so on the leader.
 fn stuck_peers(sample: &Sample, probes: &mut Probes) -> Vec<NodeId> {
     let mut stuck = Vec::new();
     for (&node, peer) in &sample.peers {
-        if !peer.says_it_is_stuck || mutant("ignores what peers say of their disks") {
+        if !peer.says_it_is_stuck {
             continue;
         }
+        if mutant("ignores what peers say of their disks") {
+            continue;
+        }
+
         stuck.push(node);
 
-        // Requests avoid such a peer, so only a probe may bring the news of its recovery.
-        probes.measure(node, Work::Answer, sample.now.saturating_sub(STUCK_RECHECK));
+        // Requests avoid such a peer, so a probe may be the only way to learn that it has recovered.
+        let since = sample.now.saturating_sub(STUCK_RECHECK);
+        probes.measure(node, Work::Answer, since);
     }
     stuck
 }
 
 /// How long a request waits before it turns away from a stalled peer.
 fn failover_delay(sample: &Sample, limits: Limits) -> Duration {
-    // With several data centres, a forwarded write may wait for a far replica.
+    // With several data centres, a forwarded write may wait for a far replica, which says nothing about the near peer.
+    // So only the forwarded requests that stay in this data centre count.
     let has_far_peers = sample.peers.values().any(|peer| !peer.distance.is_zero());
     let forward = if has_far_peers { Traffic::LocalForward } else { Traffic::Forward };
-    let p95s = [Traffic::Read, Traffic::Write, forward].map(|kind| sample.usual_p95(kind));
-    let p95 = p95s.into_iter().max().unwrap_or_default();
 
-    // The delay changes in steps, because each change replaces the view.
-    let least = limits.failover_delay_min;
-    let step = least / 2;
-    let steps = (p95 * DELAY_P95S).div_duration_f64(step).round() as u32;
-    (step * steps).clamp(least, least * DELAY_GROWTH_MAX)
+    let p95s = [Traffic::Read, Traffic::Write, forward].map(|kind| sample.usual_p95(kind));
+    let slowest_p95 = p95s.into_iter().max().unwrap_or_default();
+    let exact_delay = slowest_p95 * DELAY_P95S;
+
+    // The delay is rounded to coarse steps, because each change replaces the view by which requests are routed.
+    let delay_min = limits.failover_delay_min;
+    let step = delay_min / 2;
+    let steps = exact_delay.div_duration_f64(step).round() as u32;
+
+    (step * steps).clamp(delay_min, delay_min * DELAY_GROWTH_MAX)
 }
 
-/// A node with a full disk must know whether enough of the others have room for its clients' writes.
+/// This node and the near peers whose disks are full. Empty unless this node's own disk is full, because only then must
+/// it know whether enough of the others have room for its clients' writes.
 fn full_nodes(sample: &Sample, probes: &mut Probes) -> Vec<NodeId> {
     if !sample.disk.is_full {
         return Vec::new();
     }
-    let peers = sample.near().map(|(node, _)| node).filter(|node| probes.is_full(*node));
-    peers.chain([sample.this]).collect()
+
+    let mut full = Vec::new();
+    for (node, _) in sample.near() {
+        if probes.is_full(node) {
+            full.push(node);
+        }
+    }
+
+    full.push(sample.this);
+    full
 }

@@ -1,4 +1,8 @@
-//! Probes give a peer a little work, to measure it. They have their own connections, so they wait behind no other work.
+//! The health monitor's probes. A probe measures a peer by giving it a little work: a trivial request, or a sync of its
+//! disk. Probes have their own connections, so they wait behind no other work. They are unrelated to gossip's probes.
+//!
+//! The monitor does no I/O, so a measurement spans several checks. The first call of [`Probes::measure`] queues a
+//! probe, which the driver sends. Its answer arrives in a later [`Sample`], and the same call then returns the time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,9 +17,9 @@ use super::{Sample, Work};
 pub struct Probe {
     /// The peer.
     pub node: NodeId,
-    /// What it has to do.
+    /// What the peer has to do.
     pub work: Work,
-    /// Tells this probe from earlier ones.
+    /// When the probe was sent, which distinguishes it from earlier ones.
     pub sent_at: Duration,
 }
 
@@ -24,27 +28,36 @@ pub struct Probe {
 pub struct ProbeAnswer {
     /// The probe that has ended.
     pub probe: Probe,
-    /// Its time, without the time for a new connection. `None` after an error.
+    /// How long it took, without the time for opening a connection. `None` after an error.
     pub took: Option<Duration>,
-    /// Whether the peer's disk is full, if the answer tells.
+    /// Whether the peer's disk is full, if the answer says.
     pub is_full: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+enum ProbeOutcome {
     Pending,
     Failed,
     Took(Duration),
 }
 
-/// The last probe of each peer, for each kind of work.
+/// A probe that was sent, and what has come of it so far.
+#[derive(Clone, Copy, Debug)]
+struct SentProbe {
+    sent_at: Duration,
+    outcome: ProbeOutcome,
+}
+
+/// The recent probes of all peers.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
+    /// The time of the present check.
     now: Duration,
-    /// When each was sent, and what came of it.
-    last: BTreeMap<(NodeId, Work), (Duration, Outcome)>,
+    /// The last probe of each peer, for each kind of work. It is forgotten after [`PROBE_TIMEOUT`], answered or not.
+    last: BTreeMap<(NodeId, Work), SentProbe>,
     /// The peers that have answered their last probe with a full disk.
     full: BTreeSet<NodeId>,
+    /// The probes that the driver has yet to send.
     unsent: Vec<Probe>,
 }
 
@@ -52,51 +65,75 @@ impl Probes {
     /// Takes the answers of a sample, and forgets old probes.
     pub(super) fn update(&mut self, sample: &Sample) {
         self.now = sample.now;
-        sample.answers.iter().for_each(|answer| self.on_answer(answer));
+        for answer in &sample.answers {
+            self.on_answer(answer);
+        }
 
-        // A full peer is remembered for one check longer than its probe, which is when the next probe is sent.
+        // `full` is pruned before `last`, so a full peer is remembered for one check longer than its probe. That check
+        // sends the next probe, so the peer does not appear to have room in between.
         self.full.retain(|node| Work::ALL.iter().any(|work| self.last.contains_key(&(*node, *work))));
-        self.last.retain(|_, (sent_at, _)| sample.now < *sent_at + PROBE_TIMEOUT);
+        self.last.retain(|_, probe| sample.now < probe.sent_at + PROBE_TIMEOUT);
     }
 
-    fn on_answer(&mut self, ProbeAnswer { probe, took, is_full }: &ProbeAnswer) {
-        match is_full {
-            Some(true) => _ = self.full.insert(probe.node),
-            Some(false) => _ = self.full.remove(&probe.node),
-            None => {}
+    fn on_answer(&mut self, answer: &ProbeAnswer) {
+        let Probe { node, work, sent_at } = answer.probe;
+
+        if let Some(is_full) = answer.is_full {
+            if is_full {
+                self.full.insert(node);
+            } else {
+                self.full.remove(&node);
+            }
         }
-        if let Some((sent_at, outcome)) = self.last.get_mut(&(probe.node, probe.work))
-            && *sent_at == probe.sent_at
-        {
-            *outcome = took.map_or(Outcome::Failed, Outcome::Took);
+
+        // The answer may belong to a probe that has been forgotten or replaced.
+        let Some(last) = self.last.get_mut(&(node, work)) else { return };
+        if last.sent_at != sent_at {
+            return;
         }
+
+        last.outcome = match answer.took {
+            Some(took) => ProbeOutcome::Took(took),
+            None => ProbeOutcome::Failed,
+        };
     }
 
-    /// When the probe was sent that is still on its way.
+    /// When the last probe of a peer was sent, if it is still unanswered.
     pub(super) fn unanswered_since(&self, node: NodeId, work: Work) -> Option<Duration> {
-        let (sent_at, outcome) = self.last.get(&(node, work))?;
-        (*outcome == Outcome::Pending).then_some(*sent_at)
+        let last = self.last.get(&(node, work))?;
+        match last.outcome {
+            ProbeOutcome::Pending => Some(last.sent_at),
+            ProbeOutcome::Failed | ProbeOutcome::Took(_) => None,
+        }
     }
 
-    /// Returns the time of a probe that was sent at or after `since`, once it is answered. Sends one if there is none.
+    /// Returns how long a peer took for a probe that was sent at or after `since`. Returns `None` until such a probe
+    /// has succeeded, and sends one if necessary.
     pub(super) fn measure(&mut self, node: NodeId, work: Work, since: Duration) -> Option<Duration> {
-        match self.last.get(&(node, work)) {
-            Some((sent_at, Outcome::Took(took))) if *sent_at >= since => return Some(*took),
-            Some((sent_at, Outcome::Failed)) if *sent_at >= since => {}
-            Some((_, Outcome::Pending)) => {}
-            _ => self.send(node, work),
+        if let Some(last) = self.last.get(&(node, work)) {
+            let is_recent = last.sent_at >= since;
+            match last.outcome {
+                ProbeOutcome::Pending => return None,
+                ProbeOutcome::Took(took) if is_recent => return Some(took),
+                ProbeOutcome::Failed if is_recent => return None,
+                // The result is too old to use.
+                ProbeOutcome::Took(_) | ProbeOutcome::Failed => {}
+            }
         }
+
+        self.send(node, work);
         None
     }
 
-    /// Whether the disk of a peer was full at its last probe. Sends the next one if that is old.
+    /// Whether a peer's disk was full at its last probe. Sends another probe if the last one has been forgotten.
     pub(super) fn is_full(&mut self, node: NodeId) -> bool {
         self.measure(node, Work::Sync, Duration::ZERO);
         self.full.contains(&node)
     }
 
+    /// Queues a probe for the driver to send.
     pub(super) fn send(&mut self, node: NodeId, work: Work) {
-        self.last.insert((node, work), (self.now, Outcome::Pending));
+        self.last.insert((node, work), SentProbe { sent_at: self.now, outcome: ProbeOutcome::Pending });
         self.unsent.push(Probe { node, work, sent_at: self.now });
     }
 

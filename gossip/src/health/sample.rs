@@ -1,4 +1,8 @@
-//! The measurements that the monitor judges. All times are on the monotonic clock of the process.
+//! The input of the health monitor: a [`Sample`] of everything that a node has measured about itself and its peers. The
+//! driver takes one for each check. All times are on the monotonic clock of the process.
+//!
+//! Requests travel to a peer in *batches*. A peer is *near* if it is in this node's data centre, and *far* otherwise. A
+//! node's *pace* is the time that it takes for some work at present.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,10 +13,10 @@ use super::limits::WITNESSES;
 use super::pace::of_most;
 use super::{Echo, ProbeAnswer};
 
-/// What takes its time. A slow disk delays only the second.
+/// The kinds of work whose times are measured separately, because a slow disk delays only syncs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Work {
-    /// An answer that needs no disk.
+    /// Answering a request that needs no disk.
     Answer,
     /// A sync of the commit log.
     Sync,
@@ -52,15 +56,15 @@ pub struct Sample {
     pub this: NodeId,
     /// The moment of the sample.
     pub now: Duration,
-    /// Tells which requests the peers understand.
+    /// Determines which requests the peers understand.
     pub cluster_version: ClusterVersion,
-    /// See [`Pauses::recent`](super::Pauses::recent).
+    /// For how long this process has recently been kept from running ([`Pauses::recent`](super::Pauses::recent)).
     pub recent_pause: Duration,
     /// This node's disk.
     pub disk: DiskSample,
-    /// A new reading of the counters. There is one about every second.
+    /// A new reading of the counters. There is one about every second; other samples have `None`.
     pub totals: Option<Totals>,
-    /// When a peer last asked this node to step down.
+    /// When a peer last asked this node to step down, that is, to let other replicas coordinate writes.
     pub asked_to_step_down_at: Option<Duration>,
     /// The nodes that this one has contacted.
     pub peers: BTreeMap<NodeId, PeerSample>,
@@ -68,7 +72,7 @@ pub struct Sample {
     pub not_up: BTreeSet<NodeId>,
     /// The probes that have ended since the last sample.
     pub answers: Vec<ProbeAnswer>,
-    /// The echoes that have come back since the last sample.
+    /// The echoes, which test paths with large packets, that have come back since the last sample.
     pub echoes: Vec<Echo>,
 }
 
@@ -77,7 +81,7 @@ pub struct Sample {
 pub struct DiskSample {
     /// Whether new values are refused for lack of space.
     pub is_full: bool,
-    /// For how long some write has at least been in progress.
+    /// A lower bound on the age of the oldest write that is in progress.
     pub write_age: Duration,
     /// The [pace](super::pace::Pace::at) of the measured syncs, including one that is in progress.
     pub sync_time: Duration,
@@ -90,11 +94,11 @@ pub struct DiskSample {
 pub struct Totals {
     /// When they were read.
     pub at: Duration,
-    /// See [`Pauses::total`](super::Pauses::total).
+    /// For how long the process has not run in total ([`Pauses::total`](super::Pauses::total)).
     pub paused: Duration,
     /// Completed syncs of the commit log.
     pub syncs: u64,
-    /// Their total duration.
+    /// The total duration of those syncs.
     pub sync_time: Duration,
     /// The age of the log's write or sync that is in progress, or zero.
     pub log_wait: Duration,
@@ -111,18 +115,19 @@ pub struct PeerSample {
     pub distance: Duration,
     /// Whether requests to the peer fail, or are overdue.
     pub is_failing: bool,
-    /// Whether that holds for reads too, so that a slow disk does not explain it.
+    /// Whether even reads fail or are overdue, which a slow disk does not explain.
     pub is_silent: bool,
-    /// Whether the peer had found itself [stuck](rondo_ring::Measurements::stuck) when it sent its last batch or answer.
+    /// Whether the peer's last batch or answer said that it is [stuck](rondo_ring::Measurements::stuck): it gets no
+    /// write done in time.
     pub says_it_is_stuck: bool,
     /// When the peer last answered, on any connection.
     pub answered_at: Duration,
-    /// For each kind of [`Traffic`].
+    /// The batches of each kind, indexed by [`Traffic`].
     pub traffic: [TrafficSample; 5],
-    /// The peer's pace for each kind of [`Work`]. `None` without recent work.
+    /// The peer's paces, indexed by [`Work`]. `None` without recent work.
     pub paces: [Option<Duration>; 2],
-    /// See [`Pace::sustained`](super::pace::Pace::sustained). Writes go to every replica, so they also measure a peer that
-    /// reads avoid.
+    /// The time that the peer's writes keep taking ([`Pace::sustained`](super::pace::Pace::sustained)). Writes go to
+    /// every replica, so they also measure a peer that reads avoid.
     pub sustained_write_time: Option<Duration>,
 }
 
@@ -136,6 +141,7 @@ pub struct TrafficSample {
 }
 
 impl PeerSample {
+    /// How long the oldest unanswered batch of these kinds has waited.
     pub(super) fn longest_wait(&self, kinds: &[Traffic]) -> Duration {
         kinds.iter().map(|kind| self.traffic[*kind as usize].waited).max().unwrap_or_default()
     }
@@ -147,25 +153,28 @@ impl Sample {
         self.peers.iter().filter(|(_, peer)| peer.distance.is_zero()).map(|(node, peer)| (*node, peer))
     }
 
-    /// The peers with which a node is compared.
-    pub(super) fn witnesses(&self, of: NodeId) -> Vec<NodeId> {
-        let able = self.near().filter(|(node, peer)| *node != of && !peer.is_failing);
-        able.map(|(node, _)| node).take(WITNESSES).collect()
+    /// The *witnesses* for a node that seems slow: a few other near peers, with which it is compared.
+    pub(super) fn witnesses(&self, suspect: NodeId) -> Vec<NodeId> {
+        let candidates = self.near().filter(|(node, peer)| *node != suspect && !peer.is_failing);
+        candidates.map(|(node, _)| node).take(WITNESSES).collect()
     }
 
-    /// The p95 of a kind of batch at most of the near peers, so that one slow peer does not raise it.
+    /// The median of the near peers' p95 for a kind of batch. One slow peer does not raise it.
     pub(super) fn usual_p95(&self, kind: Traffic) -> Duration {
         of_most(self.near().filter_map(|(_, peer)| peer.traffic[kind as usize].p95))
     }
 
-    /// The pace of this node or of most peers other than `node`, whichever is slower. A node that is slow itself cannot blame
-    /// another one for being as slow.
-    pub(super) fn pace_beside(&self, node: NodeId, work: Work) -> Duration {
-        let own = match work {
+    /// The pace with which the peer `suspect` is compared: the median pace of the other peers, or this node's own pace
+    /// if that is slower. A node that is slow itself cannot blame another one for being as slow.
+    pub(super) fn pace_of_others(&self, suspect: NodeId, work: Work) -> Duration {
+        let own_pace = match work {
             Work::Answer => self.recent_pause,
             Work::Sync => self.disk.sync_time,
         };
-        let others = self.peers.iter().filter(|(other, _)| **other != node);
-        own.max(of_most(others.filter_map(|(_, peer)| peer.paces[work as usize])))
+
+        let others = self.peers.iter().filter(|(node, _)| **node != suspect);
+        let median_pace = of_most(others.filter_map(|(_, peer)| peer.paces[work as usize]));
+
+        own_pace.max(median_pace)
     }
 }

@@ -1,4 +1,9 @@
 //! The verdict: whether this node can write, how requests are routed, and what the operator is told.
+//!
+//! At the end of each check, the health monitor collects the results of its rules in a [`NodeCondition`]. Two things
+//! follow from it. The [`Cause`] makes the node step down at once. The [`Finding`]s appear in the status, where a node
+//! that is merely slow is reported only after a few seconds. So a node that cannot write for five seconds always has a
+//! finding (G28).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,8 +12,8 @@ use rondo_ring::{Measurements, NodeId, Responsiveness};
 
 use super::limits::{REPORT_AFTER, REPORT_LASTS, STUCK_AFTER};
 
-/// Why a node cannot write. It then *steps down*: it leaves its clients' writes, conditions and the lead to other replicas, unless
-/// they need its vote.
+/// Why a node cannot write. The node then *steps down*: it lets other replicas coordinate its clients' writes, evaluate
+/// conditions and lead linearizable keys, unless those replicas need its vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// Its disk is full. It stores no new values.
@@ -17,7 +22,8 @@ pub enum Cause {
     FailedDisk,
     /// A write or a sync does not return. It stores nothing.
     HungDisk,
-    /// Large packets are lost between it and all of its peers. It gets no writes from them, and cannot send them its own.
+    /// Large packets are lost between it and all of its peers. It gets no writes from them, and cannot send them its
+    /// own.
     Isolated,
     /// Its disk is far slower than those of its peers. It still counts for a quorum.
     SlowDisk,
@@ -51,7 +57,8 @@ pub enum Finding {
     },
     /// The peers keep asking this node to step down.
     AskedToStepDown,
-    /// Large packets to or from this member are lost, and small ones arrive. It may be this node.
+    /// Large packets to or from the named member are lost, and small ones arrive. If the member is this node itself,
+    /// all of its paths are affected.
     NarrowPath(NodeId),
 }
 
@@ -76,6 +83,7 @@ impl Verdict {
         narrow_paths: BTreeSet<NodeId>,
         findings: Vec<Finding>,
     ) -> Self {
+        // Requests avoid a node that cannot write in the same way as a stalled peer.
         if cannot_write.is_some() {
             routing.lagging.insert(this, Responsiveness::Stalled);
         }
@@ -95,22 +103,30 @@ impl Verdict {
 
 /// The results of all rules about this node.
 #[derive(Debug)]
-pub(super) struct Condition {
+pub(super) struct NodeCondition {
+    /// Whether the disk is full.
     pub(super) is_full: bool,
+    /// Whether the last write to the disk has failed.
     pub(super) has_failed: bool,
+    /// For how long a call to the disk has not returned, if the disk hangs.
     pub(super) hung_for: Option<Duration>,
+    /// Whether large packets are lost between this node and all of its peers.
     pub(super) is_isolated: bool,
-    /// The time of a sync, if it is far longer than at the peers.
+    /// The time of a sync, if it is far longer than at the peers. The node then steps down.
     pub(super) slower_than_peers: Option<Duration>,
+    /// Whether a peer's request to step down is still in force.
     pub(super) is_asked_to_step_down: bool,
-    /// The time of a sync, if it is long by the absolute limit.
+    /// The time of a sync, if it is long by the absolute limit. This is only reported.
     pub(super) slow_sync_time: Option<Duration>,
+    /// The percentage of the time in which the process does not run, if it keeps stalling. This is only reported.
     pub(super) stalled_percent: Option<u8>,
+    /// The nodes whose network loses large packets.
     pub(super) blamed_for_paths: Vec<NodeId>,
 }
 
-impl Condition {
-    /// Decides whether this node can write. Of several causes, it returns the one that may explain the others.
+impl NodeCondition {
+    /// Why this node cannot write, or `None` if it can. Of several causes, it returns the one that may explain the
+    /// others.
     pub(super) fn cannot_write(&self) -> Option<Cause> {
         if self.is_full {
             return Some(Cause::FullDisk);
@@ -127,71 +143,110 @@ impl Condition {
         if self.slower_than_peers.is_some() {
             return Some(Cause::SlowDisk);
         }
-        self.is_asked_to_step_down.then_some(Cause::AskedToStepDown)
+        if self.is_asked_to_step_down {
+            return Some(Cause::AskedToStepDown);
+        }
+        None
     }
 
-    /// See [`Measurements::stuck`].
+    /// Whether this node gets no write done in time, so that even a slow peer is the better choice. See
+    /// [`Measurements::stuck`].
     pub(super) fn is_stuck(&self) -> bool {
         match self.cannot_write() {
             Some(Cause::FullDisk | Cause::FailedDisk | Cause::HungDisk | Cause::Isolated) => true,
-            Some(Cause::SlowDisk) => self.slower_than_peers >= Some(STUCK_AFTER),
+            Some(Cause::SlowDisk) => self.slower_than_peers.is_some_and(|sync_time| sync_time >= STUCK_AFTER),
             Some(Cause::AskedToStepDown) | None => false,
         }
     }
 
-    /// A cause under which the node stores nothing is reported at once. `step_down` reports the other causes.
-    pub(super) fn findings(&self, step_down: Option<Finding>) -> Vec<Finding> {
+    /// Lists what the operator is told. A cause under which the node stores nothing is reported at once. The other
+    /// causes are reported once they have lasted, through the `step_down_finding` of the [`StepDownReport`].
+    pub(super) fn findings(&self, step_down_finding: Option<Finding>) -> Vec<Finding> {
         let mut findings = Vec::new();
+
         if self.is_full {
             findings.push(Finding::FullDisk);
         } else if self.has_failed {
             findings.push(Finding::FailedDisk);
         }
-        findings.extend(self.disk_speed(step_down));
-        findings.extend(self.stalled_percent.map(|percent| Finding::Stalls { percent }));
-        findings.extend(step_down.filter(|finding| *finding == Finding::AskedToStepDown));
-        findings.extend(self.blamed_for_paths.iter().copied().map(Finding::NarrowPath));
+        if let Some(finding) = self.disk_speed_finding(step_down_finding) {
+            findings.push(finding);
+        }
+
+        if let Some(percent) = self.stalled_percent {
+            findings.push(Finding::Stalls { percent });
+        }
+        if step_down_finding == Some(Finding::AskedToStepDown) {
+            findings.push(Finding::AskedToStepDown);
+        }
+
+        for &node in &self.blamed_for_paths {
+            findings.push(Finding::NarrowPath(node));
+        }
+
         findings
     }
 
-    /// A disk that hangs is slow too, and a slow one may exceed both limits. Only the worst of these is reported.
-    fn disk_speed(&self, step_down: Option<Finding>) -> Option<Finding> {
+    /// The worst finding about the disk's speed. A disk can hang, be slower than the peers' disks, and be slow by the
+    /// absolute limit, all at once.
+    fn disk_speed_finding(&self, step_down_finding: Option<Finding>) -> Option<Finding> {
         if let Some(wait) = self.hung_for {
             return Some(Finding::HungDisk { wait });
         }
-        if let Some(Finding::SlowDisk { .. }) = step_down {
-            return step_down;
+        if let Some(Finding::SlowDisk { .. }) = step_down_finding {
+            return step_down_finding;
         }
         self.slow_sync_time.map(|sync_time| Finding::SlowDisk { sync_time, has_stepped_down: false })
     }
+
+    /// The finding for a node that has stepped down merely because it is slow. `None` for any other cause.
+    fn slowness_finding(&self) -> Option<Finding> {
+        match self.cannot_write()? {
+            Cause::SlowDisk => {
+                let sync_time = self.slower_than_peers?;
+                Some(Finding::SlowDisk { sync_time, has_stepped_down: true })
+            }
+            Cause::AskedToStepDown => Some(Finding::AskedToStepDown),
+            Cause::FullDisk | Cause::FailedDisk | Cause::HungDisk | Cause::Isolated => None,
+        }
+    }
 }
 
-/// Reports a node that is merely slow. Under ordinary load a node may step down for a moment, which is no news.
+/// Decides when the operator is told that this node has stepped down because it is slow.
+///
+/// Under ordinary load, a node may step down for a moment, which is not worth reporting. So the report begins only
+/// after [`REPORT_AFTER`]. It outlasts its cause by [`REPORT_LASTS`], so that it does not flap.
 #[derive(Debug, Default)]
 pub(super) struct StepDownReport {
     /// Since when the node has been unable to write, for whatever causes.
-    since: Option<Duration>,
-    /// The finding, and when it last held.
+    unable_since: Option<Duration>,
+    /// The finding that is being reported, and when it was last true.
     reported: Option<(Finding, Duration)>,
 }
 
 impl StepDownReport {
-    pub(super) fn update(&mut self, condition: &Condition, now: Duration) -> Option<Finding> {
-        let cause = condition.cannot_write();
-        self.since = cause.map(|_| self.since.unwrap_or(now));
-        self.reported.take_if(|(_, at)| now >= *at + REPORT_LASTS);
+    /// Takes the node's present condition, and returns the finding to report.
+    pub(super) fn update(&mut self, condition: &NodeCondition, now: Duration) -> Option<Finding> {
+        if condition.cannot_write().is_none() {
+            self.unable_since = None;
+        } else if self.unable_since.is_none() {
+            self.unable_since = Some(now);
+        }
 
-        let finding = match (cause, condition.slower_than_peers) {
-            (Some(Cause::SlowDisk), Some(sync_time)) => Some(Finding::SlowDisk { sync_time, has_stepped_down: true }),
-            (Some(Cause::AskedToStepDown), _) => Some(Finding::AskedToStepDown),
-            _ => None,
-        };
-        let has_lasted = self.since.is_some_and(|since| now >= since + REPORT_AFTER);
-        if let Some(finding) = finding
+        if let Some((_, last_true_at)) = self.reported
+            && now >= last_true_at + REPORT_LASTS
+        {
+            self.reported = None;
+        }
+
+        // A report that is still showing is renewed without a further wait.
+        let has_lasted = self.unable_since.is_some_and(|since| now >= since + REPORT_AFTER);
+        if let Some(finding) = condition.slowness_finding()
             && (has_lasted || self.reported.is_some())
         {
             self.reported = Some((finding, now));
         }
+
         self.reported.map(|(finding, _)| finding)
     }
 }

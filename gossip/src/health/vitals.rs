@@ -1,6 +1,9 @@
 //! Finds out whether this node's disk fails, is slow or hangs, and whether its process keeps stalling.
 //!
-//! These limits are absolute, not relative to the peers, so that the operator also learns when all disks are slow.
+//! About once a second, the health monitor gets a reading of the counters for syncs and for *pauses*, the times at
+//! which the process did not run. This file evaluates the intervals between the last ten or so readings.
+//!
+//! Its limits are absolute, not relative to the peers, so that the operator also learns when all disks are slow.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,8 +15,11 @@ use super::{Sample, Totals};
 #[derive(Clone, Copy, Debug)]
 struct Interval {
     length: Duration,
+    /// For how long the process did not run.
     paused: Duration,
+    /// The number of completed syncs.
     syncs: u64,
+    /// The total duration of those syncs.
     sync_time: Duration,
 }
 
@@ -27,47 +33,65 @@ impl Interval {
         }
     }
 
-    /// `None` without a completed sync.
+    /// The mean time of a sync. `None` if no sync has completed.
     fn mean_sync(&self) -> Option<Duration> {
-        self.sync_time.checked_div(u32::try_from(self.syncs).unwrap_or(u32::MAX))
+        let syncs = u32::try_from(self.syncs).unwrap_or(u32::MAX);
+        self.sync_time.checked_div(syncs)
     }
 }
 
 /// The syncs and pauses of the last seconds.
 #[derive(Debug)]
 pub(super) struct Vitals {
-    /// Shorter syncs and pauses are ignored.
-    long: Duration,
-    last: Option<Totals>,
+    /// A sync or a pause counts as long from this duration on. Shorter ones are ignored.
+    long_delay: Duration,
+    last_reading: Option<Totals>,
+    /// The latest intervals, the oldest first.
     intervals: VecDeque<Interval>,
     /// For how long no sync had completed at the last reading.
     without_sync: Duration,
-    /// For how long the disk had held up its work at the last reading.
+    /// For how long a read, write or sync had been waiting for the disk at the last reading.
     blocked_for: Duration,
 }
 
 impl Vitals {
-    pub(super) fn new(long: Duration) -> Self {
-        Self { long, last: None, intervals: VecDeque::new(), without_sync: Duration::ZERO, blocked_for: Duration::ZERO }
+    pub(super) fn new(long_delay: Duration) -> Self {
+        Self {
+            long_delay,
+            last_reading: None,
+            intervals: VecDeque::new(),
+            without_sync: Duration::ZERO,
+            blocked_for: Duration::ZERO,
+        }
     }
 
+    /// Takes the sample's reading of the counters, if it has one.
     pub(super) fn update(&mut self, sample: &Sample) {
         let Some(totals) = sample.totals else { return };
-        if let Some(before) = self.last.replace(totals) {
-            self.push(Interval::between(&before, &totals));
+        if let Some(previous) = self.last_reading.replace(totals) {
+            self.push(Interval::between(&previous, &totals));
         }
 
-        // The log is not the only file that can block the writer. So a sync that waits in the writer's queue counts too, but only
-        // while no other sync completes. A slow disk has a long queue, but does not hang.
-        let sync_age = sample.disk.sync_age.saturating_sub(sample.now.saturating_sub(totals.at));
-        let write_wait = totals.log_wait.max(sync_age.min(self.without_sync));
+        // The counters were read before the sample was taken. This is how long the measured sync had waited by then.
+        let reading_age = sample.now.saturating_sub(totals.at);
+        let sync_age = sample.disk.sync_age.saturating_sub(reading_age);
 
-        // A node that gets no writes would otherwise never notice that its disk hangs.
+        // The commit log is not the only file that can block the engine's writer. So a sync that waits in the writer's
+        // queue counts too, but only while no other sync completes: a slow disk has a long queue, but does not hang.
+        let queue_wait = sync_age.min(self.without_sync);
+        let write_wait = totals.log_wait.max(queue_wait);
+
+        // Reads count too. Otherwise a node that gets no writes would never notice that its disk hangs.
         self.blocked_for = write_wait.max(totals.read_wait);
     }
 
     fn push(&mut self, interval: Interval) {
-        self.without_sync = if interval.syncs == 0 { self.without_sync + interval.length } else { Duration::ZERO };
+        if interval.syncs == 0 {
+            self.without_sync += interval.length;
+        } else {
+            self.without_sync = Duration::ZERO;
+        }
+
         if self.intervals.len() == INTERVALS_MAX {
             self.intervals.pop_front();
         }
@@ -76,44 +100,68 @@ impl Vitals {
 
     /// Whether the last write has ended with an error.
     pub(super) fn has_failed(&self) -> bool {
-        self.last.is_some_and(|totals| totals.last_write_failed)
+        self.last_reading.is_some_and(|totals| totals.last_write_failed)
     }
 
     /// For how long a read, write or sync has not returned, if the disk hangs.
     pub(super) fn hung_for(&self) -> Option<Duration> {
-        let is_hung = self.blocked_for >= self.long && self.without_pauses(self.blocked_for) >= HUNG_AFTER;
-        is_hung.then_some(self.blocked_for)
+        let is_hung = self.blocked_for >= self.long_delay && self.without_pauses(self.blocked_for) >= HUNG_AFTER;
+        if is_hung { Some(self.blocked_for) } else { None }
     }
 
-    /// The time of the slowest syncs, if the disk is slow.
+    /// The time of the slowest syncs, if the disk is slow: that is, if its long syncs add up to [`SLOW_TOTAL`].
     pub(super) fn slow_sync_time(&self) -> Option<Duration> {
-        // Each interval is judged separately. In one mean, thousands of earlier quick syncs would hide the few slow ones.
-        let slow = self.intervals.iter().filter(|interval| interval.mean_sync() >= Some(self.long));
-        let unfinished = self.last.map(|totals| totals.log_wait).filter(|wait| *wait >= self.long);
+        let mut total = Duration::ZERO;
+        let mut slowest = Duration::ZERO;
 
-        let total = slow.clone().map(|interval| interval.sync_time).chain(unfinished).sum();
+        // Each interval has its own mean. In a single mean, thousands of earlier quick syncs would hide the few slow
+        // ones.
+        for interval in &self.intervals {
+            if let Some(mean) = interval.mean_sync()
+                && mean >= self.long_delay
+            {
+                total += interval.sync_time;
+                slowest = slowest.max(mean);
+            }
+        }
+
+        // A write or sync that is still in progress counts with its time so far.
+        if let Some(totals) = self.last_reading
+            && totals.log_wait >= self.long_delay
+        {
+            total += totals.log_wait;
+            slowest = slowest.max(totals.log_wait);
+        }
+
         if self.without_pauses(total) < SLOW_TOTAL {
             return None;
         }
-        slow.filter_map(Interval::mean_sync).chain(unfinished).max()
+        Some(slowest)
     }
 
-    /// The share of the time in which the process did not run, if it keeps stalling.
+    /// The percentage of the time in which the process did not run, if it keeps stalling.
     pub(super) fn stalled_percent(&self) -> Option<u8> {
-        let stalled_intervals = self.intervals.iter().filter(|interval| interval.paused >= self.long).count();
+        let stalled_intervals = self.intervals.iter().filter(|interval| interval.paused >= self.long_delay).count();
         if stalled_intervals < STALLED_INTERVALS_MIN {
             return None;
         }
 
-        let share = self.paused().div_duration_f64(self.intervals.iter().map(|interval| interval.length).sum());
-        (share >= STALLED_SHARE_MIN).then(|| (100.0 * share.min(1.0)).round() as u8)
+        let observed: Duration = self.intervals.iter().map(|interval| interval.length).sum();
+        let share = self.paused().div_duration_f64(observed);
+        if share < STALLED_SHARE_MIN {
+            return None;
+        }
+
+        Some((100.0 * share.min(1.0)).round() as u8)
     }
 
+    /// For how long the process did not run during the latest intervals.
     fn paused(&self) -> Duration {
         self.intervals.iter().map(|interval| interval.paused).sum()
     }
 
-    /// A pause in the middle of a sync lengthens it, which is not the disk's fault.
+    /// Subtracts the pauses from a time spent on the disk. A pause in the middle of a sync lengthens the sync, which is
+    /// not the disk's fault.
     fn without_pauses(&self, disk_time: Duration) -> Duration {
         disk_time.saturating_sub(self.paused())
     }
