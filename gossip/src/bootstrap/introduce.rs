@@ -1,94 +1,130 @@
-//! Introductions: candidates get to know each other.
+//! How nodes without a cluster, called *candidates*, find each other before a bootstrap.
+//!
+//! In every round, a candidate sends an introduction to its seeds and to all candidates that it knows. An introduction
+//! describes the sender and lists the addresses of the candidates that the sender knows, so nodes that share a seed
+//! soon know each other. A node that already belongs to a cluster responds with a description of that cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_ring::NodeId;
 
-use super::{Bootstrap, BootstrapState, CANDIDATES_MAX, Candidate, CandidateAddress, Candidates, Request};
+use super::{Bootstrap, BootstrapState, CANDIDATES_MAX, Candidate, CandidateAddress, Candidates, Request, request_at};
 use crate::message::Message;
 use crate::records::node_info::NodeInfo;
 
 impl Bootstrap {
-    pub(super) fn on_introduction(&mut self, from: NodeId, candidates: Candidates, now: Duration) -> Message {
-        if let BootstrapState::Formed(bootstrap_record) = &self.state {
-            return Message::Formed(bootstrap_record.clone());
+    /// Responds to another node's introduction.
+    pub(super) fn on_introduction(&mut self, from: NodeId, introduction: Candidates, now: Duration) -> Message {
+        if let BootstrapState::Formed(record) = &self.state {
+            return Message::Formed(record.clone());
         }
-        self.note_candidates(from, candidates, now);
+
+        self.note_candidates(from, introduction, now);
         Message::Introduce(self.introduction())
     }
 
+    /// This node's introduction.
     pub(super) fn introduction(&self) -> Candidates {
-        let known = |NodeInfo { id, peer_addr, peer_socket, .. }: &NodeInfo| CandidateAddress {
-            node: *id,
-            peer_addr: peer_addr.clone(),
-            peer_socket: *peer_socket,
-        };
-        let known = self.candidates.values().map(|candidate| known(&candidate.info)).collect();
         Candidates {
             this: self.this.clone(),
             options: self.options,
-            known,
-            formed: self.foreign_cluster,
+            known: self.candidates.values().map(|candidate| address_of(&candidate.info)).collect(),
+            formed: self.existing_cluster,
             version: self.offered,
         }
     }
 
-    pub(super) fn note_candidates(&mut self, from: NodeId, candidates: Candidates, now: Duration) {
-        let info = candidates.this;
+    /// Remembers the sender of an introduction, and the candidates and the cluster that it has heard of.
+    pub(super) fn note_candidates(&mut self, from: NodeId, introduction: Candidates, now: Duration) {
+        let info = introduction.this;
         if info.id != from || from == self.this.id {
             return;
         }
-        self.foreign_cluster = self.foreign_cluster.or(candidates.formed);
-        for CandidateAddress { node, peer_addr, .. } in candidates.known {
-            if node != self.this.id
-                && (self.indirect_candidates.len() < CANDIDATES_MAX || self.indirect_candidates.contains_key(&node))
-            {
+
+        if self.existing_cluster.is_none() {
+            self.existing_cluster = introduction.formed;
+        }
+
+        // Both tables are bounded (G6). A full table still updates the nodes that it has.
+        for CandidateAddress { node, peer_addr, .. } in introduction.known {
+            let fits = self.indirect_candidates.len() < CANDIDATES_MAX || self.indirect_candidates.contains_key(&node);
+            if fits && node != self.this.id {
                 self.indirect_candidates.insert(node, peer_addr);
             }
         }
+
         if self.candidates.len() < CANDIDATES_MAX || self.candidates.contains_key(&from) {
-            let (options, version) = (candidates.options, candidates.version);
-            self.candidates.insert(from, Candidate { info, options, version, last_heard: now });
+            let sender =
+                Candidate { info, options: introduction.options, version: introduction.version, last_heard: now };
+            self.candidates.insert(from, sender);
         }
     }
 
-    /// Why the known candidates cannot found a cluster together, as text for `waiting_for`.
+    /// This node, and then the candidates that have introduced themselves.
+    pub(super) fn known_nodes(&self) -> impl Iterator<Item = &NodeInfo> {
+        let candidates = self.candidates.values().map(|candidate| &candidate.info);
+        std::iter::once(&self.this).chain(candidates)
+    }
+
+    /// Why the known candidates cannot bootstrap a cluster together, as text for `waiting_for`.
     pub(super) fn obstacle(&self) -> Option<String> {
-        let infos = || std::iter::once(&self.this).chain(self.candidates.values().map(|candidate| &candidate.info));
-        let namesake = |info: &NodeInfo| infos().find(|other| other.name == info.name && other.id > info.id);
-        if let Some((one, other)) = infos().find_map(|info| Some((info, namesake(info)?))) {
-            return Some(format!(
-                "a unique name: {} at {} and {} at {} are both called {:?}",
-                one.id, one.peer_addr, other.id, other.peer_addr, one.name
-            ));
-        }
-        let ours = self.options?;
-        self.candidates.values().find_map(|Candidate { info, options, .. }| {
-            let theirs = options.filter(|theirs| *theirs != ours)?;
-            Some(format!(
-                "matching settings: {:?} has bootstrap-expect {}, {} partitions and N {}; this node has {}, {} and {}",
-                info.name,
-                theirs.expect,
-                theirs.partitions.get(),
-                theirs.n.get(),
-                ours.expect,
-                ours.partitions.get(),
-                ours.n.get()
-            ))
-        })
+        self.duplicate_name().or_else(|| self.mismatched_settings())
     }
 
-    /// All addresses at which there may be a node that knows more.
+    /// Describes the first two nodes that have the same name.
+    fn duplicate_name(&self) -> Option<String> {
+        for one in self.known_nodes() {
+            let namesake = self.known_nodes().find(|other| other.name == one.name && other.id > one.id);
+            if let Some(other) = namesake {
+                return Some(format!(
+                    "a unique name: {} at {} and {} at {} are both called {:?}",
+                    one.id, one.peer_addr, other.id, other.peer_addr, one.name
+                ));
+            }
+        }
+        None
+    }
+
+    /// Describes the first candidate whose bootstrap settings differ from this node's.
+    fn mismatched_settings(&self) -> Option<String> {
+        let ours = self.options?;
+
+        for candidate in self.candidates.values() {
+            if let Some(theirs) = candidate.options
+                && theirs != ours
+            {
+                return Some(format!(
+                    "matching settings: {:?} has bootstrap-expect {}, {} partitions and N {}; this node has {}, {} and {}",
+                    candidate.info.name,
+                    theirs.expect,
+                    theirs.partitions.get(),
+                    theirs.n.get(),
+                    ours.expect,
+                    ours.partitions.get(),
+                    ours.n.get()
+                ));
+            }
+        }
+        None
+    }
+
+    /// The addresses of the seeds and of all candidates that this node has heard of, except for its own address.
     pub(super) fn known_addresses(&self) -> BTreeSet<String> {
         let direct = self.candidates.values().map(|candidate| &candidate.info.peer_addr);
-        let known = self.seeds.iter().chain(direct).chain(self.indirect_candidates.values()).cloned();
-        known.filter(|address| *address != self.this.peer_addr).collect()
+        let indirect = self.indirect_candidates.values();
+
+        let addresses = self.seeds.iter().chain(direct).chain(indirect);
+        addresses.filter(|address| **address != self.this.peer_addr).cloned().collect()
     }
 
+    /// This node's introduction, for every known address.
     pub(super) fn introductions(&self) -> Vec<Request> {
         let message = Message::Introduce(self.introduction());
-        let request = |address| Request { address, node: None, message: message.clone() };
-        self.known_addresses().into_iter().map(request).collect()
+        self.known_addresses().into_iter().map(|address| request_at(address, message.clone())).collect()
     }
+}
+
+fn address_of(info: &NodeInfo) -> CandidateAddress {
+    CandidateAddress { node: info.id, peer_addr: info.peer_addr.clone(), peer_socket: info.peer_socket }
 }

@@ -1,4 +1,8 @@
-//! Proposals. The founder with the smallest id makes one, and it is accepted by every member or withdrawn.
+//! The first phase of a bootstrap's two-phase commit: one candidate proposes a cluster, and the others accept it.
+//!
+//! The proposer commits once every member of the proposal has accepted (G2). It withdraws the proposal if a member
+//! declines, or if the members take too long. A node accepts only one proposal at a time, so two proposals that share a
+//! member cannot both be committed (G1).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,129 +12,181 @@ use rondo_ring::{ClusterVersion, Layout, NodeId};
 
 use super::{
     Bootstrap, BootstrapOptions, BootstrapRecord, BootstrapState, PAUSE_AFTER_DECLINE, PROPOSAL_AGE_MAX, Proposal,
-    Request, others, request_to,
+    Request, other_members, request_to,
 };
 use crate::message::Message;
 use crate::records::node_info::NodeInfo;
 
 impl Bootstrap {
-    /// Proposes a founding if enough candidates are known, and no formed cluster is (G3). Only the node with the
-    /// smallest known id proposes, so concurrent proposals are rare. They are harmless (G1).
+    /// Proposes a cluster with the id `cluster`, if enough candidates are known and it is up to this node to propose.
     pub(super) fn propose_if_complete(&mut self, now: Duration, cluster: u128) {
         let Some(options) = self.options else { return };
-        if self.state != BootstrapState::Free || self.foreign_cluster.is_some() || now < self.next_proposal {
+        if self.state != BootstrapState::Free || now < self.next_proposal {
             return;
         }
-        let mut initial_members: Vec<_> = self.candidates.values().filter(|c| c.options == Some(options)).collect();
-        let other_proposes = options.expect > 1 && initial_members.iter().any(|c| c.info.id < self.this.id);
-        if initial_members.len() + 1 < usize::from(options.expect) || other_proposes {
+
+        // A node that has heard of an existing cluster never bootstraps another (G3).
+        if self.existing_cluster.is_some() {
             return;
         }
-        match self.first_initial_member(options.expect, now) {
-            Ok(first) => initial_members.sort_by_key(|c| Some(c.info.id) != first),
-            Err(awaited) => return self.failure = Some(awaited),
+
+        let expected = usize::from(options.expect);
+        let mut matching: Vec<_> =
+            self.candidates.values().filter(|candidate| candidate.options == Some(options)).collect();
+        if matching.len() + 1 < expected {
+            return;
         }
-        let chosen = initial_members.iter().take(usize::from(options.expect) - 1);
-        let version = chosen.clone().map(|c| c.version).fold(self.offered, Ord::min);
-        let members: Vec<_> = std::iter::once(self.this.clone()).chain(chosen.map(|c| c.info.clone())).collect();
-        match found(cluster, self.this.id, members, options, version) {
-            Ok(bootstrap_record) => self.propose(bootstrap_record, now),
+
+        // Only the node with the smallest known id proposes, so concurrent proposals are rare. They are harmless (G1).
+        if expected > 1 && matching.iter().any(|candidate| candidate.info.id < self.this.id) {
+            return;
+        }
+
+        let required_seed = match self.required_seed(options.expect, now) {
+            Ok(seed) => seed,
+            Err(awaited) => {
+                self.failure = Some(awaited);
+                return;
+            }
+        };
+
+        // There may be more candidates than needed. The required seed sorts first, so that it is among those chosen.
+        matching.sort_by_key(|candidate| Some(candidate.info.id) != required_seed);
+
+        // The cluster begins with the highest version that all of its members offer.
+        let mut members = vec![self.this.clone()];
+        let mut version = self.offered;
+        for candidate in matching.iter().take(expected - 1) {
+            members.push(candidate.info.clone());
+            version = version.min(candidate.version);
+        }
+
+        match new_record(cluster, self.this.id, members, options, version) {
+            Ok(record) => self.propose(record, now),
             Err(why) => self.failure = Some(format!("a valid bootstrap configuration: {why}")),
         }
     }
 
-    pub(super) fn propose(&mut self, bootstrap_record: BootstrapRecord, now: Duration) {
-        let names: BTreeSet<_> = bootstrap_record.members.iter().map(|member| &member.name).collect();
-        if names.len() < bootstrap_record.members.len() {
+    fn propose(&mut self, record: BootstrapRecord, now: Duration) {
+        // Members need unique names. `obstacle` tells the operator about duplicates.
+        let names: BTreeSet<_> = record.members.iter().map(|member| &member.name).collect();
+        if names.len() < record.members.len() {
             return;
         }
+
         self.failure = None;
-        let alone = bootstrap_record.members.len() == 1;
         self.proposal = Some(Proposal { accepted: BTreeSet::new(), began: now });
-        let bootstrap_record = Box::new(bootstrap_record);
-        self.state =
-            if alone { BootstrapState::Formed(bootstrap_record) } else { BootstrapState::Accepted(bootstrap_record) };
+
+        let is_alone = record.members.len() == 1;
+        let record = Box::new(record);
+        self.state = if is_alone { BootstrapState::Formed(record) } else { BootstrapState::Accepted(record) };
     }
 
-    pub(super) fn proposals(&self, bootstrap_record: &BootstrapRecord) -> Vec<Request> {
+    /// This node's proposal, for each member that has not accepted it yet.
+    pub(super) fn proposal_requests(&self, record: &BootstrapRecord) -> Vec<Request> {
         let Some(proposal) = &self.proposal else { return Vec::new() };
-        let missing =
-            bootstrap_record.members.iter().filter(|m| m.id != self.this.id && !proposal.accepted.contains(&m.id));
-        missing.map(|member| request_to(member, Message::Propose(Box::new(bootstrap_record.clone())))).collect()
+
+        record
+            .members
+            .iter()
+            .filter(|member| member.id != self.this.id && !proposal.accepted.contains(&member.id))
+            .map(|member| request_to(member, Message::Propose(Box::new(record.clone()))))
+            .collect()
     }
 
-    pub(super) fn on_proposal(&mut self, from: NodeId, bootstrap_record: BootstrapRecord) -> Message {
-        let member = bootstrap_record.members.iter().any(|member| member.id == self.this.id);
+    /// Responds to another node's proposal. A proposal that this node has already accepted gets the same response
+    /// again.
+    pub(super) fn on_proposal(&mut self, from: NodeId, record: BootstrapRecord) -> Message {
         match &self.state {
-            BootstrapState::Formed(own) if own.cluster == bootstrap_record.cluster => Message::Accepted,
+            BootstrapState::Formed(own) if own.cluster == record.cluster => Message::Accepted,
             BootstrapState::Formed(own) => Message::Formed(own.clone()),
-            BootstrapState::Accepted(other) if other.cluster == bootstrap_record.cluster => Message::Accepted,
-            BootstrapState::Accepted(other) => {
-                Message::Declined(format!("it has already accepted the proposal of node {}", other.proposer))
+            BootstrapState::Accepted(earlier) if earlier.cluster == record.cluster => Message::Accepted,
+            BootstrapState::Accepted(earlier) => {
+                Message::Declined(format!("it has already accepted the proposal of node {}", earlier.proposer))
             }
-            BootstrapState::Free if self.foreign_cluster.is_some() => {
-                Message::Declined("it knows of an existing cluster".into())
-            }
-            BootstrapState::Free if !member || bootstrap_record.proposer != from || self.options.is_none() => {
-                Message::Declined("it is not part of this bootstrap".into())
-            }
-            BootstrapState::Free if bootstrap_record.version > self.highest || bootstrap_record.topology().is_err() => {
-                Message::Declined("the bootstrap proposal is invalid".into())
-            }
-            BootstrapState::Free => {
-                self.state = BootstrapState::Accepted(Box::new(bootstrap_record));
-                Message::Accepted
-            }
+            BootstrapState::Free => self.accept_if_valid(from, record),
         }
     }
 
+    /// Responds to a proposal while this node is free to accept one.
+    fn accept_if_valid(&mut self, from: NodeId, record: BootstrapRecord) -> Message {
+        if self.existing_cluster.is_some() {
+            return Message::Declined("it knows of an existing cluster".into());
+        }
+
+        let is_member = record.members.iter().any(|member| member.id == self.this.id);
+        if !is_member || record.proposer != from || self.options.is_none() {
+            return Message::Declined("it is not part of this bootstrap".into());
+        }
+
+        if record.version > self.highest || record.topology().is_err() {
+            return Message::Declined("the bootstrap proposal is invalid".into());
+        }
+
+        self.state = BootstrapState::Accepted(Box::new(record));
+        Message::Accepted
+    }
+
+    /// Counts a member's acceptance, and commits the proposal once every member has accepted (G2).
     pub(super) fn on_accepted(&mut self, from: NodeId, cluster: u128) {
-        let BootstrapState::Accepted(bootstrap_record) = &self.state else { return };
-        let Some(proposal) = self.proposal.as_mut().filter(|_| bootstrap_record.cluster == cluster) else { return };
+        let BootstrapState::Accepted(record) = &self.state else { return };
+        let Some(proposal) = &mut self.proposal else { return };
+        if record.cluster != cluster {
+            return;
+        }
+
         proposal.accepted.insert(from);
-        let others = others(bootstrap_record, self.this.id);
+
+        let others = other_members(record, self.this.id);
         if others.is_subset(&proposal.accepted) {
             self.unconfirmed = others;
-            self.state = BootstrapState::Formed(bootstrap_record.clone());
+            self.state = BootstrapState::Formed(record.clone());
         }
     }
 
     pub(super) fn on_declined(&mut self, from: NodeId, cluster: u128, why: &str, now: Duration) {
-        if self.own_proposal().is_some_and(|bootstrap_record| bootstrap_record.cluster == cluster) {
+        if self.own_proposal().is_some_and(|record| record.cluster == cluster) {
             self.failure = Some(format!("node {from}, which declined the bootstrap proposal: {why}"));
             self.next_proposal = now + PAUSE_AFTER_DECLINE;
             self.withdraw();
         }
     }
 
-    pub(super) fn own_proposal(&self) -> Option<&BootstrapRecord> {
+    /// The proposal that this node has made, as long as it is undecided.
+    fn own_proposal(&self) -> Option<&BootstrapRecord> {
         match &self.state {
-            BootstrapState::Accepted(bootstrap_record) if bootstrap_record.proposer == self.this.id => {
-                Some(bootstrap_record)
-            }
+            BootstrapState::Accepted(record) if record.proposer == self.this.id => Some(record),
             _ => None,
         }
     }
 
     /// Withdraws this node's proposal. Once this is durable, the proposal can never be committed. A new proposal has a
     /// new id, and nodes that ask for the outcome of the old one learn that it was withdrawn.
-    pub(super) fn withdraw(&mut self) {
+    fn withdraw(&mut self) {
         self.state = BootstrapState::Free;
         self.proposal = None;
         self.candidates.clear();
     }
 
-    /// Withdraws this node's proposal if it is too old. Also withdraws it after a restart, because this node no longer
-    /// knows which members had accepted.
+    /// Withdraws this node's proposal if it is too old, or was made before a restart.
     pub(super) fn withdraw_if_late(&mut self, now: Duration) {
-        let late = self.proposal.as_ref().is_none_or(|proposal| now.saturating_sub(proposal.began) > PROPOSAL_AGE_MAX);
-        if self.own_proposal().is_some() && late {
+        if self.own_proposal().is_none() {
+            return;
+        }
+
+        let is_late = match &self.proposal {
+            Some(proposal) => now.saturating_sub(proposal.began) > PROPOSAL_AGE_MAX,
+            // This node has restarted, and no longer knows which members had accepted.
+            None => true,
+        };
+        if is_late {
             self.withdraw();
         }
     }
 }
 
-fn found(
+/// Describes a new cluster with these members. Fails if they cannot form a valid topology.
+fn new_record(
     cluster: u128,
     proposer: NodeId,
     mut members: Vec<NodeInfo>,
@@ -138,7 +194,10 @@ fn found(
     version: ClusterVersion,
 ) -> Result<BootstrapRecord, TopologyError> {
     members.sort_by_key(|member| member.id);
-    let layout = Layout::bootstrap(members.iter().map(NodeInfo::member).collect(), options.partitions, options.n)?;
-    let bootstrap_record = BootstrapRecord { cluster, proposer, members, layout, version };
-    bootstrap_record.topology().map(|_| bootstrap_record)
+    let ring_members = members.iter().map(NodeInfo::member).collect();
+    let layout = Layout::bootstrap(ring_members, options.partitions, options.n)?;
+
+    let record = BootstrapRecord { cluster, proposer, members, layout, version };
+    record.topology()?;
+    Ok(record)
 }
