@@ -1,4 +1,7 @@
-//! What a majority of the voters decides: the topology, and the catalogue of buckets and tokens.
+//! What a majority of the voters decides.
+//!
+//! [`decisions`] is a chain of Paxos decisions, each of which replaces one value with the next. A cluster has two such
+//! chains: one for its topology, and one for its [`catalogue`] of bucket properties and access tokens.
 
 pub mod catalogue;
 pub mod decisions;

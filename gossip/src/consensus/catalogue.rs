@@ -1,11 +1,19 @@
-//! The catalogue: bucket properties and access tokens, as the voters have decided them (G21 to G25).
+//! The catalogue: bucket properties and access tokens, as the voters have decided them.
 //!
-//! It is a second chain of [`Decisions`], so a change moves no partition and waits for none. The decided values are
-//! [`Edition`]s. Any member proposes the edits of its clients.
+//! The catalogue is a map from names to values, with its own chain of [`Decisions`]. That chain is separate from the
+//! topology's, so an edit neither moves partitions nor waits for them. Each decided value is an [`Edition`]. To keep
+//! decisions small, an edition contains only the recent changes, and the other entries are in a [`Base`] that many
+//! editions share. A node always has the base of the edition that it knows (G22).
 //!
-//! [`Catalogue::tick`] returns the requests to send, [`Catalogue::handle`] answers one, and [`Catalogue::reply`] takes an
-//! answer. Before the driver sends an answer, it makes [`Catalogue::state`] and [`Catalogue::base`] durable, and puts their
-//! [`Table`] into force. A request to the node itself takes the same way.
+//! - `edits` proposes the edits of this node's clients. Any member can do so.
+//! - `fetch` downloads a base, for a node that has missed many editions.
+//! - `takeover` imports the gossiped registries of a cluster that began without a catalogue.
+//! - `upkeep` makes the proposals that no client asks for, for example to follow the topology's voters.
+//!
+//! The caller does the I/O. [`Catalogue::tick`] returns the requests to send, [`Catalogue::handle`] responds to one,
+//! and [`Catalogue::reply`] takes a response. Before the caller sends a response, it makes [`Catalogue::state`] and
+//! [`Catalogue::base`] durable, and puts their entries, the [`Table`], into force. A request to the node itself takes
+//! the same path.
 
 mod edition;
 mod edits;
@@ -24,7 +32,7 @@ use rondo_ring::{Epoch, NodeId, Random, Topology};
 use crate::consensus::decisions::{self, AcceptorState, Decided, Decisions, is_majority};
 use crate::records::registry::{Entry, Registry};
 pub use edition::{Amended, Base, Edition, Entries, Table, Writes};
-use edits::Edits;
+use edits::PendingEdits;
 pub use edits::{Edit, EditError, Edited};
 use fetch::Fetch;
 pub use message::{Answer, Page, Request};
@@ -33,13 +41,13 @@ use upkeep::Upkeep;
 
 /// Minimum time between two requests for a later edition.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
-/// Time after which a node that could not take a request gets it again.
+/// Time after which a node that was not ready for a request gets it again.
 const REPEAT_AFTER: Duration = Duration::from_millis(100);
 
-/// What this node believes about the members.
+/// This node's current view of the cluster, which the caller passes to each [`Catalogue::tick`].
 #[derive(Debug)]
 pub struct Situation<'a> {
-    /// The latest topology that it knows.
+    /// The latest topology that this node knows.
     pub topology: &'a Topology,
     /// The members that are down.
     pub down: BTreeSet<NodeId>,
@@ -47,40 +55,51 @@ pub struct Situation<'a> {
     pub silent: BTreeSet<NodeId>,
     /// The round trip to the farthest member. Zero within a data centre.
     pub distance: Duration,
-    /// Whether this node serves requests. Until then it only learns.
+    /// Whether this node serves requests. Until then it only catches up with the other members.
     pub is_serving: bool,
 }
 
 impl Situation<'_> {
+    /// The members that have not been given up as lost.
     fn members(&self) -> BTreeSet<NodeId> {
         self.topology.members().iter().filter(|member| member.role != Role::Lost).map(|member| member.id).collect()
     }
 }
 
-/// The part of one member in the decisions about the catalogue.
+/// The state machine with which one member takes part in the decisions about the catalogue.
 pub struct Catalogue {
     this: NodeId,
     decisions: Decisions<Edition>,
     /// The base of the known edition (G22).
     base: Arc<Base>,
-    edits: Edits,
+    edits: PendingEdits,
     fetch: Option<Fetch>,
     takeover: Takeover,
     upkeep: Upkeep,
-    /// The members that have told their edition to this process.
+    /// The members that have responded when this process asked for their edition.
     informants: BTreeSet<NodeId>,
-    /// The edition that each member has last named to this process.
-    heard: BTreeMap<NodeId, Epoch>,
-    /// The last request from which each voter has abstained, and when to repeat it.
-    repeats: BTreeMap<NodeId, (Duration, Request)>,
+    /// The epoch of the last edition that each member has reported to this process.
+    reported_epochs: BTreeMap<NodeId, Epoch>,
+    /// For each voter that has abstained, the request to send again.
+    retries: BTreeMap<NodeId, Retry>,
+    /// Requests that wait for the next [`Catalogue::tick`].
     requests: Vec<(NodeId, Request)>,
+    /// The earliest time at which [`Catalogue::hear`] asks for a later edition again.
     next_ask: Duration,
     random: Random,
 }
 
+/// A request from which a voter has abstained.
+struct Retry {
+    request: Request,
+    due_at: Duration,
+}
+
 impl Catalogue {
-    /// `state` and `base`: as they were persisted. `prevails` selects the entries of registries that win over later ones
-    /// (G24). The node does not vote before [`Catalogue::confirm_disk`].
+    /// Continues from the persisted `state` and `base`. The node does not vote before [`Catalogue::confirm_disk`].
+    ///
+    /// `prevails` matters when the members' registries are merged (G24): an entry for which it is true wins even over
+    /// later versions for which it is false.
     pub fn new(
         this: NodeId,
         state: AcceptorState<Edition>,
@@ -93,13 +112,13 @@ impl Catalogue {
             this,
             decisions: Decisions::new(this, state, random.bits()),
             base,
-            edits: Edits::default(),
+            edits: PendingEdits::default(),
             fetch: None,
             takeover: Takeover::new(prevails),
             upkeep: Upkeep::default(),
             informants: BTreeSet::new(),
-            heard: BTreeMap::new(),
-            repeats: BTreeMap::new(),
+            reported_epochs: BTreeMap::new(),
+            retries: BTreeMap::new(),
             requests: Vec::new(),
             next_ask: Duration::ZERO,
             random,
@@ -135,21 +154,27 @@ impl Catalogue {
         self.decisions.distrust_disk();
     }
 
-    /// Whether half of the other members have told their edition to this process.
+    /// Whether half of the other members have responded when this process asked for their edition.
     pub fn is_informed(&self, topology: &Topology) -> bool {
         self.informants.len() >= topology.members().len() / 2
     }
 
-    /// Whether this node has the edition that another member has told this process, or a later one.
+    /// Whether this node has asked another member for its edition, and now has that edition or a later one.
     pub fn has_learnt(&self) -> bool {
-        let others = self.informants.iter().filter(|node| **node != self.this);
-        others.filter_map(|node| self.heard.get(node)).any(|epoch| *epoch <= self.known().epoch())
+        let mut others = self.informants.iter().filter(|node| **node != self.this);
+        others.any(|node| self.reported_epochs.get(node).is_some_and(|epoch| *epoch <= self.known().epoch()))
     }
 
-    /// Whether most voters have named their edition to this process, and this node has those editions.
+    /// Whether a majority of the voters has reported editions to this process that are no later than this node's.
     pub fn has_caught_up(&self, topology: &Topology) -> bool {
-        let not_ahead = self.heard.iter().filter(|(_, epoch)| **epoch <= self.known().epoch());
-        is_majority(&not_ahead.map(|(node, _)| *node).chain([self.this]).collect(), topology.voters())
+        let mut not_ahead = BTreeSet::from([self.this]);
+        for (&node, &epoch) in &self.reported_epochs {
+            if epoch <= self.known().epoch() {
+                not_ahead.insert(node);
+            }
+        }
+
+        is_majority(&not_ahead, topology.voters())
     }
 
     /// Whether this node is fetching the entries of a later edition.
@@ -159,23 +184,29 @@ impl Catalogue {
 
     /// Takes the epoch of the edition that another node uses, and asks for that edition if it is a later one.
     pub fn hear(&mut self, from: NodeId, epoch: Epoch, now: Duration) {
-        self.heard.insert(from, epoch);
+        self.reported_epochs.insert(from, epoch);
         if epoch > self.known().epoch() && now >= self.next_ask {
             self.next_ask = now + ASK_INTERVAL;
             self.decisions.ask([from]);
         }
     }
 
-    /// Answers a request. Clients must not change `registry` any more.
+    /// Responds to a request. Clients must no longer be able to change `registry`, because its entries may be imported
+    /// into the catalogue.
     pub fn handle(&mut self, from: NodeId, request: Request, registry: &Registry, now: Duration) -> Answer {
         match request {
+            // A node learns an edition only once it has all of its entries (G22).
             Request::Decision(decisions::Request::Learn(edition)) if self.lacks_base(&edition) => {
                 self.begin_fetch(from, edition, now);
                 Answer::Decision(decisions::Answer::Abstained)
             }
-            Request::Decision(request) => Answer::Decision(self.learning(|decisions| decisions.handle(request))),
-            Request::Base { of, after } => Answer::Base((of == self.base.of).then(|| self.base.page(&after))),
-            Request::Registry { after } => Answer::Registry(takeover::page(registry, &after)),
+            Request::Decision(request) => {
+                let response = self.keeping_base_current(|decisions| decisions.handle(request));
+                Answer::Decision(response)
+            }
+            Request::Base { of, after } if of == self.base.of => Answer::Base(Some(self.base.page(&after))),
+            Request::Base { .. } => Answer::Base(None),
+            Request::Registry { after } => Answer::Registry(takeover::registry_page(registry, &after)),
             Request::LacksVotes(after) => {
                 self.note_lost_votes(from, after);
                 Answer::Decision(self.decisions.handle(decisions::Request::Ask))
@@ -183,50 +214,83 @@ impl Catalogue {
         }
     }
 
-    /// Takes the answer of `from` to a request of this process. A request that got no answer need not be reported.
-    pub fn reply(&mut self, from: NodeId, request: &Request, answer: Answer, now: Duration) {
-        match (request, answer) {
-            (Request::Decision(request), Answer::Decision(answer)) => self.on_answer(from, request, answer, now),
+    /// Takes the response of `from` to a request that this process has sent. A request that got no response need not be
+    /// reported.
+    pub fn reply(&mut self, from: NodeId, request: &Request, response: Answer, now: Duration) {
+        match (request, response) {
+            (Request::Decision(request), Answer::Decision(response)) => {
+                self.note_response(from, request, &response, now);
+                self.apply_response(from, request, response, now);
+            }
             (Request::Base { .. }, Answer::Base(page)) => self.on_page(request, page, now),
             (Request::Registry { after }, Answer::Registry(page)) => {
-                self.requests.extend(self.takeover.take(from, after, page).map(|next| (from, next)));
+                if let Some(next) = self.takeover.on_page(from, after, page) {
+                    self.requests.push((from, next));
+                }
             }
             _ => {}
         }
     }
 
-    fn on_answer(
+    /// Records what a Paxos response says about its sender.
+    fn note_response(
         &mut self,
         from: NodeId,
         request: &decisions::Request<Edition>,
-        answer: decisions::Answer<Edition>,
+        response: &decisions::Answer<Edition>,
         now: Duration,
     ) {
         use decisions::Answer::{Abstained, Known, Learnt};
-        if let Known(edition) = &answer {
-            self.heard.insert(from, edition.epoch());
+
+        if let Known(edition) = response {
+            self.reported_epochs.insert(from, edition.epoch());
         }
-        match (request, &answer) {
-            (decisions::Request::Ask, _) => drop(self.informants.insert(from)),
-            (decisions::Request::Learn(edition), Learnt | Known(_)) => self.edits.confirm(from, edition.epoch()),
-            // A voter that has just started, or fetches entries, is ready long before the next ballot.
-            (_, Abstained) => drop(self.repeats.insert(from, (now + REPEAT_AFTER, Request::Decision(request.clone())))),
-            _ => {}
-        }
-        match answer {
-            Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
-            Known(edition) if edition.position() == self.known().position() && edition != *self.known() => {
-                self.upkeep.forked_at = Some(edition.position());
+
+        match (request, response) {
+            (decisions::Request::Ask, _) => {
+                self.informants.insert(from);
             }
-            // Two recoveries that refuse each other do so in the topology too, which reports them.
-            answer => _ = self.learning(|decisions| decisions.reply(from, request, answer, now)),
+            (decisions::Request::Learn(edition), Learnt | Known(_)) => self.edits.confirm(from, edition.epoch()),
+            // A voter that has just started, or is fetching a base, will be ready long before the next ballot. So it
+            // gets the same request again.
+            (_, Abstained) => {
+                let retry = Retry { request: Request::Decision(request.clone()), due_at: now + REPEAT_AFTER };
+                self.retries.insert(from, retry);
+            }
+            _ => {}
         }
     }
 
-    /// Makes a call that may learn an edition, and keeps the base in step with it.
-    fn learning<T>(&mut self, call: impl FnOnce(&mut Decisions<Edition>) -> T) -> T {
+    /// Passes a Paxos response to the chain, unless it carries an edition that this node cannot simply learn.
+    fn apply_response(
+        &mut self,
+        from: NodeId,
+        request: &decisions::Request<Edition>,
+        response: decisions::Answer<Edition>,
+        now: Duration,
+    ) {
+        use decisions::Answer::Known;
+
+        match response {
+            Known(edition) if self.lacks_base(&edition) => self.begin_fetch(from, edition, now),
+            // Two editions at one position mean that voters with old disks have decided a second time (G25).
+            Known(edition) if edition.position() == self.known().position() && edition != *self.known() => {
+                self.upkeep.forked_at = Some(edition.position());
+            }
+            response => {
+                // A conflict between two recoveries is ignored here. The topology's chain has the same conflict, and
+                // reports it.
+                let _ = self.keeping_base_current(|decisions| decisions.reply(from, request, response, now));
+            }
+        }
+    }
+
+    /// Makes a call that may learn an edition, and replaces the base if the new edition needs another.
+    fn keeping_base_current<T>(&mut self, call: impl FnOnce(&mut Decisions<Edition>) -> T) -> T {
         let before = self.known().clone();
         let result = call(&mut self.decisions);
+
+        // The new base consists of the previous edition's entries. Any other base would have been fetched first.
         if !self.known().rests_on(&self.base) {
             self.base = Arc::new(before.table(&self.base).to_base());
         }
@@ -235,26 +299,33 @@ impl Catalogue {
 
     /// Proposes what is due, and returns the requests to send now. Must be called often, and after every other call.
     pub fn tick(&mut self, situation: &Situation<'_>, now: Duration) -> Vec<(NodeId, Request)> {
-        self.fetch.take_if(|fetch| fetch.is_overdue(now));
-        self.heard.retain(|node, _| situation.topology.member(*node).is_some());
-        self.end_proposal(situation, now);
+        if self.fetch.as_ref().is_some_and(|fetch| fetch.is_overdue(now)) {
+            self.fetch = None;
+        }
+        self.reported_epochs.retain(|node, _| situation.topology.member(*node).is_some());
+
+        self.advance_edits(situation, now);
         self.propose_edits(situation, now);
-        self.keep_up(situation, now);
+        self.run_upkeep(situation, now);
+
         for (to, request) in self.decisions.tick(now) {
             self.edits.note_sent(&request);
             self.requests.push((to, Request::Decision(request)));
         }
-        self.spread(situation, now);
-        self.repeat(now);
+        self.spread_edition(situation, now);
+        self.send_retries(now);
+
         std::mem::take(&mut self.requests)
     }
 
-    fn repeat(&mut self, now: Duration) {
+    /// Repeats the requests from which voters have abstained, as long as a proposal is under way.
+    fn send_retries(&mut self, now: Duration) {
         if !self.decisions.is_proposing() {
-            self.repeats.clear();
+            self.retries.clear();
         }
-        let due = self.repeats.iter().filter(|(_, (at, _))| *at <= now);
-        self.requests.extend(due.map(|(to, (_, request))| (*to, request.clone())));
-        self.repeats.retain(|_, (at, _)| *at > now);
+
+        for (voter, retry) in self.retries.extract_if(.., |_, retry| retry.due_at <= now) {
+            self.requests.push((voter, retry.request));
+        }
     }
 }

@@ -1,16 +1,24 @@
-//! The chain of decisions that changes the topology of a cluster (G12 to G16).
+//! A chain of values that the voters decide one after another. A cluster has one chain for its
+//! [`Topology`](rondo_ring::Topology), and one for its catalogue.
 //!
-//! A decided value names its voters, and a majority of them decides the next value. Each decision is one instance of
-//! single-decree Paxos (Lamport, *Paxos Made Simple*, 2001). Its voters never change, so nothing has to reconfigure
-//! itself (Lamport, Malkhi and Zhou, *Reconfiguring a State Machine*, 2010).
+//! Each decided value names its voters, and a majority of them decides the next value (G12). Each decision is one
+//! instance of single-decree Paxos (Lamport, *Paxos Made Simple*, 2001). The voters of an instance never change, so
+//! there is no reconfiguration protocol (Lamport, Malkhi and Zhou, *Reconfiguring a State Machine*, 2010).
 //!
-//! Every exchange is a request and its answer. [`Decisions::tick`] returns the requests to send, [`Decisions::handle`]
-//! answers a request, and [`Decisions::reply`] takes an answer. The driver makes [`Decisions::state`] durable before it
-//! sends an answer or acts on a new value. A request to the node itself takes the same way, so that its own vote is
+//! [`Decisions`] combines the two Paxos roles of one node, the `acceptor` and the `proposer`. The modules `topology`,
+//! `reports` and `recover` work out which topology to propose.
+//!
+//! Two failures go beyond what Paxos tolerates:
+//!
+//! - A node that was restored from an old copy of its disk *lacks votes*: it may have forgotten how it voted. So a node
+//!   abstains after each start, until its disk is confirmed or it learns a value that was decided since (G14).
+//! - If a majority of the voters is lost for good, nothing can be decided. A *recovery* then continues the chain, with
+//!   the agreement of all remaining members, the *survivors* (G16).
+//!
+//! The caller does the I/O. [`Decisions::tick`] returns the requests to send, [`Decisions::handle`] responds to a
+//! request, and [`Decisions::reply`] takes a response. The caller makes [`Decisions::state`] durable before it sends a
+//! response or acts on a new value. A request to the node itself takes the same path, so that the node's own vote is
 //! durable before it counts.
-//!
-//! The value of a cluster is its [`Topology`](rondo_ring::Topology). The modules `topology` and `recover` decide what to
-//! propose.
 
 mod acceptor;
 mod message;
@@ -36,14 +44,15 @@ pub(crate) use proposer::is_majority;
 pub use recover::{RecoverRefused, survivors};
 pub use reports::{Report, Reports, RequestedChange};
 
-/// Minimum time between two requests for a later value. An answer can be large.
+/// Minimum time between two requests for a later value, because the response can be large.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of members that are told a new value at once. The others hear of it by gossip and ask for it.
 const TOLD_MAX: usize = 16;
 
-/// A value that the chain consists of.
+/// The type of the values in a chain.
 pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
-    /// The minimum time that a proposer leaves to one with a higher ballot. Its wait ends when it learns the decision.
+    /// The minimum time for which a proposer pauses after another has outbid it. The pause ends early if the proposer
+    /// learns the decision.
     const YIELD: Duration = Duration::ZERO;
 
     /// The number of the value. Each value has a higher one than its predecessor.
@@ -67,7 +76,7 @@ pub trait Decided: Clone + Eq + Serialize + DeserializeOwned {
 /// How a proposal ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome<T> {
-    /// A later value was decided. It may be that of another proposer. Then the change must be computed again.
+    /// A later value was decided. If it is another proposer's value, the caller must compute its change again.
     Chosen(T),
     /// The proposal found no majority in time. It may still be decided later.
     NoMajority,
@@ -75,22 +84,26 @@ pub enum Outcome<T> {
     Unconfirmed(BTreeSet<NodeId>),
 }
 
-/// The part of one node in the chain of decisions.
+/// The state machine with which one node takes part in a chain of decisions.
 #[derive(Clone, Debug)]
 pub struct Decisions<T> {
     this: NodeId,
     acceptor: Acceptor<T>,
+    /// This node's proposal, while it is under way.
     proposer: Option<Proposer<T>>,
+    /// How the last proposal ended, until the caller takes it.
     outcome: Option<Outcome<T>>,
-    /// The highest round that this node has seen.
+    /// The highest round that this node has seen. Its next proposal begins above it.
     round: u64,
+    /// Requests that wait for the next [`Decisions::tick`].
     requests: Vec<(NodeId, Request<T>)>,
+    /// The earliest time at which [`Decisions::hear`] asks for a later value again.
     next_ask: Duration,
     random: Random,
 }
 
 impl<T: Decided> Decisions<T> {
-    /// `state`: as it was persisted. The node does not vote before [`Decisions::confirm_disk`].
+    /// Continues from the persisted `state`. The node abstains at first; see [`Decisions::votes`].
     pub fn new(this: NodeId, state: AcceptorState<T>, seed: u64) -> Self {
         Self {
             this,
@@ -104,7 +117,7 @@ impl<T: Decided> Decisions<T> {
         }
     }
 
-    /// The state that must be durable before an answer is sent.
+    /// The state that must be durable before a response is sent.
     pub fn state(&self) -> &AcceptorState<T> {
         self.acceptor.state()
     }
@@ -114,19 +127,23 @@ impl<T: Decided> Decisions<T> {
         &self.state().known
     }
 
-    /// Whether this node votes (G14). If it does not for long, it should propose an unchanged successor. Once that is
-    /// decided, it votes.
+    /// Whether this node votes. It abstains as long as its disk may lack votes (G14).
+    ///
+    /// A node that abstains for a long time should propose an unchanged successor. Once that is decided, it votes.
     pub fn votes(&self) -> bool {
         self.acceptor.votes()
     }
 
-    /// Notes that the disk is the one that this node last wrote, so it has all votes.
+    /// Notes that the disk is the one that this node last wrote, so no vote is forgotten.
     pub fn confirm_disk(&mut self) {
         self.acceptor.confirm_disk();
     }
 
-    /// Notes that the disk is an old copy, so votes may be missing. Until the state is durable, this must be repeated
-    /// after a restart. A proposal under way ends, since it does not show what was decided after this moment.
+    /// Notes that the disk is an old copy, so votes may be missing. If the node restarts before the state is durable,
+    /// the caller must call this again.
+    ///
+    /// A proposal under way ends. The node may vote again only after a decision that is made from now on, and a
+    /// proposal that began earlier cannot show that a decision is so recent.
     pub fn distrust_disk(&mut self) {
         self.acceptor.distrust_disk();
         self.end(Outcome::NoMajority);
@@ -142,7 +159,7 @@ impl<T: Decided> Decisions<T> {
         self.round = self.round.saturating_add(rounds);
     }
 
-    /// Ends the proposal under way, if there is one. What a voter has accepted may still be decided.
+    /// Ends the proposal under way, if there is one. A value that a voter has already accepted may still be decided.
     pub fn withdraw(&mut self) {
         self.end(Outcome::NoMajority);
     }
@@ -152,118 +169,148 @@ impl<T: Decided> Decisions<T> {
         self.outcome.take()
     }
 
-    /// Proposes a successor of the known value, in place of a proposal under way. If `value` does not follow the known
-    /// one, another was decided since it was computed, and this is the outcome.
+    /// Proposes a successor of the known value, in place of any proposal under way.
     pub fn propose(&mut self, value: T) {
         self.end(Outcome::NoMajority);
+
+        // Another value may have been decided since the caller computed this one. If so, that is the outcome.
         let known = self.known().clone();
         if value.epoch() <= known.epoch() {
             self.outcome = Some(Outcome::Chosen(known));
             return;
         }
+
         self.outcome = None;
         let round = self.round.max(self.state().promised.round);
         self.proposer = Some(Proposer::propose(self.this, known, value, round, self.random.bits()));
     }
 
-    /// Proposes a value for a cluster that has lost a majority of the voters for good (G16). Its recovery count must be
-    /// higher than that in [`AcceptorState::recovery`]. `survivors`: the nodes that must agree, usually all that are not
-    /// declared lost.
+    /// Proposes a value for a cluster that has lost a majority of its voters for good (G16).
+    ///
+    /// The value's recovery count must be higher than the count in [`AcceptorState::recovery`]. `survivors` are the
+    /// nodes that must agree, usually all members that are not declared lost.
     pub fn recover(&mut self, value: T, survivors: BTreeSet<NodeId>, now: Duration) {
         self.propose(value);
-        self.proposer = self.proposer.take().map(|proposer| proposer.recover(survivors, now));
+        if let Some(proposer) = &mut self.proposer {
+            proposer.begin_recovery(survivors, now);
+        }
     }
 
-    /// Asks these nodes for the latest value. For a node that starts, which may have missed many.
+    /// Asks these nodes for the latest value. A node does so when it starts, because it may have missed decisions.
     pub fn ask(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         let others = nodes.into_iter().filter(|node| *node != self.this);
         self.requests.extend(others.map(|node| (node, Request::Ask)));
     }
 
-    /// Takes the position that another node has reported. If it is later than that of the known value, the node is asked
-    /// for its value.
+    /// Takes the position that another node has reported, and asks that node for its value if the position is later
+    /// than this node's.
     pub fn hear(&mut self, from: NodeId, position: Position, now: Duration) -> Result<(), Conflict> {
-        if position.compare(self.known().position())?.is_gt() && now >= self.next_ask {
+        let is_later = position.compare(self.known().position())?.is_gt();
+        if is_later && now >= self.next_ask {
             self.next_ask = now + ASK_INTERVAL;
             self.requests.push((from, Request::Ask));
         }
         Ok(())
     }
 
-    /// Answers a request.
+    /// Responds to a request.
     pub fn handle(&mut self, request: Request<T>) -> Answer<T> {
-        let agreed = self.state().recovery;
-        let answer = self.acceptor.handle(request);
+        let recovery_before = self.state().recovery;
+        let response = self.acceptor.handle(request);
         self.end_if_decided();
-        // A ballot may count votes that their disks have forgotten since. The recovery would replace what it decides (G16).
-        if self.state().recovery != agreed && !self.proposer.as_ref().is_some_and(Proposer::is_recovery) {
+
+        // A node that agrees to a recovery abandons its own ordinary proposal (G16). That proposal may have counted
+        // votes that the voters' disks have since forgotten, and the recovery would replace whatever it decided.
+        let has_joined_recovery = self.state().recovery != recovery_before;
+        if has_joined_recovery && !self.is_proposing_recovery() {
             self.withdraw();
         }
-        answer
+        response
     }
 
     /// Returns the requests to send now, with their receivers. Must be called often, and after each reply.
     pub fn tick(&mut self, now: Duration) -> Vec<(NodeId, Request<T>)> {
-        if let Some(failure) = self.proposer.as_mut().and_then(|proposer| proposer.tick(now)) {
+        if let Some(proposer) = &mut self.proposer
+            && let Some(failure) = proposer.tick(now)
+        {
             self.end(failure);
         }
+
         let mut requests = std::mem::take(&mut self.requests);
-        requests.extend(self.proposer.iter_mut().flat_map(Proposer::take_requests));
+        if let Some(proposer) = &mut self.proposer {
+            requests.extend(proposer.take_requests());
+        }
         requests
     }
 
-    /// Takes the answer of `from` to a request of this process. A request that got no answer need not be reported. An
-    /// error is a case for the operator.
+    /// Takes the response of `from` to a request that this process has sent. A request that got no response need not be
+    /// reported. Only an operator can resolve a [`Conflict`].
     pub fn reply(
         &mut self,
         from: NodeId,
         request: &Request<T>,
-        answer: Answer<T>,
+        response: Answer<T>,
         now: Duration,
     ) -> Result<(), Conflict> {
-        match answer {
+        match response {
             Answer::Known(value) => self.acceptor.learn(value)?,
             Answer::Conflict(conflict) => return Err(conflict),
-            answer => self.on_vote(from, request, answer, now)?,
+            vote => self.on_vote(from, request, vote, now)?,
         }
+
         self.end_if_decided();
         Ok(())
     }
 
-    fn on_vote(
-        &mut self,
-        from: NodeId,
-        request: &Request<T>,
-        answer: Answer<T>,
-        now: Duration,
-    ) -> Result<(), Conflict> {
+    /// Passes a vote to the proposer. If the vote decides a value, this node announces and learns it.
+    fn on_vote(&mut self, from: NodeId, request: &Request<T>, vote: Answer<T>, now: Duration) -> Result<(), Conflict> {
         let Some(proposer) = &mut self.proposer else { return Ok(()) };
-        let decided = proposer.reply(from, request, answer, now);
+        let decided = proposer.reply(from, request, vote, now);
+
+        // If no successor had been decided when the proposal began, the next decision lets this node vote again (G14).
         if let Some(position) = proposer.without_successor() {
             self.acceptor.note_without_successor(position);
         }
+
         let Some(value) = decided else { return Ok(()) };
-        self.tell(&value);
+        self.announce(&value);
         self.acceptor.learn(value)
     }
 
-    /// Sends a new value to the voters of both values, who need it first, then to other members.
-    fn tell(&mut self, value: &T) {
-        let both = [self.known(), value];
-        let voters = both.iter().flat_map(|value| value.voters().iter().copied());
-        let members = both.iter().flat_map(|value| value.members());
-        let mut told = BTreeSet::from([self.this]);
-        let receivers: Vec<_> = voters.chain(members).filter(|&node| told.insert(node)).take(TOLD_MAX).collect();
-        self.requests.extend(receivers.into_iter().map(|node| (node, Request::Learn(value.clone()))));
+    /// Sends a newly decided value to up to [`TOLD_MAX`] other nodes. The old and the new voters come before the other
+    /// members, because they need it first.
+    fn announce(&mut self, decided: &T) {
+        let old_and_new = [self.known(), decided];
+        let voters = old_and_new.iter().flat_map(|value| value.voters().iter().copied());
+        let members = old_and_new.iter().flat_map(|value| value.members());
+
+        let mut receivers = Vec::new();
+        for node in voters.chain(members) {
+            if receivers.len() == TOLD_MAX {
+                break;
+            }
+            if node != self.this && !receivers.contains(&node) {
+                receivers.push(node);
+            }
+        }
+
+        self.requests.extend(receivers.into_iter().map(|node| (node, Request::Learn(decided.clone()))));
     }
 
-    /// Ends the proposal once a successor of its predecessor is known.
+    fn is_proposing_recovery(&self) -> bool {
+        self.proposer.as_ref().is_some_and(Proposer::is_recovery)
+    }
+
+    /// Ends the proposal under way if this node has learnt a new value since the proposal began.
     fn end_if_decided(&mut self) {
-        if self.proposer.as_ref().is_some_and(|proposer| proposer.after() != self.known().position()) {
+        if let Some(proposer) = &self.proposer
+            && proposer.after() != self.known().position()
+        {
             self.end(Outcome::Chosen(self.known().clone()));
         }
     }
 
+    /// Ends the proposal under way, if there is one, with this outcome.
     fn end(&mut self, outcome: Outcome<T>) {
         if let Some(proposer) = self.proposer.take() {
             self.round = self.round.max(proposer.round());
@@ -272,8 +319,10 @@ impl<T: Decided> Decisions<T> {
     }
 }
 
-/// The voter that should propose changes: the live one with the smallest id. This is a convention that avoids duels. If
-/// two nodes disagree about it, nothing is lost but time.
+/// The *driver*: the voter that should propose changes, which is the live one with the smallest id.
+///
+/// This is only a convention that keeps proposers from outbidding each other. If two nodes disagree about the driver,
+/// nothing is lost but time.
 pub fn driver(voters: &[NodeId], is_alive: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     voters.iter().copied().filter(|&voter| is_alive(voter)).min()
 }

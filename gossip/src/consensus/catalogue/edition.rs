@@ -1,5 +1,10 @@
-//! The decided value of the catalogue. It has only the recent changes, so a decision costs the same with few entries and
-//! with many. The other entries are in a base, which many editions share.
+//! The data of the catalogue: a map from names to values, which the voters decide one [`Edition`] at a time.
+//!
+//! An edition contains only the recent changes, so that a decision costs the same with few entries and with many. The
+//! other entries are in a [`Base`], a snapshot of an earlier edition that many editions share. When the recent changes
+//! have grown too large, the next edition takes its predecessor as a new base.
+//!
+//! A [`Table`] reads an edition together with its base, and a [`Draft`] builds the next edition.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,10 +16,12 @@ use serde::{Deserialize, Serialize};
 use super::Page;
 use crate::consensus::decisions::{Decided, Position, RecoveryId};
 
-/// Recent changes go into a new base when they have this many bytes for each entry of the old one.
+/// The recent changes go into a new base once they exceed this many bytes for each entry of the old base.
 const RECENT_BYTES_PER_ENTRY: usize = 16;
-/// The limits of that size.
-const RECENT_BYTES: (usize, usize) = (1 << 10, 32 << 10);
+/// The lower bound of that threshold, for a small base.
+const RECENT_BYTES_MIN: usize = 1 << 10;
+/// The upper bound of that threshold, for a large base.
+const RECENT_BYTES_MAX: usize = 32 << 10;
 /// An edition of this size takes no further edit.
 const EDITION_BYTES_MAX: usize = 64 << 10;
 /// The number of decisions whose proposals an edition remembers.
@@ -23,7 +30,7 @@ const PROPOSALS_KEPT: usize = 32;
 /// Names with their new values. `None` removes the entry.
 pub type Writes = Vec<(String, Option<String>)>;
 
-/// Named values: the catalogue, or the registry before it.
+/// Read access to named values: the catalogue, or the gossiped registry that a cluster uses until it has a catalogue.
 pub trait Entries {
     /// The value of a name.
     fn value(&self, name: &str) -> Option<&str>;
@@ -31,7 +38,7 @@ pub trait Entries {
     /// All names that have a value, with their values.
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_>;
 
-    /// The [`values`](Self::values) whose names begin like this.
+    /// The [`values`](Self::values) whose names begin with `prefix`.
     fn starting_with(&self, prefix: &'static str) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
         Box::new(self.values().filter(move |(name, _)| name.starts_with(prefix)))
     }
@@ -41,43 +48,58 @@ pub trait Entries {
         self.values().count()
     }
 
-    /// Whether the voters decide on these entries.
+    /// Whether the voters decide on these entries. False for the registry.
     fn are_decided(&self) -> bool;
 }
 
-/// One decision about the catalogue.
+/// One decided version of the catalogue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edition {
     pub(super) epoch: Epoch,
+    /// The random number of the last recovery; see [`RecoveryId`].
     pub(super) recovery_id: u64,
+    /// The nodes that decide the next edition.
     voters: Vec<NodeId>,
-    /// The topology from which the voters were taken.
+    /// The epoch of the topology from which the voters were taken.
     pub(super) topology: Epoch,
+    /// See [`Edition::is_complete`].
     pub(super) is_complete: bool,
     /// The earlier edition whose entries are the base.
     pub(super) base: Position,
-    /// The changes since that edition.
+    /// The changes since the base. `None` removes an entry.
     recent: BTreeMap<String, Option<String>>,
-    /// The random ids of the last proposals that were chosen, newest first.
+    /// The random ids of the last proposals that were chosen, newest first. They show a proposer whether its proposal
+    /// won, and show which editions this one descends from.
     proposals: Vec<u64>,
 }
 
 /// All entries of one edition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Base {
+    /// The position of that edition.
     pub(super) of: Position,
     pub(super) entries: BTreeMap<String, String>,
 }
 
-/// The entries of an edition.
+/// The entries of an edition: its base, overlaid with its recent changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Table<'a> {
     edition: &'a Edition,
     base: &'a Base,
 }
 
+/// What became of a proposal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProposalFate {
+    Chosen,
+    NotChosen,
+    /// The decision is not known, or is too long ago for an edition to remember.
+    Unknown,
+}
+
 impl Edition {
-    /// The first edition, which every member derives from the founding. It rests on the default base.
+    /// The first edition, which every member derives from the cluster's first topology. It rests on the empty default
+    /// base.
     pub fn first(bootstrapped: &Topology) -> Self {
         Self {
             epoch: Epoch(1),
@@ -91,12 +113,12 @@ impl Edition {
         }
     }
 
-    /// Whether the registries of the members were taken over (G24). Until then they stay in force.
+    /// Whether the catalogue has imported the registries of all members (G24). Until then the registries stay in force.
     pub fn is_complete(&self) -> bool {
         self.is_complete
     }
 
-    /// Whether this is the base of the edition.
+    /// Whether `base` is this edition's base.
     pub fn rests_on(&self, base: &Base) -> bool {
         self.base == base.of
     }
@@ -106,10 +128,16 @@ impl Edition {
         Table { edition: self, base }
     }
 
-    /// Whether this edition is the earlier one, or is known to descend from it. Positions do not show that: voters with old
-    /// disks can decide a second time (G25).
+    /// Whether this edition is `earlier` itself, or is known to descend from it.
+    ///
+    /// Positions cannot show this, because voters that were restored from old disks can decide the same position a
+    /// second time (G25).
     pub fn follows(&self, earlier: &Self) -> bool {
-        earlier.proposals.first().is_none_or(|last| self.proposals.contains(last))
+        match earlier.proposals.first() {
+            Some(its_proposal) => self.proposals.contains(its_proposal),
+            // Only the first edition has no proposal.
+            None => true,
+        }
     }
 
     /// Whether the proposer of this edition knew a later topology.
@@ -117,25 +145,34 @@ impl Edition {
         self.topology > topology.epoch()
     }
 
-    /// Whether its proposer knew this topology, or a later one.
+    /// Whether the proposer of this edition knew this topology, or a later one.
     pub fn has_followed(&self, topology: &Topology) -> bool {
         self.topology >= topology.epoch()
     }
 
-    /// The names whose values may differ from those of an earlier edition. `None` if this one does not reach back so far.
+    /// The names whose values may differ from those of an earlier edition. `None` if this edition's recent changes do
+    /// not reach back to it.
     pub fn changed_since(&self, earlier: &Self) -> Option<Vec<&str>> {
         let reaches_back =
             earlier.recovery_id() == self.recovery_id() && (self.base.epoch..=self.epoch).contains(&earlier.epoch);
-        (reaches_back && self.follows(earlier)).then(|| self.recent.keys().map(String::as_str).collect())
+        if !reaches_back || !self.follows(earlier) {
+            return None;
+        }
+
+        Some(self.recent.keys().map(String::as_str).collect())
     }
 
-    /// Whether the proposal with this id became the successor of the edition `after`. `None` if that is too long ago.
-    pub(super) fn has_chosen(&self, proposal: u64, after: Epoch) -> Option<bool> {
-        let is_chosen = self.proposals.contains(&proposal);
-        (is_chosen || self.epoch.version() <= after.version() + PROPOSALS_KEPT as u64).then_some(is_chosen)
+    /// Whether the proposal with this id became the successor of the edition `after`.
+    pub(super) fn fate_of(&self, proposal: u64, after: Epoch) -> ProposalFate {
+        if self.proposals.contains(&proposal) {
+            return ProposalFate::Chosen;
+        }
+
+        let remembers_successor = self.epoch.version() <= after.version() + PROPOSALS_KEPT as u64;
+        if remembers_successor { ProposalFate::NotChosen } else { ProposalFate::Unknown }
     }
 
-    /// Whether the voters of this topology are to take over.
+    /// Whether `topology` is newer than the one that this edition took its voters from, and has other voters.
     pub(super) fn lags_behind(&self, topology: &Topology) -> bool {
         topology.epoch() > self.topology && topology.voters() != self.voters
     }
@@ -168,13 +205,16 @@ impl Default for Base {
 }
 
 impl Base {
+    /// The page of entries that begins after this name.
     pub(super) fn page(&self, after: &str) -> Page<(String, String)> {
         let rest = self.entries.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
-        Page::of(rest.map(|(name, value)| (name.clone(), value.clone())), |(name, value)| name.len() + value.len())
+        let entries = rest.map(|(name, value)| (name.clone(), value.clone()));
+        Page::of(entries, |(name, value)| name.len() + value.len())
     }
 }
 
 impl Table<'_> {
+    /// Copies the entries into a base for later editions.
     pub(super) fn to_base(self) -> Base {
         let entries = self.values().map(|(name, value)| (name.into(), value.into())).collect();
         Base { of: self.edition.position(), entries }
@@ -183,23 +223,34 @@ impl Table<'_> {
 
 impl Entries for Table<'_> {
     fn value(&self, name: &str) -> Option<&str> {
-        self.edition.recent.get(name).map_or_else(|| self.base.entries.get(name).map(String::as_str), Option::as_deref)
+        match self.edition.recent.get(name) {
+            Some(changed) => changed.as_deref(),
+            None => self.base.entries.get(name).map(String::as_str),
+        }
     }
 
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
-        changed(self.base.entries.iter().map(|(name, value)| (name.as_str(), value.as_str())), &self.edition.recent)
+        let base = self.base.entries.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        overlay(base, &self.edition.recent)
     }
 
     fn starting_with(&self, prefix: &'static str) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
-        let rest = self.base.entries.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        let base = rest.map(|(name, value)| (name.as_str(), value.as_str()));
         let has_prefix = move |(name, _): &(&str, &str)| name.starts_with(prefix);
-        Box::new(changed(base.take_while(has_prefix), &self.edition.recent).filter(has_prefix))
+
+        let rest = self.base.entries.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        let base = rest.map(|(name, value)| (name.as_str(), value.as_str())).take_while(has_prefix);
+
+        // The overlay adds all recent changes, whatever their names.
+        Box::new(overlay(base, &self.edition.recent).filter(has_prefix))
     }
 
     fn count(&self) -> usize {
-        let (base, recent) = (&self.base.entries, &self.edition.recent);
-        base.len() + recent.values().flatten().count() - recent.keys().filter(|name| base.contains_key(*name)).count()
+        let base = &self.base.entries;
+        let recent = &self.edition.recent;
+
+        let written = recent.values().filter(|value| value.is_some()).count();
+        let replaced_or_removed = recent.keys().filter(|name| base.contains_key(*name)).count();
+        base.len() + written - replaced_or_removed
     }
 
     fn are_decided(&self) -> bool {
@@ -207,21 +258,29 @@ impl Entries for Table<'_> {
     }
 }
 
-/// Entries with changes that are not decided. `None` removes an entry.
+/// A table, overlaid with *amendments*: changes that are in force on this node although they are not decided. A node
+/// uses them to keep what voters with old disks have forgotten (G25). `None` removes an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Amended<'a>(pub Table<'a>, pub &'a BTreeMap<String, Option<String>>);
 
 impl Entries for Amended<'_> {
     fn value(&self, name: &str) -> Option<&str> {
-        self.1.get(name).map_or_else(|| self.0.value(name), Option::as_deref)
+        let Self(table, amendments) = self;
+        match amendments.get(name) {
+            Some(amended) => amended.as_deref(),
+            None => table.value(name),
+        }
     }
 
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
-        changed(self.0.values(), self.1)
+        let Self(table, amendments) = self;
+        overlay(table.values(), amendments)
     }
 
     fn starting_with(&self, prefix: &'static str) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
-        Box::new(changed(self.0.starting_with(prefix), self.1).filter(move |(name, _)| name.starts_with(prefix)))
+        let Self(table, amendments) = self;
+        let entries = overlay(table.starting_with(prefix), amendments);
+        Box::new(entries.filter(move |(name, _)| name.starts_with(prefix)))
     }
 
     fn are_decided(&self) -> bool {
@@ -233,45 +292,68 @@ impl Entries for Amended<'_> {
 pub(super) struct Draft<'a> {
     before: Table<'a>,
     pub(super) edition: Edition,
+    /// The estimated size of the edition's recent changes.
     bytes: usize,
+    /// The number of names that have a value.
     count: usize,
 }
 
 impl<'a> Draft<'a> {
-    /// Begins with the same entries, and with the voters of the topology if that is a later one.
+    /// Begins a successor with the same entries as `before`. `proposal` is the random id of the proposal.
     pub(super) fn new(before: Table<'a>, topology: &Topology, proposal: u64) -> Self {
         let mut edition = before.edition.clone();
         edition.epoch = edition.epoch.next_version().unwrap_or(edition.epoch);
         edition.proposals.insert(0, proposal);
         edition.proposals.truncate(PROPOSALS_KEPT);
+
+        // The catalogue's voters follow the topology's (G23).
         if topology.epoch() > edition.topology {
-            (edition.topology, edition.voters) = (topology.epoch(), topology.voters().to_vec());
+            edition.topology = topology.epoch();
+            edition.voters = topology.voters().to_vec();
         }
+
+        // If the recent changes have grown too large, the previous edition becomes the new base.
         let mut bytes = edition.recent.iter().map(|(name, value)| size_of_write(name, value.as_deref())).sum();
-        if bytes > (before.base.entries.len() * RECENT_BYTES_PER_ENTRY).clamp(RECENT_BYTES.0, RECENT_BYTES.1) {
-            (edition.base, edition.recent, bytes) = (before.edition.position(), BTreeMap::new(), 0);
+        let threshold = (before.base.entries.len() * RECENT_BYTES_PER_ENTRY).clamp(RECENT_BYTES_MIN, RECENT_BYTES_MAX);
+        if bytes > threshold {
+            edition.base = before.edition.position();
+            edition.recent.clear();
+            bytes = 0;
         }
+
         Self { before, edition, bytes, count: before.count() }
     }
 
+    /// Whether the draft can take another edit.
     pub(super) fn has_room(&self) -> bool {
         self.bytes < EDITION_BYTES_MAX
     }
 
-    pub(super) fn write(&mut self, (name, value): (String, Option<String>)) {
+    /// Sets an entry, or removes it if `value` is `None`.
+    pub(super) fn write(&mut self, name: String, value: Option<String>) {
         self.bytes += size_of_write(&name, value.as_deref());
-        self.count = self.count + usize::from(value.is_some()) - usize::from(self.value(&name).is_some());
+
+        if value.is_some() {
+            self.count += 1;
+        }
+        if self.value(&name).is_some() {
+            self.count -= 1;
+        }
+
         self.edition.recent.insert(name, value);
     }
 }
 
 impl Entries for Draft<'_> {
     fn value(&self, name: &str) -> Option<&str> {
-        self.edition.recent.get(name).map_or_else(|| self.before.value(name), Option::as_deref)
+        match self.edition.recent.get(name) {
+            Some(changed) => changed.as_deref(),
+            None => self.before.value(name),
+        }
     }
 
     fn values(&self) -> Box<dyn Iterator<Item = (&str, &str)> + '_> {
-        changed(self.before.values(), &self.edition.recent)
+        overlay(self.before.values(), &self.edition.recent)
     }
 
     fn count(&self) -> usize {
@@ -283,12 +365,14 @@ impl Entries for Draft<'_> {
     }
 }
 
-fn changed<'a>(
-    before: impl Iterator<Item = (&'a str, &'a str)> + 'a,
+/// The `entries` with `changes` applied. The unchanged entries come first, so the result is not sorted by name.
+fn overlay<'a>(
+    entries: impl Iterator<Item = (&'a str, &'a str)> + 'a,
     changes: &'a BTreeMap<String, Option<String>>,
 ) -> Box<dyn Iterator<Item = (&'a str, &'a str)> + 'a> {
-    let new = changes.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)));
-    Box::new(before.filter(|(name, _)| !changes.contains_key(*name)).chain(new))
+    let unchanged = entries.filter(|(name, _)| !changes.contains_key(*name));
+    let written = changes.iter().filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)));
+    Box::new(unchanged.chain(written))
 }
 
 fn size_of_write(name: &str, value: Option<&str>) -> usize {

@@ -1,11 +1,19 @@
-//! The edits of this node's clients: they wait, are proposed together, and spread to the members (G21).
+//! The edits that this node's clients make to the catalogue. An edit passes through three stages:
+//!
+//! 1. It *waits* until this node can make a proposal.
+//! 2. It is *proposed*, together with the other waiting edits, as the next edition of the catalogue. If another node's
+//!    proposal wins, the edit waits again, and is then applied to the newer entries.
+//! 3. Once it is decided, it *spreads*: this node sends the edition to all members before it acknowledges the edit, so
+//!    that the client's next request finds the change on any node.
+//!
+//! An edit is applied at most once, and is acknowledged only after a majority of the voters has it (G21).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use rondo_ring::{Epoch, NodeId};
 
-use super::edition::Draft;
+use super::edition::{Draft, ProposalFate};
 use super::{Catalogue, Edition, Entries, REPEAT_AFTER, Request, Situation, Writes};
 use crate::consensus::decisions::{self, Ballot, Decided, Outcome};
 
@@ -13,13 +21,15 @@ use crate::consensus::decisions::{self, Ballot, Decided, Outcome};
 const WAITING_MAX: usize = 256;
 /// An edit fails if it is not decided within this time.
 const DECISION_MAX: Duration = Duration::from_secs(8);
-/// The same while most voters are down. One that has just started may still count as down.
+/// While most voters are down, an edit fails after this time instead. It does not fail at once, because a voter that
+/// has just started may still count as down.
 const HOPELESS_MAX: Duration = Duration::from_millis(500);
-/// A decided edit waits this long until it is in force here and on half of the members.
+/// A decided edit waits at most this long to come into force on this node and on half of the members.
 const SPREADING_MAX: Duration = Duration::from_secs(4);
-/// For the others it waits this long, and twice the time of the decision. The disk of one may hang.
+/// The wait for the remaining members is shorter, because the disk of one of them may hang. It is this time, plus twice
+/// the time that the decision took, plus [`STRAGGLERS_TRIPS`] round trips.
 const STRAGGLERS_MAX: Duration = Duration::from_millis(400);
-/// And this many round trips, in which a far member is told over a new connection.
+/// The number of round trips that it takes to tell a distant member over a new connection.
 const STRAGGLERS_TRIPS: u32 = 6;
 
 /// The result of an edit: the members that have it in force.
@@ -27,7 +37,7 @@ pub type Edited = Result<BTreeSet<NodeId>, EditError>;
 
 /// A client's change of the catalogue.
 pub trait Edit: Send {
-    /// Returns what to write. If another proposal is chosen, it is called again with the later entries.
+    /// Returns what to write. If another proposal is chosen, this is called again with the newer entries.
     fn apply(&mut self, entries: &dyn Entries) -> Writes;
 
     /// Takes the result. After a success, the last call of [`apply`](Self::apply) is the one that was decided.
@@ -55,83 +65,131 @@ pub enum EditError {
     NotInForce,
 }
 
-/// An edit, and when it arrived.
-type Waiting = (Box<dyn Edit>, Duration);
-
-/// All edits that have no result yet.
-#[derive(Default)]
-pub(super) struct Edits {
-    waiting: VecDeque<Waiting>,
-    proposal: Option<Proposal>,
-    spreading: Vec<Spreading>,
-    next_telling: Duration,
-    /// The ballot that this node has last promised, and since when.
-    promised: (Ballot, Duration),
+/// An edit that has no result yet.
+struct PendingEdit {
+    edit: Box<dyn Edit>,
+    arrived_at: Duration,
 }
 
+/// All edits that have no result yet, by stage.
+#[derive(Default)]
+pub(super) struct PendingEdits {
+    waiting: VecDeque<PendingEdit>,
+    proposal: Option<Proposal>,
+    spreading: Vec<DecidedEdits>,
+    /// When to send the edition again to the members that have not confirmed it.
+    next_spread: Duration,
+    /// The ballot that this node has last promised as a voter.
+    promised: Ballot,
+    /// When that promise was first noticed.
+    promised_at: Duration,
+}
+
+/// The edits that this node is proposing.
 struct Proposal {
+    /// A random id, by which this node recognises its proposal in later editions.
     id: u64,
+    /// The epoch of the edition to which the edits were applied.
     after: Epoch,
     /// Oldest first, and not empty.
-    edits: Vec<Waiting>,
-    /// Whether a voter was asked to accept it. From then on, another proposer can complete it.
+    edits: Vec<PendingEdit>,
+    /// Whether a voter was asked to accept the proposal. From then on, another proposer can complete it.
     is_offered: bool,
 }
 
-struct Spreading {
+/// The edits of one decided edition, while it spreads to the members.
+struct DecidedEdits {
     epoch: Epoch,
-    edits: Vec<Waiting>,
-    since: Duration,
+    /// Oldest first, and not empty.
+    edits: Vec<PendingEdit>,
+    decided_at: Duration,
+    /// The members that have the edition in force, or a later one.
     confirmed: BTreeSet<NodeId>,
 }
 
-impl Edits {
+impl PendingEdit {
+    fn has_waited(&self, time: Duration, now: Duration) -> bool {
+        now >= self.arrived_at + time
+    }
+}
+
+impl PendingEdits {
     pub(super) fn are_proposed(&self) -> bool {
         self.proposal.is_some()
     }
 
     /// Notes that a member has this edition in force, or a later one.
     pub(super) fn confirm(&mut self, member: NodeId, epoch: Epoch) {
-        for spreading in self.spreading.iter_mut().filter(|spreading| spreading.epoch <= epoch) {
-            spreading.confirmed.insert(member);
+        for decided in &mut self.spreading {
+            if decided.epoch <= epoch {
+                decided.confirmed.insert(member);
+            }
         }
     }
 
+    /// Takes a Paxos request that this node sends, to notice when its edits are offered to a voter.
     pub(super) fn note_sent(&mut self, request: &decisions::Request<Edition>) {
-        if let (Some(proposal), decisions::Request::Accept { value, .. }) = (&mut self.proposal, request) {
-            proposal.is_offered |= value.has_chosen(proposal.id, proposal.after) == Some(true);
+        let Some(proposal) = &mut self.proposal else { return };
+
+        // The request may instead carry another node's edition, which Paxos has made this node adopt.
+        if let decisions::Request::Accept { value, .. } = request
+            && value.fate_of(proposal.id, proposal.after) == ProposalFate::Chosen
+        {
+            proposal.is_offered = true;
         }
     }
 
-    /// Edits are proposed again only if it is certain that they were not chosen. Otherwise one could be applied twice.
+    /// Moves the proposed edits on when their proposal has ended.
     fn on_outcome(&mut self, outcome: &Outcome<Edition>, now: Duration) {
         let Some(Proposal { id, after, edits, is_offered }) = self.proposal.take() else { return };
-        let chosen = if let Outcome::Chosen(edition) = outcome { Some(edition) } else { None };
-        match (chosen, chosen.and_then(|edition| edition.has_chosen(id, after))) {
-            (Some(edition), Some(true)) => {
-                self.spreading.push(Spreading {
-                    epoch: edition.epoch(),
-                    edits,
-                    since: now,
-                    confirmed: BTreeSet::new(),
-                });
-                self.next_telling = now;
+
+        let mut fate = ProposalFate::Unknown;
+        if let Outcome::Chosen(edition) = outcome {
+            fate = edition.fate_of(id, after);
+            if fate == ProposalFate::Chosen {
+                let epoch = edition.epoch();
+                self.spreading.push(DecidedEdits { epoch, edits, decided_at: now, confirmed: BTreeSet::new() });
+                self.next_spread = now;
+                return;
             }
-            (_, None) if is_offered => finish(edits, &Err(EditError::Unconfirmed)),
-            _ => edits.into_iter().rev().for_each(|edit| self.waiting.push_front(edit)),
+        }
+
+        // Edits are proposed again only if it is certain that they were not chosen. Otherwise one could be applied
+        // twice (G21).
+        if fate == ProposalFate::Unknown && is_offered {
+            finish_all(edits, &Err(EditError::Unconfirmed));
+            return;
+        }
+
+        // The edits return to the front of the queue, in their original order.
+        for edit in edits.into_iter().rev() {
+            self.waiting.push_front(edit);
         }
     }
 }
 
-impl Spreading {
-    /// Whether the clients have waited enough. Their next request should find the change on any node.
-    fn is_over(&self, this: NodeId, situation: &Situation<'_>, now: Duration) -> bool {
+impl DecidedEdits {
+    /// Whether the clients should get their results now.
+    fn have_waited_enough(&self, this: NodeId, situation: &Situation<'_>, now: Duration) -> bool {
+        let waited = now - self.decided_at;
+        if waited >= SPREADING_MAX {
+            return true;
+        }
+
         let members = situation.members();
-        let has_reached_all = members.difference(&self.confirmed).all(|member| situation.silent.contains(member));
-        let has_reached_most = 2 * self.confirmed.len() >= members.len() && self.confirmed.contains(&this);
-        let (took, waited) = (self.since - self.edits[0].1, now - self.since);
-        let patience = STRAGGLERS_MAX + 2 * took + STRAGGLERS_TRIPS * situation.distance;
-        has_reached_most && (has_reached_all || waited >= patience) || waited >= SPREADING_MAX
+        let has_reached_half = 2 * self.confirmed.len() >= members.len();
+        if !has_reached_half || !self.confirmed.contains(&this) {
+            return false;
+        }
+
+        // Members that are suspect or down are not waited for.
+        let mut unconfirmed = members.difference(&self.confirmed);
+        if unconfirmed.all(|member| situation.silent.contains(member)) {
+            return true;
+        }
+
+        let decision_took = self.decided_at - self.edits[0].arrived_at;
+        waited >= STRAGGLERS_MAX + 2 * decision_took + STRAGGLERS_TRIPS * situation.distance
     }
 }
 
@@ -139,9 +197,10 @@ impl Catalogue {
     /// Takes an edit. It gets its result within 12 s.
     pub fn edit(&mut self, edit: Box<dyn Edit>, now: Duration) {
         if self.edits.waiting.len() >= WAITING_MAX {
-            return edit.finish(Err(EditError::Busy));
+            edit.finish(Err(EditError::Busy));
+            return;
         }
-        self.edits.waiting.push_back((edit, now));
+        self.edits.waiting.push_back(PendingEdit { edit, arrived_at: now });
     }
 
     /// Whether an edit has no result yet.
@@ -149,75 +208,110 @@ impl Catalogue {
         !self.edits.waiting.is_empty() || self.edits.are_proposed() || !self.edits.spreading.is_empty()
     }
 
-    /// Takes the outcome of the last proposal, and finishes the edits that have waited enough.
-    pub(super) fn end_proposal(&mut self, situation: &Situation<'_>, now: Duration) {
-        let patience = if self.has_live_majority(situation) { DECISION_MAX } else { HOPELESS_MAX };
-        let is_late = |(_, since): &Waiting| now >= *since + patience;
-        if self.edits.proposal.as_ref().is_some_and(|proposal| is_late(&proposal.edits[0])) {
+    /// Takes the outcome of the last proposal, and finishes the edits that have spread or timed out.
+    pub(super) fn advance_edits(&mut self, situation: &Situation<'_>, now: Duration) {
+        let timeout = if self.has_live_majority(situation) { DECISION_MAX } else { HOPELESS_MAX };
+
+        if let Some(proposal) = &self.edits.proposal
+            && proposal.edits[0].has_waited(timeout, now)
+        {
             self.decisions.withdraw();
         }
         if let Some(outcome) = self.decisions.take_outcome() {
             self.edits.on_outcome(&outcome, now);
         }
-        for over in self.edits.spreading.extract_if(.., |spreading| spreading.is_over(self.this, situation, now)) {
-            let is_in_force = over.confirmed.contains(&self.this);
-            finish(over.edits, &if is_in_force { Ok(over.confirmed) } else { Err(EditError::NotInForce) });
+
+        let spread =
+            self.edits.spreading.extract_if(.., |decided| decided.have_waited_enough(self.this, situation, now));
+        for decided in spread {
+            let is_in_force = decided.confirmed.contains(&self.this);
+            let result = if is_in_force { Ok(decided.confirmed) } else { Err(EditError::NotInForce) };
+            finish_all(decided.edits, &result);
         }
+
         let error = if self.takes_edits(situation) { EditError::NoMajority } else { EditError::AwaitsMembers };
-        let late = self.edits.waiting.iter().take_while(|edit| is_late(edit)).count();
-        finish(self.edits.waiting.drain(..late), &Err(error));
+        let timed_out = self.edits.waiting.iter().take_while(|edit| edit.has_waited(timeout, now)).count();
+        finish_all(self.edits.waiting.drain(..timed_out), &Err(error));
     }
 
+    /// Whether edits can be proposed. They cannot until the catalogue has imported the members' registries, nor while
+    /// it needs a recovery.
     fn takes_edits(&self, situation: &Situation<'_>) -> bool {
         self.known().is_complete() && !self.needs_recovery(situation)
     }
 
-    /// Whether another node is proposing, or has had no chance to since this node's last decision. A node with many
-    /// clients would otherwise win every time.
+    /// Whether this node should hold back its proposal for the sake of other nodes. Without this, a node with many
+    /// clients would win every time.
     fn is_turn_of_others(&mut self, now: Duration) -> bool {
         let promised = self.state().promised;
-        if promised != self.edits.promised.0 {
-            self.edits.promised = (promised, now);
+        if promised != self.edits.promised {
+            self.edits.promised = promised;
+            self.edits.promised_at = now;
         }
-        let has_competitor =
-            promised.round > 0 && promised.node != self.this && now < self.edits.promised.1 + Edition::YIELD;
-        has_competitor || self.edits.spreading.last().is_some_and(|last| now < last.since + REPEAT_AFTER)
+
+        // A recent promise to another node shows that it is proposing. Round 0 means that there is no promise.
+        let has_promised_another = promised.round > 0 && promised.node != self.this;
+        if has_promised_another && now < self.edits.promised_at + Edition::YIELD {
+            return true;
+        }
+
+        // Right after this node's last decision, the others have had no chance to propose yet.
+        self.edits.spreading.last().is_some_and(|last| now < last.decided_at + REPEAT_AFTER)
     }
 
-    /// Proposes the waiting edits, also those that write nothing: the entries that they have read may be outdated.
+    /// Proposes as many waiting edits as fit into one edition.
+    ///
+    /// An edit that writes nothing is proposed too, because the entries that it has read may be outdated.
     pub(super) fn propose_edits(&mut self, situation: &Situation<'_>, now: Duration) {
         if self.is_turn_of_others(now) || self.edits.are_proposed() || !self.takes_edits(situation) {
             return;
         }
-        let Some((_, since)) = self.edits.waiting.front() else { return };
-        // The node whose clients have waited longest goes first.
-        self.decisions.skip_rounds((now - *since).as_millis() as u64);
-        let (id, known, mut edits) = (self.random.bits(), self.decisions.known(), Vec::new());
+        let Some(oldest) = self.edits.waiting.front() else { return };
+
+        // The round rises by one for each millisecond of waiting, so the node whose clients have waited longest wins.
+        let waited = now - oldest.arrived_at;
+        self.decisions.skip_rounds(waited.as_millis() as u64);
+
+        let id = self.random.bits();
+        let known = self.decisions.known();
         let mut draft = Draft::new(known.table(&self.base), situation.topology, id);
+
+        let mut edits = Vec::new();
         while draft.has_room()
-            && let Some((mut edit, since)) = self.edits.waiting.pop_front()
+            && let Some(mut pending) = self.edits.waiting.pop_front()
         {
-            edit.apply(&draft).into_iter().for_each(|write| draft.write(write));
-            edits.push((edit, since));
+            for (name, value) in pending.edit.apply(&draft) {
+                draft.write(name, value);
+            }
+            edits.push(pending);
         }
+
         self.edits.proposal = Some(Proposal { id, after: known.epoch(), edits, is_offered: false });
         self.decisions.propose(draft.edition);
     }
 
-    /// Tells the known edition to the members that decided edits wait for.
-    pub(super) fn spread(&mut self, situation: &Situation<'_>, now: Duration) {
-        let Some(last) = self.edits.spreading.last().filter(|_| now >= self.edits.next_telling) else { return };
+    /// Sends the known edition to the members that have not confirmed this node's latest decided edits.
+    pub(super) fn spread_edition(&mut self, situation: &Situation<'_>, now: Duration) {
+        let Some(latest) = self.edits.spreading.last() else { return };
+        if now < self.edits.next_spread {
+            return;
+        }
+
         let learn = Request::Decision(decisions::Request::Learn(self.known().clone()));
-        for member in situation.members().difference(&last.confirmed) {
+        for member in situation.members().difference(&latest.confirmed) {
+            // Right after a decision, the chain has already queued the same request for the voters.
             let request = (*member, learn.clone());
             if !self.requests.contains(&request) {
                 self.requests.push(request);
             }
         }
-        self.edits.next_telling = now + REPEAT_AFTER;
+
+        self.edits.next_spread = now + REPEAT_AFTER;
     }
 }
 
-fn finish(edits: impl IntoIterator<Item = Waiting>, result: &Edited) {
-    edits.into_iter().for_each(|(edit, _)| edit.finish(result.clone()));
+fn finish_all(edits: impl IntoIterator<Item = PendingEdit>, result: &Edited) {
+    for pending in edits {
+        pending.edit.finish(result.clone());
+    }
 }

@@ -1,4 +1,8 @@
-//! A node that has missed many editions fetches the base of the latest one, page by page, before it learns it (G22).
+//! Lets a node catch up after it has missed many editions of the catalogue.
+//!
+//! An edition contains only the changes since its *base*, a snapshot of an earlier edition. A node must have all
+//! entries of the edition that it knows (G22). So if it hears of an edition whose base it neither has nor can compute,
+//! it first downloads that base from the sender, page by page, and learns the edition only then.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,14 +13,17 @@ use rondo_ring::NodeId;
 use super::{Base, Catalogue, Edition, Page, Request};
 use crate::consensus::decisions::{self, Decided};
 
-/// A fetch ends if a page takes this long. The next node that tells of a later edition is asked instead.
+/// A fetch ends if a page takes this long. A new one begins with the next node that reports a later edition.
 const PAGE_MAX: Duration = Duration::from_secs(1);
 
-/// A base on its way.
+/// The download of a base.
 pub(super) struct Fetch {
     from: NodeId,
+    /// The edition to learn once its base is complete.
     edition: Edition,
+    /// The entries of the base so far.
     entries: BTreeMap<String, String>,
+    /// When the current page was requested.
     asked_at: Duration,
 }
 
@@ -25,21 +32,33 @@ impl Fetch {
         now >= self.asked_at + PAGE_MAX
     }
 
+    /// The request for the next page.
     fn request(&self) -> Request {
-        Request::Base { of: self.edition.base, after: self.entries.keys().next_back().cloned().unwrap_or_default() }
+        let last_name = self.entries.keys().next_back().cloned();
+        Request::Base { of: self.edition.base, after: last_name.unwrap_or_default() }
     }
 }
 
 impl Catalogue {
-    /// Whether the edition is a later one, whose entries this node cannot compute.
+    /// Whether `edition` is later than the known one, and this node must fetch its base before it can learn it.
     pub(super) fn lacks_base(&self, edition: &Edition) -> bool {
         let known = self.known().position();
         let is_later = edition.position().compare(known).is_ok_and(|order| order.is_gt());
-        let has_position = edition.rests_on(&self.base) || edition.base == known;
-        // On another branch, the same position has other entries.
-        is_later && !(has_position && edition.follows(self.known()))
+        if !is_later {
+            return false;
+        }
+
+        // If voters with old disks have made the chain branch, a base with a familiar position can have other entries.
+        if !edition.follows(self.known()) {
+            return true;
+        }
+
+        let has_base = edition.rests_on(&self.base);
+        let can_compute_base = edition.base == known;
+        !has_base && !can_compute_base
     }
 
+    /// Begins to fetch the base of `edition`, unless a fetch is already under way.
     pub(super) fn begin_fetch(&mut self, from: NodeId, edition: Edition, now: Duration) {
         if self.fetch.is_none() {
             self.ask_for_page(Fetch { from, edition, entries: BTreeMap::new(), asked_at: now });
@@ -51,18 +70,27 @@ impl Catalogue {
         self.fetch = Some(fetch);
     }
 
+    /// Takes a page of the base. `page` is `None` if the sender has another base by now, which ends the fetch.
     pub(super) fn on_page(&mut self, request: &Request, page: Option<Page<(String, String)>>, now: Duration) {
         let Some(mut fetch) = self.fetch.take_if(|fetch| fetch.request() == *request) else { return };
         let from = fetch.from;
-        if let Some(page) = page.filter(|_| self.lacks_base(&fetch.edition)) {
+
+        // The fetch also ends if this node has caught up in another way.
+        if let Some(page) = page
+            && self.lacks_base(&fetch.edition)
+        {
             fetch.entries.extend(page.entries);
             if !page.is_last {
-                return self.ask_for_page(Fetch { asked_at: now, ..fetch });
+                fetch.asked_at = now;
+                self.ask_for_page(fetch);
+                return;
             }
+
             self.base = Arc::new(Base { of: fetch.edition.base, entries: fetch.entries });
             self.decisions.handle(decisions::Request::Learn(fetch.edition));
         }
-        // More may have been decided meanwhile.
+
+        // More editions may have been decided in the meantime.
         self.decisions.ask([from]);
     }
 }

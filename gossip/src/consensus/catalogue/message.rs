@@ -1,4 +1,8 @@
-//! The messages about the catalogue.
+//! The messages that members send each other about the catalogue.
+//!
+//! Besides the Paxos messages that decide each [`Edition`], there are two downloads, which go page by page. One is for
+//! an edition's *base*, the snapshot to which the edition's recent changes apply. The other is for a member's gossiped
+//! *registry*, which the catalogue imports once after an upgrade.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +13,7 @@ use crate::records::registry::Entry;
 /// A page ends once it has this many bytes.
 const PAGE_BYTES: usize = 256 << 10;
 
-/// A request of one member to another. The answer has the same name.
+/// A request of one member to another. The response is the variant of [`Answer`] with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
     /// A request about the decision on an edition.
@@ -26,14 +30,15 @@ pub enum Request {
         /// The name after which the page begins. Empty for the first page.
         after: String,
     },
-    /// Tells that the sender's disk may lack votes on the successor of this edition. The answer is that to a decision's `Ask`.
+    /// Reports that the sender has an old disk, and may have forgotten its votes on the successor of this edition. The
+    /// response is a `Decision` with the receiver's latest edition.
     LacksVotes(Position),
 }
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The answer about a decision. A node abstains from learning an edition until it has fetched its base.
+    /// The response about a decision. A node abstains from learning an edition until it has fetched its base.
     Decision(decisions::Answer<Edition>),
     /// Names and values. `None` if the sender has another base.
     Base(Option<Page<(String, String)>>),
@@ -51,14 +56,17 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
+    /// Fills a page from the front of `rest`. `size` returns the bytes of an entry.
     pub(super) fn of(mut rest: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Self {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         while bytes < PAGE_BYTES
             && let Some(entry) = rest.next()
         {
             bytes += size(&entry);
             entries.push(entry);
         }
+
         Self { entries, is_last: rest.next().is_none() }
     }
 }

@@ -1,4 +1,9 @@
-//! Takes over the registries of a cluster that was founded without a catalogue (G24).
+//! Imports the registries of a cluster that was bootstrapped without a catalogue.
+//!
+//! Before the catalogue, each member kept bucket properties and access tokens in a gossiped *registry*, and the
+//! registries of two members can differ. After the upgrade, one voter downloads every member's registry page by page,
+//! merges them, and proposes the result in one or more editions. The catalogue replaces the registries only once it has
+//! the entries of every member (G24).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +12,22 @@ use rondo_simulation::mutant;
 
 use super::edition::Draft;
 use super::{Entries, Page, Request, Writes};
-use crate::records::registry::{Entry, Registry};
+use crate::records::registry::{Entry, EntryVersion, Registry};
 
-/// The registries of all members, merged.
+/// The download and merge of all members' registries.
 pub(super) struct Takeover {
+    /// Selects the entries that win even over later versions. The server selects those of linearizable buckets.
     prevails: fn(&Entry) -> bool,
-    /// The last name that each member has sent. `None` once it has sent all.
-    progress: BTreeMap<NodeId, Option<String>>,
+    /// The members that have sent at least one page.
+    progress: BTreeMap<NodeId, DownloadProgress>,
     merged: BTreeMap<String, Entry>,
+}
+
+/// How much of its registry a member has sent.
+enum DownloadProgress {
+    /// All entries up to and including this name.
+    UpTo(String),
+    Complete,
 }
 
 impl Takeover {
@@ -22,55 +35,95 @@ impl Takeover {
         Self { prevails, progress: BTreeMap::new(), merged: BTreeMap::new() }
     }
 
+    /// Discards everything that was downloaded.
     pub(super) fn clear(&mut self) {
         *self = Self::new(self.prevails);
     }
 
-    fn request(&self, member: NodeId) -> Option<Request> {
-        let after = self.progress.get(&member).cloned().unwrap_or(Some(String::new()))?;
+    /// The request for a member's next page. `None` once the member has sent all.
+    fn next_request(&self, member: NodeId) -> Option<Request> {
+        let after = match self.progress.get(&member) {
+            None => String::new(),
+            Some(DownloadProgress::UpTo(name)) => name.clone(),
+            Some(DownloadProgress::Complete) => return None,
+        };
         Some(Request::Registry { after })
     }
 
     /// The requests for the next page of each member that has more.
     pub(super) fn requests(&self, members: BTreeSet<NodeId>) -> Vec<(NodeId, Request)> {
-        members.into_iter().filter_map(|member| Some((member, self.request(member)?))).collect()
+        members.into_iter().filter_map(|member| Some((member, self.next_request(member)?))).collect()
     }
 
-    /// Merges a page, and returns the request for the next one.
-    ///
-    /// The highest version wins, however far its clock was ahead. So every revocation wins: the node that made it had the
-    /// token's entry, and chose a higher version.
-    pub(super) fn take(&mut self, from: NodeId, after: &str, page: Page<Entry>) -> Option<Request> {
-        if self.request(from)? != (Request::Registry { after: after.into() }) {
+    /// Merges the page that begins after the name `after`, and returns the request for the next one.
+    pub(super) fn on_page(&mut self, from: NodeId, after: &str, page: Page<Entry>) -> Option<Request> {
+        // Requests are repeated, so a page can arrive more than once.
+        let expected = self.next_request(from)?;
+        if expected != (Request::Registry { after: after.into() }) {
             return None;
         }
-        self.progress.insert(from, page.entries.last().filter(|_| !page.is_last).map(|last| last.name.clone()));
-        let prevails = |entry: &Entry| (self.prevails)(entry) && !mutant("takes over the latest mode");
-        let rank = |entry: &Entry| (prevails(entry), entry.version, entry.value.clone());
-        for entry in page.entries.into_iter().filter(|it| it.value.is_some() || !mutant("takes over no revocation")) {
-            if self.merged.get(&entry.name).is_none_or(|held| *held != entry && rank(held) < rank(&entry)) {
-                self.merged.insert(entry.name.clone(), entry);
-            }
+
+        let progress = match page.entries.last() {
+            Some(last) if !page.is_last => DownloadProgress::UpTo(last.name.clone()),
+            _ => DownloadProgress::Complete,
+        };
+        self.progress.insert(from, progress);
+
+        for entry in page.entries {
+            self.merge(entry);
         }
-        self.request(from)
+        self.next_request(from)
     }
 
-    /// Writes as many of the differing entries as fit. The edition is complete if these are all.
+    /// Keeps the entry unless a better one with its name is already merged.
+    fn merge(&mut self, entry: Entry) {
+        let drops_revocations = mutant("takes over no revocation");
+        if drops_revocations && entry.value.is_none() {
+            return;
+        }
+
+        let wins = match self.merged.get(&entry.name) {
+            Some(held) => *held != entry && self.rank(held) < self.rank(&entry),
+            None => true,
+        };
+        if wins {
+            self.merged.insert(entry.name.clone(), entry);
+        }
+    }
+
+    /// Orders the entries with one name. A prevailing entry wins, and otherwise the highest version.
+    ///
+    /// A version counts however far ahead its clock was. So the revocation of a token always wins: the node that
+    /// revoked the token had its entry, and chose a higher version.
+    fn rank<'a>(&self, entry: &'a Entry) -> (bool, EntryVersion, Option<&'a str>) {
+        let mut prevails = (self.prevails)(entry);
+        if mutant("takes over the latest mode") {
+            prevails = false;
+        }
+        (prevails, entry.version, entry.value.as_deref())
+    }
+
+    /// Writes as many of the merged entries that the draft lacks as fit. The edition is complete if all of them fit.
     pub(super) fn fill(&self, draft: &mut Draft<'_>) {
         let differing = self.merged.values().filter(|entry| draft.value(&entry.name) != entry.value.as_deref());
         let mut writes: Writes = differing.map(|entry| (entry.name.clone(), entry.value.clone())).collect();
-        writes.retain(|_| !mutant("takes over no registry"));
+        if mutant("takes over no registry") {
+            writes.clear();
+        }
+
         while draft.has_room()
-            && let Some(write) = writes.pop()
+            && let Some((name, value)) = writes.pop()
         {
-            draft.write(write);
+            draft.write(name, value);
         }
         draft.edition.is_complete = writes.is_empty();
     }
 }
 
-pub(super) fn page(registry: &Registry, after: &str) -> Page<Entry> {
-    Page::of(registry.entries().skip_while(|entry| entry.name.as_str() <= after).cloned(), Entry::bytes)
+/// The page of this node's registry that begins after the name `after`.
+pub(super) fn registry_page(registry: &Registry, after: &str) -> Page<Entry> {
+    let rest = registry.entries().skip_while(|entry| entry.name.as_str() <= after);
+    Page::of(rest.cloned(), Entry::bytes)
 }
 
 impl Entries for Registry {

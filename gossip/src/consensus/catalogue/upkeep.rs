@@ -1,4 +1,16 @@
-//! What a node asks and proposes without a client (G23).
+//! The requests and proposals that the catalogue needs although no client has asked for them. They run on every tick.
+//!
+//! A node proposes a new edition in these cases:
+//!
+//! - It is *stalled*: it has been waiting for a decision for too long.
+//! - The chain has *forked*: a member knows another edition at the same position (G25).
+//! - It is the *driver*, the live voter with the smallest id, and has downloaded the members' registries, which the
+//!   catalogue must import after an upgrade (G24).
+//! - It is the driver, and the topology has other voters than the catalogue (G23).
+//!
+//! If no majority of the catalogue's voters can vote any more, the topology's first voter proposes a *recovery*
+//! instead, which needs the agreement of all members. That happens when voters were given up, or when they *lack
+//! votes*: a voter that was restored from an old disk abstains until the next decision (G14).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,137 +22,217 @@ use super::edition::Draft;
 use super::{Catalogue, Request, Situation};
 use crate::consensus::decisions::{Decided, Position, driver, is_majority};
 
-/// Interval at which a node repeats its questions to all members.
+/// Interval at which a node repeats the requests in this module.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
-/// A voter that has accepted an edition waits this long for the decision. Then it brings one about, so that an
-/// unconfirmed edit does not take effect much later. A node that does not vote waits as long (G14).
+/// A voter that has accepted an edition waits this long for the decision. Then it makes a proposal itself, so that an
+/// unconfirmed edit does not take effect much later. A node that abstains does the same, so that it can vote (G14).
 const STALLED_MAX: Duration = Duration::from_secs(3);
-/// A voter whose disk lacks votes says so after this time. Until then, the others may still decide without it.
+/// A voter whose disk lacks votes reports that after this time. Until then, the others may still decide without it.
 const LOST_VOTES_AFTER: Duration = Duration::from_secs(6);
 
-/// The timers.
+/// What the upkeep remembers between two ticks.
 #[derive(Default)]
 pub(super) struct Upkeep {
     next_round: Duration,
-    /// The edition after which this node waits for a decision, and since when.
-    stalled: Option<(Epoch, Duration)>,
-    /// The voters that have said so, and after which edition.
-    without_votes: Option<(Position, BTreeSet<NodeId>)>,
-    /// The voters that are no members any more.
+    awaited: Option<AwaitedDecision>,
+    lost_votes: Option<LostVotes>,
+    /// The catalogue's voters that are no longer members.
     gone: BTreeSet<NodeId>,
-    /// A position at which a member knows another edition. Only a further decision makes them equal (G25).
+    /// A position at which a member knows another edition than this node. Only a further decision reunites the two.
     pub(super) forked_at: Option<Position>,
 }
 
+/// A decision that this node waits for, because it has accepted an edition or because it abstains.
+#[derive(Clone, Copy)]
+struct AwaitedDecision {
+    /// The edition whose successor is to be decided.
+    after: Epoch,
+    since: Duration,
+}
+
+/// The voters that have reported that their disks lack votes.
+struct LostVotes {
+    /// The edition on whose successor they cannot vote.
+    after: Position,
+    voters: BTreeSet<NodeId>,
+}
+
 impl Catalogue {
-    pub(super) fn has_live_majority(&self, situation: &Situation<'_>) -> bool {
-        let voters = self.known().voters();
-        is_majority(&voters.iter().copied().filter(|voter| !situation.down.contains(voter)).collect(), voters)
-    }
-
-    /// Whether an operator has given up the voters: by a recovery, or by removing most of them. Or whether old disks have
-    /// left too few that can vote.
-    pub(super) fn needs_recovery(&self, situation: &Situation<'_>) -> bool {
-        let (then, now) = (self.known().topology, situation.topology.epoch());
-        now > then && (now.recovery() > then.recovery() || !is_majority(&situation.members(), self.known().voters()))
-            || self.has_lost_most_votes()
-    }
-
-    /// Such voters vote again only after a decision, which the others cannot make. So none can compete with a recovery.
-    fn has_lost_most_votes(&self) -> bool {
-        let voters = self.known().voters();
-        self.upkeep.without_votes.as_ref().is_some_and(|(after, unable)| {
-            let able =
-                voters.iter().copied().filter(|voter| !unable.contains(voter) && !self.upkeep.gone.contains(voter));
-            *after == self.known().position() && !is_majority(&able.collect(), voters)
-        })
-    }
-
-    pub(super) fn note_lost_votes(&mut self, voter: NodeId, after: Position) {
-        if after != self.known().position() || !self.known().voters().contains(&voter) || self.has_lost_most_votes() {
-            return;
-        }
-        self.upkeep.without_votes.take_if(|(earlier, _)| *earlier != after);
-        self.upkeep.without_votes.get_or_insert((after, BTreeSet::new())).1.insert(voter);
-        if self.has_lost_most_votes() {
-            self.decisions.withdraw();
-        }
-    }
-
-    fn note_gone_voters(&mut self, situation: &Situation<'_>) {
-        let is_known = !self.known().is_ahead_of(situation.topology);
-        let is_gone =
-            |voter: &NodeId| is_known && situation.topology.member(*voter).is_none_or(|it| it.role == Role::Lost);
-        self.upkeep.gone = self.known().voters().iter().copied().filter(is_gone).collect();
-    }
-
-    /// Tells the node that would [recover](Self::recover).
-    fn tell_lost_votes(&mut self, situation: &Situation<'_>, now: Duration) {
-        let is_due = |(after, since)| after == self.known().epoch() && now >= since + LOST_VOTES_AFTER;
-        if self.state().lacks_votes && self.upkeep.stalled.is_some_and(is_due) {
-            let request = Request::LacksVotes(self.known().position());
-            self.requests.extend(situation.topology.voters().first().map(|&first| (first, request)));
-        }
-    }
-
-    pub(super) fn keep_up(&mut self, situation: &Situation<'_>, now: Duration) {
+    /// Sends the periodic requests, and proposes an edition or a recovery if one is needed.
+    pub(super) fn run_upkeep(&mut self, situation: &Situation<'_>, now: Duration) {
         self.note_gone_voters(situation);
+
         let is_driver =
             driver(situation.topology.voters(), |voter| !situation.down.contains(&voter)) == Some(self.this);
-        let takes_over = is_driver && !self.known().is_complete();
-        if !takes_over {
+        let imports_registries = is_driver && !self.known().is_complete();
+        let registry_requests = if imports_registries {
+            self.takeover.requests(situation.members())
+        } else {
             self.takeover.clear();
-        }
-        let missing = if takes_over { self.takeover.requests(situation.members()) } else { Vec::new() };
-        let has_registries = takes_over && missing.is_empty();
+            Vec::new()
+        };
+        let has_all_registries = imports_registries && registry_requests.is_empty();
+
         if now >= self.upkeep.next_round {
             self.upkeep.next_round = now + ROUND_INTERVAL;
-            self.requests.extend(missing);
-            self.tell_lost_votes(situation, now);
+            self.requests.extend(registry_requests);
+            self.report_lost_votes(situation, now);
+
+            // A node that is starting asks each member for its edition until that member responds.
             if !situation.is_serving {
                 self.decisions.ask(situation.members().difference(&self.informants).copied());
             }
         }
-        let is_stalled = self.is_stalled(situation, now);
+
+        self.update_awaited_decision(situation, now);
+
         if !situation.is_serving || self.decisions.is_proposing() || self.edits.are_proposed() {
             return;
         }
-        let is_forked = self.upkeep.forked_at == Some(self.known().position());
-        let is_due =
-            is_stalled || is_forked || has_registries || is_driver && self.known().lags_behind(situation.topology);
         if self.needs_recovery(situation) {
             self.recover(situation, now);
-        } else if is_due && self.has_live_majority(situation) {
+            return;
+        }
+
+        let is_due = has_all_registries
+            || self.needs_decision(now)
+            || (is_driver && self.known().lags_behind(situation.topology));
+        if is_due && self.has_live_majority(situation) {
             let id = self.random.bits();
             let mut draft = Draft::new(self.table(), situation.topology, id);
-            if has_registries {
+            if has_all_registries {
                 self.takeover.fill(&mut draft);
             }
             self.decisions.propose(draft.edition);
         }
     }
 
-    fn is_stalled(&mut self, situation: &Situation<'_>, now: Duration) -> bool {
-        let epoch = self.known().epoch();
-        let waits = situation.is_serving && (self.state().accepted.is_some() || !self.decisions.votes());
-        let since = self.upkeep.stalled.filter(|(after, _)| *after == epoch).map_or(now, |(_, since)| since);
-        self.upkeep.stalled = waits.then_some((epoch, since));
-        waits && now >= since + STALLED_MAX
+    /// Whether this node is stalled or the chain has forked. Any decision resolves both.
+    fn needs_decision(&self, now: Duration) -> bool {
+        let is_stalled = self.has_awaited_decision_for(STALLED_MAX, now);
+        let is_forked = self.upkeep.forked_at == Some(self.known().position());
+        is_stalled || is_forked
     }
 
-    /// Continues with the latest edition that a member knows (G16). All must agree, so it costs nothing to leave this to
-    /// one node, and no two recoveries compete.
-    fn recover(&mut self, situation: &Situation<'_>, now: Duration) {
-        let members = situation.members();
-        if situation.topology.voters().first() != Some(&self.this) || !members.is_disjoint(&situation.down) {
+    /// Starts or stops the timer that measures how long this node has been waiting for a decision.
+    fn update_awaited_decision(&mut self, situation: &Situation<'_>, now: Duration) {
+        let is_waiting = self.state().accepted.is_some() || !self.decisions.votes();
+        if !situation.is_serving || !is_waiting {
+            self.upkeep.awaited = None;
             return;
         }
+
+        let after = self.known().epoch();
+        if self.upkeep.awaited.is_none_or(|awaited| awaited.after != after) {
+            self.upkeep.awaited = Some(AwaitedDecision { after, since: now });
+        }
+    }
+
+    /// Whether this node has been waiting this long for the successor of the known edition.
+    fn has_awaited_decision_for(&self, time: Duration, now: Duration) -> bool {
+        self.upkeep.awaited.is_some_and(|awaited| awaited.after == self.known().epoch() && now >= awaited.since + time)
+    }
+
+    /// Whether a majority of the catalogue's voters is not down.
+    pub(super) fn has_live_majority(&self, situation: &Situation<'_>) -> bool {
+        let voters = self.known().voters();
+        let live = voters.iter().copied().filter(|voter| !situation.down.contains(voter)).collect();
+        is_majority(&live, voters)
+    }
+
+    /// Whether the chain can continue only through a recovery.
+    pub(super) fn needs_recovery(&self, situation: &Situation<'_>) -> bool {
+        self.are_voters_given_up(situation) || self.has_lost_most_votes()
+    }
+
+    /// Whether an operator has given up the catalogue's voters, by recovering the topology or by removing most of them.
+    fn are_voters_given_up(&self, situation: &Situation<'_>) -> bool {
+        let followed = self.known().topology;
+        let current = situation.topology.epoch();
+        if current <= followed {
+            return false;
+        }
+
+        let was_recovered = current.recovery() > followed.recovery();
+        was_recovered || !is_majority(&situation.members(), self.known().voters())
+    }
+
+    /// Whether so many voters lack votes, or are gone, that the rest are not a majority.
+    ///
+    /// Voters that lack votes vote again only after a decision, which the rest cannot make. So no ordinary proposal can
+    /// compete with a recovery.
+    fn has_lost_most_votes(&self) -> bool {
+        let Some(lost) = &self.upkeep.lost_votes else { return false };
+        if lost.after != self.known().position() {
+            return false;
+        }
+
+        let voters = self.known().voters();
+        let can_vote = |voter: &NodeId| !lost.voters.contains(voter) && !self.upkeep.gone.contains(voter);
+        let able = voters.iter().copied().filter(can_vote).collect();
+        !is_majority(&able, voters)
+    }
+
+    /// Takes a voter's report that its disk may lack votes on the successor of the edition at `after`.
+    pub(super) fn note_lost_votes(&mut self, voter: NodeId, after: Position) {
+        if after != self.known().position() || !self.known().voters().contains(&voter) || self.has_lost_most_votes() {
+            return;
+        }
+
+        match &mut self.upkeep.lost_votes {
+            Some(lost) if lost.after == after => {
+                lost.voters.insert(voter);
+            }
+            _ => self.upkeep.lost_votes = Some(LostVotes { after, voters: BTreeSet::from([voter]) }),
+        }
+
+        // A proposal under way can no longer find a majority, and would only delay the recovery.
+        if self.has_lost_most_votes() {
+            self.decisions.withdraw();
+        }
+    }
+
+    /// Works out which of the catalogue's voters are no longer members.
+    fn note_gone_voters(&mut self, situation: &Situation<'_>) {
+        // If this node's topology is older than the edition's, a voter that is missing from it may be a new member.
+        if self.known().is_ahead_of(situation.topology) {
+            self.upkeep.gone.clear();
+            return;
+        }
+
+        let is_gone = |voter: &NodeId| situation.topology.member(*voter).is_none_or(|member| member.role == Role::Lost);
+        self.upkeep.gone = self.known().voters().iter().copied().filter(is_gone).collect();
+    }
+
+    /// If this node has lacked votes for long enough, reports that to the node that would [recover](Self::recover).
+    fn report_lost_votes(&mut self, situation: &Situation<'_>, now: Duration) {
+        if !self.state().lacks_votes || !self.has_awaited_decision_for(LOST_VOTES_AFTER, now) {
+            return;
+        }
+
+        if let Some(&first_voter) = situation.topology.voters().first() {
+            self.requests.push((first_voter, Request::LacksVotes(self.known().position())));
+        }
+    }
+
+    /// Proposes a recovery, which continues from the latest edition that any member knows (G16).
+    fn recover(&mut self, situation: &Situation<'_>, now: Duration) {
+        // All members must be up to agree, so it costs nothing to leave recoveries to one node. Then no two compete.
+        let members = situation.members();
+        let is_first_voter = situation.topology.voters().first() == Some(&self.this);
+        if !is_first_voter || !members.is_disjoint(&situation.down) {
+            return;
+        }
+
         let id = self.random.bits();
         let mut edition = Draft::new(self.table(), situation.topology, id).edition;
-        let count = u16::try_from(self.state().recovery.count.saturating_add(1)).ok();
-        if let Some(epoch) = count.and_then(|count| Epoch::new(count, edition.epoch.version())) {
-            (edition.epoch, edition.recovery_id) = (epoch, id);
-            self.decisions.recover(edition, members, now);
-        }
+
+        // The recovery's count is one higher than that of the last recovery that this node has agreed to.
+        let Ok(count) = u16::try_from(self.state().recovery.count.saturating_add(1)) else { return };
+        let Some(epoch) = Epoch::new(count, edition.epoch.version()) else { return };
+        edition.epoch = epoch;
+        edition.recovery_id = id;
+
+        self.decisions.recover(edition, members, now);
     }
 }

@@ -1,4 +1,13 @@
-//! The acceptor: the votes of this node, and the latest decided value that it knows.
+//! The Paxos acceptor: it keeps the latest decided value that this node knows, and the node's votes on the next one.
+//!
+//! Paxos requires that an acceptor never forgets a vote, but a node may have been restored from an old copy of its
+//! disk. So after each start, the acceptor abstains until one of two things happens (G14):
+//!
+//! - The caller confirms that the disk is the one that the node last wrote.
+//! - The acceptor learns a value that was decided after the start. The node cannot have voted on that value's successor
+//!   before the start, so any votes that it has forgotten no longer matter.
+//!
+//! The acceptor also agrees to *recoveries*, which continue the chain after a majority of the voters is lost (G16).
 
 use std::cmp::Ordering;
 
@@ -14,16 +23,16 @@ use super::position::{Conflict, Position, RecoveryId, learn};
 pub struct AcceptorState<T> {
     /// The latest decided value that this node knows. Its voters decide the next one.
     pub known: T,
-    /// The highest ballot that this node has promised after `known`.
+    /// The highest ballot that this node has promised in the decision on the successor of `known`.
     pub promised: Ballot,
-    /// The value that this node has accepted after `known`, and its ballot.
+    /// The value that this node has last accepted as the successor of `known`, and its ballot.
     pub accepted: Option<(Ballot, T)>,
     /// The last recovery that this node has agreed to, whether or not it took effect.
     pub recovery: RecoveryId,
     /// Whether the disk was an old copy, so that votes may be missing (G14).
     pub lacks_votes: bool,
-    /// The cluster version that the successor of `known` may have. Until that successor is known, no release without this
-    /// version may run here (G18).
+    /// The cluster version that the successor of `known` may have. The node has pledged to run only releases that
+    /// support this version until it knows that successor (G18).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pledge: Option<ClusterVersion>,
 }
@@ -36,23 +45,24 @@ impl<T: Decided> AcceptorState<T> {
     }
 }
 
-/// Answers proposers. All members have one, because each may be named as a voter.
+/// Responds to proposers. Every member has an acceptor, because any member may become a voter.
 #[derive(Clone, Debug)]
 pub(super) struct Acceptor<T> {
     state: AcceptorState<T>,
     /// Whether the disk is known to hold the last vote of this node.
     is_confirmed: bool,
-    /// A position that still had no successor at some time since this process started.
+    /// The position of a value that still had no successor at some time after this process started. Every later value
+    /// was therefore decided after the start.
     without_successor: Option<Position>,
 }
 
 impl<T: Decided> Acceptor<T> {
-    /// `state`: as it was persisted.
+    /// Continues from the persisted `state`.
     pub(super) fn new(state: AcceptorState<T>) -> Self {
         Self { state, is_confirmed: false, without_successor: None }
     }
 
-    /// The state that must be durable before an answer is sent.
+    /// The state that must be durable before a response is sent.
     pub(super) fn state(&self) -> &AcceptorState<T> {
         &self.state
     }
@@ -73,7 +83,7 @@ impl<T: Decided> Acceptor<T> {
         self.without_successor = None;
     }
 
-    /// Notes that a value had no successor at some time since this process started. Later values were decided since.
+    /// Notes that a value had no successor at some time after this process started.
     pub(super) fn note_without_successor(&mut self, position: Position) {
         self.without_successor = Some(position);
     }
@@ -83,38 +93,46 @@ impl<T: Decided> Acceptor<T> {
         self.state.pledge = self.state.pledge.max(Some(version));
     }
 
-    /// Answers a request.
+    /// Responds to a request.
     pub(super) fn handle(&mut self, request: Request<T>) -> Answer<T> {
         match request {
-            Request::Ask => self.known(),
+            Request::Ask => self.known_response(),
             Request::Learn(value) => self.on_learn(value),
-            Request::Prepare { after, ballot } => self.objection(after).unwrap_or_else(|| self.promise(ballot)),
-            Request::Accept { after, ballot, value } => {
-                self.objection(after).unwrap_or_else(|| self.accept(ballot, value))
-            }
-            Request::Recover { after, recovery } => self.agree(after, recovery),
+            Request::Prepare { after, ballot } => self.on_prepare(after, ballot),
+            Request::Accept { after, ballot, value } => self.on_accept(after, ballot, value),
+            Request::Recover { after, recovery } => self.on_recover(after, recovery),
         }
     }
 
-    /// Takes a decided value. If it is new, its voters decide next, and the votes on it are void. If it was decided since
-    /// this process started, this node has not voted after it yet, so it lacks no votes any more (G14).
+    /// Takes a decided value, unless this node already knows it or a later one.
     pub(super) fn learn(&mut self, value: T) -> Result<(), Conflict> {
-        let state = &mut self.state;
-        if !learn(&mut state.known, value)? {
+        let is_new = learn(&mut self.state.known, value)?;
+        if !is_new {
             return Ok(());
         }
-        (state.promised, state.accepted, state.pledge) = (Ballot::default(), None, None);
-        let now = state.known.position();
-        if now.recovery.count >= state.recovery.count {
-            state.recovery = now.recovery;
+
+        // The votes and the pledge belonged to a decision that is now over.
+        self.state.promised = Ballot::default();
+        self.state.accepted = None;
+        self.state.pledge = None;
+
+        let position = self.state.known.position();
+        if position.recovery.count >= self.state.recovery.count {
+            self.state.recovery = position.recovery;
         }
-        if self.without_successor.is_some_and(|then| then.recovery == now.recovery && then.epoch < now.epoch) {
-            (self.is_confirmed, state.lacks_votes) = (true, false);
+
+        // If the value was decided after this process started, no forgotten vote can concern its successor (G14).
+        if let Some(earlier) = self.without_successor
+            && earlier.recovery == position.recovery
+            && earlier.epoch < position.epoch
+        {
+            self.is_confirmed = true;
+            self.state.lacks_votes = false;
         }
         Ok(())
     }
 
-    fn known(&self) -> Answer<T> {
+    fn known_response(&self) -> Answer<T> {
         Answer::Known(self.state.known.clone())
     }
 
@@ -122,55 +140,72 @@ impl<T: Decided> Acceptor<T> {
         let position = value.position();
         match self.learn(value) {
             Ok(()) if self.state.known.position() == position => Answer::Learnt,
-            Ok(()) => self.known(),
+            // This node knows a later value than the sender.
+            Ok(()) => self.known_response(),
             Err(conflict) => Answer::Conflict(conflict),
         }
     }
 
-    /// Why this node does not vote on the successor of the value at `after`.
+    /// The response that says why this node cannot vote on the successor of the value at `after`. `None` if it can.
     fn objection(&self, after: Position) -> Option<Answer<T>> {
         match self.state.known.position().compare(after) {
             Err(conflict) => Some(Answer::Conflict(conflict)),
-            Ok(Ordering::Greater) => Some(self.known()),
+            Ok(Ordering::Greater) => Some(self.known_response()),
             Ok(Ordering::Less) => Some(Answer::Behind),
-            Ok(Ordering::Equal) => (!self.votes()).then_some(Answer::Abstained),
+            Ok(Ordering::Equal) if !self.votes() => Some(Answer::Abstained),
+            Ok(Ordering::Equal) => None,
         }
     }
 
-    /// Promises each ballot only once. So at most one process gets a majority for it, even if a proposer forgets its
-    /// ballots in a restart.
-    fn promise(&mut self, ballot: Ballot) -> Answer<T> {
+    /// Phase 1 of Paxos: promises to ignore lower ballots.
+    fn on_prepare(&mut self, after: Position, ballot: Ballot) -> Answer<T> {
+        if let Some(objection) = self.objection(after) {
+            return objection;
+        }
+
+        // Each ballot is promised only once. So at most one process gets a majority for it, even if a proposer restarts
+        // and uses the same ballot again.
         if ballot <= self.state.promised {
             return Answer::Outbid(self.state.promised);
         }
+
         self.state.promised = ballot;
         Answer::Promised(self.state.accepted.clone())
     }
 
-    fn accept(&mut self, ballot: Ballot, value: T) -> Answer<T> {
+    /// Phase 2 of Paxos: accepts a value.
+    fn on_accept(&mut self, after: Position, ballot: Ballot, value: T) -> Answer<T> {
+        if let Some(objection) = self.objection(after) {
+            return objection;
+        }
         if ballot < self.state.promised {
             return Answer::Outbid(self.state.promised);
         }
+
         self.state.promised = ballot;
         self.state.accepted = Some((ballot, value));
         Answer::Accepted
     }
 
-    /// Agrees to a recovery, unless this node knows a later value, or has agreed to another recovery with this count. The
-    /// recovery takes effect when its value arrives. A disk that lacks votes is no obstacle: this node has not voted after
-    /// a value that does not exist yet.
-    fn agree(&mut self, after: Position, recovery: RecoveryId) -> Answer<T> {
+    /// Agrees to a recovery that was computed from the value at `after`. It takes effect when its value arrives.
+    ///
+    /// A node agrees even if its disk lacks votes. The recovery's value does not exist yet, so the node cannot have
+    /// voted on its successor.
+    fn on_recover(&mut self, after: Position, recovery: RecoveryId) -> Answer<T> {
+        // The recovery must start from the latest value that any survivor knows.
         let known = self.state.known.position();
         if known.compare(after) == Ok(Ordering::Greater) {
-            return self.known();
+            return self.known_response();
         }
-        if recovery != self.state.recovery && recovery.count <= self.state.recovery.count {
-            let (ours, theirs) = (self.state.recovery, recovery);
-            return Answer::Conflict(Conflict(
-                Position { recovery: ours, ..known },
-                Position { recovery: theirs, ..after },
-            ));
+
+        // A node agrees to only one recovery with each count, so at most one of them can take effect (G16).
+        let agreed = self.state.recovery;
+        if recovery != agreed && recovery.count <= agreed.count {
+            let ours = Position { recovery: agreed, ..known };
+            let theirs = Position { recovery, ..after };
+            return Answer::Conflict(Conflict(ours, theirs));
         }
+
         self.state.recovery = recovery;
         self.note_without_successor(Position { recovery, ..after });
         Answer::Accepted

@@ -1,4 +1,9 @@
-//! The messages about decisions. They and [`super::AcceptorState`] are plain serde types.
+//! The Paxos messages with which the voters decide the next value of a chain. `T` is the type of the values: a
+//! topology, or an edition of the catalogue.
+//!
+//! `Prepare` and `Accept` are the two phases of single-decree Paxos, and `Ask` and `Learn` spread decided values.
+//! `Recover` continues the chain after a majority of the voters is lost, if all remaining members, the *survivors*,
+//! agree. These types are part of the wire format, so the order of their fields and variants must not change.
 
 use rondo_ring::NodeId;
 use serde::{Deserialize, Serialize};
@@ -20,21 +25,21 @@ impl Default for Ballot {
     }
 }
 
-/// A request of one node to another. `after` is the position of the value whose voters decide.
+/// A request of one node to another. `after` is the position of the value whose successor is being decided.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request<T> {
-    /// Asks for the latest value that the receiver knows. The answer is `Known`.
+    /// Asks for the latest value that the receiver knows. The response is `Known`.
     Ask,
-    /// Tells the receiver a decided value. The answer is `Learnt`, or `Known` with a later value.
+    /// Tells the receiver a decided value. The response is `Learnt`, or `Known` with a later value.
     Learn(T),
-    /// Phase 1: asks a voter to ignore all lower ballots. The answer is `Promised`.
+    /// Phase 1: asks a voter to ignore all lower ballots. The response is `Promised`.
     Prepare {
         /// The position of the value that names the voters.
         after: Position,
         /// The proposer's ballot.
         ballot: Ballot,
     },
-    /// Phase 2: asks a voter to accept a value. The answer is `Accepted`.
+    /// Phase 2: asks a voter to accept a value. The response is `Accepted`.
     Accept {
         /// The position of the value that names the voters.
         after: Position,
@@ -43,7 +48,7 @@ pub enum Request<T> {
         /// The value to decide.
         value: T,
     },
-    /// Asks a survivor to agree to an operator's recovery (G16). The answer is `Accepted`.
+    /// Asks a survivor to agree to an operator's recovery (G16). The response is `Accepted`.
     Recover {
         /// The position of the value from which the recovery was computed.
         after: Position,
@@ -52,20 +57,20 @@ pub enum Request<T> {
     },
 }
 
-/// The answer to a [`Request`]. It is sent only after the state behind it is durable.
+/// The response to a [`Request`]. It is sent only after the state behind it is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer<T> {
     /// The latest value that the sender knows. It is later than the one that the request was about.
     Known(T),
     /// The sender knows the value that it was told.
     Learnt,
-    /// The sender ignores lower ballots from now on. It has accepted this value, if any, in the ballot beside it.
+    /// The sender ignores lower ballots from now on. It reports the last value that it has accepted, with its ballot.
     Promised(Option<(Ballot, T)>),
     /// The sender has accepted the value, or agrees to the recovery.
     Accepted,
     /// The sender has already promised this ballot, which is at least as high.
     Outbid(Ballot),
-    /// The sender does not know the value that names the voters. It votes once it was told.
+    /// The sender does not know the value that names the voters. It can vote once it has received that value.
     Behind,
     /// The sender does not vote, because its disk may lack votes (G14).
     Abstained,

@@ -1,4 +1,9 @@
-//! Where a decided value is in the chain, and which of two values wins.
+//! Where a decided value stands in its chain, and which of two values wins.
+//!
+//! Normally the value with the higher epoch is the later one. But if a cluster loses a majority of its voters, a
+//! *recovery* continues the chain without them, and must override anything that they may have decided. So recoveries
+//! are counted, and positions are ordered by that count first. Two different recoveries with the same count have no
+//! order, which is a [`Conflict`].
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -27,7 +32,7 @@ pub struct Position {
 }
 
 /// Two values exclude each other, so neither of the nodes that know them accepts the other's. This happens if operators
-/// recover two halves of one cluster, each without the other. Only a further recovery ends it.
+/// recover two halves of one cluster, each without the other. Only a further recovery resolves it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{0} and {1} conflict: keep the nodes of one side, and recover the cluster there")]
 pub struct Conflict(pub Position, pub Position);
@@ -43,6 +48,7 @@ impl Position {
         if counts.is_eq() && self.recovery != other.recovery {
             return Err(Conflict(self, other));
         }
+
         Ok(counts.then(self.epoch.cmp(&other.epoch)))
     }
 }
@@ -57,13 +63,15 @@ impl fmt::Display for Position {
 /// Replaces `known` by `value` if that is the later one, and returns whether it did. Every node applies this rule to
 /// every decided value that it hears of, so all end with the same one.
 pub fn learn<T: Decided>(known: &mut T, value: T) -> Result<bool, Conflict> {
-    let (ours, theirs) = (known.position(), value.position());
-    let order = theirs.compare(ours)?;
-    if order.is_eq() && *known != value {
-        return Err(Conflict(ours, theirs));
+    let ours = known.position();
+    let theirs = value.position();
+
+    match theirs.compare(ours)? {
+        Ordering::Greater => {
+            *known = value;
+            Ok(true)
+        }
+        Ordering::Equal if *known != value => Err(Conflict(ours, theirs)),
+        Ordering::Equal | Ordering::Less => Ok(false),
     }
-    if order.is_gt() {
-        *known = value;
-    }
-    Ok(order.is_gt())
 }

@@ -1,84 +1,94 @@
-//! The proposer: brings the voters of a value to decide its successor, or the survivors to agree to a recovery.
+//! The Paxos proposer: it gets the voters of the known value to decide a successor.
+//!
+//! A proposal consists of up to [`BALLOTS_MAX`] ballots, each of which runs the two phases of single-decree Paxos. If a
+//! phase times out or another proposer has a higher ballot, the proposer pauses for a random time and then starts a new
+//! ballot.
+//!
+//! A proposer can instead run a *recovery*, for a cluster that has lost a majority of its voters. A recovery has no
+//! ballots. Its value is decided once all remaining members, the *survivors*, have agreed (G16).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rondo_ring::{NodeId, Random};
+use rondo_simulation::mutant;
 
 use super::message::{Answer, Ballot, Request};
 use super::position::Position;
 use super::{Decided, Outcome};
 
-/// Time for a phase of the first ballot, disks included. Each further ballot gets this much more.
+/// Timeout of each phase of the first ballot, including the voters' disk writes. The n-th ballot gets n times as long.
 const PHASE_MAX: Duration = Duration::from_secs(1);
-/// Maximum pause after the first ballot, for example because of another proposer. Each further one may be this much
-/// longer. It is random, so that one of the two proposers gets enough time.
+/// Maximum pause after the first ballot has failed. After the n-th ballot, the pause may be n times as long. It is
+/// random, so that one of two competing proposers gets enough time to finish.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Maximum number of ballots of a proposal. All of them together take at most 33 s, or 18 s if no voter answers.
+/// Maximum number of ballots of a proposal. All of them together take at most 33 s, or 18 s if no voter responds.
 const BALLOTS_MAX: u32 = 5;
 
-/// One proposal. It sends each request once. After a loss, a new ballot repeats both phases.
+/// One proposal. It sends each request once. If messages are lost, a new ballot repeats both phases.
 #[derive(Clone, Debug)]
 pub(super) struct Proposer<T> {
     this: NodeId,
-    /// Its voters decide.
+    /// The latest decided value. Its voters decide the successor.
     known: T,
-    /// The value to propose if none was accepted yet.
+    /// The value to propose, unless a voter has already accepted another.
     value: T,
     /// The current ballot.
     ballot: Ballot,
     /// The number of ballots so far.
-    ballots: u32,
-    /// The highest round seen.
+    ballot_count: u32,
+    /// The highest round that this proposal has used or seen.
     round: u64,
     phase: Phase<T>,
-    /// The end of the phase.
+    /// When the current phase ends.
     deadline: Duration,
-    without_successor: bool,
-    /// Voters that lacked `known` and were told. They get the current request once they have learnt it.
-    taught: BTreeSet<NodeId>,
+    /// Whether a majority has promised a ballot without having accepted any value.
+    found_no_successor: bool,
+    /// Voters that did not have `known`, and were sent it. They get the current request again once they have learnt it.
+    catching_up: BTreeSet<NodeId>,
     requests: Vec<(NodeId, Request<T>)>,
     random: Random,
 }
 
 #[derive(Clone, Debug)]
 enum Phase<T> {
-    /// The next ballot begins at the end of the phase.
+    /// The next ballot begins at the deadline.
     Pause,
-    /// Phase 1. `accepted`: the value with the highest ballot among those that were accepted earlier.
+    /// Phase 1. Of the values that the voters in `promised` had accepted, `accepted` has the highest ballot.
     Prepare { promised: BTreeSet<NodeId>, accepted: Option<(Ballot, T)> },
-    /// Phase 2.
+    /// Phase 2. The voters in `accepted` have accepted `value`.
     Accept { value: T, accepted: BTreeSet<NodeId> },
     /// The survivors in `missing` have not agreed to the recovery yet.
     Recover { missing: BTreeSet<NodeId> },
 }
 
 impl<T: Decided> Proposer<T> {
-    /// Proposes `value` as the successor of `known`. `round`: the highest one that this node has seen. This process must
-    /// not use a round twice, since it could not tell the answers apart.
+    /// Proposes `value` as the successor of `known`. The first ballot begins with the next [`tick`](Self::tick).
+    ///
+    /// `round` is the highest round that this node has seen. A process must not use a round twice, since it could not
+    /// tell the responses apart.
     pub(super) fn propose(this: NodeId, known: T, value: T, round: u64, seed: u64) -> Self {
         Self {
             this,
             known,
             value,
             ballot: Ballot::default(),
-            ballots: 0,
+            ballot_count: 0,
             round,
             phase: Phase::Pause,
             deadline: Duration::ZERO,
-            without_successor: false,
-            taught: BTreeSet::new(),
+            found_no_successor: false,
+            catching_up: BTreeSet::new(),
             requests: Vec::new(),
             random: Random::new(seed),
         }
     }
 
-    /// Proposes `value` as an operator's recovery. All survivors must agree, and each is asked once.
-    pub(super) fn recover(self, survivors: BTreeSet<NodeId>, now: Duration) -> Self {
-        let phase = Phase::Recover { missing: survivors.clone() };
-        let mut this = Self { phase, deadline: now + PHASE_MAX * BALLOTS_MAX, ..self };
-        this.send(survivors);
-        this
+    /// Turns a new proposal into a recovery. All survivors must agree, and each is asked once.
+    pub(super) fn begin_recovery(&mut self, survivors: BTreeSet<NodeId>, now: Duration) {
+        self.phase = Phase::Recover { missing: survivors.clone() };
+        self.deadline = now + PHASE_MAX * BALLOTS_MAX;
+        self.send(survivors);
     }
 
     /// The position of the value whose successor is to be decided.
@@ -96,10 +106,10 @@ impl<T: Decided> Proposer<T> {
         self.round
     }
 
-    /// The position of `known` if a majority had accepted nothing after it when it promised. Then no successor had been
-    /// decided before this proposal began.
+    /// The position of `known`, if it is certain that no successor had been decided when this proposal began. That is
+    /// certain once a majority has promised a ballot without having accepted any value.
     pub(super) fn without_successor(&self) -> Option<Position> {
-        self.without_successor.then(|| self.after())
+        if self.found_no_successor { Some(self.after()) } else { None }
     }
 
     /// Takes the requests to send.
@@ -107,100 +117,130 @@ impl<T: Decided> Proposer<T> {
         std::mem::take(&mut self.requests)
     }
 
-    /// Begins what is due. Returns the outcome if the proposal has failed.
+    /// Moves on if the current phase has reached its deadline. Returns the outcome if the proposal has failed.
     pub(super) fn tick(&mut self, now: Duration) -> Option<Outcome<T>> {
         if now < self.deadline {
             return None;
         }
+
         match &self.phase {
             Phase::Recover { missing } => return Some(Outcome::Unconfirmed(missing.clone())),
-            Phase::Pause if self.ballots == BALLOTS_MAX => return Some(Outcome::NoMajority),
-            Phase::Pause => self.prepare(now),
+            Phase::Pause if self.ballot_count == BALLOTS_MAX => return Some(Outcome::NoMajority),
+            Phase::Pause => self.begin_ballot(now),
             Phase::Prepare { .. } | Phase::Accept { .. } => self.pause(now),
         }
         None
     }
 
-    /// Takes the answer of `from` to one of the requests. Returns the value once it is decided.
-    pub(super) fn reply(&mut self, from: NodeId, request: &Request<T>, answer: Answer<T>, now: Duration) -> Option<T> {
-        match (request, answer) {
-            (_, Answer::Behind) => self.teach(from),
-            (Request::Learn(_), Answer::Learnt) if self.taught.remove(&from) => self.send([from]),
-            (Request::Recover { recovery, .. }, Answer::Accepted) if *recovery == self.value.recovery_id() => {
-                return self.on_agreed(from);
+    /// Takes the response of `from` to one of the requests. Returns the value once it is decided.
+    pub(super) fn reply(
+        &mut self,
+        from: NodeId,
+        request: &Request<T>,
+        response: Answer<T>,
+        now: Duration,
+    ) -> Option<T> {
+        match (request, response) {
+            (_, Answer::Behind) => {
+                self.catching_up.insert(from);
+                self.requests.push((from, Request::Learn(self.known.clone())));
+                None
             }
-            (Request::Prepare { ballot, .. } | Request::Accept { ballot, .. }, answer) if *ballot == self.ballot => {
-                match answer {
-                    Answer::Promised(accepted) => self.on_promised(from, accepted, now),
-                    Answer::Accepted => return self.on_accepted(from),
-                    Answer::Outbid(other) => self.on_outbid(other, now),
-                    _ => {}
+            (Request::Learn(_), Answer::Learnt) => {
+                if self.catching_up.remove(&from) {
+                    self.send([from]);
                 }
+                None
             }
+            (Request::Recover { recovery, .. }, Answer::Accepted) if *recovery == self.value.recovery_id() => {
+                self.on_agreed(from)
+            }
+            (Request::Prepare { ballot, .. } | Request::Accept { ballot, .. }, vote) if *ballot == self.ballot => {
+                self.on_vote(from, vote, now)
+            }
+            _ => None,
+        }
+    }
+
+    /// Takes a vote in the current ballot. Returns the value once it is decided.
+    fn on_vote(&mut self, from: NodeId, vote: Answer<T>, now: Duration) -> Option<T> {
+        match vote {
+            Answer::Promised(accepted) => self.on_promised(from, accepted, now),
+            Answer::Accepted => return self.on_accepted(from),
+            Answer::Outbid(other) => self.on_outbid(other, now),
             _ => {}
         }
         None
     }
 
-    fn prepare(&mut self, now: Duration) {
-        self.ballots += 1;
+    fn begin_ballot(&mut self, now: Duration) {
+        self.ballot_count += 1;
         self.round = self.round.saturating_add(1);
         self.ballot = Ballot { round: self.round, node: self.this };
-        self.ask_voters(Phase::Prepare { promised: BTreeSet::new(), accepted: None }, now);
+        self.begin_phase(Phase::Prepare { promised: BTreeSet::new(), accepted: None }, now);
     }
 
-    fn ask_voters(&mut self, phase: Phase<T>, now: Duration) {
+    /// Enters a Paxos phase, and sends its request to all voters.
+    fn begin_phase(&mut self, phase: Phase<T>, now: Duration) {
         self.phase = phase;
-        self.deadline = now + PHASE_MAX * self.ballots;
+        self.deadline = now + PHASE_MAX * self.ballot_count;
         self.send(self.known.voters().to_vec());
     }
 
-    fn pause(&mut self, now: Duration) {
+    /// Gives up the current ballot. The next one begins a random time after `earliest`.
+    fn pause(&mut self, earliest: Duration) {
         self.phase = Phase::Pause;
-        self.deadline = now + self.random.duration(Duration::ZERO, PAUSE_MAX * self.ballots);
+        self.deadline = earliest + self.random.duration(Duration::ZERO, PAUSE_MAX * self.ballot_count);
     }
 
     /// Sends the request of the current phase.
     fn send(&mut self, to: impl IntoIterator<Item = NodeId>) {
-        let (after, ballot) = (self.after(), self.ballot);
+        let after = self.after();
         let request = match &self.phase {
             Phase::Pause => return,
-            Phase::Prepare { .. } => Request::Prepare { after, ballot },
-            Phase::Accept { value, .. } => Request::Accept { after, ballot, value: value.clone() },
+            Phase::Prepare { .. } => Request::Prepare { after, ballot: self.ballot },
+            Phase::Accept { value, .. } => Request::Accept { after, ballot: self.ballot, value: value.clone() },
             Phase::Recover { .. } => Request::Recover { after, recovery: self.value.recovery_id() },
         };
+
         self.requests.extend(to.into_iter().map(|node| (node, request.clone())));
     }
 
-    fn teach(&mut self, voter: NodeId) {
-        self.taught.insert(voter);
-        self.requests.push((voter, Request::Learn(self.known.clone())));
-    }
-
-    /// Counts a promise. With a majority, phase 2 begins. A value that was accepted earlier may be decided already, so it
-    /// takes the place of the proposed one.
+    /// Counts a promise, and begins phase 2 once a majority has promised. `earlier` is what the voter had accepted.
     fn on_promised(&mut self, from: NodeId, earlier: Option<(Ballot, T)>, now: Duration) {
         let Phase::Prepare { promised, accepted } = &mut self.phase else { return };
         promised.insert(from);
-        let ballot_of = |accepted: &Option<(Ballot, T)>| accepted.as_ref().map(|(ballot, _)| *ballot);
-        if ballot_of(&earlier) > ballot_of(accepted) {
-            *accepted = earlier;
+
+        if let Some((ballot, value)) = earlier
+            && accepted.as_ref().is_none_or(|(highest, _)| ballot > *highest)
+        {
+            *accepted = Some((ballot, value));
         }
-        if is_majority(promised, self.known.voters()) {
-            let adopted = accepted.take();
-            self.without_successor |= adopted.is_none();
-            let value = adopted.map_or_else(|| self.value.clone(), |(_, value)| value);
-            self.ask_voters(Phase::Accept { value, accepted: BTreeSet::new() }, now);
+
+        if !is_majority(promised, self.known.voters()) {
+            return;
         }
+
+        let value = match accepted.take() {
+            // A value that was accepted earlier may already be decided, so it replaces the proposed one.
+            Some((_, value)) => value,
+            None => {
+                self.found_no_successor = true;
+                self.value.clone()
+            }
+        };
+        self.begin_phase(Phase::Accept { value, accepted: BTreeSet::new() }, now);
     }
 
+    /// Counts an acceptance. Returns the value once a majority has accepted it.
     fn on_accepted(&mut self, from: NodeId) -> Option<T> {
         let Phase::Accept { value, accepted } = &mut self.phase else { return None };
         accepted.insert(from);
-        is_majority(accepted, self.known.voters()).then(|| value.clone())
+
+        if is_majority(accepted, self.known.voters()) { Some(value.clone()) } else { None }
     }
 
-    /// Gives up a ballot that cannot win any more.
+    /// Gives up the ballot if a voter has promised a higher one.
     fn on_outbid(&mut self, other: Ballot, now: Duration) {
         self.round = self.round.max(other.round);
         if other > self.ballot && !matches!(self.phase, Phase::Pause) {
@@ -208,14 +248,20 @@ impl<T: Decided> Proposer<T> {
         }
     }
 
+    /// Counts a survivor's agreement to the recovery. Returns the value once all have agreed.
     fn on_agreed(&mut self, from: NodeId) -> Option<T> {
         let Phase::Recover { missing } = &mut self.phase else { return None };
         missing.remove(&from);
-        missing.is_empty().then(|| self.value.clone())
+
+        if missing.is_empty() { Some(self.value.clone()) } else { None }
     }
 }
 
+/// Whether `nodes` includes more than half of `voters`.
 pub(crate) fn is_majority(nodes: &BTreeSet<NodeId>, voters: &[NodeId]) -> bool {
-    let weight = if rondo_simulation::mutant("counts votes twice") { 4 } else { 2 };
-    weight * voters.iter().filter(|voter| nodes.contains(voter)).count() > voters.len()
+    let mut votes = voters.iter().filter(|voter| nodes.contains(voter)).count();
+    if mutant("counts votes twice") {
+        votes *= 2;
+    }
+    2 * votes > voters.len()
 }

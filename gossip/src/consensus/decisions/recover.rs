@@ -1,4 +1,11 @@
-//! Recovery of a cluster that has lost a majority of its voters for good, or of their votes (G16).
+//! Recoveries: how the chain of topologies continues when no majority of its voters can vote.
+//!
+//! A recovery proposes a topology with a higher *recovery count*, which overrides every topology with a lower count. It
+//! takes effect only if all remaining members, the *survivors*, agree (G16). There are two kinds:
+//!
+//! - An operator gives up members that are lost for good ([`Decisions::recover_without`]).
+//! - Most voters were restored from old disks, and abstain because they may have forgotten votes (G14). The members
+//!   then recover by themselves, and give up no member ([`Decisions::recover_votes`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,7 +13,6 @@ use std::time::Duration;
 use rondo_ring::topology::{ChangeRefused, Recovery, Role};
 use rondo_ring::{NodeId, Topology};
 
-use super::proposer::Proposer;
 use super::{Decisions, Outcome};
 
 /// Why a recovery has failed.
@@ -21,7 +27,7 @@ pub enum RecoverRefused {
     /// These survivors have not agreed. Nothing has changed.
     #[error("nodes {0:?} have not agreed, so nothing has changed: start them, or declare them lost as well")]
     Unconfirmed(BTreeSet<NodeId>),
-    /// The cluster has decided on another topology in the meantime. That one is in force.
+    /// The cluster has decided on another topology in the meantime, which is now in force.
     #[error("the cluster has changed in the meantime: check its state before you retry")]
     Overtaken,
     /// This node is stopping, its disk fails, or another recovery has begun. The recovery may have taken effect.
@@ -41,16 +47,18 @@ pub fn survivors(
     if let Some(alive) = lost.iter().find(|id| !is_down(**id)) {
         return Err(RecoverRefused::Alive(*alive));
     }
-    Ok(remaining(topology, lost))
+
+    Ok(remaining_members(topology, lost))
 }
 
-fn remaining(topology: &Topology, lost: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let remaining = topology.members().iter().filter(|m| m.role != Role::Lost && !lost.contains(&m.id));
+/// The members that are neither in `lost` nor already given up.
+fn remaining_members(topology: &Topology, lost: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    let remaining = topology.members().iter().filter(|member| member.role != Role::Lost && !lost.contains(&member.id));
     remaining.map(|member| member.id).collect()
 }
 
 impl Decisions<Topology> {
-    /// Proposes to continue without members that are lost for good, with their data. All other members must agree. The
+    /// Proposes to continue without the `lost` members and their data. All other members must agree. The
     /// [outcome](Outcome::of_recovery) follows within seconds.
     ///
     /// `random` identifies the recovery. It must be different each time. `by` names who asked for it.
@@ -63,35 +71,41 @@ impl Decisions<Topology> {
         now: Duration,
     ) -> Result<Recovery, RecoverRefused> {
         let survivors = survivors(self.known(), lost, |node| down.contains(&node))?;
-        let recovery = self.known().recover_again(self.agreed(), &survivors, random, by)?;
-        // While this node waited for them, it could propose nothing else, not even their removal.
+        let recovery = self.known().recover_again(self.agreed_recovery_count(), &survivors, random, by)?;
+
+        // Fail at once if a survivor is down. While this node waited for its agreement, it could propose nothing else,
+        // not even the removal of that survivor.
         if !survivors.is_disjoint(down) {
-            return Err(RecoverRefused::Unconfirmed(&survivors & down));
+            let unreachable = survivors.intersection(down).copied().collect();
+            return Err(RecoverRefused::Unconfirmed(unreachable));
         }
+
         self.recover(recovery.topology.clone(), survivors, now);
         Ok(recovery)
     }
 
     /// Proposes a recovery that changes nothing, for a cluster in which most voters lack votes (G14). Every member must
-    /// agree, so it continues the latest topology that any of them knows.
+    /// agree, so the recovery continues from the latest topology that any of them knows.
     pub fn recover_votes(&mut self, down: &BTreeSet<NodeId>, now: Duration) {
-        let members = remaining(self.known(), &BTreeSet::new());
-        if members.is_disjoint(down) && !self.proposer.as_ref().is_some_and(Proposer::is_recovery) {
-            let random = self.random.bits();
-            if let Some(topology) = self.known().recovered_as_it_is(self.agreed(), random) {
-                self.recover(topology, members, now);
-            }
+        let members = remaining_members(self.known(), &BTreeSet::new());
+        if !members.is_disjoint(down) || self.is_proposing_recovery() {
+            return;
+        }
+
+        let random = self.random.bits();
+        if let Some(topology) = self.known().recovered_as_it_is(self.agreed_recovery_count(), random) {
+            self.recover(topology, members, now);
         }
     }
 
-    /// The number of the last recovery that this node has agreed to.
-    fn agreed(&self) -> u16 {
+    /// The count of the last recovery that this node has agreed to, whether or not it took effect.
+    fn agreed_recovery_count(&self) -> u16 {
         u16::try_from(self.state().recovery.count).unwrap_or(u16::MAX)
     }
 }
 
 impl Outcome<Topology> {
-    /// The result of this recovery, if this is the outcome of its proposal.
+    /// Turns the outcome of a recovery's proposal into the result for the operator.
     pub fn of_recovery(self, recovery: Recovery) -> Result<Recovery, RecoverRefused> {
         match self {
             Self::Chosen(topology) if topology.recovery_id() == recovery.topology.recovery_id() => Ok(recovery),

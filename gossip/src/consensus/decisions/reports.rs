@@ -1,7 +1,14 @@
-//! What the members tell the [`driver`](super::driver), which computes the next topology from it (G17).
+//! The reports from which one voter, the [`driver`](super::driver), computes the next topology.
 //!
-//! Each member reports the topology that it has installed, the partitions that it has copied, and the changes that were
-//! requested there. The driver keeps the last report of each member in memory. A new driver has them all within a second.
+//! Each member reports the topology that it has installed, the partitions that it has copied, and the membership
+//! changes that operators or new nodes have requested from it. The driver keeps only the last report of each member, in
+//! memory. Members repeat their reports every second, so any other voter can take over as the driver (G17).
+//!
+//! [`Reports`] has both sides:
+//!
+//! - Every member collects requests with [`Reports::request`], and builds its report with [`Reports::report`]. A
+//!   request stays in the report until the topology reflects it, or until it expires.
+//! - The driver receives reports with [`Reports::take`], and summarises them with [`Reports::facts`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,34 +19,36 @@ use serde::{Deserialize, Serialize};
 
 use super::is_majority;
 
-/// How often a member repeats an unchanged report. The driver may be another one, or may have restarted.
+/// How often a member repeats an unchanged report. The driver may have changed, or may have restarted.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A member that requests a change or does not vote repeats its report. After this time without one, neither is true any
-/// more.
+/// A member that requests a change or abstains keeps repeating its report. So after this time without a report, the
+/// driver assumes that the member does neither any more.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
-/// Voters that abstain for this long are taken to lack votes. Before that, they may only be waiting for reports on their disks.
+/// A voter that abstains for this long is taken to have an old disk. Before that, it may only be waiting for the other
+/// members to confirm its disk.
 const LOST_VOTES_AFTER: Duration = Duration::from_secs(10);
 /// A request that the voters have not carried out after this time is dropped.
 const REQUEST_AGE_MAX: Duration = Duration::from_secs(60);
-/// An empty node repeats its request to join every 500 ms. The request is dropped this long after the last time: the node
-/// may have joined, left and ended since, and must not become a member again. A leave takes at least [`QUIET`].
+/// An empty node repeats its request to join every 500 ms, and the request is dropped this long after it was last made.
+/// By then the node may have joined, left and exited, and must not become a member again. Leaving takes at least
+/// [`QUIET`].
 const JOIN_AGE_MAX: Duration = QUIET;
-/// A request to join counts once the node has repeated it after this time. A single one may have been on its way for long,
-/// and if this process was stopped, many arrive at once.
+/// A request to join counts only once the node has repeated it at least this much later. A single request may have been
+/// delayed for a long time, and if this process was paused, many old ones arrive at once.
 const JOIN_REPEATED_AFTER: Duration = Duration::from_millis(300);
-/// A request to stay is kept for this time in any case. The request to leave that it takes back may have been made at
-/// another node, and be carried out only now.
+/// A request to stay is kept for this time even if the member is not leaving. The request to leave that it cancels may
+/// have been made at another node, and may not have been carried out yet.
 const STAY_MIN: Duration = Duration::from_secs(15);
 /// Maximum number of requests at one node.
 const REQUESTS_MAX: usize = 256;
-/// The driver waits this long for further changes, because data moves only once for all of them.
+/// The driver waits this long for further changes, so that data moves only once for all of them.
 const QUIET: Duration = Duration::from_secs(2);
-/// It does not wait longer than this, however many changes arrive.
+/// The driver collects changes for no longer than this, however many arrive.
 const COLLECT_MAX: Duration = Duration::from_secs(10);
 /// Maximum length of the text that names those who requested a change.
 const REQUESTED_BY_CHARS_MAX: usize = 1_000;
 
-/// A requested change of the members.
+/// A requested membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestedChange {
     /// The change.
@@ -51,21 +60,24 @@ pub struct RequestedChange {
 /// What a member reports to the driver.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// The topology that the member has installed.
+    /// The epoch of the topology that the member has installed.
     pub installed: Epoch,
     /// The partitions that the member has copied completely.
     pub complete: Vec<Copied>,
-    /// The changes that were requested at this member, and that its topology does not show yet.
+    /// The changes that were requested at this member, and that its topology does not reflect yet.
     pub requested: Vec<RequestedChange>,
     /// Whether the member does not vote, because its disk may lack votes (G14).
     pub abstains: bool,
-    /// The [resize](Topology::shedding) whose rows the member has removed.
+    /// The [change of a replication factor](Topology::shedding) after which the member has removed the rows that it is
+    /// no longer a replica of.
     pub shed: Option<Epoch>,
 }
 
 impl Report {
-    /// Asks the driver to keep this leaving member for its hints. The report repeats its leave as unfinished, which the drivers of
-    /// earlier releases ignore.
+    /// Asks the driver not to release this leaving member yet, because it still has hints.
+    ///
+    /// The report expresses this by repeating the member's own request to leave, which the drivers of earlier releases
+    /// ignore.
     pub fn wait_for_hints(&mut self, this: NodeId) {
         self.requested.push(RequestedChange { change: Change::Leave(this), by: String::new() });
     }
@@ -80,31 +92,43 @@ impl Report {
 pub struct Reports {
     /// The changes that were requested here.
     requested: Vec<OpenRequest>,
-    /// The cluster version under which they were requested.
+    /// The cluster version under which those changes were requested.
     requested_under: ClusterVersion,
-    /// This node's last report, its receiver, and the time to repeat it.
-    sent: Option<(NodeId, Report, Duration)>,
-    /// The last report of each member, and when it arrived.
-    received: BTreeMap<NodeId, (Report, Duration)>,
-    /// Since when each member's reports have shown the same topology, and that it abstains.
+    /// This node's last report.
+    sent: Option<SentReport>,
+    /// The last report of each member.
+    received: BTreeMap<NodeId, ReceivedReport>,
+    /// Since when each member has reported, without interruption and under the same topology, that it abstains.
     abstains_since: BTreeMap<NodeId, Duration>,
     collected: CollectedChanges,
-    /// The last topology that this node has seen as the driver: its epoch, members, places and cluster version.
-    epoch: Epoch,
-    members: Vec<TopologyMember>,
-    places: Places,
-    version: ClusterVersion,
-    /// The last topology that may have changed one of these.
-    members_since: Epoch,
+    membership: ObservedMembership,
+}
+
+#[derive(Clone, Debug)]
+struct SentReport {
+    driver: NodeId,
+    report: Report,
+    repeat_at: Duration,
+}
+
+#[derive(Clone, Debug)]
+struct ReceivedReport {
+    report: Report,
+    arrived_at: Duration,
+}
+
+impl ReceivedReport {
+    fn is_fresh(&self, now: Duration) -> bool {
+        now < self.arrived_at + REPORT_AGE_MAX
+    }
 }
 
 /// A change that was requested at this node.
 #[derive(Clone, Debug)]
 struct OpenRequest {
     requested: RequestedChange,
-    /// The first and the last time at which it was requested.
-    since: Duration,
-    last: Duration,
+    first_requested_at: Duration,
+    last_requested_at: Duration,
 }
 
 impl OpenRequest {
@@ -112,35 +136,53 @@ impl OpenRequest {
         matches!(self.requested.change, Change::Join(_) | Change::Replace { .. })
     }
 
-    fn counts(&self) -> bool {
-        !self.is_join() || self.last >= self.since + JOIN_REPEATED_AFTER
+    /// Whether the request goes into the report. A request to join must have been repeated first.
+    fn is_reportable(&self) -> bool {
+        !self.is_join() || self.last_requested_at >= self.first_requested_at + JOIN_REPEATED_AFTER
     }
 
-    fn is_late(&self, now: Duration) -> bool {
-        now >= self.last + if self.is_join() { JOIN_AGE_MAX } else { REQUEST_AGE_MAX }
+    fn is_expired(&self, now: Duration) -> bool {
+        let age_max = if self.is_join() { JOIN_AGE_MAX } else { REQUEST_AGE_MAX };
+        now >= self.last_requested_at + age_max
     }
 
-    /// Whether the request may take back another one that is carried out only later.
-    fn may_come_first(&self, now: Duration) -> bool {
-        matches!(self.requested.change, Change::Stay(_)) && now < self.last + STAY_MIN
+    /// Whether this is a recent request to stay, which may have overtaken the request to leave that it cancels.
+    fn is_recent_stay(&self, now: Duration) -> bool {
+        matches!(self.requested.change, Change::Stay(_)) && now < self.last_requested_at + STAY_MIN
     }
 }
 
-/// The changes that wait for further ones.
+/// The changes that the driver holds back while it waits for further ones.
 #[derive(Clone, Debug, Default)]
 struct CollectedChanges {
     changes: Vec<Change>,
+    /// When the first of the changes arrived.
     first_at: Duration,
+    /// When the latest new change arrived.
     last_at: Duration,
 }
 
+/// What this node, as the driver, has last seen of the members, the replica slots and the cluster version.
+#[derive(Clone, Debug, Default)]
+struct ObservedMembership {
+    /// The epoch of the last topology that was observed.
+    epoch: Epoch,
+    members: Vec<TopologyMember>,
+    places: Places,
+    version: ClusterVersion,
+    /// The epoch of the last topology that may have changed the members, the replica slots or the cluster version.
+    unchanged_since: Epoch,
+}
+
 impl Reports {
-    /// Returns whether this change is allowed after those that were requested at this node before.
+    /// Checks whether this change is allowed after those that were requested at this node before.
     pub fn check(&self, topology: &Topology, change: &Change) -> Result<(), ChangeRefused> {
         if self.requested.len() >= REQUESTS_MAX {
             return Err(ChangeRefused::TooMany(REQUESTS_MAX));
         }
-        topology.check_after(self.changes().filter(|earlier| !change.supersedes(earlier)), change)
+
+        let earlier_changes = self.changes().filter(|earlier| !change.supersedes(earlier));
+        topology.check_after(earlier_changes, change)
     }
 
     /// The changes that were requested at this node, and are not carried out yet.
@@ -150,11 +192,17 @@ impl Reports {
 
     /// Notes that a change was requested at this node, in place of earlier requests that it supersedes.
     pub fn request(&mut self, requested: RequestedChange, now: Duration) {
-        let same = self.requested.iter().find(|open| open.requested.change == requested.change && !open.is_late(now));
-        let since = same.map_or(now, |open| open.since);
+        // A repeated request keeps the time at which it was first made.
+        let same =
+            self.requested.iter().find(|open| open.requested.change == requested.change && !open.is_expired(now));
+        let first_requested_at = match same {
+            Some(open) => open.first_requested_at,
+            None => now,
+        };
+
         self.requested.retain(|open| !requested.change.supersedes(&open.requested.change));
         if self.requested.len() < REQUESTS_MAX {
-            self.requested.push(OpenRequest { requested, since, last: now });
+            self.requested.push(OpenRequest { requested, first_requested_at, last_requested_at: now });
         }
     }
 
@@ -163,8 +211,8 @@ impl Reports {
         !self.requested.is_empty()
     }
 
-    /// Makes the report of this node. `topology`: the one in force here. Returns the requests that have become too old
-    /// as well.
+    /// Builds this node's report, given the `topology` that is in force here. Also returns the requests that have
+    /// expired, and forgets them.
     pub fn report(
         &mut self,
         topology: &Topology,
@@ -172,100 +220,154 @@ impl Reports {
         complete: Vec<Copied>,
         now: Duration,
     ) -> (Report, Vec<RequestedChange>) {
-        if std::mem::replace(&mut self.requested_under, topology.cluster_version()) != self.requested_under {
-            // A node that knows the new version asks again (G18).
+        // A node that asked to join may not support a new cluster version (G18). If it does, it asks again.
+        if self.requested_under != topology.cluster_version() {
+            self.requested_under = topology.cluster_version();
             self.requested.retain(|open| !open.is_join());
         }
-        self.requested.retain(|open| open.may_come_first(now) || !topology.shows(&open.requested.change));
-        let (late, kept): (Vec<_>, _) =
-            std::mem::take(&mut self.requested).into_iter().partition(|open| open.is_late(now));
-        self.requested = kept;
-        let counting = self.requested.iter().filter(|open| open.counts());
-        let requested = counting.map(|open| open.requested.clone()).collect();
+
+        // Forget the requests that have been carried out, and then those that have expired.
+        self.requested.retain(|open| open.is_recent_stay(now) || !topology.shows(&open.requested.change));
+        let expired = self.requested.extract_if(.., |open| open.is_expired(now)).map(|open| open.requested).collect();
+
+        let reportable = self.requested.iter().filter(|open| open.is_reportable());
+        let requested = reportable.map(|open| open.requested.clone()).collect();
         let report = Report { installed, complete, requested, ..Report::default() };
-        (report, late.into_iter().map(|open| open.requested).collect())
+        (report, expired)
     }
 
-    /// Returns whether the report must be sent to this driver now: if it is news to the driver, or was sent a second ago.
+    /// Returns whether the report must be sent to this driver now, and if so, notes it as sent. A report is due if it
+    /// is new to the driver, or was last sent a second ago.
     pub fn is_due(&mut self, driver: NodeId, report: &Report, now: Duration) -> bool {
-        let is_known = |(to, last, until): &(NodeId, Report, Duration)| *to == driver && last == report && now < *until;
-        if self.sent.as_ref().is_some_and(is_known) {
-            return false;
+        if let Some(sent) = &self.sent {
+            let is_unchanged = sent.driver == driver && sent.report == *report;
+            if is_unchanged && now < sent.repeat_at {
+                return false;
+            }
         }
-        self.sent = Some((driver, report.clone(), now + REPEAT_INTERVAL));
+
+        self.sent = Some(SentReport { driver, report: report.clone(), repeat_at: now + REPEAT_INTERVAL });
         true
     }
 
     /// Takes the report of a member.
     pub fn take(&mut self, from: NodeId, report: Report, now: Duration) {
-        if report.abstains && self.abstention(from, report.installed, now).is_none() {
+        let begins_to_abstain = report.abstains && self.abstention(from, report.installed, now).is_none();
+        if begins_to_abstain {
             self.abstains_since.insert(from, now);
         }
-        self.received.insert(from, (report, now));
+
+        self.received.insert(from, ReceivedReport { report, arrived_at: now });
     }
 
-    /// Whether old disks have left too few voters for a decision. Without one, the others never vote again (G14).
+    /// Whether so many voters have old disks that the rest are not a majority. A voter with an old disk votes again
+    /// only after a new decision (G14), so such a cluster needs a recovery.
     pub fn have_most_lost_votes(&self, topology: &Topology, now: Duration) -> bool {
-        let is_able =
-            |voter: &NodeId| self.abstention(*voter, topology.epoch(), now).is_none_or(|time| time < LOST_VOTES_AFTER);
-        !is_majority(&topology.voters().iter().copied().filter(is_able).collect(), topology.voters())
+        let mut able = BTreeSet::new();
+        for &voter in topology.voters() {
+            let abstention = self.abstention(voter, topology.epoch(), now);
+            if abstention.is_none_or(|time| time < LOST_VOTES_AFTER) {
+                able.insert(voter);
+            }
+        }
+
+        !is_majority(&able, topology.voters())
     }
 
-    /// For how long a member has abstained under this topology, if it still does.
+    /// For how long a member has abstained under the topology with this epoch. `None` unless it still does.
     fn abstention(&self, node: NodeId, epoch: Epoch, now: Duration) -> Option<Duration> {
-        let (report, at) = self.received.get(&node)?;
-        let goes_on = report.abstains && report.installed == epoch && now < *at + REPORT_AGE_MAX;
-        self.abstains_since.get(&node).filter(|_| goes_on).map(|since| at.saturating_sub(*since))
+        let last = self.received.get(&node)?;
+        let still_abstains = last.report.abstains && last.report.installed == epoch && last.is_fresh(now);
+        if !still_abstains {
+            return None;
+        }
+
+        let since = self.abstains_since.get(&node)?;
+        Some(last.arrived_at.saturating_sub(*since))
     }
 
-    /// Returns the facts from which this node, as the driver, computes the next topology.
-    ///
-    /// The members do not change as long as one that is up does not vote. A change also chooses the voters, and with a
-    /// majority of them that does not vote, the cluster could never decide again.
+    /// Summarises the reports as the facts from which this node, as the driver, computes the next topology.
     pub fn facts(&mut self, topology: &Topology, down: BTreeSet<NodeId>, now: Duration) -> Facts {
         self.received.retain(|node, _| topology.member(*node).is_some());
         self.abstains_since.retain(|node, _| topology.member(*node).is_some());
-        let due = self.changes_due(topology, now);
-        let mut fresh = self.received.iter().filter(|(_, (_, at))| now < *at + REPORT_AGE_MAX);
-        let does_one_abstain = fresh.any(|(node, (report, _))| report.abstains && !down.contains(node));
-        let requested = if does_one_abstain { Vec::new() } else { due };
-        let requested_by: BTreeSet<&str> = requested.iter().map(|requested| requested.by.as_str()).collect();
-        let requested_by: Vec<&str> = requested_by.into_iter().collect();
-        let requested_by = requested_by.join(", ").chars().take(REQUESTED_BY_CHARS_MAX).collect();
-        let with_hints = self.received.iter().filter(|(node, (report, _))| report.waits_for_hints(**node));
-        Facts {
-            with_hints: with_hints.map(|(node, _)| *node).collect(),
-            changes: requested.into_iter().map(|requested| requested.change).collect(),
-            requested_by,
-            down,
-            installed: self.received.iter().map(|(node, (report, _))| (*node, report.installed)).collect(),
-            complete: self.received.values().flat_map(|(report, _)| &report.complete).copied().collect(),
-            shed: self.received.iter().filter_map(|(node, (report, _))| Some((*node, report.shed?))).collect(),
-            ..Facts::default()
+
+        // The membership does not change while a live member abstains. A change also chooses the voters, and if most of
+        // them abstained, the cluster could never decide again.
+        let mut requested = self.changes_due(topology, now);
+        if self.does_live_member_abstain(&down, now) {
+            requested.clear();
         }
+
+        let requested_by = name_requesters(&requested);
+        let changes = requested.into_iter().map(|requested| requested.change).collect();
+        let mut facts = Facts { changes, requested_by, down, ..Facts::default() };
+
+        for (&node, ReceivedReport { report, .. }) in &self.received {
+            facts.installed.insert(node, report.installed);
+            facts.complete.extend(&report.complete);
+            if let Some(resize) = report.shed {
+                facts.shed.insert(node, resize);
+            }
+            if report.waits_for_hints(node) {
+                facts.with_hints.insert(node);
+            }
+        }
+        facts
     }
 
-    /// The requested changes, once none has come for a while.
-    ///
-    /// A member that does not know the present members yet may repeat what is carried out already. If another request
-    /// contradicts it, the two would otherwise take turns. Topologies that this node has missed may have changed the
-    /// members and changed them back.
+    fn does_live_member_abstain(&self, down: &BTreeSet<NodeId>, now: Duration) -> bool {
+        self.received.iter().any(|(node, last)| last.is_fresh(now) && last.report.abstains && !down.contains(node))
+    }
+
+    /// The requested changes that are still to be carried out, once no new one has arrived for a while.
     fn changes_due(&mut self, topology: &Topology, now: Duration) -> Vec<RequestedChange> {
-        let has_missed_some = topology.epoch().0 > std::mem::replace(&mut self.epoch, topology.epoch()).0 + 1;
-        let are_others = topology.members() != self.members || *topology.places() != self.places;
-        if has_missed_some || are_others || topology.cluster_version() != self.version {
-            (self.version, self.places) = (topology.cluster_version(), topology.places().clone());
-            (self.members, self.members_since) = (topology.members().to_vec(), topology.epoch());
+        self.membership.observe(topology);
+
+        let mut open = Vec::new();
+        for last in self.received.values() {
+            // A member that does not know the current membership may repeat a request that is already carried out. If
+            // another request has reversed that change, the two would otherwise take turns.
+            let is_informed = last.report.installed >= self.membership.unchanged_since;
+            if !last.is_fresh(now) || !is_informed {
+                continue;
+            }
+
+            for requested in &last.report.requested {
+                if !topology.shows(&requested.change) && topology.check(&requested.change).is_ok() {
+                    open.push(requested.clone());
+                }
+            }
         }
-        let fresh = self.received.values().filter(|(_, at)| now < *at + REPORT_AGE_MAX).map(|(report, _)| report);
-        let informed = fresh.filter(|report| report.installed >= self.members_since);
-        let is_open = |requested: &&RequestedChange| {
-            !topology.shows(&requested.change) && topology.check(&requested.change).is_ok()
-        };
-        let open: Vec<RequestedChange> =
-            informed.flat_map(|report| &report.requested).filter(is_open).cloned().collect();
+
         let changes = open.iter().map(|requested| requested.change.clone()).collect();
-        if self.collected.collect(changes, now) { open } else { Vec::new() }
+        let are_due = self.collected.collect(changes, now);
+        if are_due { open } else { Vec::new() }
+    }
+}
+
+/// Lists who requested these changes, each name once, for the event history.
+fn name_requesters(requested: &[RequestedChange]) -> String {
+    let unique: BTreeSet<&str> = requested.iter().map(|requested| requested.by.as_str()).collect();
+    let names: Vec<&str> = unique.into_iter().collect();
+    names.join(", ").chars().take(REQUESTED_BY_CHARS_MAX).collect()
+}
+
+impl ObservedMembership {
+    /// Takes the current topology.
+    fn observe(&mut self, topology: &Topology) {
+        // Topologies that this node has missed may have changed the members and changed them back.
+        let has_missed_some = topology.epoch().0 > self.epoch.0 + 1;
+        self.epoch = topology.epoch();
+
+        let differs = topology.members() != self.members
+            || *topology.places() != self.places
+            || topology.cluster_version() != self.version;
+        if has_missed_some || differs {
+            self.members = topology.members().to_vec();
+            self.places = topology.places().clone();
+            self.version = topology.cluster_version();
+            self.unchanged_since = topology.epoch();
+        }
     }
 }
 
@@ -279,6 +381,10 @@ impl CollectedChanges {
             self.last_at = now;
         }
         self.changes = changes;
-        !self.changes.is_empty() && (now >= self.last_at + QUIET || now >= self.first_at + COLLECT_MAX)
+
+        if self.changes.is_empty() {
+            return false;
+        }
+        now >= self.last_at + QUIET || now >= self.first_at + COLLECT_MAX
     }
 }

@@ -1,4 +1,8 @@
-//! The topology as the decided value: what a node proposes, and when it trusts its disk.
+//! The parts of [`Decisions`] that are specific to the chain of topologies: when a node proposes a topology, and when
+//! it trusts its own disk.
+//!
+//! A node that starts may have been restored from an old copy of its disk, and so may have forgotten votes. It abstains
+//! until the other members have confirmed its disk, or until a new topology has been decided (G14).
 
 use std::collections::BTreeSet;
 
@@ -28,10 +32,17 @@ impl Decided for Topology {
 }
 
 impl AcceptorState<Topology> {
-    /// The cluster version that a release must know to run with this state.
+    /// The cluster version that a release must support to run with this state. An accepted topology counts, because it
+    /// may already be decided.
     pub fn version_needed(&self) -> ClusterVersion {
-        let accepted = self.accepted.iter().map(|(_, topology)| topology.cluster_version());
-        accepted.chain(self.pledge).fold(self.known.cluster_version(), Ord::max)
+        let mut needed = self.known.cluster_version();
+        if let Some((_, accepted)) = &self.accepted {
+            needed = needed.max(accepted.cluster_version());
+        }
+        if let Some(pledged) = self.pledge {
+            needed = needed.max(pledged);
+        }
+        needed
     }
 }
 
@@ -41,11 +52,13 @@ impl Decisions<Topology> {
         self.acceptor.pledge(version);
     }
 
-    /// Proposes the next topology if this node is the driver and the facts demand one. Must be called often.
+    /// Proposes the next topology if this node is the [driver](Self::driver) and the members' reports, summarised in
+    /// `facts`, call for one. Must be called often.
     pub fn drive(&mut self, facts: &Facts) {
         if self.driver(&facts.down) != Some(self.this) || self.is_proposing() {
             return;
         }
+
         if let Some(next) = self.known().advance(facts) {
             self.propose(next);
         }
@@ -56,22 +69,22 @@ impl Decisions<Topology> {
         driver(self.known().voters(), |voter| !down.contains(&voter))
     }
 
-    /// Proposes an unchanged topology if this node is a member and does not vote. Once that is decided, it votes (G14).
-    /// Members that are no voters do so too, because the next change can make them voters.
+    /// Proposes an unchanged topology if this node is a member and abstains. Once that topology is decided, the node
+    /// votes again (G14). Members that are not voters do so too, because the next change can make them voters.
     pub fn renew(&mut self) {
         if self.votes() || self.is_proposing() || self.known().member(self.this).is_none() {
             return;
         }
+
         if let Some(renewed) = self.known().renewed() {
             self.propose(renewed);
         }
     }
 
-    /// Confirms the disk if no member remembers more of it than it has. `reported`: the other members that have told
-    /// this node what they remember, and it was no more than that.
+    /// Confirms this node's disk once enough members have vouched for it.
     ///
-    /// Members that are down are not waited for if a majority of the voters is left, this node included. One dead member
-    /// would otherwise keep every node that restarts from voting, and so could never be replaced.
+    /// Each member tells a starting node what it remembers of that node's disk. `reported` are the members that
+    /// remember nothing newer than what the disk has.
     pub fn assess_disk(&mut self, reported: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) {
         if self.have_enough_reported(reported, down) {
             self.confirm_disk();
@@ -81,7 +94,13 @@ impl Decisions<Topology> {
     /// Whether [`assess_disk`](Self::assess_disk) confirms the disk.
     pub fn have_enough_reported(&self, mut reported: BTreeSet<NodeId>, down: &BTreeSet<NodeId>) -> bool {
         reported.insert(self.this);
-        let mut expected = self.known().members().iter().filter(|m| m.role != Role::Lost && !down.contains(&m.id));
-        expected.all(|m| reported.contains(&m.id)) && is_majority(&reported, self.known().voters())
+
+        // Members that are down are not waited for, as long as a majority of the voters has reported. Otherwise one
+        // dead member would keep every node that restarts from voting, and so could never be replaced.
+        let members = self.known().members();
+        let mut live = members.iter().filter(|member| member.role != Role::Lost && !down.contains(&member.id));
+        let have_all_live_reported = live.all(|member| reported.contains(&member.id));
+
+        have_all_live_reported && is_majority(&reported, self.known().voters())
     }
 }
